@@ -1,6 +1,7 @@
 //! The methods of [`crate::ClusterCoordinator`] for operators and tools: they look up, create and
 //! change topics, move replicas and remove nodes. They work on any node.
 
+mod configs;
 mod new_replicas;
 mod nodes;
 pub(crate) mod placement;

@@ -3,11 +3,13 @@
 pub(crate) mod partitioner;
 pub(crate) mod quota;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{BrokerId, Durability, LogConfig, NodeName, TopicName};
-use rivven_metadata::{ClusterState, TopicLayout, TopicRecord};
-use rivven_placement::{PartitionPlacer, PlacementConfig};
+use rivven_core_types::{
+    BrokerId, Durability, FencedState, LogConfig, NodeName, TopicName, limits,
+};
+use rivven_metadata::{BrokerRecord, ClusterState, TopicLayout, TopicRecord};
+use rivven_placement::{PartitionPlacer, PlacementConfig, PlacementError};
 
 use crate::config::TopicDefaults;
 use crate::controller::layout::populate;
@@ -50,7 +52,7 @@ impl NewTopic {
     }
 }
 
-/// Places `topic` on the active brokers of `state`.
+/// Places `topic` on the brokers of `state`.
 pub(crate) fn place(
     topic: &NewTopic,
     defaults: &TopicDefaults,
@@ -70,14 +72,48 @@ pub(crate) fn place(
     };
     layout.validate(None)?;
     let factor = usize::try_from(factor).unwrap_or(usize::MAX);
-    let mut placer = PartitionPlacer::new(config.clone());
-    let ids = populate(&mut placer, state, None)?;
-    let placed = placer.place_topic(topic.name.as_str(), partitions, factor)?;
-    let number = |name: &NodeName| ids.get(name).copied();
-    let numbers = placed
-        .iter()
-        .map(|names| names.filter_map(number).collect());
-    Ok(numbers.collect())
+    with_fenced_if_needed(state, |fenced| {
+        let mut placer = PartitionPlacer::new(config.clone());
+        let ids = populate(&mut placer, state, None, fenced)?;
+        let placed = placer.place_topic(topic.name.as_str(), partitions, factor)?;
+        let number = |name: &NodeName| ids.get(name).copied();
+        let numbers = placed
+            .iter()
+            .map(|names| names.filter_map(number).collect());
+        Ok(numbers.collect())
+    })
+}
+
+/// Runs `place` with the active brokers, and adds fenced ones one by one while there are too few.
+/// Their replicas start outside the ISR and catch up when the broker returns, as in Kafka.
+fn with_fenced_if_needed(
+    state: &ClusterState,
+    place: impl Fn(&[BrokerId]) -> Result<Vec<Vec<BrokerId>>, PlacementError>,
+) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
+    let candidates = || state.brokers().filter(|b| !state.is_draining(b.id));
+    let has_active = candidates().any(BrokerRecord::is_active);
+    let mut fenced = Vec::new();
+    loop {
+        let error = match place(&fenced) {
+            Err(
+                error @ (PlacementError::NotEnoughNodes { .. }
+                | PlacementError::NoCapacity { .. }
+                | PlacementError::NoRackCapacity { .. }),
+            ) => error,
+            placed => return Ok(placed?),
+        };
+        let is_used = |b: &&BrokerRecord| b.is_active() || fenced.contains(&b.id);
+        let racks: BTreeSet<_> = candidates().filter(is_used).map(|b| &b.info.rack).collect();
+        let next = candidates()
+            .filter(|b| !is_used(b) && b.state != FencedState::Removed)
+            .min_by_key(|b| (racks.contains(&b.info.rack), state.replica_count(b.id)));
+        match next {
+            Some(next) if has_active && fenced.len() < limits::MAX_REPLICATION_FACTOR => {
+                fenced.push(next.id)
+            }
+            Some(_) | None => return Err(error.into()),
+        }
+    }
 }
 
 /// Converts node names to broker ids.
@@ -102,11 +138,59 @@ pub(crate) fn place_more(
         rivven_placement::check_version(placement.algorithm_version)?;
         config.strategy = placement.strategy.parse()?;
     }
-    let mut placer = PartitionPlacer::new(config);
-    let ids = populate(&mut placer, state, Some(topic))?;
     let factor = usize::try_from(state.replication_factor(topic)).unwrap_or(usize::MAX);
-    let placed = (topic.partitions..total)
-        .map(|index| placer.assign_partition(topic.name.as_str(), index, factor))
-        .collect::<Result<Vec<_>, _>>()?;
-    Ok(numbers(&placed, &ids))
+    with_fenced_if_needed(state, |fenced| {
+        let mut placer = PartitionPlacer::new(config.clone());
+        let ids = populate(&mut placer, state, Some(topic), fenced)?;
+        let placed = (topic.partitions..total)
+            .map(|index| placer.assign_partition(topic.name.as_str(), index, factor))
+            .collect::<Result<Vec<_>, _>>()?;
+        Ok(numbers(&placed, &ids))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_metadata::{Command, TopicSpec};
+
+    use super::*;
+    use crate::tests::builds::Builds;
+
+    #[test]
+    fn fenced_brokers_get_replicas_only_if_the_active_ones_are_too_few() {
+        let mut builds = Builds::new();
+        (1..=5).for_each(|n| builds.register(n, 1, 1));
+        builds.remove(5);
+        let active = [1, 2].map(BrokerId::new);
+        for broker in active {
+            let node_epoch = builds.state().broker(broker).unwrap().node_epoch;
+            builds.apply(&Command::UnfenceBroker { broker, node_epoch });
+        }
+        let (name, config) = (TopicName::new("t").unwrap(), PlacementConfig::default());
+        let placed = |factor| {
+            let mut topic = NewTopic::new(name.clone());
+            topic.replication_factor = Some(factor);
+            place(&topic, &TopicDefaults::default(), &config, builds.state())
+        };
+        let check = |replicas: &[Vec<BrokerId>], factor| {
+            let is_right =
+                |its: &Vec<_>| its.len() == factor && active.iter().all(|b| its.contains(b));
+            assert!(replicas.iter().all(is_right), "{replicas:?}");
+        };
+        check(&placed(2).unwrap(), 2);
+        placed(5).unwrap_err();
+        let replicas = placed(3).unwrap();
+        check(&replicas, 3);
+        builds.apply(&TopicSpec::new(name.clone(), replicas).into_command(Vec::new()));
+        let state = builds.state();
+        assert!(
+            state
+                .partitions()
+                .all(|p| p.isr.len() == 2 && p.leader.is_some())
+        );
+        check(
+            &place_more(state.topic(&name).unwrap(), 9, &config, state).unwrap(),
+            3,
+        );
+    }
 }

@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, TopicId, limits};
-use rivven_metadata::{CommandResult, Rejection, TopicOption, TopicPlacement, TopicSpec};
+use rivven_metadata::{
+    Command, CommandResult, Configs, MetadataLevel, Rejection, TopicOption, TopicOptions,
+    TopicPlacement, TopicSpec,
+};
 
+use super::configs::MIN_ISR;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;
@@ -49,17 +53,63 @@ impl ClusterCoordinator {
         options: Vec<TopicOption>,
         deadline: Duration,
     ) -> Result<TopicId, CoordinatorError> {
+        if self.cluster_state().level() >= MetadataLevel::FOURTH {
+            let configs = TopicOptions::default().with(&options).timestamp_configs();
+            return self
+                .create_topic_with_configs(topic, configs, deadline)
+                .await;
+        }
+        self.create(topic, deadline, |spec| spec.into_command(options))
+            .await
+    }
+
+    /// Like [`Self::create_topic`], with config overrides under their Kafka names, such as
+    /// `cleanup.policy`. They take precedence over the fields of `topic`.
+    ///
+    /// Overrides need metadata level 4. Below it, this waits up to `deadline` for the level.
+    pub async fn create_topic_with_configs(
+        &self,
+        topic: &NewTopic,
+        mut configs: Configs,
+        deadline: Duration,
+    ) -> Result<TopicId, CoordinatorError> {
+        if let Some(min_isr) = topic.min_isr {
+            configs
+                .entry(MIN_ISR.to_owned())
+                .or_insert_with(|| min_isr.to_string());
+        }
+        let command = |spec| Command::CreateTopicWithConfigs(spec, configs);
+        let id = self.create(topic, deadline, command).await?;
+        self.warn_of_capped_min_isr(id);
+        Ok(id)
+    }
+
+    async fn create(
+        &self,
+        topic: &NewTopic,
+        deadline: Duration,
+        command: impl FnOnce(TopicSpec) -> Command,
+    ) -> Result<TopicId, CoordinatorError> {
         let end = self.now() + deadline;
         let reserved = self.reserve_topic(topic)?;
         let placing = topic.clone();
         let replicas = self.run_placement(self.partitions_of(topic), move |this| {
-            this.place_topic(&placing)
+            // Report a taken name even if the topic cannot be placed. Otherwise the state machine
+            // decides, because this node may not know yet that the topic was deleted.
+            let placed = this.place_topic(&placing);
+            placed.or_else(|error| this.check_name(&placing).and(Err(error)))
         });
         let replicas = tokio::time::timeout(deadline, replicas)
             .await
             .map_err(|_| CoordinatorError::NotYet)??;
+        let state = self.cluster_state();
+        // From level 4 on, the state machine checks this.
+        if state.level() < MetadataLevel::FOURTH && state.topic(&topic.name).is_none() {
+            state.check_collision(&topic.name)?;
+        }
+        drop(state);
         let id = TopicId::random(self.ports().entropy.as_ref());
-        let command = self.topic_spec(topic, id, replicas).into_command(options);
+        let command = command(self.topic_spec(topic, id, replicas));
         let committed = self
             .proposer()
             .commit(&command, end.since(self.now()))
@@ -84,15 +134,23 @@ impl ClusterCoordinator {
     /// Validates a topic as [`Self::create_topic`] would, without creating it. Returns the replicas
     /// that each partition would get now.
     pub fn check_topic(&self, topic: &NewTopic) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
-        // Report a taken name even if the topic could not be placed.
+        self.check_topic_with(topic, &Configs::new())
+    }
+
+    fn check_topic_with(&self, topic: &NewTopic, configs: &Configs) -> Placed {
+        self.check_name(topic)?;
+        drop(self.reserve_topic(topic)?);
+        let spec = self.topic_spec(topic, DRY_RUN_ID, self.place_topic(topic)?);
+        spec.validate_with(&self.cluster_state(), configs)?;
+        Ok(spec.replicas)
+    }
+
+    fn check_name(&self, topic: &NewTopic) -> Result<(), CoordinatorError> {
         if self.cluster_state().topic(&topic.name).is_some() {
             let name = topic.name.clone();
             return Err(Rejection::TopicExists { name }.into());
         }
-        drop(self.reserve_topic(topic)?);
-        let spec = self.topic_spec(topic, DRY_RUN_ID, self.place_topic(topic)?);
-        spec.validate(&self.cluster_state())?;
-        Ok(spec.replicas)
+        Ok(())
     }
 
     /// Like [`Self::check_topic`], but chooses the replicas on an I/O thread if the topic has many
@@ -101,8 +159,18 @@ impl ClusterCoordinator {
         &self,
         topic: NewTopic,
     ) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
+        self.validate_topic_with_configs(topic, Configs::new())
+            .await
+    }
+
+    /// Like [`Self::validate_topic`], for [`Self::create_topic_with_configs`] at metadata level 4.
+    pub async fn validate_topic_with_configs(
+        &self,
+        topic: NewTopic,
+        configs: Configs,
+    ) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
         self.run_placement(self.partitions_of(&topic), move |this| {
-            this.check_topic(&topic)
+            this.check_topic_with(&topic, &configs)
         })
         .await
     }

@@ -201,15 +201,18 @@ fn loads(state: &ClusterState, except: Option<TopicId>) -> BTreeMap<BrokerId, No
 }
 
 /// Gives `placer` the brokers that may receive replicas and their loads. `grown` is a topic that is
-/// getting more partitions; the placer also receives its existing assignment.
+/// getting more partitions; the placer also receives its existing assignment. `fenced` are the
+/// inactive brokers that may receive replicas too.
 pub(crate) fn populate<'a>(
     placer: &mut PartitionPlacer,
     state: &'a ClusterState,
     grown: Option<&TopicRecord>,
+    fenced: &[BrokerId],
 ) -> Result<BTreeMap<&'a NodeName, BrokerId>, PlacementError> {
     let loads = loads(state, grown.map(|topic| topic.id));
     let mut ids = BTreeMap::new();
-    let usable = |b: &&BrokerRecord| b.is_active() && !state.is_draining(b.id);
+    let usable =
+        |b: &&BrokerRecord| (b.is_active() || fenced.contains(&b.id)) && !state.is_draining(b.id);
     for broker in state.brokers().filter(usable) {
         placer.add_node(&broker.info);
         let load = loads.get(&broker.id).copied().unwrap_or_default();

@@ -5,8 +5,8 @@
 //! its log, and proposes the longest log by (last epoch, end offset). While a member is missing,
 //! the partition stays offline, because that member may hold the only copy of a record. The same
 //! applies to a member with a corrupt log, which is deleted as soon as another replica leads. Only
-//! an operator can decide to continue without them, through an unclean election that asks every
-//! active replica.
+//! an unclean election, which asks every active replica, continues without them. An operator
+//! requests it, or the topic's config allows it.
 //!
 //! Replicas outside the last known ISR are asked too. After a power failure of all nodes, the first
 //! broker to register leaves an ISR that is large enough without it, yet it may have the longest
@@ -15,6 +15,8 @@
 //!
 //! A member that was restored from a backup may lack any number of committed records and whole
 //! epochs. In that case the controller waits for every replica and elects the longest log of all.
+
+mod automatic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,6 +53,8 @@ const MAX_PARTITIONS_PER_CALL: usize = 2_000;
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
 /// How long to wait for replicas outside the last known ISR, once all its members are back.
 const OTHERS_DEADLINE: Duration = Duration::from_secs(10);
+/// How long a recovery may take before a topic that allows an unclean election gets one.
+const RECOVERY_DEADLINE: Duration = Duration::from_secs(15);
 /// Maximum number of concurrent proposals.
 const MAX_PROPOSALS: usize = 500;
 
@@ -137,6 +141,9 @@ impl UncleanRecovery {
                 stream::iter(due)
                     .take_while(|_| future::ready(is_controller()))
                     .for_each_concurrent(MAX_PROPOSALS, |(p, claims)| self.recover(p, claims))
+                    .await;
+                let is_recent = |since: &Instant| now - *since < RECOVERY_DEADLINE;
+                self.elect_where_enabled(|id| ready_since.get(id).is_some_and(is_recent))
                     .await;
             }
             tokio::time::sleep(INTERVAL).await;
@@ -419,6 +426,25 @@ mod tests {
         BrokerId::new(i32::from(n))
     }
 
+    pub(super) fn recovery(node: &LoneNode, rpc: Arc<dyn PeerRpc>) -> UncleanRecovery {
+        let own_name = NodeName::new("node-1").unwrap();
+        UncleanRecovery {
+            proposer: MetadataProposer::new(
+                own_name.clone(),
+                node.raft.handle(),
+                Arc::clone(&rpc),
+                Arc::new(ManualClock::default()),
+                node.state.clone(),
+            ),
+            own_name,
+            was_restored: Box::new(|| false),
+            state: node.state.clone(),
+            rpc,
+            replicas: Arc::new(Replicas::new(Arc::new(ManualClock::default()))),
+            session: watch::Sender::new(SessionStatus::NONE).subscribe(),
+        }
+    }
+
     /// All replicas of both topics have lost records in a power failure, and have restarted.
     async fn after_power_loss(node: &LoneNode, topics: [(TopicId, [u8; 2]); 2], partitions: u32) {
         for n in 1..=5 {
@@ -497,22 +523,7 @@ mod tests {
                 })
             })
         });
-        let own_name = NodeName::new("node-1").unwrap();
-        let recovery = UncleanRecovery {
-            proposer: MetadataProposer::new(
-                own_name.clone(),
-                node.raft.handle(),
-                Arc::clone(&rpc),
-                Arc::new(ManualClock::default()),
-                node.state.clone(),
-            ),
-            own_name,
-            was_restored: Box::new(|| false),
-            state: node.state.clone(),
-            rpc,
-            replicas: Arc::new(Replicas::new(Arc::new(ManualClock::default()))),
-            session: watch::Sender::new(SessionStatus::NONE).subscribe(),
-        };
+        let recovery = recovery(&node, rpc);
         node.scope.set_sync_delay(Duration::from_millis(5));
         let (started, mut states) = (Instant::now(), node.state.subscribe());
         let all_lead = async {

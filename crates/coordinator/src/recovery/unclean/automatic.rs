@@ -1,0 +1,143 @@
+//! Unclean elections for topics with `unclean.leader.election.enable=true`.
+//!
+//! A leaderless partition has no live member in its ISR or ELR. If its topic allows that, the
+//! controller elects the longest log among the active replicas instead of waiting for the others.
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream;
+use rivven_core_types::{PartitionId, PartitionState, limits};
+use rivven_metadata::{ClusterState, Command};
+
+use super::{Claims, MAX_PROPOSALS, PROPOSE_DEADLINE, UncleanRecovery, replicas};
+
+impl UncleanRecovery {
+    /// Runs one round of elections. It leaves out the partitions for which `may_recover` is true,
+    /// because a recovery loses less.
+    pub(super) async fn elect_where_enabled(&self, may_recover: impl Fn(&PartitionId) -> bool) {
+        let state = self.state.current();
+        let due: Vec<PartitionState> = state
+            .leaderless()
+            .filter(|p| p.replicas.iter().any(|broker| state.is_active(*broker)))
+            .filter(|p| state.topic_options(&p.id.topic).unclean_leader_election)
+            .filter(|p| !may_recover(&p.id))
+            .take(limits::MAX_PARTITIONS_PER_REQUEST)
+            .cloned()
+            .collect();
+        let active = replicas(&due).into_iter().filter(|b| state.is_active(*b));
+        let asked = active.map(|broker| {
+            let its = due.iter().filter(|p| p.is_replica(broker));
+            self.claims_by(broker, its.collect(), &state)
+        });
+        let claims: Claims = join_all(asked)
+            .await
+            .into_iter()
+            .flat_map(|a| a.claims)
+            .collect();
+        let commands: Vec<Command> = due
+            .iter()
+            .filter_map(|p| election(p, &claims, &state))
+            .collect();
+        stream::iter(commands)
+            .for_each_concurrent(MAX_PROPOSALS, |command| self.elect(command))
+            .await;
+    }
+
+    /// The new leader logs and counts the election.
+    async fn elect(&self, command: Command) {
+        if let Err(error) = self.proposer.commit(&command, PROPOSE_DEADLINE).await {
+            tracing::warn!(%error, ?command, "unclean election refused");
+        }
+    }
+}
+
+/// The command that elects the longest intact log, once every active replica has reported. Turning
+/// the config off changes the partition epoch, so a late command is rejected.
+fn election(partition: &PartitionState, claims: &Claims, state: &ClusterState) -> Option<Command> {
+    let active = partition.replicas.iter().filter(|b| state.is_active(**b));
+    let reported = active.map(|broker| claims.get(&(partition.id, *broker)).copied());
+    let reported: Vec<_> = reported.collect::<Option<_>>()?;
+    let claims: Vec<_> = reported.into_iter().flatten().collect();
+    (!claims.is_empty()).then_some(Command::ElectLongest {
+        partition: partition.id,
+        partition_epoch: partition.partition_epoch,
+        claims,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use rivven_core_types::{BrokerId, LeaderEpoch, Offset, RecoveryState, RpcResponse, TopicName};
+    use rivven_metadata::{Configs, LevelCommand, MetadataLevel, TopicSpec};
+
+    use super::super::tests::recovery;
+    use super::*;
+    use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
+    use crate::tests::builds::registration;
+    use crate::tests::lone_node::{LoneNode, peers};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_topic_that_allows_it_gets_the_longest_live_log_as_leader() {
+        let node = LoneNode::controller().await;
+        for n in 1..=4 {
+            node.apply(&registration(n, 1, 4).into_command()).await;
+        }
+        let (from, to) = (MetadataLevel::FIRST, MetadataLevel::FOURTH);
+        node.apply(&Command::Level(LevelCommand::Raise { from, to }))
+            .await;
+        let set_active = async |n, is_active| {
+            let broker = BrokerId::new(n);
+            let node_epoch = node.state.current().broker(broker).unwrap().node_epoch;
+            let (up, down) = (
+                Command::UnfenceBroker { broker, node_epoch },
+                Command::FenceBroker { broker, node_epoch },
+            );
+            node.apply(if is_active { &up } else { &down }).await;
+        };
+        // Broker 2 is the only one that was ever in sync.
+        set_active(2, true).await;
+        let mut partitions = Vec::new();
+        for enabled in ["true", "false"] {
+            let replicas = vec![[2, 3, 4].map(BrokerId::new).to_vec()];
+            let topic = TopicSpec::new(TopicName::new(enabled).unwrap(), replicas);
+            partitions.push(PartitionId::new(topic.id, 0));
+            let configs =
+                Configs::from([("unclean.leader.election.enable".into(), enabled.into())]);
+            node.apply(&Command::CreateTopicWithConfigs(topic, configs))
+                .await;
+        }
+        for (n, is_active) in [(3, true), (4, true), (2, false)] {
+            set_active(n, is_active).await;
+        }
+        let state = node.state.clone();
+        let rpc = peers(move |peer, request| {
+            let broker = state.current().broker_by_name(peer).cloned().unwrap();
+            let asked: ClaimsRequest = messages::decode(&request.meta).unwrap();
+            let claim = LogClaim::Reaches {
+                last_epoch: Some(LeaderEpoch::new(0)),
+                log_end: Offset::new(broker.id.get().into()).unwrap(),
+            };
+            let meta = messages::encode(&ClaimsReply {
+                node_epoch: broker.node_epoch,
+                claims: vec![claim; asked.partitions.len()],
+                was_restored: false,
+            });
+            let body = Bytes::new();
+            Box::pin(async move { Ok(RpcResponse { meta: meta?, body }) })
+        });
+        let recovery = recovery(&node, Arc::clone(&rpc));
+        let ran = tokio::time::timeout(Duration::from_secs(3), recovery.run(|| true));
+        ran.await.unwrap_err();
+        let state = node.state.current();
+        let [allowed, other] = [0, 1].map(|n| state.partition(&partitions[n]).unwrap());
+        assert_eq!(
+            (allowed.leader, allowed.recovery),
+            (Some(BrokerId::new(4)), RecoveryState::Recovering)
+        );
+        assert_eq!(other.leader, None);
+    }
+}
