@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
+use rivven_coordinator::metadata::{
+    ConfigChange, ConfigResource, Configs, TopicChange, TopicOption, TopicOptions,
+};
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
     RecordBatch, TopicId, TopicName,
@@ -146,6 +148,40 @@ pub trait Broker: Send + Sync + 'static {
             return self.alter_topic(name, id, change, timeout);
         }
         Box::pin(ready(Err(TopicFailure::no_options())))
+    }
+
+    /// Like [`Broker::create_topics`], with each topic's config overrides. `configs` has one entry
+    /// per topic, in request order. The server calls this for a config that the methods above
+    /// cannot express, and always if the snapshot has configs
+    /// ([`ClusterSnapshot::set_configs`]). The default implementation rejects the topics.
+    fn create_topics_with_configs(
+        &self,
+        _request: CreateTopics,
+        configs: Vec<Configs>,
+    ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>> {
+        Box::pin(ready(vec![
+            Err(TopicFailure::no_overrides());
+            configs.len()
+        ]))
+    }
+
+    /// Changes the config overrides of a resource, or only validates the change. For topics, the
+    /// server calls this under the same conditions as [`Broker::create_topics_with_configs`]. The
+    /// default implementation rejects the change.
+    fn alter_configs(
+        &self,
+        _resource: ConfigResource,
+        _change: ConfigChange,
+        _validate_only: bool,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), TopicFailure>> {
+        Box::pin(ready(Err(TopicFailure::no_overrides())))
+    }
+
+    /// The broker's own settings under Kafka's names, such as `node.id` and `num.partitions`, for
+    /// DescribeConfigs.
+    fn static_configs(&self) -> Configs {
+        Configs::new()
     }
 
     /// Whether this broker leads `partition` according to its own metadata, but has lost contact
@@ -386,6 +422,13 @@ impl TopicFailure {
         Self::new(
             BrokerError::InvalidConfig,
             "this broker does not support timestamp limits",
+        )
+    }
+
+    fn no_overrides() -> Self {
+        Self::new(
+            BrokerError::InvalidConfig,
+            "this broker does not support these configs or values",
         )
     }
 

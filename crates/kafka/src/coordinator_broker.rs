@@ -1,5 +1,6 @@
 //! The [`Broker`] implementation for a [`ClusterCoordinator`].
 
+mod configs;
 mod snapshots;
 
 use std::collections::BTreeMap;
@@ -9,7 +10,9 @@ use std::time::Duration;
 use rivven_coordinator::consumer_groups::{
     Group, GroupError, GroupPhase, GroupsState, Request, Response,
 };
-use rivven_coordinator::metadata::{TopicChange, TopicOption, TopicOptions};
+use rivven_coordinator::metadata::{
+    ConfigChange, ConfigResource, Configs, TopicChange, TopicOption, TopicOptions,
+};
 use rivven_coordinator::replication::{
     Fetch, FetchPartition as IsrFetchPartition, OffsetSpec, Produce, ReplicationError,
     ReplicationManager,
@@ -267,6 +270,39 @@ impl Broker for CoordinatorBroker {
         })
     }
 
+    fn create_topics_with_configs(
+        &self,
+        request: CreateTopics,
+        configs: Vec<Configs>,
+    ) -> BoxFuture<'static, Vec<Result<CreatedTopic, TopicFailure>>> {
+        Box::pin(configs::create_topics(
+            self.coordinator.clone(),
+            request,
+            configs,
+        ))
+    }
+
+    fn alter_configs(
+        &self,
+        resource: ConfigResource,
+        change: ConfigChange,
+        validate_only: bool,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), TopicFailure>> {
+        let node = self.coordinator.clone();
+        Box::pin(configs::alter(
+            node,
+            resource,
+            change,
+            validate_only,
+            timeout,
+        ))
+    }
+
+    fn static_configs(&self) -> Configs {
+        configs::static_configs(&self.coordinator)
+    }
+
     fn delete_topic(
         &self,
         name: TopicName,
@@ -514,33 +550,12 @@ async fn create(
     validate_only: bool,
     deadline: Duration,
 ) -> Result<CreatedTopic, CoordinatorError> {
-    let (partitions, factor, id) = if validate_only {
+    if validate_only {
         let replicas = within(deadline, coordinator.validate_topic(topic)).await?;
-        let factor = replicas.first().map_or(0, Vec::len);
-        (replicas.len(), factor, TopicId::from_bytes([0; 16]))
-    } else {
-        let id = coordinator
-            .create_topic_with_options(&topic, options.overrides(), deadline)
-            .await?;
-        let state = coordinator.cluster_state();
-        let created = state.topic_by_id(&id).ok_or_else(|| {
-            CoordinatorError::UnexpectedAnswer(format!(
-                "topic {} was deleted just after its creation",
-                topic.name
-            ))
-        })?;
-        let factor = usize::try_from(created.replication_factor).unwrap_or(usize::MAX);
-        (
-            usize::try_from(created.partitions).unwrap_or(usize::MAX),
-            factor,
-            id,
-        )
-    };
-    Ok(CreatedTopic {
-        id,
-        partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
-        replication_factor: u16::try_from(factor).unwrap_or(u16::MAX),
-    })
+        return Ok(configs::validated(&replicas));
+    }
+    let id = coordinator.create_topic_with_options(&topic, options.overrides(), deadline);
+    configs::created(coordinator, &topic, id.await?)
 }
 
 #[cfg(test)]

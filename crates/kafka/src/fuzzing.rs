@@ -5,13 +5,14 @@ use bytes::Bytes;
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
 use crate::protocol::reader::DecodeError;
 use crate::protocol::requests::{
-    AlterPartitionReassignmentsRequest, ApiVersionsRequest, ConsumerHeartbeatRequest,
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest,
-    DescribeConfigsRequest, ElectLeadersRequest, FetchRequest, FindCoordinatorRequest,
-    GroupIdsRequest, HeartbeatRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
-    JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest,
-    ListPartitionReassignmentsRequest, MetadataRequest, OffsetCommitRequest, OffsetDeleteRequest,
-    OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest, SyncGroupRequest,
+    AlterConfigsRequest, AlterPartitionReassignmentsRequest, ApiVersionsRequest,
+    ConsumerHeartbeatRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest,
+    DeleteTopicsRequest, DescribeConfigsRequest, ElectLeadersRequest, FetchRequest,
+    FindCoordinatorRequest, GroupIdsRequest, HeartbeatRequest, InitProducerIdRequest,
+    JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest, ListGroupsRequest,
+    ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest, OffsetCommitRequest,
+    OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
+    SyncGroupRequest,
 };
 
 /// Whether a request frame, without its length prefix, has an advertised version and can be
@@ -56,7 +57,11 @@ fn decode(call: Call, rest: Bytes) -> Result<(), DecodeError> {
             ListPartitionReassignmentsRequest::decode(reader).map(drop)
         }
         ApiKey::ElectLeaders => ElectLeadersRequest::decode(reader, version).map(drop),
-        ApiKey::IncrementalAlterConfigs => IncrementalAlterConfigsRequest::decode(reader).map(drop),
+        ApiKey::IncrementalAlterConfigs => AlterConfigsRequest::decode(reader, false).map(drop),
+        ApiKey::AlterConfigs => AlterConfigsRequest::decode(reader, true).map(drop),
+        ApiKey::ListConfigResources => {
+            ListConfigResourcesRequest::decode(reader, version).map(drop)
+        }
         ApiKey::OffsetCommit => OffsetCommitRequest::decode(reader, version).map(drop),
         ApiKey::OffsetFetch => OffsetFetchRequest::decode(reader, version).map(drop),
         ApiKey::FindCoordinator => FindCoordinatorRequest::decode(reader, version).map(drop),

@@ -167,7 +167,10 @@ pub(crate) async fn start(
         ApiKey::ElectLeaders => admin::elect_leaders::start(context, call, reader),
         ApiKey::AlterPartitionReassignments => admin::reassignments::alter(context, call, reader),
         ApiKey::ListPartitionReassignments => admin::reassignments::list(context, call, reader),
-        ApiKey::IncrementalAlterConfigs => admin::alter_configs::start(context, call, reader),
+        ApiKey::ListConfigResources => admin::config_resources::list(context, call, reader),
+        ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => {
+            admin::alter_configs::start(context, call, reader)
+        }
         ApiKey::FindCoordinator => groups::find_coordinator(context, call, reader),
         ApiKey::JoinGroup => groups::join(context, call, reader),
         ApiKey::SyncGroup => groups::sync(context, call, reader),

@@ -1,6 +1,7 @@
 //! Tests of the server as a whole, mostly against the in-memory broker in `fake`.
 
 mod compression;
+mod configs;
 mod embedded;
 mod error_mapping;
 mod fake;

@@ -435,7 +435,28 @@ fn admin_requests() -> Samples {
         let request = kp::IncrementalAlterConfigsRequest::default().with_resources(vec![of]);
         samples.push(frame(&request, version)?);
     }
+    samples.extend(config_requests()?);
     Ok(samples)
+}
+
+/// AlterConfigs and ListConfigResources.
+fn config_requests() -> Samples {
+    let text = StrBytes::from_static_str;
+    let config = kp::alter_configs_request::AlterableConfig::default()
+        .with_name(text("cleanup.policy"))
+        .with_value(Some(text("compact,delete")));
+    let of = kp::alter_configs_request::AlterConfigsResource::default()
+        .with_resource_type(2)
+        .with_resource_name(text("orders"))
+        .with_configs(vec![config]);
+    let alter = kp::AlterConfigsRequest::default().with_resources(vec![of]);
+    let list = kp::ListConfigResourcesRequest::default();
+    Ok(vec![
+        frame(&alter, 0)?,
+        frame(&alter, 2)?,
+        frame(&list, 0)?,
+        frame(&list.with_resource_types(vec![2, 32]), 1)?,
+    ])
 }
 
 /// What consumer groups send, of the first and the last version.

@@ -65,11 +65,11 @@ only(admin.incremental_alter_configs([changed]))
 until("the change is shown", lambda: settings()["retention.bytes"] == "1000000")
 assert settings()["retention.ms"] == "-1"
 refused = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=[
-    ConfigEntry("min.insync.replicas", "4", incremental_operation=AlterConfigOpType.SET),
+    ConfigEntry("min.insync.replicas", "0", incremental_operation=AlterConfigOpType.SET),
 ])
 try:
     only(admin.incremental_alter_configs([refused]))
-    sys.exit("a min ISR beyond the replicas was accepted")
+    sys.exit("a min ISR of 0 was accepted")
 except KafkaException as error:
     assert error.args[0].name() == "INVALID_CONFIG", error
 step("settings changed")

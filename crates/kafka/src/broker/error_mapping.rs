@@ -112,13 +112,18 @@ fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
     use Rejection as E;
     match rejection {
         E::TopicExists { .. } | E::TopicIdExists { .. } => BrokerError::TopicExists,
-        E::UnknownTopic { .. } | E::UnknownPartition { .. } => BrokerError::UnknownPartition,
+        E::TopicNameCollides { .. } => BrokerError::InvalidTopic,
+        E::UnknownTopic { .. } | E::UnknownTopicId { .. } | E::UnknownPartition { .. } => {
+            BrokerError::UnknownPartition
+        }
         E::InvalidPartitionCount { .. } => BrokerError::InvalidPartitions,
         E::InvalidReplicationFactor { .. } if operation == Operation::CreateAssigned => {
             BrokerError::InvalidReplicaAssignment
         }
         E::InvalidReplicationFactor { .. } => BrokerError::InvalidReplicationFactor,
-        E::InvalidMinIsr { .. } | E::InvalidTopicConfig { .. } => BrokerError::InvalidConfig,
+        E::InvalidMinIsr { .. } | E::InvalidTopicConfig { .. } | E::InvalidConfig { .. } => {
+            BrokerError::InvalidConfig
+        }
         E::NoActiveReplica { .. } if operation == Operation::Change => {
             BrokerError::EligibleLeadersNotAvailable
         }

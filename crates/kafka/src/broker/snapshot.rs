@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::broker::topic_config::TopicSettings;
-use rivven_coordinator::metadata::TopicOptions;
+use rivven_coordinator::metadata::{ConfigStore, TopicOptions};
 use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
 use rpds::RedBlackTreeMapSync;
 
@@ -64,6 +64,8 @@ pub struct ClusterSnapshot {
     topics: RedBlackTreeMapSync<Box<str>, Arc<TopicInfo>>,
     ids: RedBlackTreeMapSync<TopicId, Arc<TopicInfo>>,
     options: RedBlackTreeMapSync<TopicId, TopicOptions>,
+    configs: ConfigStore,
+    stores_overrides: bool,
 }
 
 impl ClusterSnapshot {
@@ -116,7 +118,23 @@ impl ClusterSnapshot {
         }
     }
 
-    /// The options (timestamp limits) of the topic with `id`.
+    /// Sets the config overrides, and marks the cluster as one that stores them. A Rivven cluster
+    /// does so from metadata level 4.
+    pub fn set_configs(&mut self, configs: ConfigStore) {
+        self.configs = configs;
+        self.stores_overrides = true;
+    }
+
+    /// The config overrides of the cluster, its brokers, topics and groups.
+    pub const fn configs(&self) -> &ConfigStore {
+        &self.configs
+    }
+
+    pub(crate) const fn stores_overrides(&self) -> bool {
+        self.stores_overrides
+    }
+
+    /// The options in effect for the topic with `id`.
     pub fn topic_options(&self, id: &TopicId) -> TopicOptions {
         self.options.get(id).copied().unwrap_or_default()
     }

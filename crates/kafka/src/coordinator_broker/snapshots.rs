@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
 use rivven_coordinator::ClusterCoordinator;
-use rivven_coordinator::metadata::{BrokerRecord, ClusterState, TopicRecord};
+use rivven_coordinator::metadata::{BrokerRecord, ClusterState, MetadataLevel, TopicRecord};
 use rivven_core_types::{BrokerId, FencedState, MonoTime, PartitionState, TopicId};
 
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
@@ -135,6 +135,9 @@ impl Published {
         }
         let mut snapshot = ClusterSnapshot::clone(&self.snapshot);
         self.refresh_topics(&mut snapshot, state);
+        if state.level() >= MetadataLevel::FOURTH {
+            snapshot.set_configs(state.configs().clone());
+        }
         let brokers: Vec<BrokerInfo> = state
             .brokers()
             .filter(|b| self.is_listed(b, now))

@@ -1,6 +1,8 @@
 //! The admin APIs: topics, their configs and records, reassignments and elections.
 
 pub(super) mod alter_configs;
+mod config_entries;
+pub(super) mod config_resources;
 pub(super) mod create_partitions;
 pub(super) mod create_topics;
 pub(super) mod delete_records;
@@ -8,3 +10,42 @@ pub(super) mod delete_topics;
 pub(super) mod describe_configs;
 pub(super) mod elect_leaders;
 pub(super) mod reassignments;
+
+use std::time::Duration;
+
+use kafka_protocol::ResponseError;
+
+use super::bounded_timeout;
+use crate::broker::TopicFailure;
+use crate::broker::error::BrokerError;
+use crate::protocol::requests::MAX_TOPICS;
+
+/// How long a request without a timeout is worked on before it is answered.
+const UNSPECIFIED_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Refuses a request that would change more than [`MAX_TOPICS`] things, as Kafka does.
+fn too_many(count: usize, what: &str) -> Result<(), TopicFailure> {
+    if count <= MAX_TOPICS {
+        return Ok(());
+    }
+    let message = format!("{count} {what} in one request; at most {MAX_TOPICS} are allowed");
+    Err(TopicFailure::new(BrokerError::PolicyViolation, message))
+}
+
+/// The time for creating or deleting topics. A timeout of 0 means that the client expects the work
+/// to go on after the response, so the server does it before.
+fn topic_timeout(timeout_ms: i32) -> Duration {
+    if timeout_ms <= 0 {
+        return UNSPECIFIED_TIMEOUT;
+    }
+    bounded_timeout(timeout_ms)
+}
+
+/// The error code of a failed creation. With a timeout of 0, librdkafka reports REQUEST_TIMED_OUT
+/// as success, so such a client gets another retriable code.
+fn creation_code(error: BrokerError, timeout_ms: i32) -> i16 {
+    if timeout_ms <= 0 && error.code() == ResponseError::RequestTimedOut.code() {
+        return ResponseError::ThrottlingQuotaExceeded.code();
+    }
+    error.code()
+}

@@ -42,10 +42,12 @@ pub(crate) enum ApiKey {
     OffsetForLeaderEpoch,
     ConsumerGroupHeartbeat,
     ConsumerGroupDescribe,
+    AlterConfigs,
+    ListConfigResources,
 }
 
 impl ApiKey {
-    pub(crate) const ALL: [Self; 29] = [
+    pub(crate) const ALL: [Self; 31] = [
         Self::Produce,
         Self::Fetch,
         Self::ListOffsets,
@@ -75,6 +77,8 @@ impl ApiKey {
         Self::OffsetForLeaderEpoch,
         Self::ConsumerGroupHeartbeat,
         Self::ConsumerGroupDescribe,
+        Self::AlterConfigs,
+        Self::ListConfigResources,
     ];
 
     pub(crate) const fn key(self) -> i16 {
@@ -108,6 +112,8 @@ impl ApiKey {
             Self::OffsetForLeaderEpoch => 23,
             Self::ConsumerGroupHeartbeat => 68,
             Self::ConsumerGroupDescribe => 69,
+            Self::AlterConfigs => 33,
+            Self::ListConfigResources => 74,
         }
     }
 
@@ -144,6 +150,8 @@ impl ApiKey {
             Self::OffsetForLeaderEpoch => 2..=4,
             Self::ConsumerGroupHeartbeat => 0..=1,
             Self::ConsumerGroupDescribe => 0..=1,
+            Self::AlterConfigs => 0..=2,
+            Self::ListConfigResources => 0..=1,
         }
     }
 
@@ -162,6 +170,8 @@ impl ApiKey {
             Self::AlterPartitionReassignments | Self::ListPartitionReassignments => 0,
             Self::DeleteTopics | Self::DescribeConfigs => 4,
             Self::IncrementalAlterConfigs => 1,
+            Self::AlterConfigs => 2,
+            Self::ListConfigResources => 0,
             Self::OffsetCommit => 8,
             Self::OffsetFetch => 6,
             Self::FindCoordinator => 3,
@@ -218,6 +228,8 @@ impl ApiKey {
             Self::OffsetForLeaderEpoch => "offset_for_leader_epoch",
             Self::ConsumerGroupHeartbeat => "consumer_group_heartbeat",
             Self::ConsumerGroupDescribe => "consumer_group_describe",
+            Self::AlterConfigs => "alter_configs",
+            Self::ListConfigResources => "list_config_resources",
         }
     }
 }

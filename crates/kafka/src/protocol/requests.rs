@@ -18,7 +18,8 @@ mod reassignments;
 
 pub(crate) use api_versions::ApiVersionsRequest;
 pub(crate) use configs::{
-    AlterResource, DescribeConfigsRequest, DescribeResource, IncrementalAlterConfigsRequest,
+    AlterConfigsRequest, AlterResource, DescribeConfigsRequest, DescribeResource,
+    ListConfigResourcesRequest,
 };
 pub(crate) use create_partitions::{CreatePartitionsRequest, PartitionsRequest};
 pub(crate) use create_topics::{CreateTopicsRequest, TopicRequest};
@@ -42,6 +43,9 @@ pub(crate) use reassignments::{
 
 /// Maximum number of topics in one request.
 pub(crate) const MAX_TOPICS: usize = 10_000;
+/// Maximum number of topics or resources that an admin request is decoded with. Its handler gives
+/// a proper error for those that it does not serve.
+pub(crate) const MAX_NAMED: usize = 100_000;
 /// Maximum number of partitions of one topic in one request.
 pub(crate) const MAX_PARTITIONS: usize = 100_000;
 /// Maximum number of config entries of one resource.

@@ -8,11 +8,14 @@ use super::server::Client;
 use super::topic_creation::{assigned, configured, create};
 use crate::{ClusterCoordinator, KafkaError, KafkaServer, ReservedAddress};
 
-fn reserve() -> ReservedAddress {
+pub(super) fn reserve() -> ReservedAddress {
     KafkaServer::reserve(([127, 0, 0, 1], 0).into()).unwrap()
 }
 
-async fn node(dir: &tempfile::TempDir, client_addr: Option<String>) -> ClusterCoordinator {
+pub(super) async fn node(
+    dir: &tempfile::TempDir,
+    client_addr: Option<String>,
+) -> ClusterCoordinator {
     let builder = ClusterCoordinator::builder("node-1", "127.0.0.1:0", dir.path());
     let builder = builder.configure(|config| config.client_addr = client_addr);
     builder.standalone().start().await.unwrap()
@@ -58,6 +61,7 @@ async fn a_dry_run_gives_the_same_codes_as_creating_the_topics() {
         create("too-few-brokers", 1, 2),
         assigned("unknown-broker", &[(0, &[9])]),
         min_isr.with_replication_factor(1),
+        configured("tiered", "remote.storage.enable", "true").with_replication_factor(1),
     ];
     for validate_only in [true, false] {
         let request = CreateTopicsRequest::default()
@@ -67,7 +71,7 @@ async fn a_dry_run_gives_the_same_codes_as_creating_the_topics() {
         client.send(7, 7, &request).await;
         let response = client.receive::<CreateTopicsRequest>(7, 7).await;
         let codes: Vec<i16> = response.topics.iter().map(|t| t.error_code).collect();
-        assert_eq!(codes, [0, 38, 39, 40], "validate_only: {validate_only}");
+        assert_eq!(codes, [0, 38, 39, 0, 40], "validate_only: {validate_only}");
     }
     server.shutdown().await;
     node.shutdown().await;

@@ -150,7 +150,7 @@ async fn configurations_are_shown_with_their_source() {
         assert_eq!(value("durability"), ("replicated".into(), 1, false));
         assert_eq!(value("retention.ms"), ("60000".into(), 1, false));
         assert_eq!(value("retention.bytes"), ("-1".into(), 5, false));
-        assert_eq!(value("cleanup.policy"), ("delete".into(), 5, true));
+        assert_eq!(value("cleanup.policy"), ("delete".into(), 5, false));
         let explained = all[0].documentation.as_ref().is_some_and(|d| !d.is_empty());
         assert_eq!(explained, version >= 3);
         assert_eq!(all[0].synonyms.len(), 1);
@@ -158,7 +158,7 @@ async fn configurations_are_shown_with_their_source() {
     }
 }
 
-fn change(
+pub(super) fn change(
     name: &str,
     changes: &[(&str, i8, Option<&str>)],
 ) -> kp::incremental_alter_configs_request::AlterConfigsResource {

@@ -1,157 +1,211 @@
-//! IncrementalAlterConfigs, and the definitions that it shares with DescribeConfigs.
+//! IncrementalAlterConfigs, and AlterConfigs, which replaces all overrides of a resource.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 
-use kafka_protocol::messages::IncrementalAlterConfigsResponse;
-use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
+use kafka_protocol::messages::{
+    AlterConfigsResponse, IncrementalAlterConfigsResponse, alter_configs_response,
+    incremental_alter_configs_response,
+};
 use kafka_protocol::protocol::StrBytes;
-use rivven_coordinator::metadata::{TopicChange, TopicOption};
-use rivven_core_types::{BoxFuture, PartitionId, TopicId, TopicName};
+use rivven_coordinator::metadata::{
+    ConfigChange, ConfigOperation, ConfigResource, TopicChange, TopicOption,
+};
+use rivven_core_types::BoxFuture;
 
+use super::config_resources::{Resource, TopicView, View};
+use super::too_many;
 use crate::broker::error::BrokerError;
-use crate::broker::snapshot::ClusterSnapshot;
-use crate::broker::topic_config;
-use crate::broker::{Reassigning, TopicFailure};
+use crate::broker::error_mapping::{Operation, admin_failure};
+use crate::broker::snapshot::TopicInfo;
+use crate::broker::{TopicFailure, topic_config};
 use crate::handlers::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within};
-use crate::protocol::api::Call;
+use crate::protocol::api::{ApiKey, Call};
+use crate::protocol::frame::EncodeError;
 use crate::protocol::reader::{DecodeError, Reader};
-use crate::protocol::requests::{AlterResource, IncrementalAlterConfigsRequest};
-use crate::quote::Quoted;
-
-/// The resource type of a topic.
-pub(super) const TOPIC: i8 = 2;
-/// The resource type of a broker.
-pub(super) const BROKER: i8 = 4;
-
-/// The changes to a topic's settings and to its options (timestamp limits).
-type Change = (TopicChange, Vec<TopicOption>);
+use crate::protocol::requests::{AlterConfigsRequest, AlterResource};
+use crate::quote::{Quoted, shorten};
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+type Altering = BoxFuture<'static, Result<(), TopicFailure>>;
 
 pub(in crate::handlers) fn start(
     context: &Context,
     call: Call,
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
-    let request = IncrementalAlterConfigsRequest::decode(reader)?;
+    let request = AlterConfigsRequest::decode(reader, call.api == ApiKey::AlterConfigs)?;
     let context = context.clone();
     Ok(Box::pin(async move {
         let mut repeats: BTreeMap<(i8, &str), usize> = BTreeMap::new();
         for resource in &request.resources {
             *repeats.entry((resource.kind, &resource.name)).or_default() += 1;
         }
-        // Use the latest metadata, because a topic that was just recreated has a new id.
-        let cluster = context.broker.latest_cluster();
-        let in_progress = context.broker.reassignments();
-        let mut changes: Vec<BoxFuture<'static, Result<(), TopicFailure>>> = Vec::new();
-        for resource in &request.resources {
-            let once = repeats.get(&(resource.kind, resource.name.as_str())) == Some(&1);
-            let default_min_isr = context.broker.default_min_isr();
-            let topics = (&*cluster, &in_progress);
-            changes.push(match read(topics, resource, once, default_min_isr) {
-                Ok(_) if request.validate_only => Box::pin(async { Ok(()) }),
-                Ok(((name, id), change)) => {
-                    context
-                        .broker
-                        .configure_topic(name, id, change, DEFAULT_TIMEOUT)
-                }
-                Err(failure) => Box::pin(async move { Err(failure) }),
-            });
-        }
-        drop(cluster);
-        let late = TopicFailure::timed_out();
-        let results = all_within(DEFAULT_TIMEOUT, changes, Err(late)).await;
-        let failed = results.iter().any(Result::is_err);
-        let resources = request.resources.iter().zip(results);
-        let responses = resources.map(|(resource, result)| {
-            let response = AlterConfigsResourceResponse::default()
-                .with_resource_type(resource.kind)
-                .with_resource_name(resource.name.clone());
-            match result {
-                Ok(()) => response.with_error_message(None),
-                Err(failure) => response
-                    .with_error_code(failure.error.code())
-                    .with_error_message(Some(StrBytes::from_string(failure.message))),
+        let view = View::new(&context);
+        let begin = |resource: &AlterResource| {
+            too_many(request.resources.len(), "resources")?;
+            if repeats.get(&(resource.kind, resource.name.as_str())) != Some(&1) {
+                return Err(invalid(
+                    "the resource is named more than once in the request",
+                ));
             }
-        });
-        let responses = responses.collect();
-        let response = IncrementalAlterConfigsResponse::default().with_responses(responses);
-        Reply::encode(call, &response, Outcome::of(failed))
+            let change = read(resource, request.replace)?;
+            alter(&context, &view, resource, change, request.validate_only)
+        };
+        let refuse = |failure| -> Altering { Box::pin(ready(Err(failure))) };
+        let changes = request
+            .resources
+            .iter()
+            .map(|resource| begin(resource).unwrap_or_else(refuse))
+            .collect();
+        drop(view);
+        let results = all_within(DEFAULT_TIMEOUT, changes, Err(TopicFailure::timed_out())).await;
+        respond(call, &request, results)
     }))
 }
 
-/// Validates and parses the changes to one resource.
-fn read(
-    (cluster, in_progress): (&ClusterSnapshot, &BTreeMap<PartitionId, Reassigning>),
-    resource: &AlterResource,
-    once: bool,
-    default_min_isr: u32,
-) -> Result<((TopicName, TopicId), Change), TopicFailure> {
-    if !once {
-        let message = "the resource is named more than once in the request";
-        return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
-    }
-    if resource.kind != TOPIC {
-        let message =
-            "only topics can be configured by request; brokers use their configuration file";
-        return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
-    }
-    let Some(topic) = cluster.topic(&resource.name) else {
-        let message = format!("there is no topic {}", Quoted(resource.name.as_str()));
-        return Err(TopicFailure::new(BrokerError::UnknownPartition, message));
-    };
-    let first = PartitionId::new(topic.id, 0);
-    let replicas = settled_count(cluster, in_progress, &first).unwrap_or(0);
-    let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
-    let mut change = Change::default();
-    for (key, operation, value) in &resource.changes {
-        let value = match (*operation, value) {
-            (SET, Some(value)) => Some(value.as_str()),
-            (SET, None) => {
-                let message = format!("{} is to be set, but has no value", Quoted(key.as_str()));
-                return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
-            }
-            (DELETE, _) => None,
-            (other, _) => {
-                let message = format!(
-                    "operation {other} applies only to lists, and {} is not a list",
-                    Quoted(key.as_str())
-                );
-                return Err(TopicFailure::new(BrokerError::InvalidConfig, message));
-            }
-        };
-        topic_config::set(&mut change, key, value, default_min_isr.min(replicas))
-            .map_err(|message| TopicFailure::new(BrokerError::InvalidConfig, message))?;
-    }
-    // Accept values that are already set, because some tools always send the whole configuration.
-    let current = cluster.topic_options(&topic.id);
-    if current.with(&change.1) == current {
-        // Drop options that change nothing. A cluster whose metadata level (format version) is
-        // below 3 would reject them.
-        change.1.clear();
-    }
-    let new_min_isr = change.0.min_isr.filter(|m| *m != topic.settings.min_isr);
-    if new_min_isr.is_some_and(|min_isr| min_isr > replicas) {
-        let message = format!(
-            "{} must not exceed the {replicas} replicas",
-            topic_config::MIN_ISR
-        );
-        return Err(TopicFailure::new(BrokerError::InvalidConfig, message));
-    }
-    Ok(((topic.name.clone(), topic.id), change))
+fn invalid(message: impl Into<String>) -> TopicFailure {
+    TopicFailure::new(BrokerError::InvalidRequest, message)
 }
 
-/// A partition's number of replicas, after any reassignment in progress has completed.
-fn settled_count(
-    cluster: &ClusterSnapshot,
-    in_progress: &BTreeMap<PartitionId, Reassigning>,
-    id: &PartitionId,
-) -> Option<usize> {
-    if let Some(r) = in_progress.get(id) {
-        return Some(r.replicas.len().saturating_sub(r.removing.len()));
+fn read(resource: &AlterResource, replace: bool) -> Result<ConfigChange, TopicFailure> {
+    let (mut change, mut seen) = (ConfigChange::default(), BTreeSet::new());
+    change.replace = replace;
+    for (key, operation, value) in &resource.changes {
+        let name = Quoted(key.as_str());
+        if !seen.insert(key.as_str()) {
+            return Err(invalid(format!(
+                "the config {name} is named more than once"
+            )));
+        }
+        let operation = match (*operation, value.as_ref().map(ToString::to_string)) {
+            (DELETE, _) => ConfigOperation::Delete,
+            (SET, Some(value)) => ConfigOperation::Set(value),
+            (APPEND, Some(value)) => ConfigOperation::Append(value),
+            (SUBTRACT, Some(value)) => ConfigOperation::Subtract(value),
+            (SET | APPEND | SUBTRACT, None) => {
+                return Err(invalid(format!("the config {name} has no value")));
+            }
+            (other, _) => return Err(invalid(format!("unknown operation {other} on {name}"))),
+        };
+        // No config has a name so long that it is shortened.
+        change = change.with(shorten(key), operation);
     }
-    let index = usize::try_from(id.index.get()).ok()?;
-    let topic = cluster.topic_by_id(&id.topic)?;
-    Some(topic.partitions.get(index)?.replicas.len())
+    Ok(change)
+}
+
+/// Validates the change of one resource, and starts it.
+fn alter(
+    context: &Context,
+    view: &View,
+    resource: &AlterResource,
+    change: ConfigChange,
+    validate_only: bool,
+) -> Result<Altering, TopicFailure> {
+    let target = match view.find(resource.kind, &resource.name)? {
+        Resource::Topic(topic) => return alter_topic(context, view, topic, change, validate_only),
+        Resource::Broker(id) => ConfigResource::Broker(id),
+        Resource::Cluster => ConfigResource::Cluster,
+        Resource::Group(id) => ConfigResource::Group(id.to_owned()),
+        Resource::Logger => {
+            return Err(invalid(
+                "log levels cannot be changed at run time; a node reads them at its start",
+            ));
+        }
+    };
+    let store = view.cluster.configs();
+    if let Err(rejection) = store.changed(&target, store.get(&target).clone(), &change) {
+        let failure = admin_failure(&rejection.into(), Operation::Change);
+        // Kafka reports a bad broker config as an invalid request.
+        let is_group = matches!(target, ConfigResource::Group(_));
+        return Err(if is_group {
+            failure
+        } else {
+            invalid(failure.message)
+        });
+    }
+    Ok(context
+        .broker
+        .alter_configs(target, change, validate_only, DEFAULT_TIMEOUT))
+}
+
+fn alter_topic(
+    context: &Context,
+    view: &View,
+    topic: &TopicInfo,
+    change: ConfigChange,
+    validate_only: bool,
+) -> Result<Altering, TopicFailure> {
+    let (target, current) = (ConfigResource::Topic(topic.id), view.topic(topic));
+    let store = view.cluster.configs();
+    let overrides = store.changed(&target, current.overrides.clone(), &change);
+    let overrides =
+        overrides.map_err(|rejection| admin_failure(&rejection.into(), Operation::Change))?;
+    let new = store.resolve(&overrides, current.default_min_isr);
+    let older = topic_config::below_level_4(&change, &overrides, &new)
+        .filter(|_| !view.cluster.stores_overrides())
+        .and_then(|older| fit(older, &current));
+    let broker = &context.broker;
+    Ok(match older {
+        Some(_) if validate_only => Box::pin(ready(Ok(()))),
+        Some(older) => broker.configure_topic(topic.name.clone(), topic.id, older, DEFAULT_TIMEOUT),
+        None => broker.alter_configs(target, change, validate_only, DEFAULT_TIMEOUT),
+    })
+}
+
+/// Fits a change to the rules below metadata level 4. Values that are already set are accepted,
+/// because some tools always send the whole configuration.
+fn fit(
+    (settings, mut options): (TopicChange, Vec<TopicOption>),
+    current: &TopicView,
+) -> Option<(TopicChange, Vec<TopicOption>)> {
+    if current.config.options.with(&options) == current.config.options {
+        // A cluster below level 3 would reject even options that change nothing.
+        options.clear();
+    }
+    let min_isr = settings
+        .min_isr
+        .filter(|new| *new != current.config.min_isr);
+    min_isr
+        .is_none_or(|new| new <= current.replicas)
+        .then_some((settings, options))
+}
+
+fn respond(
+    call: Call,
+    request: &AlterConfigsRequest,
+    results: Vec<Result<(), TopicFailure>>,
+) -> Result<Reply, EncodeError> {
+    let outcome = Outcome::of(results.iter().any(Result::is_err));
+    // The two APIs have the same response under different types.
+    macro_rules! encode {
+        ($response:ident, $module:ident) => {{
+            let one = |(resource, result): (&AlterResource, Result<(), TopicFailure>)| {
+                let failure = result.err();
+                $module::AlterConfigsResourceResponse::default()
+                    .with_resource_type(resource.kind)
+                    .with_resource_name(resource.name.clone())
+                    .with_error_code(failure.as_ref().map_or(0, |f| f.error.code()))
+                    .with_error_message(failure.map(|f| StrBytes::from_string(f.message)))
+            };
+            let responses = request.resources.iter().zip(results).map(one).collect();
+            Reply::encode(
+                call,
+                &$response::default().with_responses(responses),
+                outcome,
+            )
+        }};
+    }
+    if request.replace {
+        encode!(AlterConfigsResponse, alter_configs_response)
+    } else {
+        encode!(
+            IncrementalAlterConfigsResponse,
+            incremental_alter_configs_response
+        )
+    }
 }

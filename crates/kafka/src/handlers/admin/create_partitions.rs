@@ -5,10 +5,11 @@ use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicR
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::BrokerId;
 
+use super::{creation_code, too_many, topic_timeout};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{MorePartitions, TopicFailure};
-use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
+use crate::handlers::{Context, Outcome, Pending, Reply, within};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{CreatePartitionsRequest, PartitionsRequest};
@@ -26,13 +27,15 @@ pub(in crate::handlers) fn start(
         for topic in &request.topics {
             *repeats.entry(topic.name.clone()).or_default() += 1;
         }
-        let timeout = bounded_timeout(request.timeout_ms);
-        let cluster = context.broker.cluster();
+        let timeout = topic_timeout(request.timeout_ms);
+        let cluster = context.broker.latest_cluster();
         let mut slots = Vec::with_capacity(request.topics.len());
         let mut topics = Vec::new();
         for topic in &request.topics {
             let repeated = repeats.get(&topic.name).is_some_and(|count| *count > 1);
-            slots.push(check(&cluster, topic, repeated).map(|more| topics.push(more)));
+            let checked = too_many(request.topics.len(), "topics")
+                .and_then(|()| check(&cluster, topic, repeated));
+            slots.push(checked.map(|more| topics.push(more)));
         }
         drop(cluster);
         let mut added = if topics.is_empty() {
@@ -58,7 +61,7 @@ pub(in crate::handlers) fn start(
             results.push(match result {
                 Ok(()) => response.with_error_message(None),
                 Err(failure) => response
-                    .with_error_code(failure.error.code())
+                    .with_error_code(creation_code(failure.error, request.timeout_ms))
                     .with_error_message(Some(StrBytes::from_string(failure.message))),
             });
         }

@@ -1,18 +1,25 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::CreateTopicsResponse;
-use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+use kafka_protocol::messages::create_topics_response::{
+    CreatableTopicConfigs, CreatableTopicResult,
+};
 use kafka_protocol::protocol::StrBytes;
-use rivven_coordinator::metadata::{TopicLayout, TopicOptions};
-use rivven_core_types::{BrokerId, InvalidId, LogConfig, TopicName};
+use rivven_coordinator::metadata::{
+    ConfigChange, ConfigResource, Configs, Rejection, TopicLayout, TopicOptions,
+};
+use rivven_core_types::{BrokerId, InvalidId, LogConfig, TopicId, TopicName};
 use uuid::Uuid;
 
+use super::describe_configs::RESOURCE_BYTES;
+use super::{config_entries, creation_code, too_many, topic_timeout};
 use crate::broker::compat::NewTopic;
 use crate::broker::error::BrokerError;
 use crate::broker::error_mapping::{Operation, admin_failure};
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::topic_config;
 use crate::broker::{CreateTopics, CreatedTopic, TopicFailure};
-use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
+use crate::handlers::{Context, Outcome, Pending, Reply, within};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{CreateTopicsRequest, TopicRequest};
@@ -29,74 +36,180 @@ pub(in crate::handlers) fn start(
     let request = CreateTopicsRequest::decode(reader)?;
     let context = context.clone();
     Ok(Box::pin(async move {
-        let mut repeats: BTreeMap<StrBytes, usize> = BTreeMap::new();
+        let cluster = context.broker.latest_cluster();
+        let mut repeats: BTreeMap<&str, usize> = BTreeMap::new();
         for topic in &request.topics {
-            *repeats.entry(topic.name.clone()).or_default() += 1;
+            *repeats.entry(&topic.name).or_default() += 1;
         }
-        let mut slots = Vec::with_capacity(request.topics.len());
-        let (mut topics, mut options) = (Vec::new(), Vec::new());
-        for topic in &request.topics {
-            let repeated = repeats.get(&topic.name).is_some_and(|count| *count > 1);
-            slots.push(check(topic, repeated).map(|(topic, its_options)| {
-                topics.push(topic);
-                options.push(its_options);
-            }));
-        }
-        let timeout = bounded_timeout(request.timeout_ms);
-        let create = CreateTopics {
-            topics,
-            validate_only: request.validate_only,
-            timeout,
+        let read = |topic: &TopicRequest| {
+            too_many(request.topics.len(), "topics")?;
+            if repeats.get(topic.name.as_str()) != Some(&1) {
+                let message = "the topic is named more than once in the request";
+                return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
+            }
+            let checked = check(topic).and_then(|new| with_configs(new, topic, &cluster));
+            // As in Kafka, a taken name is reported before any other fault.
+            checked.map_err(|failure| match cluster.topic(&topic.name) {
+                Some(taken) => refusal(Rejection::TopicExists {
+                    name: taken.name.clone(),
+                }),
+                None => failure,
+            })
         };
-        let mut created = if create.topics.is_empty() {
-            Vec::new()
-        } else {
-            within(
-                timeout,
-                context.broker.create_topics_with_options(create, options),
-            )
-            .await
-            .unwrap_or_default()
-        }
-        .into_iter();
-        let mut failed = false;
-        let mut results = Vec::with_capacity(slots.len());
-        for (topic, slot) in request.topics.into_iter().zip(slots) {
-            let result = slot.and_then(|()| {
-                created
-                    .next()
-                    .unwrap_or_else(|| Err(TopicFailure::timed_out()))
-            });
-            failed |= result.is_err();
-            results.push(respond(topic.name, result));
-        }
-        let response = CreateTopicsResponse::default().with_topics(results);
-        Reply::encode(call, &response, Outcome::of(failed))
+        let checked: Vec<_> = request.topics.iter().map(read).collect();
+        let results = create(&context, &request, checked).await;
+        let (bytes, min_isr) = (
+            results.len() * RESOURCE_BYTES,
+            context.broker.default_min_isr(),
+        );
+        let build = move || {
+            let outcome = Outcome::of(results.iter().any(Result::is_err));
+            let topics = request
+                .topics
+                .into_iter()
+                .zip(results)
+                .map(|(topic, result)| {
+                    let response = CreatableTopicResult::default().with_name(topic.name.into());
+                    match result {
+                        Ok(created) => describe(response, created, &cluster, min_isr),
+                        Err(failure) => response
+                            .with_error_code(creation_code(failure.error, request.timeout_ms))
+                            .with_error_message(Some(StrBytes::from_string(failure.message))),
+                    }
+                });
+            let response = CreateTopicsResponse::default().with_topics(topics.collect());
+            Reply::encode(call, &response, outcome)
+        };
+        context.respond(bytes, build).await
     }))
 }
 
-fn respond(name: StrBytes, result: Result<CreatedTopic, TopicFailure>) -> CreatableTopicResult {
-    let response = CreatableTopicResult::default().with_name(name.into());
-    match result {
-        Ok(topic) => response
-            .with_topic_id(Uuid::from_bytes(*topic.id.as_bytes()))
-            .with_error_message(None)
-            .with_num_partitions(i32::try_from(topic.partitions).unwrap_or(i32::MAX))
-            .with_replication_factor(i16::try_from(topic.replication_factor).unwrap_or(i16::MAX)),
-        Err(failure) => response
-            .with_error_code(failure.error.code())
-            .with_error_message(Some(StrBytes::from_string(failure.message))),
-    }
+/// A topic that has passed the server's checks.
+struct Checked {
+    topic: NewTopic,
+    overrides: Configs,
+    /// Set if `topic` and these options say everything, for a cluster below metadata level 4.
+    options: Option<TopicOptions>,
 }
 
-/// Parses a topic of the request, and runs the checks that do not need the cluster's state.
-fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions), TopicFailure> {
-    if repeated {
-        return Err(TopicFailure::new(
-            BrokerError::InvalidRequest,
-            "the topic is named more than once in the request",
-        ));
+/// Has the broker create the checked topics. Returns each with its overrides, in request order.
+async fn create(
+    context: &Context,
+    request: &CreateTopicsRequest,
+    checked: Vec<Result<Checked, TopicFailure>>,
+) -> Vec<Result<(CreatedTopic, Configs), TopicFailure>> {
+    let timeout = topic_timeout(request.timeout_ms);
+    let empty = || CreateTopics {
+        topics: Vec::new(),
+        validate_only: request.validate_only,
+        timeout,
+    };
+    let (mut older, mut options, mut newer, mut configs) = (empty(), vec![], empty(), vec![]);
+    for checked in checked.iter().flatten() {
+        if let Some(its) = checked.options {
+            older.topics.push(checked.topic.clone());
+            options.push(its);
+        } else {
+            newer.topics.push(checked.topic.clone());
+            configs.push(checked.overrides.clone());
+        }
     }
+    let (mut of_older, mut of_newer) = (Vec::new().into_iter(), Vec::new().into_iter());
+    if !options.is_empty() {
+        let created = context.broker.create_topics_with_options(older, options);
+        of_older = within(timeout, created)
+            .await
+            .unwrap_or_default()
+            .into_iter();
+    }
+    if !configs.is_empty() {
+        let created = context.broker.create_topics_with_configs(newer, configs);
+        of_newer = within(timeout, created)
+            .await
+            .unwrap_or_default()
+            .into_iter();
+    }
+    let result = |checked: Result<Checked, TopicFailure>| {
+        let checked = checked?;
+        let created = if checked.options.is_some() {
+            of_older.next()
+        } else {
+            of_newer.next()
+        };
+        Ok((
+            created.ok_or_else(TopicFailure::timed_out)??,
+            checked.overrides,
+        ))
+    };
+    checked.into_iter().map(result).collect()
+}
+
+fn describe(
+    response: CreatableTopicResult,
+    (topic, overrides): (CreatedTopic, Configs),
+    cluster: &ClusterSnapshot,
+    default_min_isr: u32,
+) -> CreatableTopicResult {
+    let min_isr = default_min_isr.min(topic.replication_factor.into());
+    let entries = config_entries::of_topic(cluster.configs(), &overrides, min_isr);
+    let configs = entries.into_iter().map(|entry| {
+        CreatableTopicConfigs::default()
+            .with_name(entry.name)
+            .with_value(Some(entry.value))
+            .with_config_source(entry.source as i8)
+    });
+    response
+        .with_topic_id(Uuid::from_bytes(*topic.id.as_bytes()))
+        .with_error_message(None)
+        .with_num_partitions(i32::try_from(topic.partitions).unwrap_or(i32::MAX))
+        .with_replication_factor(i16::try_from(topic.replication_factor).unwrap_or(i16::MAX))
+        .with_configs(Some(configs.collect()))
+}
+
+fn refusal(rejection: Rejection) -> TopicFailure {
+    admin_failure(&rejection.into(), Operation::Create)
+}
+
+/// Validates the requested configs, and adds them to `topic`.
+fn with_configs(
+    mut topic: NewTopic,
+    request: &TopicRequest,
+    cluster: &ClusterSnapshot,
+) -> Result<Checked, TopicFailure> {
+    // A config without a value is skipped, so the cluster applies its default.
+    let given = request.configs.iter();
+    let given =
+        given.filter_map(|(key, value)| Some((key.to_string(), value.as_ref()?.to_string())));
+    let (change, store) = (ConfigChange::setting(given.collect()), cluster.configs());
+    let resource = ConfigResource::Topic(TopicId::from_bytes([0; 16]));
+    let overrides = store
+        .changed(&resource, Configs::new(), &change)
+        .map_err(refusal)?;
+    let factor = topic.assignments.first().map(Vec::len);
+    let factor = factor.or_else(|| topic.replication_factor.map(usize::from));
+    let older = topic_config::below_level_4(&change, &overrides, &store.resolve(&overrides, 1))
+        .filter(|_| !cluster.stores_overrides())
+        .filter(|(settings, _)| {
+            settings
+                .min_isr
+                .zip(factor)
+                .is_none_or(|(min, factor)| min as usize <= factor)
+        });
+    let options = older.map(|(settings, options)| {
+        topic.min_isr = settings.min_isr;
+        topic.durability = settings.durability;
+        topic.log = settings.apply_to(LogConfig::default());
+        TopicOptions::default().with(&options)
+    });
+    Ok(Checked {
+        topic,
+        overrides,
+        options,
+    })
+}
+
+/// Parses a topic's name and layout, and runs the checks that do not need the cluster's state.
+fn check(topic: &TopicRequest) -> Result<NewTopic, TopicFailure> {
     let name = TopicName::new(topic.name.as_str()).map_err(|error| {
         let message = match error {
             InvalidId::BadCharacter {
@@ -146,23 +259,12 @@ fn check(topic: &TopicRequest, repeated: bool) -> Result<(NewTopic, TopicOptions
         }
         (None, None)
     };
-    let mut settings = Default::default();
-    for (key, value) in topic.configs.iter().filter(|(_, value)| value.is_some()) {
-        // A config without a value is skipped, so the cluster applies its default.
-        topic_config::set(&mut settings, key, value.as_deref(), 1)
-            .map_err(|message| TopicFailure::new(BrokerError::InvalidConfig, message))?;
-    }
-    let (settings, options) = settings;
-    let new = NewTopic {
-        name,
+    Ok(NewTopic {
         partitions,
         replication_factor,
         assignments,
-        min_isr: settings.min_isr,
-        durability: settings.durability,
-        log: settings.apply_to(LogConfig::default()),
-    };
-    Ok((new, TopicOptions::default().with(&options)))
+        ..NewTopic::with_defaults(name)
+    })
 }
 
 /// Parses a count. [`DEFAULT`] gives `None`, and any other negative value gives `error`.

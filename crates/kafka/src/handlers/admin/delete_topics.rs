@@ -5,10 +5,11 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::{BoxFuture, TopicId, TopicName};
 use uuid::Uuid;
 
+use super::{too_many, topic_timeout};
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
-use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
+use crate::handlers::{Context, Outcome, Pending, Reply, all_within};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{DeleteTopic, DeleteTopicsRequest};
@@ -25,13 +26,14 @@ pub(in crate::handlers) fn start(
     let request = DeleteTopicsRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
-        let timeout = bounded_timeout(request.timeout_ms);
+        let timeout = topic_timeout(request.timeout_ms);
         // Use the latest metadata, because a topic that was just recreated has a new id.
         let cluster = context.broker.latest_cluster();
         let mut deletions: Vec<BoxFuture<'static, Result<(), Refused>>> = Vec::new();
         let mut named = Vec::with_capacity(request.topics.len());
+        let allowed = too_many(request.topics.len(), "topics").map_err(refused);
         for topic in request.topics {
-            let found = find(&cluster, &topic);
+            let found = allowed.clone().and_then(|()| find(&cluster, &topic));
             let (name, id) = match &found {
                 Ok((name, id)) => (Some(name.to_string()), *id.as_bytes()),
                 Err(_) => (topic.name.map(|n| n.to_string()), topic.id),

@@ -1,23 +1,26 @@
+//! DescribeConfigs.
+
 use kafka_protocol::messages::DescribeConfigsResponse;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::Configs;
 
-use super::alter_configs::{BROKER, TOPIC};
+use super::config_entries::{self, Entry, Synonym};
+use super::config_resources::{Resource, View};
+use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
-use crate::broker::topic_config::{self, ConfigEntry};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{DescribeConfigsRequest, DescribeResource};
-use crate::quote::Quoted;
 
-/// The config sources, with the numbering of DescribeConfigs.
-const DYNAMIC_TOPIC_CONFIG: i8 = 1;
-const DEFAULT_CONFIG: i8 = 5;
-/// Approximate size of one topic's configs in a response, in bytes.
-const RESOURCE_BYTES: usize = 2_048;
+/// Approximate size of one resource's configs in a response, in bytes.
+pub(super) const RESOURCE_BYTES: usize = 4_096;
+/// Maximum memory of a response while it is built, in bytes. It holds all configs of more than
+/// 10,000 topics. Further resources get an error.
+const MAX_RESPONSE_BYTES: usize = 192 << 20;
 
 pub(in crate::handlers) fn start(
     context: &Context,
@@ -28,11 +31,36 @@ pub(in crate::handlers) fn start(
     let (context, bytes) = (context.clone(), request.resources.len() * RESOURCE_BYTES);
     let builder = context.clone();
     let build = move || {
-        let results: Vec<_> = request
-            .resources
-            .iter()
-            .map(|resource| describe(&builder, &request, resource))
-            .collect();
+        let (view, node) = (
+            View::new(&builder),
+            config_entries::static_configs(&builder),
+        );
+        let mut used = 0;
+        let describe = |resource: &DescribeResource| {
+            let result = DescribeConfigsResult::default()
+                .with_resource_type(resource.kind)
+                .with_resource_name(resource.name.clone());
+            let entries = if used < MAX_RESPONSE_BYTES {
+                entries(&view, &node, resource)
+            } else {
+                let message = "the response is full; describe fewer resources per request";
+                Err(TopicFailure::new(BrokerError::PolicyViolation, message))
+            };
+            match entries {
+                Ok(entries) => {
+                    let configs: Vec<_> = entries
+                        .into_iter()
+                        .map(|entry| respond(&request, entry))
+                        .collect();
+                    used += configs.iter().map(memory).sum::<usize>();
+                    result.with_error_message(None).with_configs(configs)
+                }
+                Err(failure) => result
+                    .with_error_code(failure.error.code())
+                    .with_error_message(Some(StrBytes::from_string(failure.message))),
+            }
+        };
+        let results: Vec<_> = request.resources.iter().map(describe).collect();
         let failed = results.iter().any(|result| result.error_code != 0);
         let response = DescribeConfigsResponse::default().with_results(results);
         Reply::encode(call, &response, Outcome::of(failed))
@@ -40,72 +68,64 @@ pub(in crate::handlers) fn start(
     Ok(Box::pin(async move { context.respond(bytes, build).await }))
 }
 
-fn describe(
-    context: &Context,
-    request: &DescribeConfigsRequest,
+fn entries(
+    view: &View,
+    node: &Configs,
     resource: &DescribeResource,
-) -> DescribeConfigsResult {
-    let result = DescribeConfigsResult::default()
-        .with_resource_type(resource.kind)
-        .with_resource_name(resource.name.clone());
-    let refused = |error: BrokerError, message: String| {
-        result
-            .clone()
-            .with_error_code(error.code())
-            .with_error_message(Some(StrBytes::from_string(message)))
+) -> Result<Vec<Entry>, TopicFailure> {
+    let store = view.cluster.configs();
+    let mut entries = match view.find(resource.kind, &resource.name)? {
+        Resource::Topic(topic) => {
+            let topic = view.topic(topic);
+            config_entries::of_topic(store, &topic.overrides, topic.default_min_isr)
+        }
+        Resource::Broker(id) => {
+            if let Some(own) = node.get("node.id").filter(|own| **own != id.to_string()) {
+                let message = format!("this is broker {own}; ask broker {id} for its configs");
+                return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
+            }
+            config_entries::of_broker(store, id, node, view.default_min_isr)
+        }
+        Resource::Cluster => config_entries::of_cluster(store),
+        Resource::Logger => config_entries::of_logger(),
+        Resource::Group(id) => config_entries::of_group(store, id, node),
     };
-    if resource.kind == BROKER {
-        // A broker is configured only by its configuration file, so it reports no configs.
-        return result.with_error_message(None);
+    // As in Kafka, an empty list asks for all keys.
+    if let Some(keys) = resource.keys.as_ref().filter(|keys| !keys.is_empty()) {
+        entries.retain(|entry| keys.contains(&entry.name));
+        entries.shrink_to_fit();
     }
-    if resource.kind != TOPIC {
-        let message = format!("resources of type {} have no configuration", resource.kind);
-        return refused(BrokerError::InvalidRequest, message);
-    }
-    let cluster = context.broker.cluster();
-    let Some(topic) = cluster.topic(&resource.name) else {
-        let message = format!("there is no topic {}", Quoted(resource.name.as_str()));
-        return refused(BrokerError::UnknownPartition, message);
-    };
-    let wanted = |entry: &ConfigEntry| {
-        let keys = resource.keys.as_ref();
-        keys.is_none_or(|keys| keys.iter().any(|key| key.as_str() == entry.name))
-    };
-    let mut entries = topic_config::describe(&topic.settings, context.broker.default_min_isr());
-    entries.extend(topic_config::describe_options(
-        &cluster.topic_options(&topic.id),
-    ));
-    let configs = entries.into_iter().filter(wanted);
-    result
-        .with_error_message(None)
-        .with_configs(configs.map(|entry| respond(request, entry)).collect())
+    Ok(entries)
 }
 
-fn respond(request: &DescribeConfigsRequest, entry: ConfigEntry) -> DescribeConfigsResourceResult {
-    let source = if entry.is_default {
-        DEFAULT_CONFIG
-    } else {
-        DYNAMIC_TOPIC_CONFIG
+fn respond(request: &DescribeConfigsRequest, entry: Entry) -> DescribeConfigsResourceResult {
+    let synonym = |synonym: Synonym| {
+        DescribeConfigsSynonym::default()
+            .with_name(synonym.name)
+            .with_value(Some(synonym.value))
+            .with_source(synonym.source as i8)
     };
-    let name = StrBytes::from_static_str(entry.name);
-    let value = Some(StrBytes::from_string(entry.value));
+    let synonyms = request
+        .include_synonyms
+        .then(|| entry.synonyms.into_iter().map(synonym).collect());
     let documentation = StrBytes::from_static_str(entry.documentation);
-    let synonym = DescribeConfigsSynonym::default()
-        .with_name(name.clone())
-        .with_value(value.clone())
-        .with_source(source);
     DescribeConfigsResourceResult::default()
-        .with_name(name)
-        .with_value(value)
+        .with_name(entry.name)
+        .with_value(Some(entry.value))
         .with_read_only(entry.read_only)
-        .with_config_source(source)
-        .with_synonyms(
-            request
-                .include_synonyms
-                .then_some(synonym)
-                .into_iter()
-                .collect(),
-        )
+        .with_config_source(entry.source as i8)
+        .with_synonyms(synonyms.unwrap_or_default())
         .with_config_type(entry.value_type as i8)
         .with_documentation(request.include_documentation.then_some(documentation))
+}
+
+/// The approximate memory of a described config, in bytes.
+fn memory(config: &DescribeConfigsResourceResult) -> usize {
+    let length = |text: &Option<StrBytes>| text.as_ref().map_or(0, |text| text.len());
+    let synonyms = config.synonyms.iter();
+    let synonyms = synonyms.map(|synonym| size_of_val(synonym) + length(&synonym.value));
+    size_of_val(config)
+        + length(&config.value)
+        + length(&config.documentation)
+        + synonyms.sum::<usize>()
 }

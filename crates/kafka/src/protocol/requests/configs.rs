@@ -1,8 +1,8 @@
-//! DescribeConfigs and IncrementalAlterConfigs.
+//! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources.
 
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_CONFIGS, MAX_TOPICS};
+use super::{MAX_CONFIGS, MAX_NAMED};
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// A resource whose configs are requested. Without keys, all of them are.
@@ -23,7 +23,7 @@ pub(crate) struct DescribeConfigsRequest {
 
 impl DescribeConfigsRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let resources = reader.array("resources", MAX_TOPICS, 3, |reader| {
+        let resources = reader.array("resources", MAX_NAMED, 3, |reader| {
             let kind = reader.i8("resource type")?;
             let name = reader.string("resource name")?;
             let keys = reader.nullable_array("configuration keys", MAX_CONFIGS, 1, |reader| {
@@ -55,21 +55,23 @@ pub(crate) struct AlterResource {
     pub(crate) changes: Vec<ConfigChange>,
 }
 
-/// IncrementalAlterConfigs (KIP-339).
+/// AlterConfigs, or IncrementalAlterConfigs (KIP-339).
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct IncrementalAlterConfigsRequest {
+pub(crate) struct AlterConfigsRequest {
     pub(crate) resources: Vec<AlterResource>,
     pub(crate) validate_only: bool,
+    /// Whether this is AlterConfigs, which sets the given configs and removes all others.
+    pub(crate) replace: bool,
 }
 
-impl IncrementalAlterConfigsRequest {
-    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let resources = reader.array("resources", MAX_TOPICS, 3, |reader| {
+impl AlterConfigsRequest {
+    pub(crate) fn decode(reader: &mut Reader, replace: bool) -> Result<Self, DecodeError> {
+        let resources = reader.array("resources", MAX_NAMED, 3, |reader| {
             let kind = reader.i8("resource type")?;
             let name = reader.string("resource name")?;
-            let changes = reader.array("configurations", MAX_CONFIGS, 3, |reader| {
+            let changes = reader.array("configurations", MAX_CONFIGS, 2, |reader| {
                 let key = reader.string("configuration key")?;
-                let operation = reader.i8("operation")?;
+                let operation = if replace { 0 } else { reader.i8("operation")? };
                 let value = reader.nullable_string("configuration value")?;
                 reader.skip_tags()?;
                 Ok((key, operation, value))
@@ -87,6 +89,28 @@ impl IncrementalAlterConfigsRequest {
         Ok(Self {
             resources,
             validate_only,
+            replace,
         })
+    }
+}
+
+/// ListConfigResources (KIP-1142).
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ListConfigResourcesRequest {
+    /// The resource types; empty for all.
+    pub(crate) kinds: Vec<i8>,
+}
+
+impl ListConfigResourcesRequest {
+    pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+        let mut kinds = Vec::new();
+        if version >= 1 {
+            kinds = reader.array("resource types", MAX_CONFIGS, 1, |reader| {
+                reader.i8("resource type")
+            })?;
+        }
+        reader.skip_tags()?;
+        reader.finish()?;
+        Ok(Self { kinds })
     }
 }

@@ -1,7 +1,7 @@
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::limits::MAX_BROKERS;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::{MAX_NAMED, MAX_PARTITIONS};
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One topic to add partitions to.
@@ -24,7 +24,7 @@ pub(crate) struct CreatePartitionsRequest {
 
 impl CreatePartitionsRequest {
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let topics = reader.array("topics", MAX_TOPICS, 6, |reader| {
+        let topics = reader.array("topics", MAX_NAMED, 6, |reader| {
             let name = reader.string("topic name")?;
             let count = reader.i32("count")?;
             let assignments =

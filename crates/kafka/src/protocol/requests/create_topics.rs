@@ -1,7 +1,7 @@
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::limits::MAX_BROKERS;
 
-use super::{MAX_CONFIGS, MAX_PARTITIONS, MAX_TOPICS};
+use super::{MAX_CONFIGS, MAX_NAMED, MAX_PARTITIONS};
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One topic to be created.
@@ -25,7 +25,7 @@ pub(crate) struct CreateTopicsRequest {
 
 impl CreateTopicsRequest {
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let topics = reader.array("topics", MAX_TOPICS, 10, topic)?;
+        let topics = reader.array("topics", MAX_NAMED, 10, topic)?;
         let timeout_ms = reader.i32("timeout_ms")?;
         let validate_only = reader.bool("validate_only")?;
         reader.skip_tags()?;

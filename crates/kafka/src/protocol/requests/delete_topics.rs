@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::MAX_TOPICS;
+use super::MAX_NAMED;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// A topic to be deleted, by its name or, from version 6 on, by its id.
@@ -20,14 +20,14 @@ pub(crate) struct DeleteTopicsRequest {
 impl DeleteTopicsRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let topics = if version >= 6 {
-            reader.array("topics", MAX_TOPICS, 18, |reader| {
+            reader.array("topics", MAX_NAMED, 18, |reader| {
                 let name = reader.nullable_string("topic name")?;
                 let id = reader.uuid("topic id")?;
                 reader.skip_tags()?;
                 Ok(DeleteTopic { name, id })
             })?
         } else {
-            reader.array("topic names", MAX_TOPICS, 1, |reader| {
+            reader.array("topic names", MAX_NAMED, 1, |reader| {
                 let name = Some(reader.string("topic name")?);
                 Ok(DeleteTopic { name, id: [0; 16] })
             })?
