@@ -62,7 +62,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 9] = [
+const BENCHES: [Bench; 10] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -109,6 +109,15 @@ const BENCHES: [Bench; 9] = [
         subject: "rivven-consumer-groups",
         package: "rivven-consumer-groups",
         target: Target::Bench("groups"),
+        features: &[],
+        peer: Peer::None,
+    },
+    Bench {
+        name: "compaction",
+        about: "log compaction on one core against a plain copy, and the memory of 10 million keys",
+        subject: "rivven-segment-log",
+        package: "rivven-segment-log",
+        target: Target::Bench("compaction"),
         features: &[],
         peer: Peer::None,
     },

@@ -239,3 +239,19 @@ async fn writes_wait_for_no_quota_of_the_follower_while_the_controller_is_cut_of
 {
     joins_without_controller(&follower_quota(SLOW)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rate_can_be_set_and_removed_at_run_time() {
+    for (id, leader, follower) in [(1, Some(SLOW), None), (3, None, Some(SLOW))] {
+        let config = ReplicationConfig {
+            fetch_max_bytes: BATCH_BYTES,
+            ..config()
+        };
+        let (cluster, _) = one_behind(&config, FEW).await;
+        cluster.node(id).set_throttles(leader, follower);
+        let throttled = tokio::time::timeout(2 * SOON, rejoin(&cluster)).await;
+        assert!(throttled.is_err(), "broker {id}");
+        cluster.node(id).set_throttles(None, None);
+        assert!(rejoin(&cluster).await < SOON, "broker {id}");
+    }
+}
