@@ -8,6 +8,7 @@ use rivven_coordinator::consumer_groups::GroupsStateMachine;
 use rivven_core_types::test_util::{MemVfs, SeededEntropy};
 use rivven_core_types::{
     CommittedEntry, Lane, LogIndex, MonoTime, Rng, StateMachine, Term, split_batches,
+    split_stored_batches,
 };
 use rivven_metadata::{Command, LevelCommand, LevelRange, MetadataStateMachine};
 use rivven_swim::{Detector, DropReason, Event, Input, Output};
@@ -362,7 +363,9 @@ fn repair_checksum(rng: &mut Rng, input: &mut [u8]) {
 }
 
 fn batch(input: &[u8]) -> bool {
-    let Ok(batches) = split_batches(Bytes::copy_from_slice(input)) else {
+    let as_produced = split_batches(Bytes::copy_from_slice(input));
+    let Ok(batches) = split_stored_batches(Bytes::copy_from_slice(input)) else {
+        assert!(as_produced.is_err(), "a producer's batch that no log reads");
         return false;
     };
     for batch in &batches {

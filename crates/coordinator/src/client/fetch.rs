@@ -178,7 +178,7 @@ pub(super) fn decode(
     let first = from.get();
     while !bytes.is_empty() && *budget > 0 {
         let mut next_offset = first.saturating_add(1);
-        let batch = RecordBatch::split_from(&mut bytes).map_err(|e| e.to_string());
+        let batch = RecordBatch::split_stored(&mut bytes).map_err(|e| e.to_string());
         let decoded = batch.and_then(|batch| {
             let end = batch.header().end_offset();
             next_offset = end.ok_or("the batch has invalid offsets")?.get();
