@@ -5,7 +5,7 @@
 //! request over the cluster transport. A retriable failure is retried until the call's deadline.
 
 #[cfg(any(test, feature = "record-codecs"))]
-mod codecs;
+pub(crate) mod codecs;
 mod consumer;
 mod error;
 mod fetch;

@@ -15,6 +15,7 @@ use rivven_isr::{
 };
 use rivven_metadata::{ClusterState, Command, CommandResult, Rejection};
 
+use super::dynamic_configs::DynamicConfigs;
 use crate::error::CoordinatorError;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
@@ -128,9 +129,12 @@ pub(crate) async fn feed(
             let earlier = applied.as_ref().map(|(_, state)| state.as_ref());
             report_unclean_elections(&update, earlier);
             let given: Vec<PartitionId> = update.changed.iter().map(|record| record.id).collect();
+            let configs = DynamicConfigs::of(&update, &current, earlier);
+            configs.before_update(&replication);
             let started = tokio::time::Instant::now();
             match replication.apply(update).await {
                 Ok(()) => {
+                    configs.after_update(&replication);
                     for id in &given {
                         deferred.remove(id);
                     }
@@ -208,7 +212,7 @@ fn everything(
 /// Builds the update with the changes since `earlier`. New partitions first go into the backlog
 /// `deferred`, from which each update takes at most `NEW_PARTITIONS_PER_STEP`. The caller removes
 /// them from the backlog once the update is applied.
-fn changes(
+pub(super) fn changes(
     local: LocalBroker,
     earlier: &ClusterState,
     state: &ClusterState,

@@ -69,6 +69,8 @@ impl Replicas {
         };
         let config = context.config.replication.clone();
         let manager = ReplicationManager::with_ports(broker, config, ports);
+        #[cfg(any(test, feature = "record-codecs"))]
+        crate::client::codecs::give_to_cleaner(&manager);
         drop(self.manager.set(manager.clone()));
         let feed = metadata_feed::feed(
             context.state.clone(),
