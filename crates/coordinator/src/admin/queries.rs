@@ -157,9 +157,11 @@ impl ClusterCoordinator {
         let new_partitions = match &command {
             Command::CreateTopic { replicas, .. }
             | Command::Place(PlacementCommand::AddPartitions { replicas, .. }) => replicas.len(),
-            Command::CreateTopicWithOptions(topic, _) => topic.replicas.len(),
+            Command::CreateTopicWithOptions(topic, _)
+            | Command::CreateTopicWithConfigs(topic, _) => topic.replicas.len(),
             Command::DeleteTopic { .. }
             | Command::AlterTopic { .. }
+            | Command::AlterConfigs { .. }
             | Command::Topic { .. }
             | Command::Place(_)
             | Command::ElectUnclean { .. } => 0,

@@ -338,6 +338,8 @@ fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Re
         }
         Command::CreateTopic { .. }
         | Command::CreateTopicWithOptions(..)
+        | Command::CreateTopicWithConfigs(..)
+        | Command::AlterConfigs { .. }
         | Command::DeleteTopic { .. }
         | Command::RemoveBroker { .. }
         | Command::AlterTopic { .. }
