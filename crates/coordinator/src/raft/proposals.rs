@@ -360,7 +360,9 @@ mod tests {
     use super::*;
     use crate::tests::builds::{Builds, registration};
     use rivven_core_types::{BrokerId, ClusterId, Incarnation, NodeEpoch};
-    use rivven_metadata::{MetadataLevel, TopicAction, TopicOption, TopicSpec};
+    use rivven_metadata::{
+        ConfigChange, ConfigResource, MetadataLevel, TopicAction, TopicOption, TopicSpec,
+    };
 
     fn peer() -> PeerIdentity {
         PeerIdentity {
@@ -400,7 +402,19 @@ mod tests {
         };
         let create = TopicSpec::new("t".parse().unwrap(), vec![vec![broker]]);
         let create = create.into_command(vec![TopicOption::TimestampAfterMaxMs(Some(1))]);
-        assert_eq!(authorize(&peer(), &create, &state), Ok(()));
+        let topic = TopicSpec::new("u".parse().unwrap(), vec![vec![broker]]);
+        let alter = Command::AlterConfigs {
+            resource: ConfigResource::Cluster,
+            change: ConfigChange::default(),
+            default_min_isr: 1,
+        };
+        for command in [
+            create,
+            Command::CreateTopicWithConfigs(topic, [].into()),
+            alter,
+        ] {
+            assert_eq!(authorize(&peer(), &command, &state), Ok(()));
+        }
         for command in [delete, register("node-2")] {
             assert!(admit(&peer(), &command.encode().unwrap(), &state).is_ok());
         }
