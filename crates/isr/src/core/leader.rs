@@ -76,6 +76,9 @@ impl PartitionReplica {
     /// A fetch whose `session_epoch` is not above the highest one seen from this follower is
     /// served, but its progress is ignored. A later fetch has superseded it, so its position may be
     /// stale.
+    ///
+    /// Do not compact logs that are replicated through this method. It lacks the follower's
+    /// tombstone horizon, which `ReplicationManager` sends along.
     pub fn replica_fetch(
         &mut self,
         now: MonoTime,

@@ -7,14 +7,14 @@ use std::io;
 
 use rivven_core_types::{
     CleanableRange, Cleaning, CleaningProgress, CleaningRequest, CompactionState, LogError, Offset,
-    ReplicaLog, UnixMillis,
+    OpenMode, ReplicaLog, UnixMillis, Vfs,
 };
 
 use self::job::{Input, Job, Layout, Outcome};
 use super::{SegmentLog, checkpoint};
 use crate::segment::Segment;
 use crate::segment::age::{is_implausible, is_older};
-use crate::segment::swap::Swap;
+use crate::segment::swap::{self, Swap};
 use crate::state_files::compaction;
 
 /// A cleaning that is due.
@@ -224,7 +224,7 @@ impl SegmentLog {
             // Retention has deleted some of the segments.
             return Ok(CleaningProgress::Outdated);
         }
-        if let Err(error) = self.prepare_swap(job.cleaning.horizon()) {
+        if let Err(error) = self.prepare_swap(&cleaned, job.cleaning.horizon()) {
             // A failed sync of the log's own files is a failure of the log.
             self.check_writable()?;
             return Ok(CleaningProgress::Failed(error.to_string()));
@@ -251,7 +251,13 @@ impl SegmentLog {
     }
 
     /// The steps before a swap. Their failure leaves the log as it was.
-    fn prepare_swap(&mut self, horizon: Offset) -> io::Result<()> {
+    fn prepare_swap(&mut self, cleaned: &Segment, horizon: Offset) -> io::Result<()> {
+        let path = swap::temporary_path(self.dir.path(), cleaned.base);
+        let length = |vfs: &dyn Vfs| vfs.open(&path, OpenMode::Read)?.len();
+        if self.dir.files().with_descriptors(length)? != cleaned.length {
+            let text = format!("{} has changed since it was written", path.display());
+            return Err(io::Error::other(text));
+        }
         // Journal entries name byte positions in the old files.
         self.flusher.leave_journal(&self.dir)?;
         self.update_compaction(|state| state.raise_horizon(horizon))

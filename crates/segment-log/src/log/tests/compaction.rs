@@ -2,7 +2,7 @@
 
 use rivven_core_types::test_util::DiskFault;
 use rivven_core_types::{
-    CleaningProgress, Durability, LogConfig, LogStore, UnixMillis, split_stored_batches,
+    CleaningProgress, Durability, LogConfig, LogStore, OpenMode, UnixMillis, split_stored_batches,
 };
 
 use crate::tests::compaction::{keyed, request, rows};
@@ -164,4 +164,28 @@ fn a_copy_of_a_compacted_log_may_start_inside_a_gap() {
     let batches = split_stored_batches(everything(&log).into()).unwrap();
     copy.append_replicated_batches(&batches).unwrap();
     assert_eq!(offsets(&open(&vfs.restart_process()).0), [7, 8]);
+}
+
+#[test]
+fn a_cleaned_file_that_has_shrunk_replaces_nothing() {
+    let vfs = MemVfs::new();
+    let mut log = log_of(&vfs, &[1; 5]);
+    let mut job = log.begin_cleaning(&request(&log, 200)).unwrap();
+    while job.step(100).is_some() {}
+    let cleaned = vfs.open(&file("00000000000000000000.tmp"), OpenMode::ReadWrite);
+    cleaned.unwrap().set_len(61).unwrap();
+    let progress = log.install_cleaned(&mut *job, UnixMillis(200)).unwrap();
+    assert!(matches!(progress, CleaningProgress::Failed(_)));
+    assert_eq!(offsets(&log), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn a_cleaning_continues_after_retention_has_deleted_its_first_segment() {
+    let mut log = log_of(&MemVfs::new(), &[1; 13]);
+    let mut job = log.begin_cleaning(&request(&log, 200)).unwrap();
+    log.trim_start(o(4)).unwrap();
+    while job.step(100).is_some()
+        || log.install_cleaned(&mut *job, UnixMillis(0)).unwrap() == CleaningProgress::Running
+    {}
+    assert_eq!((offsets(&log), log.cleaned_to()), (vec![11, 12], o(12)));
 }
