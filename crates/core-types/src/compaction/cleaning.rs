@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::key_map::KeyMap;
+use super::key_map::{KeyHash, KeyMap};
 use super::{CleaningProgress, CleaningRequest, CompactionState};
 use crate::batch::{BatchHeader, Compression, Record, RecordBatch};
 use crate::cluster::epochs::Offset;
@@ -14,6 +14,8 @@ use crate::limits::MAX_LARGE_BATCH_BYTES;
 
 /// Maximum size of a batch's decompressed records, in bytes.
 const MAX_PLAIN_BYTES: usize = 4 * MAX_LARGE_BATCH_BYTES;
+/// The number of keys whose slots in the key map are loaded together.
+const PREFETCHED_KEYS: usize = 64;
 
 /// The decisions of one cleaning.
 ///
@@ -109,22 +111,36 @@ impl Cleaning {
         {
             let _earlier = self.last_batches.insert(id, base);
         }
-        // A record that a consumer cannot read must not supersede one that it can.
-        let plain = self.plain(batch).filter(|_| !header.is_control());
-        let Some(plain) = plain.filter(|plain| batch.records_of(plain).verify().is_ok()) else {
-            return true;
-        };
-        for record in batch.records_of(&plain).flatten() {
-            if let Some(key) = record.key
-                && record.offset >= self.dirty_from.get()
-                && !self.keys.insert(key, record.offset)
-            {
-                self.end = Offset::new(record.offset).unwrap_or(self.dirty_from);
-                self.is_full = true;
-                return false;
+        for group in self
+            .dirty_keys(batch)
+            .unwrap_or_default()
+            .chunks(PREFETCHED_KEYS)
+        {
+            self.keys.prefetch(group.iter().map(|(hash, _)| *hash));
+            for &(hash, offset) in group {
+                if !self.keys.insert(hash, offset) {
+                    self.end = Offset::new(offset).unwrap_or(self.dirty_from);
+                    self.is_full = true;
+                    return false;
+                }
             }
         }
         true
+    }
+
+    /// The keys and offsets of a batch's dirty records. `None` if any record is unreadable: one that
+    /// a consumer cannot read must not supersede one that it can.
+    fn dirty_keys(&self, batch: &RecordBatch) -> Option<Vec<(KeyHash, i64)>> {
+        let plain = self.plain(batch).filter(|_| !batch.header().is_control())?;
+        let mut keys = Vec::with_capacity(PREFETCHED_KEYS);
+        for record in batch.records_of(&plain) {
+            let record = record.ok()?;
+            let key = record
+                .key
+                .filter(|_| record.offset >= self.dirty_from.get());
+            keys.extend(key.map(|key| (self.keys.hash(key), record.offset)));
+        }
+        Some(keys)
     }
 
     /// Adds what remains of `batch` to `out`. A removed batch appears later, as part of a gap.
@@ -156,12 +172,25 @@ impl Cleaning {
         let mut records = batch.records_of(&plain);
         let (mut count, mut max_timestamp) = (0, i64::MIN);
         self.kept.clear();
-        while let Some((record, encoded)) = records.next_encoded() {
-            let record = record.ok()?;
-            if self.keeps(&record) {
-                self.kept.extend_from_slice(encoded);
-                count += 1;
-                max_timestamp = max_timestamp.max(record.timestamp);
+        let mut group = Vec::with_capacity(PREFETCHED_KEYS);
+        loop {
+            while group.len() < PREFETCHED_KEYS
+                && let Some((record, encoded)) = records.next_encoded()
+            {
+                let record = record.ok()?;
+                group.push((record.key.map(|key| self.keys.hash(key)), record, encoded));
+            }
+            if group.is_empty() {
+                break;
+            }
+            self.keys
+                .prefetch(group.iter().filter_map(|(hash, ..)| *hash));
+            for (hash, record, encoded) in group.drain(..) {
+                if self.keeps(hash, &record) {
+                    self.kept.extend_from_slice(encoded);
+                    count += 1;
+                    max_timestamp = max_timestamp.max(record.timestamp);
+                }
             }
         }
         match header.compression() {
@@ -175,8 +204,8 @@ impl Cleaning {
         }
     }
 
-    fn keeps(&mut self, record: &Record<'_>) -> bool {
-        let Some(key) = record.key.filter(|_| record.offset < self.end.get()) else {
+    fn keeps(&mut self, key: Option<KeyHash>, record: &Record<'_>) -> bool {
+        let Some(key) = key.filter(|_| record.offset < self.end.get()) else {
             return true;
         };
         if self.keys.latest(key).is_some_and(|at| at > record.offset) {

@@ -5,7 +5,10 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// Four words of hash, and the offset's distance from the map's first offset plus 1. That is 0 in
+/// What stands for a key.
+pub(super) type KeyHash = [u32; 4];
+
+/// A [`KeyHash`], and the offset's distance from the map's first offset plus 1. That is 0 in
 /// a free slot.
 type Slot = [u32; 5];
 
@@ -33,22 +36,37 @@ impl KeyMap {
         }
     }
 
-    /// Returns the key's hash, and the index of its slot or of the free slot where it belongs.
-    fn find(&self, key: &[u8]) -> ([u32; 4], usize) {
+    pub(super) fn hash(&self, key: &[u8]) -> KeyHash {
         let mut hasher = self.secret.build_hasher();
         // The length keeps one key's second input from being another key's first.
         hasher.write_usize(key.len());
         hasher.write(key);
         let low = hasher.finish();
         hasher.write_u8(0);
-        let words = [low, low >> 32, hasher.finish(), hasher.finish() >> 32];
-        let hash = words.map(|word| (word & 0xffff_ffff) as u32);
-        let scaled = (u128::from(low) * self.slots.len() as u128) >> 64;
-        let mut index = usize::try_from(scaled).unwrap_or(0);
+        let high = hasher.finish();
+        [low, low >> 32, high, high >> 32].map(|word| (word & 0xffff_ffff) as u32)
+    }
+
+    /// The slot at which the search for `hash` starts.
+    fn home(&self, hash: KeyHash) -> usize {
+        let word = u128::from(hash[1]) << 32 | u128::from(hash[0]);
+        usize::try_from((word * self.slots.len() as u128) >> 64).unwrap_or(0)
+    }
+
+    /// Loads the slots of several keys into the processor's cache. Nearly every access to the map
+    /// is a cache miss, and these independent loads overlap, whereas searches would not.
+    pub(super) fn prefetch(&self, hashes: impl Iterator<Item = KeyHash>) {
+        let loaded = hashes.fold(0, |sum, hash| sum ^ self.slots[self.home(hash)][4]);
+        std::hint::black_box(loaded);
+    }
+
+    /// The index of the key's slot, or of the free slot where it belongs.
+    fn find(&self, hash: KeyHash) -> usize {
+        let mut index = self.home(hash);
         loop {
             let [a, b, c, d, distance] = self.slots[index];
             if distance == 0 || [a, b, c, d] == hash {
-                return (hash, index);
+                return index;
             }
             index += 1;
             if index == self.slots.len() {
@@ -57,14 +75,14 @@ impl KeyMap {
         }
     }
 
-    /// Records that `key` occurs at `offset`. Offsets must increase. Returns `false` if the map is
+    /// Records that a key occurs at `offset`. Offsets must increase. Returns `false` if the map is
     /// full, or the offset is too far from the first.
-    pub(super) fn insert(&mut self, key: &[u8], offset: i64) -> bool {
+    pub(super) fn insert(&mut self, hash: KeyHash, offset: i64) -> bool {
         let first = *self.first.get_or_insert(offset);
         let Ok(distance) = u32::try_from(offset - first + 1) else {
             return false;
         };
-        let ([a, b, c, d], index) = self.find(key);
+        let ([a, b, c, d], index) = (hash, self.find(hash));
         if self.slots[index][4] == 0 {
             let Some(free) = self.free.checked_sub(1) else {
                 return false;
@@ -75,10 +93,10 @@ impl KeyMap {
         true
     }
 
-    /// The last offset that was inserted for `key`.
-    pub(super) fn latest(&self, key: &[u8]) -> Option<i64> {
+    /// The last offset that was inserted for a key.
+    pub(super) fn latest(&self, hash: KeyHash) -> Option<i64> {
         let first = self.first?;
-        let distance = self.slots[self.find(key).1][4].checked_sub(1)?;
+        let distance = self.slots[self.find(hash)][4].checked_sub(1)?;
         Some(first + i64::from(distance))
     }
 }

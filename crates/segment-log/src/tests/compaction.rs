@@ -115,9 +115,10 @@ impl World {
             let result = if is_done { Ok(()) } else { ticket.job.run() };
             let finished = self.log.finish_flush(ticket.end, ticket.generation, result);
             finished.unwrap();
-        }
-        if let Some(job) = self.logs.journal_job(false) {
-            job().unwrap();
+            // Only create the journal or make space in it, so that cleanings meet its entries.
+            if !is_done && let Some(job) = self.logs.journal_job(false) {
+                job().unwrap();
+            }
         }
         self.committed = self.log.durable_end();
     }

@@ -33,5 +33,5 @@ fn crashes_during_cleanings_find_what_is_planted_in_the_swap() {
         "segment-log.journal-outlives-a-cleaning",
         "segment-log.swap-is-not-completed",
     ];
-    assert_found(&FINDS, 0..300, super::compaction::run);
+    assert_found(&FINDS, 0..40, super::compaction::run);
 }

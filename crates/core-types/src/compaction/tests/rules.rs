@@ -205,3 +205,10 @@ fn only_the_last_batches_of_live_producers_keep_their_headers() {
     let gap = (-1, -1);
     assert_eq!(producers, [gap, (1, 1), gap, (2, 1), gap, (4, 0)]);
 }
+
+#[test]
+fn a_batch_of_hundreds_of_records_is_filtered_to_its_end() {
+    let mut log = Log::of(&format!("x{}y", "ab".repeat(100)));
+    log.clean(&log.request(0));
+    assert_eq!(log.text(), format!("x{}aby", ".".repeat(198)));
+}
