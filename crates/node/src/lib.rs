@@ -22,8 +22,17 @@ use std::path::Path;
 /// It blocks the calling thread and creates its own tokio runtimes. It installs a global Prometheus
 /// recorder, and a log subscriber unless one is already set.
 pub fn run(path: &Path) -> Result<(), NodeError> {
+    let (options, notices) = config::load_for_start(path)?;
+    start(options, &notices)
+}
+
+/// Runs a node with a validated configuration. `notices` are logged first.
+fn start(
+    options: (config::NodeOptions, config::NodeLimits),
+    notices: &[config::Notice],
+) -> Result<(), NodeError> {
     telemetry::install_logging();
-    let options = config::load_with_limits(path)?;
+    notices.iter().for_each(config::Notice::log);
     let metrics = rivven_cluster::metrics::install().map_err(NodeError::Metrics)?;
     node::run(options, metrics)
 }

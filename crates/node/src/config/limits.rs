@@ -8,13 +8,28 @@ use rivven_kafka::KafkaConfig;
 /// The memory per client connection that the default connection limit assumes.
 const BYTES_PER_CONNECTION: usize = 256 * 1024;
 
-/// The limits of a node that [`super::NodeOptions`] does not hold.
+/// The default of `metrics.max_labelled_series`.
+pub(super) const DEFAULT_LABELLED_SERIES: usize = 1_000;
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum LogFormat {
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// The settings of a node that [`super::NodeOptions`] does not hold.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeLimits {
     /// The memory size from which the default limits are derived.
     pub(crate) memory_bytes: usize,
     pub(crate) state: StateLimits,
     pub(crate) transport: TransportLimits,
+    pub(crate) log_format: LogFormat,
+    /// The bound on the series of one metric that are labelled with a topic or a group.
+    pub(crate) max_labelled_series: usize,
 }
 
 /// The limits of the Kafka port. Defaults are lowered to fit into `memory` bytes.
