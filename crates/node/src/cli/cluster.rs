@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rivven_cluster::NodeName;
 use rivven_cluster::types::Address;
 
-use super::admin_client::{self, Method};
+use super::admin_client::AdminClient;
 
 /// What `rivven-node cluster --help` prints.
 pub const HELP: &str = "\
@@ -143,16 +143,22 @@ pub fn run(command: &ClusterCommand) -> Result<String, String> {
             options.admin.listen.ok_or_else(missing)?
         }
     };
-    let (method, path) = match &command.action {
-        Action::Status { json: true } => (Method::Get, "/cluster".to_owned()),
-        Action::Status { json: false } => (Method::Get, "/cluster?format=table".to_owned()),
+    let (changes, path) = match &command.action {
+        Action::Status { json: true } => (false, "/cluster".to_owned()),
+        Action::Status { json: false } => (false, "/cluster?format=table".to_owned()),
         Action::RemoveNode { name, accept_loss } => (
-            Method::Post,
+            true,
             format!("/cluster/remove-node?node={name}&accept_loss={accept_loss}"),
         ),
-        Action::Transfer { name } => (Method::Post, format!("/cluster/transfer?node={name}")),
+        Action::Transfer { name } => (true, format!("/cluster/transfer?node={name}")),
     };
-    admin_client::request(&admin, method, &path).map_err(|e| e.to_string())
+    let client = AdminClient::new(vec![admin]);
+    let send = if changes {
+        AdminClient::post
+    } else {
+        AdminClient::get
+    };
+    send(&client, &path).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! `rivven-node group ...`: shows and changes consumer groups through the Kafka port of any node.
 
 mod change;
-mod client;
 mod describe;
 mod execute;
 mod output;

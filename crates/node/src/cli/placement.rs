@@ -2,7 +2,7 @@
 
 use rivven_cluster::types::{Address, NodeName, TopicName};
 
-use super::admin_client::{self, Method};
+use super::admin_client::AdminClient;
 
 /// A request to a running node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,12 +94,13 @@ pub(super) fn parse(
 
 /// Sends the request and returns the text for standard output.
 pub fn run(call: &Call) -> Result<String, String> {
-    let method = if call.changes {
-        Method::Post
+    let client = AdminClient::new(vec![call.admin.clone()]);
+    let send = if call.changes {
+        AdminClient::post
     } else {
-        Method::Get
+        AdminClient::get
     };
-    admin_client::request(&call.admin, method, &call.target).map_err(|error| error.to_string())
+    send(&client, &call.target).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use kafka_protocol::messages::offset_delete_request::{
 use kafka_protocol::messages::{DeleteGroupsRequest, LeaveGroupRequest, OffsetDeleteRequest};
 use serde::Serialize;
 
-use super::client::{Client, GroupCommandError, Result, check, describe_code, text};
 use super::positions::TopicPartition;
 use super::{TopicChoice, Who};
 use super::{output, positions};
+use crate::cli::kafka_client::{Client, ClientError, Result, check, describe_code, text};
 
 const DELETE_GROUPS_VERSION: i16 = 2;
 const OFFSET_DELETE_VERSION: i16 = 0;
@@ -41,7 +41,7 @@ pub(super) fn delete(client: &mut Client, groups: &[String], json: bool) -> Resu
             deleted => format!("{deleted:?} are deleted, and group {group} {outcome}"),
         };
         let response = response.map_err(|error| {
-            GroupCommandError::Failed(format!("{}: {error}", before("may or may not be deleted")))
+            ClientError::Failed(format!("{}: {error}", before("may or may not be deleted")))
         })?;
         // An earlier attempt, whose response was lost, may have deleted the group.
         let is_deleted =
@@ -100,7 +100,7 @@ pub(super) fn delete_offsets(
     if !kept.is_empty() {
         let (deleted, kept) = (deleted.len(), kept.join(", "));
         let partly = format!("{deleted} offsets of {group} are deleted; these are not: {kept}");
-        return Err(GroupCommandError::Failed(partly));
+        return Err(ClientError::Failed(partly));
     }
     let lines = format!("{} offsets of {group} are deleted\n", deleted.len());
     done(lines, json, &deleted)
@@ -124,7 +124,7 @@ fn choose<'a>(
             None => String::new(),
         };
         if !missing.is_empty() {
-            return Err(GroupCommandError::Failed(format!(
+            return Err(ClientError::Failed(format!(
                 "group {group} has no committed offset of {missing}; nothing is deleted"
             )));
         }
@@ -166,7 +166,7 @@ pub(super) fn remove_member(
     // An earlier attempt, whose response was lost, may have removed the member.
     if is_unknown && !client.was_repeated() {
         let none = format!("group {group} has no member {name}; describe shows its members");
-        return Err(GroupCommandError::Failed(none));
+        return Err(ClientError::Failed(none));
     }
     if !is_unknown {
         check(code, || format!("{name} is not removed from {group}"))?;

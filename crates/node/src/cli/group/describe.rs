@@ -14,9 +14,9 @@ use kafka_protocol::messages::{
 use serde::Serialize;
 
 use super::Outcome;
-use super::client::{Client, GroupCommandError, Result, check, text};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
+use crate::cli::kafka_client::{Client, ClientError, Result, check, text};
 
 const CONSUMER_DESCRIBE_VERSION: i16 = 1;
 const CLASSIC_DESCRIBE_VERSION: i16 = 5;
@@ -148,11 +148,11 @@ pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<
 }
 
 /// Whether the error concerns only one group, so that others can still be described.
-fn is_of_group(error: &GroupCommandError) -> bool {
+fn is_of_group(error: &ClientError) -> bool {
     match error {
-        GroupCommandError::Failed(_) => true,
-        GroupCommandError::Refused { code, .. } => *code == ResponseError::InvalidGroupId.code(),
-        GroupCommandError::Unreachable { .. } => false,
+        ClientError::BadInput(_) | ClientError::Failed(_) => true,
+        ClientError::Refused { code, .. } => *code == ResponseError::InvalidGroupId.code(),
+        ClientError::Unreachable { .. } => false,
     }
 }
 
@@ -261,7 +261,7 @@ pub(super) fn describe(client: &mut Client, name: &str) -> Result<Described> {
         return classic(client, name);
     }
     check(code(&found), || format!("group {name}"))?;
-    let missing = || GroupCommandError::Failed("the response contains no group".to_owned());
+    let missing = || ClientError::Failed("the response contains no group".to_owned());
     let group = found.groups.into_iter().next().ok_or_else(missing)?;
     Ok(Described {
         group: name.to_owned(),
@@ -305,7 +305,7 @@ fn classic(client: &mut Client, name: &str) -> Result<Described> {
     let group = found.groups.into_iter().next();
     let Some(group) = group.filter(|group| group.group_state.as_str() != DEAD) else {
         let missing = format!("group {name} does not exist; list shows the groups");
-        return Err(GroupCommandError::Failed(missing));
+        return Err(ClientError::Failed(missing));
     };
     let members = group.members.into_iter().map(|member| MemberRow {
         member: member.member_id.to_string(),

@@ -5,9 +5,9 @@ use kafka_protocol::messages::ListGroupsRequest;
 use rivven_cluster::types::Address;
 use serde::Serialize;
 
-use super::client::{Client, Result, check, text};
 use super::output::{self, Row, render};
 use super::{Action, Outcome, change, describe, reset};
+use crate::cli::kafka_client::{Client, Result, check, text};
 
 const LIST_GROUPS_VERSION: i16 = 5;
 

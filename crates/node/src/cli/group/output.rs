@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
-use super::client::{GroupCommandError, Result};
+use crate::cli::kafka_client::{ClientError, Result};
 
 /// One line of a table.
 pub(super) trait Row {
@@ -37,7 +37,7 @@ pub(super) fn render<R: Row>(rows: &[R]) -> String {
 
 pub(super) fn json<T: Serialize>(value: &T) -> Result<String> {
     let text = serde_json::to_string(value);
-    let text = text.map_err(|e| GroupCommandError::Failed(e.to_string()))?;
+    let text = text.map_err(|e| ClientError::Failed(e.to_string()))?;
     Ok(text + "\n")
 }
 

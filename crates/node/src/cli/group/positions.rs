@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
 };
 use rivven_cluster::types::{Address, RecordBatch};
 
-use super::client::{Client, GroupCommandError, Result, address, check, text};
+use crate::cli::kafka_client::{Client, ClientError, Result, address, check, text};
 
 const OFFSET_FETCH_VERSION: i16 = 8;
 const LIST_OFFSETS_VERSION: i16 = 7;
@@ -127,7 +127,7 @@ impl Leaders {
                 .with_replica_id(CLIENT.into())
                 .with_topics(topics.collect());
             let found = match client.call(&leader, LIST_OFFSETS_VERSION, &request) {
-                Err(GroupCommandError::Unreachable { .. }) => continue,
+                Err(ClientError::Unreachable { .. }) => continue,
                 found => found?,
             };
             for topic in found.topics {
@@ -156,7 +156,7 @@ impl Leaders {
                 let asked = &waiting[..waiting.len().min(FETCHED_AT_ONCE)];
                 let request = first_batches(asked, offsets);
                 let found = match client.call(&leader, FETCH_VERSION, &request) {
-                    Err(GroupCommandError::Unreachable { .. }) => break,
+                    Err(ClientError::Unreachable { .. }) => break,
                     found => found?,
                 };
                 for topic in found.responses {

@@ -9,11 +9,11 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use serde::Serialize;
 
-use super::client::{Client, GroupCommandError, Result, describe_code, text};
 use super::describe::{EMPTY, describe};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
 use super::{ResetTo, TopicChoice};
+use crate::cli::kafka_client::{Client, ClientError, Result, describe_code, text};
 
 const OFFSET_COMMIT_VERSION: i16 = 8;
 /// The generation id of a commit that does not come from a member.
@@ -85,13 +85,13 @@ pub(super) fn run(
 fn refuse_live(client: &mut Client, group: &str) -> Result<()> {
     let described = match describe(client, group) {
         // The group does not exist yet. Committing offsets creates it.
-        Err(GroupCommandError::Failed(_)) => return Ok(()),
+        Err(ClientError::Failed(_)) => return Ok(()),
         described => described?,
     };
     if described.state == EMPTY {
         return Ok(());
     }
-    Err(GroupCommandError::Failed(format!(
+    Err(ClientError::Failed(format!(
         "group {group} is {} with {} members; stop them first (one that crashed stays until its session ends, \
          or until remove-member removes it)",
         described.state,
@@ -106,7 +106,7 @@ fn plan(
     topics: &[TopicChoice],
     committed: &BTreeMap<TopicPartition, i64>,
 ) -> Result<Vec<Step>> {
-    let failed = |text: String| GroupCommandError::Failed(text);
+    let failed = |text: String| ClientError::Failed(text);
     let names: BTreeSet<String> = if topics.is_empty() {
         committed.keys().map(|(topic, _)| topic.clone()).collect()
     } else {
@@ -213,7 +213,7 @@ fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
             "nothing is changed"
         };
         let joined = format!("a member has joined group {group}; {changed}");
-        return Err(GroupCommandError::Failed(joined));
+        return Err(ClientError::Failed(joined));
     }
     let mut refused = Vec::new();
     for topic in &response.topics {
@@ -231,5 +231,5 @@ fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
         refused.join(", "),
     );
     let partly = format!("{done} offsets of {group} are reset; these are not: {refused}");
-    Err(GroupCommandError::Failed(partly))
+    Err(ClientError::Failed(partly))
 }
