@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: linters for the Python, Java and Go files in the tree.
+//! `cargo xtask lint`: linters for the Python, JavaScript, Java and Go files in the tree.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,12 @@ use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "lint",
-    about: "checks Python with ruff and mypy, Java with javac -Xlint, Go with go vet",
+    about: "checks the Python, JavaScript, Java and Go files with their linters",
     help: "Usage: cargo xtask lint [--json]\n\n\
         Checks every Python file with ruff, and with mypy --strict unless it is a test (below\n\
         tests/tests, or named test_*.py). Both run in the Python $RIVVEN_PYTHON, default python3.\n\
+        Checks every .js and .mjs file with eslint, and with tsc --checkJs --strict unless it is below\n\
+        tests or xtask. Both come from the PATH; xtask/javascript pins their versions.\n\
         Compiles Java files with -Xlint:all -Werror, against the dependencies of the nearest pom.xml.\n\
         Runs go vet in the module of each Go file.\n\
         A missing linter is reported as SKIPPED; REQUIRE=linters makes it a failure.",
@@ -42,6 +44,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let files = files(&root)?;
     let mut report = Report::new("lint");
     lint_python(&root, &files, &mut report)?;
+    lint_javascript(&root, &files, &mut report)?;
     lint_java(&root, &files, &mut report)?;
     lint_go(&root, &files, &mut report)?;
     Ok(report)
@@ -115,6 +118,29 @@ fn lint_python(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<()
     Ok(())
 }
 
+/// Whether a JavaScript file ships with a crate. Only such files need types.
+fn is_shipped(file: &Path) -> bool {
+    !file.starts_with("xtask") && !file.iter().any(|folder| folder == "tests")
+}
+
+fn lint_javascript(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), Failure> {
+    let all = [checked(files, "js"), checked(files, "mjs")].concat();
+    let shipped: Vec<&Path> = all.iter().copied().filter(|f| is_shipped(f)).collect();
+    let eslint = "--max-warnings 0 --config xtask/javascript/eslint.config.mjs";
+    let tsc =
+        "--allowJs --checkJs --strict --noEmit --skipLibCheck --target es2022 --module es2022";
+    for (linter, arguments, files) in [("eslint", eslint, &all), ("tsc", tsc, &shipped)] {
+        if !files.is_empty() && is_installed(linter, Process::new(linter).arg("--version"), report)
+        {
+            let mut command = Process::new(linter);
+            command.current_dir(root).args(arguments.split(' '));
+            let ok = run_process(command.args(files))?;
+            report.check(format!("{linter} {arguments}"), ok);
+        }
+    }
+    Ok(())
+}
+
 fn lint_java(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), Failure> {
     for (folder, sources) in projects(files, "java", "pom.xml") {
         if !is_installed("javac", Process::new("javac").arg("-version"), report) {
@@ -174,6 +200,20 @@ mod tests {
         assert_eq!(found, [&files[1], &files[2]]);
         assert!(is_test(found[0]) && !is_test(found[1]));
         assert!(is_test(Path::new("tools/test_tool.py")));
+    }
+
+    #[test]
+    fn only_shipped_javascript_needs_types() {
+        assert!(is_shipped(Path::new("crates/node/src/admin/page/main.js")));
+        assert!(!is_shipped(Path::new("tests/compat/client.mjs")));
+        assert!(!is_shipped(Path::new("crates/node/tests/probe.js")));
+    }
+
+    #[test]
+    fn the_npm_lock_file_names_no_registry() {
+        let lock = root().unwrap().join("xtask/javascript/package-lock.json");
+        let lock = std::fs::read_to_string(lock).unwrap();
+        assert!(lock.contains("\"integrity\"") && !lock.contains("\"resolved\""));
     }
 
     #[test]

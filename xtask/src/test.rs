@@ -11,13 +11,15 @@ use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "test",
-    about: "runs the tests and names the clients that are not installed",
+    about: "runs the tests and names the clients and tools that are not installed",
     help: "Usage: cargo xtask test [-p CRATE]... [--json] [arguments of cargo test]\n\n\
         Runs cargo test --workspace --no-fail-fast. With -p it builds and tests only that crate and its\n\
         dependencies; the prefix rivven- may be left out.\n\
         Tests with real clients use kcat, confluent-kafka and kafka-python (of the Python\n\
         $RIVVEN_PYTHON, default python3); a missing one is reported as SKIPPED.\n\
-        REQUIRE=kcat,confluent,kafka-python makes it a failure.\n\
+        The same holds for chromium with chromedriver, promtool and systemd-analyze, which the tests\n\
+        of rivven-node use.\n\
+        REQUIRE=kcat,confluent,kafka-python,chromium,promtool,systemd makes it a failure.\n\
         Property tests use a fixed seed; PROPTEST_RNG_SEED=N chooses another.",
     passes_on: false,
     run,
@@ -31,6 +33,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let workspace = Workspace::load()?;
     let (names, others) = args.split_packages()?;
     let mut uses_clients = names.is_empty();
+    let mut uses_tools = names.is_empty();
     let mut selection = Vec::new();
     if args.rest.is_empty() {
         selection.push("--workspace");
@@ -38,6 +41,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     for name in names {
         let package = workspace.resolve(name)?;
         uses_clients |= package == "rivven-tests";
+        uses_tools |= package == "rivven-node";
         selection.extend(["--package", package]);
     }
     // Naming the targets keeps cargo from building the examples, which already run as doctests.
@@ -65,7 +69,23 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     if uses_clients {
         check_clients(&mut report);
     }
+    if uses_tools {
+        check_tools(&mut report);
+    }
     Ok(report)
+}
+
+/// Reports the missing tools that the tests of `rivven-node` use.
+fn check_tools(report: &mut Report) {
+    for (tool, programs) in [
+        ("chromium", &["chromium", "chromedriver"][..]),
+        ("promtool", &["promtool"]),
+        ("systemd", &["systemd-analyze"]),
+    ] {
+        let is_missing = |program: &&&str| !works(Process::new(program).arg("--version"));
+        let missing = programs.iter().find(is_missing);
+        check(tool, missing.unwrap_or(&tool), missing.is_none(), report);
+    }
 }
 
 /// Reports each real client that is missing as skipped, or as a failure if `REQUIRE` names it.
@@ -84,13 +104,17 @@ pub(crate) fn check_clients(report: &mut Report) {
             works(Process::new(&python).args(["-c", "import kafka.coordinator.assignors"])),
         ),
     ] {
-        if !found {
-            println!("SKIPPED {tool}: {name} is not installed, its tests did not run");
-            report.skipped.push(tool.to_owned());
-        }
-        if is_required(tool) {
-            report.check(format!("{tool} is there"), found);
-        }
+        check(tool, name, found, report);
+    }
+}
+
+fn check(tool: &str, name: &str, found: bool, report: &mut Report) {
+    if !found {
+        println!("SKIPPED {tool}: {name} is not installed, its tests did not run");
+        report.skipped.push(tool.to_owned());
+    }
+    if is_required(tool) {
+        report.check(format!("{tool} is there"), found);
     }
 }
 

@@ -149,6 +149,7 @@ impl Drop for Browser {
 }
 
 /// Calls `probe` until it succeeds. Panics with its last error after [`LIMIT`].
+#[allow(clippy::disallowed_methods, reason = "a poll with a deadline")]
 pub(super) fn poll<T>(what: &str, mut probe: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + LIMIT;
     loop {
@@ -156,7 +157,7 @@ pub(super) fn poll<T>(what: &str, mut probe: impl FnMut() -> Result<T, String>) 
             Ok(value) => return value,
             Err(last) if Instant::now() > deadline => panic!("not in time: {what}; last:\n{last}"),
             // sleep-ok: the pause between two polls of another process, with a deadline.
-            Err(_) => std::thread::park_timeout(POLL_INTERVAL),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
