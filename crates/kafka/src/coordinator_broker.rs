@@ -1,6 +1,7 @@
 //! The [`Broker`] implementation for a [`ClusterCoordinator`].
 
 mod snapshots;
+pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use crate::broker::{
 };
 
 use snapshots::Snapshots;
+use traffic::Traffic;
 
 /// The deadline for allocating a producer id.
 const PRODUCER_ID_DEADLINE: Duration = Duration::from_secs(5);
@@ -41,6 +43,7 @@ const MIN_ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct CoordinatorBroker {
     coordinator: ClusterCoordinator,
     snapshots: Snapshots,
+    traffic: Option<Traffic>,
 }
 
 impl CoordinatorBroker {
@@ -50,7 +53,15 @@ impl CoordinatorBroker {
         Self {
             coordinator,
             snapshots,
+            traffic: None,
         }
+    }
+
+    /// Counts produces and fetches in `traffic`.
+    #[must_use]
+    pub fn with_traffic(mut self, traffic: Traffic) -> Self {
+        self.traffic = Some(traffic);
+        self
     }
 
     fn replication(&self) -> Result<ReplicationManager, BrokerError> {
@@ -110,6 +121,8 @@ impl Broker for CoordinatorBroker {
             Acks::Leader => replication::Acks::Leader,
             Acks::All => replication::Acks::All,
         };
+        let (bytes, records) = (batch.bytes().len(), batch.record_count());
+        let traffic = self.traffic.clone();
         // The manager queues the write before its future is polled, as `Broker` requires.
         let written = manager.produce(Produce {
             partition,
@@ -127,6 +140,9 @@ impl Broker for CoordinatorBroker {
                 }
             };
             let produced = written.map_err(|e| partition_error(&e, partition, &coordinator))?;
+            if let Some(traffic) = traffic {
+                traffic.produced(partition.topic, bytes, records);
+            }
             Ok(Produced {
                 base_offset: produced.base_offset,
                 log_append_time: None,
@@ -157,8 +173,14 @@ impl Broker for CoordinatorBroker {
             rack_brokers: request.rack_brokers,
         };
         let coordinator = self.coordinator.clone();
+        let traffic = self.traffic.clone();
         Box::pin(async move {
             let fetched = replication.fetch(fetch).await;
+            for reply in &fetched {
+                if let (Some(traffic), Ok(records)) = (&traffic, &reply.result) {
+                    traffic.fetched(reply.partition.topic, records.bytes.len());
+                }
+            }
             let results = fetched.into_iter().map(|reply| Fetched {
                 result: match reply.result {
                     Ok(records) => Ok(FetchedRecords {

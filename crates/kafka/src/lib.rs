@@ -29,6 +29,7 @@ pub use broker::{
 };
 pub use config::KafkaConfig;
 pub use coordinator_broker::CoordinatorBroker;
+pub use coordinator_broker::traffic::{TopicTraffic, Traffic};
 pub use error::KafkaError;
 /// The cluster node, and the types of consumer groups and metadata that [`Broker`] uses.
 pub use rivven_coordinator as coordinator;
