@@ -4,6 +4,7 @@ mod sockets;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rivven_core_types::{
     Address, BoxFuture, ClusterId, Datagram, Entropy, Incarnation, NodeName, OsEntropy,
@@ -36,6 +37,15 @@ pub trait ClusterNetwork: PeerRpc {
     ) -> BoxFuture<'static, Result<(PeerIdentity, RpcResponse), RpcError>>;
     /// Closes all connections after a short grace period.
     fn shutdown(&self) -> BoxFuture<'static, ()>;
+    /// Reads the certificate files again, if the network uses any. It blocks. After an error the old
+    /// certificates stay in use.
+    fn reload_certificates(&self) -> Result<(), CoordinatorError> {
+        Ok(())
+    }
+    /// When this node's certificate expires, if the network uses one.
+    fn certificate_expiry(&self) -> Option<SystemTime> {
+        None
+    }
 }
 
 /// The identity of the node whose network is being bound.
@@ -234,5 +244,15 @@ impl ClusterNetwork for Transport {
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         let transport = self.clone();
         Box::pin(async move { Self::shutdown(&transport).await })
+    }
+
+    #[cfg(feature = "tls")]
+    fn reload_certificates(&self) -> Result<(), CoordinatorError> {
+        Ok(Self::reload_certificates(self)?)
+    }
+
+    #[cfg(feature = "tls")]
+    fn certificate_expiry(&self) -> Option<SystemTime> {
+        Self::certificate_expiry(self)
     }
 }

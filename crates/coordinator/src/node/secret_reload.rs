@@ -1,36 +1,77 @@
-//! Reloads secret files while the node runs. Like certificate files, they are polled.
+//! Reloads secret and certificate files while the node runs. The transport polls the latter itself.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rivven_transport::Security;
+use tokio::sync::Notify;
 
 use crate::config::ClusterMode;
+use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;
 use crate::settings::{SecretFiles, Secrets};
 
 /// How often the files are read. They are small, and a change takes two intervals to take effect.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
+impl ClusterCoordinator {
+    /// Reads the certificate files now, instead of at their next check. New connections use the new
+    /// certificates. It blocks while it reads, and does nothing without mutual TLS.
+    ///
+    /// Returns when the new certificate expires, or `None` without mutual TLS.
+    ///
+    /// # Errors
+    /// A file is unusable. The old certificates then stay in use.
+    pub fn reload_certificates(&self) -> Result<Option<SystemTime>, CoordinatorError> {
+        let network = &self.context().network.rpc;
+        network.reload_certificates()?;
+        Ok(network.certificate_expiry())
+    }
+}
+
 impl SecretFiles {
     /// Polls the files and applies changed secrets. If the new contents are invalid, the old
     /// secrets stay in use. Runs until aborted.
-    pub async fn reload(mut self, security: Security, coordinator: ClusterCoordinator) {
+    pub async fn reload(self, security: Security, coordinator: ClusterCoordinator) {
+        let never = Notify::new();
+        self.reload_on_request(security, coordinator, &never).await;
+    }
+
+    /// Like [`Self::reload`]. When `request` is notified, it also applies the files at once, and
+    /// logs the outcome even if nothing has changed.
+    pub async fn reload_on_request(
+        mut self,
+        security: Security,
+        coordinator: ClusterCoordinator,
+        request: &Notify,
+    ) {
         let mut seen = self.held.clone();
         let mut last_error = String::new();
         loop {
-            tokio::time::sleep(WATCH_INTERVAL).await;
-            match poll(&mut self, &mut seen, &security, &coordinator).await {
-                Ok(false) => last_error.clear(),
+            let is_requested = tokio::select! {
+                () = tokio::time::sleep(WATCH_INTERVAL) => false,
+                () = request.notified() => true,
+            };
+            let polled = poll(&mut self, &mut seen, is_requested, &security, &coordinator).await;
+            let (file, has_previous) = (self.primary.display(), self.held.previous.is_some());
+            match polled {
+                Ok(false) => {
+                    last_error.clear();
+                    if is_requested && seen == self.held {
+                        tracing::info!(%file, has_previous, "the secrets are unchanged");
+                    } else if is_requested {
+                        tracing::info!(%file, "read the secrets; SWIM gets them once it runs");
+                    }
+                }
                 Ok(true) => {
                     last_error.clear();
                     count("ok");
-                    tracing::info!(file = %self.primary.display(), "replaced the secrets");
+                    tracing::info!(%file, has_previous, "replaced the secrets");
                 }
                 // Log a persistent error only once.
-                Err(reason) if reason == last_error => {}
+                Err(reason) if reason == last_error && !is_requested => {}
                 Err(reason) => {
                     count("failed");
-                    tracing::warn!(%reason, "the new secrets are not used; the old ones stay");
+                    tracing::warn!(%file, %reason, "the new secrets are not used; the old ones stay");
                     last_error = reason;
                 }
             }
@@ -46,6 +87,7 @@ fn count(outcome: &'static str) {
 async fn poll(
     files: &mut SecretFiles,
     seen: &mut Secrets,
+    is_requested: bool,
     security: &Security,
     coordinator: &ClusterCoordinator,
 ) -> Result<bool, String> {
@@ -53,8 +95,9 @@ async fn poll(
     let found = tokio::task::spawn_blocking(move || read.read()).await;
     let found = found.map_err(|e| e.to_string())??;
     // Require two equal reads, so that a half-written file is not applied, nor a rotation that has
-    // changed only one of the current and the previous secret file so far.
-    let settled = found == *seen;
+    // changed only one of the current and the previous secret file so far. A request says that the
+    // files are complete.
+    let settled = is_requested || found == *seen;
     seen.clone_from(&found);
     if !settled || found == files.held {
         return Ok(false);

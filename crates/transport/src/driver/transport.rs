@@ -219,6 +219,12 @@ impl Transport {
         super::certificates::reload(&self.pool)
     }
 
+    /// When the certificate in use expires. `None` without mutual TLS.
+    #[cfg(feature = "tls")]
+    pub fn certificate_expiry(&self) -> Option<std::time::SystemTime> {
+        self.shared.tls.as_ref()?.current().not_after
+    }
+
     /// Adds a peer to the address book, or changes its address. This is idempotent and does not
     /// connect.
     ///

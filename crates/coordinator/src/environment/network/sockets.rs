@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use rivven_core_types::{
@@ -14,6 +14,7 @@ use rivven_swim::UdpDatagram;
 use rivven_transport::Transport;
 
 use super::{BoundNetwork, ClusterNetwork};
+use crate::error::CoordinatorError;
 
 /// How long a shutdown waits for SWIM to stop using the UDP socket, and how often it checks.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(2);
@@ -95,6 +96,14 @@ impl ClusterNetwork for Sockets {
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<(PeerIdentity, RpcResponse), RpcError>> {
         ClusterNetwork::call_address(&self.transport, address, request)
+    }
+
+    fn reload_certificates(&self) -> Result<(), CoordinatorError> {
+        ClusterNetwork::reload_certificates(&self.transport)
+    }
+
+    fn certificate_expiry(&self) -> Option<SystemTime> {
+        ClusterNetwork::certificate_expiry(&self.transport)
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
