@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rivven_cluster::coordinator::{ClusterCoordinator, HealthState};
-use rivven_cluster::metrics::PrometheusHandle;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -42,7 +41,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(crate) struct Admin {
     pub(crate) coordinator: ClusterCoordinator,
-    pub(crate) metrics: PrometheusHandle,
+    pub(crate) metrics: crate::telemetry::Exporter,
     /// Whether the Kafka port is open.
     pub(crate) takes_clients: Arc<AtomicBool>,
 }

@@ -17,7 +17,7 @@ pub use error::NodeError;
 use std::path::Path;
 
 /// Loads the configuration at `path` and runs a node until it receives SIGTERM or SIGINT, or fails
-/// permanently.
+/// permanently. SIGHUP reloads the secret and certificate files.
 ///
 /// It blocks the calling thread and creates its own tokio runtimes. It installs a global Prometheus
 /// recorder, and a log subscriber unless one is already set.
@@ -31,7 +31,7 @@ fn start(
     options: (config::NodeOptions, config::NodeLimits),
     notices: &[config::Notice],
 ) -> Result<(), NodeError> {
-    telemetry::install_logging();
+    telemetry::install_logging(options.1.log_format);
     notices.iter().for_each(config::Notice::log);
     let metrics = rivven_cluster::metrics::install().map_err(NodeError::Metrics)?;
     node::run(options, metrics)

@@ -1,6 +1,8 @@
 //! Assembles a node: two runtimes, the coordinator, the Kafka port, the admin port and signal
 //! handling.
 
+mod reload;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,21 +12,22 @@ use rivven_cluster::coordinator::{ClusterCoordinator, CoordinatorPorts, SocketNe
 use rivven_cluster::metrics::PrometheusHandle;
 use rivven_cluster::transport::{QuicConfig, QuicListen, TransportRuntimes};
 use rivven_cluster::types::Address;
-use rivven_kafka::{CoordinatorBroker, KafkaServer};
+use rivven_kafka::{CoordinatorBroker, KafkaServer, Traffic};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::JoinSet;
 
 use crate::admin::Admin;
 use crate::config::{NodeLimits, NodeOptions};
+use crate::descriptors;
 use crate::error::NodeError;
-use crate::{descriptors, telemetry};
+use crate::health::Monitor;
+use crate::telemetry::{self, Exporter};
 
 /// Worker threads of the control runtime, which runs Raft, SWIM, broker sessions, and the
 /// connections between nodes that carry no records.
 const CONTROL_THREADS: usize = 1;
-/// How often the node-wide gauges are refreshed.
-const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long tasks may take to end after the shutdown.
 const RUNTIME_GRACE: Duration = Duration::from_secs(2);
 
@@ -59,6 +62,9 @@ async fn serve(
     data: &Handle,
 ) -> Result<(), NodeError> {
     let mut stop = StopSignals::install()?;
+    let hangup = signal(SignalKind::hangup()).map_err(NodeError::Runtime)?;
+    let mut tasks = JoinSet::new();
+    tasks.spawn(telemetry::report_suppressed_lines());
     let log_files = &mut options.coordinator.max_open_log_files;
     descriptors::apply_limit(&mut options.kafka, log_files);
     let client_listen = resolve(&options.client_listen).await?;
@@ -92,16 +98,29 @@ async fn serve(
     let coordinator =
         ClusterCoordinator::start_with_limits(options.coordinator, ports, limits.state).await?;
     let takes_clients = Arc::new(AtomicBool::new(false));
-    let mut tasks = tokio::task::JoinSet::new();
+    let traffic = Traffic::default();
+    let monitor = monitor(&coordinator, client_listen, traffic.clone());
+    tasks.spawn(monitor.clone().run());
     tasks.spawn(telemetry::feed(
         coordinator.clone(),
         metrics.clone(),
-        GAUGE_INTERVAL,
+        traffic.clone(),
     ));
-    if let Some(files) = options.secrets {
-        tasks.spawn(files.0.reload(security, coordinator.clone()));
-    }
+    tasks.spawn(reload::run(
+        hangup,
+        options.secrets,
+        security,
+        coordinator.clone(),
+    ));
     if let Some(listener) = admin_listener {
+        let max_series = limits.max_labelled_series;
+        let metrics = Exporter::new(
+            metrics,
+            coordinator.clone(),
+            monitor.clone(),
+            traffic.clone(),
+            max_series,
+        );
         tasks.spawn(
             Admin {
                 coordinator: coordinator.clone(),
@@ -127,7 +146,7 @@ async fn serve(
         // Waiting for this node's new registration would take too long: it follows the recovery of
         // all logs, and by then this node may already be the group coordinator.
         coordinator.wait_for_metadata().await;
-        let broker = Arc::new(CoordinatorBroker::new(coordinator.clone()));
+        let broker = Arc::new(CoordinatorBroker::new(coordinator.clone()).with_traffic(traffic));
         let _data = data.enter();
         kafka = Some(KafkaServer::serve(client_port, options.kafka, broker)?);
         takes_clients.store(true, Ordering::Relaxed);
@@ -157,6 +176,17 @@ async fn serve(
     tasks.abort_all();
     tracing::info!("stopped");
     outcome
+}
+
+fn monitor(
+    coordinator: &ClusterCoordinator,
+    client_listen: SocketAddr,
+    traffic: Traffic,
+) -> Monitor {
+    Monitor::new(coordinator.clone(), client_listen, move || {
+        let total = traffic.total();
+        (total.bytes_in, total.bytes_out)
+    })
 }
 
 async fn failure(coordinator: &ClusterCoordinator) -> NodeError {

@@ -1,0 +1,55 @@
+//! Reloads the secrets and certificates on SIGHUP.
+
+use rivven_cluster::coordinator::ClusterCoordinator;
+use rivven_cluster::transport::Security;
+use tokio::signal::unix::Signal;
+use tokio::sync::Notify;
+
+use crate::config::SecretFiles;
+
+/// Polls the secret files, and reads them and the certificates at once on each SIGHUP. Runs until
+/// aborted.
+pub(super) async fn run(
+    mut hangup: Signal,
+    secrets: Option<SecretFiles>,
+    security: Security,
+    coordinator: ClusterCoordinator,
+) {
+    let (request, has_secret_files) = (Notify::new(), secrets.is_some());
+    let reload_secrets = async {
+        if let Some(files) = secrets {
+            let coordinator = coordinator.clone();
+            files
+                .0
+                .reload_on_request(security, coordinator, &request)
+                .await;
+        }
+    };
+    let on_signal = async {
+        while hangup.recv().await.is_some() {
+            tracing::info!("SIGHUP: reloading the secret and certificate files");
+            request.notify_one();
+            if !reload_certificates(coordinator.clone()).await && !has_secret_files {
+                tracing::info!("nothing to reload: the configuration names no such file");
+            }
+        }
+    };
+    tokio::join!(reload_secrets, on_signal);
+}
+
+/// Logs the outcome. Returns whether the node uses certificates.
+async fn reload_certificates(coordinator: ClusterCoordinator) -> bool {
+    let reload = move || coordinator.reload_certificates().map_err(|e| e.to_string());
+    let reloaded = tokio::task::spawn_blocking(reload).await;
+    match reloaded.unwrap_or_else(|error| Err(error.to_string())) {
+        Ok(None) => return false,
+        Ok(Some(expiry)) => {
+            let expires = jiff::Timestamp::try_from(expiry).unwrap_or(jiff::Timestamp::MAX);
+            tracing::info!(%expires, "read the new certificates");
+        }
+        Err(reason) => {
+            tracing::warn!(%reason, "the new certificates are not used, the old ones stay");
+        }
+    }
+    true
+}

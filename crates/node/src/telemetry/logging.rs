@@ -1,0 +1,90 @@
+//! Writes the log to standard error.
+
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use tracing::{Level, Subscriber};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::{Layer, fmt, registry};
+
+use super::log_filter;
+use super::repeats::{Repeats, Suppressed};
+use crate::config::LogFormat;
+
+/// How often the counts of suppressed lines are checked for a window that has ended.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+const SUPPRESSED: &str = "log lines were suppressed";
+
+/// Like the subscriber, this exists once per process.
+static REPEATS: LazyLock<Repeats> = LazyLock::new(Repeats::default);
+
+/// Logs to standard error, filtered by `RUST_LOG`. If the process already has a subscriber, that one
+/// stays.
+pub(crate) fn install_logging(format: LogFormat) {
+    let variable = std::env::var_os("RUST_LOG");
+    let variable = variable.as_deref().map(|value| value.to_string_lossy());
+    let (filter, warnings) = log_filter::parse(variable.as_deref());
+    for warning in warnings {
+        // The filter must not hide what is wrong with it.
+        let unfiltered = registry().with(output(format));
+        tracing::subscriber::with_default(unfiltered, || tracing::warn!("{warning}"));
+    }
+    let subscriber = registry()
+        .with(output(format))
+        .with(REPEATS.clone())
+        .with(filter);
+    if tracing::subscriber::set_global_default(subscriber).is_err() {
+        return;
+    }
+    if format == LogFormat::Json {
+        std::panic::set_hook(Box::new(|panic| {
+            let backtrace = std::backtrace::Backtrace::capture();
+            let thread = std::thread::current();
+            tracing::error!(thread = thread.name(), %backtrace, "{panic}");
+        }));
+    }
+}
+
+fn output<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+{
+    // A node outlives its terminal. Reporting the failed write on standard error would panic.
+    let layer = fmt::layer()
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .log_internal_errors(false);
+    match format {
+        LogFormat::Text => layer.boxed(),
+        LogFormat::Json => layer.json().with_span_list(false).boxed(),
+    }
+}
+
+/// Logs how many repeated lines were suppressed, at the end of each window and when dropped. Runs
+/// until aborted.
+pub(crate) async fn report_suppressed_lines() {
+    struct Rest;
+    impl Drop for Rest {
+        fn drop(&mut self) {
+            REPEATS.take_all().iter().for_each(report);
+        }
+    }
+    let _rest = Rest;
+    loop {
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        REPEATS.take_ended(Instant::now()).iter().for_each(report);
+    }
+}
+
+fn report(lines: &Suppressed) {
+    let (suppressed, source) = (lines.count, lines.target);
+    let (line, subjects) = (lines.message.as_str(), lines.subjects.as_str());
+    // At the level of the lines, so that a filter that shows them also shows their count.
+    match lines.level {
+        Level::ERROR => tracing::error!(suppressed, source, line, subjects, "{SUPPRESSED}"),
+        Level::WARN => tracing::warn!(suppressed, source, line, subjects, "{SUPPRESSED}"),
+        _ => tracing::info!(suppressed, source, line, subjects, "{SUPPRESSED}"),
+    }
+}
