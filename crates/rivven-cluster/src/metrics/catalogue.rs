@@ -113,7 +113,7 @@ const TOPICS: &[Metric] = &[
     metric(Gauge, "rivven_metrics_folded_series", &[Label("kind", Any)],
         "Topics, group-topic pairs or findings that exceed the bound on labelled series"),
     metric(Counter, "rivven_log_suppressed_lines_total", &[],
-        "Repeated warnings and errors that were not logged"),
+        "Repeated log lines that were left out"),
 ];
 
 #[rustfmt::skip]

@@ -1,0 +1,215 @@
+# Run with: promtool test rules alerts.test.yml
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: each finding fires one alert that names its cause and place, however many nodes report it
+    interval: 1m
+    input_series:
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="node_down",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="node_paused",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="node_fenced",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="quorum_lost"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="not_joined"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="wrong_secret",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="peer_rejected",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="certificate_expiring",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="disk_full",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="storage_failed",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="wrong_advertised_address",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="version_skew",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="partition_offline",topic="orders",partition="orders-3"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="under_min_isr",topic="orders",partition="orders-3"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="under_replicated",topic="orders",partition="orders-3"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="consumer_lag_growing",group="billing"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="b:9094",cause="node_down",node="c"}'
+        values: 1x70
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 0m
+        exp_samples: []
+      - expr: count by (alertname, cause, node, instance, partition, group) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="RivvenNodeDown", cause="node_down", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenNodePaused", cause="node_paused", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenNodeFenced", cause="node_fenced", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenQuorumLost", cause="quorum_lost", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenNotJoined", cause="not_joined", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenWrongSecret", cause="wrong_secret", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenPeerRejected", cause="peer_rejected", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenCertificateExpiring", cause="certificate_expiring", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenDiskFull", cause="disk_full", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenStorageFailed", cause="storage_failed", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenWrongAdvertisedAddress", cause="wrong_advertised_address", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenVersionSkew", cause="version_skew", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenPartitionOffline", cause="partition_offline", partition="orders-3"}', value: 1 }
+          - { labels: '{alertname="RivvenUnderMinIsr", cause="under_min_isr", partition="orders-3"}', value: 1 }
+          - { labels: '{alertname="RivvenUnderReplicated", cause="under_replicated", partition="orders-3"}', value: 1 }
+          - { labels: '{alertname="RivvenConsumerLagGrowing", cause="consumer_lag_growing", group="billing"}', value: 1 }
+    alert_rule_test:
+      - alertname: RivvenUnderMinIsr
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: rivven, severity: critical, cause: under_min_isr, topic: orders, partition: orders-3 }
+            exp_annotations:
+              summary: Partition orders-3 is under its min ISR
+              description: >-
+                It refuses produces with acks=all. Bring its missing replicas back. `rivven-node topic describe
+                orders` lists them.
+              runbook: docs/troubleshooting.md#under-min-isr
+
+  - name: each event and each shortage on a node fires its alert
+    interval: 1m
+    input_series:
+      - series: 'rivven_build_info{job="rivven",instance="a:9094"}'
+        values: 1x60
+      - series: 'process_max_fds{job="rivven",instance="a:9094"}'
+        values: 1000x60
+      - series: 'up{job="rivven",instance="a:9094"}'
+        values: 0x60
+      - series: 'process_start_time_seconds{job="rivven",instance="a:9094"}'
+        values: 0+60x60
+      - series: 'process_open_fds{job="rivven",instance="a:9094"}'
+        values: 950x60
+      - series: 'rivven_disk_free_bytes{job="rivven",instance="a:9094"}'
+        values: 1000-10x60
+      - series: 'rivven_raft_disk_stalled{job="rivven",instance="a:9094"}'
+        values: 1x60
+      - series: 'rivven_unclean_elections_total{job="rivven",instance="a:9094"}'
+        values: 0x50 1x10
+      - series: 'rivven_isr_committed_truncations_total{job="rivven",instance="a:9094"}'
+        values: 0x50 1x10
+      - series: 'rivven_raft_restarts_total{job="rivven",instance="a:9094"}'
+        values: 0x50 1x10
+      - series: 'rivven_raft_snapshot_failures_total{job="rivven",instance="a:9094"}'
+        values: 0x50 1x10
+      - series: 'rivven_raft_snapshot_fallbacks_total{job="rivven",instance="a:9094"}'
+        values: 1x60
+      - series: 'rivven_groups_state_full_total{job="rivven",instance="a:9094"}'
+        values: 0x50 1x10
+      - series: 'rivven_secret_reloads_total{job="rivven",instance="a:9094",outcome="failed"}'
+        values: 0x50 1x10
+      - series: 'rivven_quic_zero_rtt_total{job="rivven",instance="a:9094",outcome="refused"}'
+        values: 0x50 1x10
+      - series: 'rivven_tls_reloads_total{job="rivven",instance="b:9094",outcome="failed"}'
+        values: 0x50 1x10
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 55m
+        exp_samples:
+          - { labels: '{alertname="RivvenScrapeFailing", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenNodeRestarting", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenFileDescriptorsLow", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenDiskFillingUp", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenRaftDiskStalled", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenUncleanElection", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenCommittedRecordsTruncated", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenRaftRestarted", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenRaftSnapshotFailing", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenRaftSnapshotCorrupt", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenGroupStateFull", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenReloadFailed", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenEarlyDataRefused", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenReloadFailed", instance="b:9094"}', value: 1 }
+
+  - name: a healthy node is silent, also with old events and beside other programs
+    interval: 1m
+    input_series:
+      - series: 'up{job="rivven",instance="a:9094"}'
+        values: 1x120
+      - series: 'rivven_build_info{job="rivven",instance="a:9094"}'
+        values: 1x120
+      - series: 'process_start_time_seconds{job="rivven",instance="a:9094"}'
+        values: -86400x120
+      - series: 'process_open_fds{job="rivven",instance="a:9094"}'
+        values: 100x120
+      - series: 'process_max_fds{job="rivven",instance="a:9094"}'
+        values: 1000x120
+      - series: 'rivven_disk_free_bytes{job="rivven",instance="a:9094"}'
+        values: 100000-1x120
+      - series: 'rivven_raft_disk_stalled{job="rivven",instance="a:9094"}'
+        values: 0x120
+      - series: 'rivven_unclean_elections_total{job="rivven",instance="a:9094"}'
+        values: 2x120
+      - series: 'rivven_raft_snapshot_fallbacks_total{job="rivven",instance="a:9094"}'
+        values: 1x120
+      - series: 'rivven_tls_reloads_total{job="rivven",instance="a:9094",outcome="ok"}'
+        values: 0+1x120
+      - series: 'up{job="web",instance="a:9094"}'
+        values: 0x120
+      - series: 'process_start_time_seconds{job="web",instance="a:9094"}'
+        values: 0+60x120
+    promql_expr_test:
+      - expr: count_over_time(ALERTS[2h])
+        eval_time: 2h
+        exp_samples: []
+
+  - name: a rolling upgrade is silent. Each node is down for four minutes and then catches up for six
+    interval: 1m
+    input_series:
+      - series: 'up{job="rivven",instance="a:9094"}'
+        values: 1x9 0x3 1x60
+      - series: 'rivven_build_info{job="rivven",instance="a:9094"}'
+        values: 1x9 stale _x3 1x60
+      - series: 'process_start_time_seconds{job="rivven",instance="a:9094"}'
+        values: -86400x9 stale _x3 840x60
+      - series: 'rivven_health_finding{job="rivven",instance="b:9094",cause="node_down",node="a"}'
+        values: _x10 1x3 stale
+      - series: 'rivven_health_finding{job="rivven",instance="b:9094",cause="node_fenced",node="a"}'
+        values: _x14 1x1 stale
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="quorum_lost",node="a"}'
+        values: _x14 1 stale
+      - series: 'up{job="rivven",instance="b:9094"}'
+        values: 1x19 0x3 1x60
+      - series: 'rivven_build_info{job="rivven",instance="b:9094"}'
+        values: 1x19 stale _x3 1x60
+      - series: 'process_start_time_seconds{job="rivven",instance="b:9094"}'
+        values: -86400x19 stale _x3 1440x60
+      - series: 'rivven_health_finding{job="rivven",instance="c:9094",cause="node_down",node="b"}'
+        values: _x20 1x3 stale
+      - series: 'rivven_health_finding{job="rivven",instance="c:9094",cause="node_fenced",node="b"}'
+        values: _x24 1x1 stale
+      - series: 'rivven_health_finding{job="rivven",instance="b:9094",cause="quorum_lost",node="b"}'
+        values: _x24 1 stale
+      - series: 'up{job="rivven",instance="c:9094"}'
+        values: 1x29 0x3 1x60
+      - series: 'rivven_build_info{job="rivven",instance="c:9094"}'
+        values: 1x29 stale _x3 1x60
+      - series: 'process_start_time_seconds{job="rivven",instance="c:9094"}'
+        values: -86400x29 stale _x3 2040x60
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="node_down",node="c"}'
+        values: _x30 1x3 stale
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="node_fenced",node="c"}'
+        values: _x34 1x1 stale
+      - series: 'rivven_health_finding{job="rivven",instance="c:9094",cause="quorum_lost",node="c"}'
+        values: _x34 1 stale
+      - series: 'rivven_health_finding{job="rivven",instance="d:9094",cause="under_replicated",topic="orders",partition="orders-3"}'
+        values: _x10 1x29 stale
+      - series: 'rivven_health_finding{job="rivven",instance="d:9094",cause="version_skew",node="c"}'
+        values: _x14 1x19 stale
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[70m])
+        eval_time: 70m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS)
+        eval_time: 13m
+        exp_samples:
+          - { labels: '{alertname="RivvenNodeDown"}', value: 1 }
+          - { labels: '{alertname="RivvenScrapeFailing"}', value: 1 }
+          - { labels: '{alertname="RivvenUnderReplicated"}', value: 1 }

@@ -1,0 +1,311 @@
+# Prometheus alert rules for Rivven. Give each cluster a scrape job of its own, with "rivven" in its name.
+# Test a change with: promtool test rules alerts.test.yml
+groups:
+  # The nodes diagnose these faults themselves, so an alert has the same cause as `rivven-node status`.
+  # The delays let a node be down for up to five minutes in a rolling restart.
+  - name: rivven-findings
+    rules:
+      - alert: RivvenNodeDown
+        expr: max by (job, cause, node) (rivven_health_finding{cause="node_down"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} is down"
+          description: >-
+            Its peers cannot connect to it. Check its host and its log, and start it again. If it is lost for good,
+            replace it and run `rivven-node cluster remove-node {{ $labels.node }}`.
+          runbook: docs/troubleshooting.md#node-down
+
+      - alert: RivvenNodePaused
+        expr: max by (job, cause, node) (rivven_health_finding{cause="node_paused"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} is paused or overloaded"
+          description: >-
+            It accepts connections but does not respond, so its replicas fall out of the ISR. Check whether the
+            process is stopped, swapping or short of CPU; resume or restart it.
+          runbook: docs/troubleshooting.md#node-paused
+
+      - alert: RivvenNodeFenced
+        expr: max by (job, cause, node) (rivven_health_finding{cause="node_fenced"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} runs but is fenced"
+          description: >-
+            It leads no partition. Its log says why it cannot register with the controller.
+          runbook: docs/troubleshooting.md#node-fenced
+
+      - alert: RivvenQuorumLost
+        expr: max by (job, cause, instance) (rivven_health_finding{cause="quorum_lost"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has lost contact with the Raft quorum"
+          description: >-
+            Without a majority of the voters, no leader is elected and no topic or group changes. Start the missing
+            nodes or repair the network; `rivven-node status` names them.
+          runbook: docs/troubleshooting.md#quorum-lost
+
+      - alert: RivvenNotJoined
+        expr: max by (job, cause, instance) (rivven_health_finding{cause="not_joined"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not joined a cluster"
+          description: >-
+            Check its seeds or initial members, and that all of them run. Its log says what it waits for.
+          runbook: docs/troubleshooting.md#not-joined
+
+      - alert: RivvenWrongSecret
+        expr: max by (job, cause, node) (rivven_health_finding{cause="wrong_secret"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.node }} has a different cluster secret"
+          description: >-
+            Handshakes with it fail. Give all nodes the same secret and security mode. A node reloads a secret file on
+            SIGHUP; a secret in the environment needs a restart.
+          runbook: docs/troubleshooting.md#wrong-secret
+
+      - alert: RivvenPeerRejected
+        expr: max by (job, cause, node) (rivven_health_finding{cause="peer_rejected"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Handshakes with node {{ $labels.node }} are rejected"
+          description: >-
+            It has an untrusted certificate, another cluster id or another name. `rivven-node status` says which.
+          runbook: docs/troubleshooting.md#peer-rejected
+
+      - alert: RivvenCertificateExpiring
+        expr: max by (job, cause, node) (rivven_health_finding{cause="certificate_expiring"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of node {{ $labels.node }} expires within 14 days or has expired"
+          description: >-
+            Its peers refuse an expired certificate. Replace its certificate and key files, and send it SIGHUP.
+          runbook: docs/troubleshooting.md#certificate-expiring
+
+      - alert: RivvenDiskFull
+        expr: max by (job, cause, node) (rivven_health_finding{cause="disk_full"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of node {{ $labels.node }} is full"
+          description: >-
+            It refuses produces. Free space or enlarge the disk, shorten the retention, or delete a topic. The node
+            resumes by itself.
+          runbook: docs/troubleshooting.md#disk-full
+
+      - alert: RivvenStorageFailed
+        expr: max by (job, cause, node) (rivven_health_finding{cause="storage_failed"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The storage of node {{ $labels.node }} has failed or hangs"
+          description: >-
+            Check the disk and the kernel log. Restart the node once the disk works, or replace the node.
+          runbook: docs/troubleshooting.md#storage-failed
+
+      - alert: RivvenWrongAdvertisedAddress
+        expr: max by (job, cause, node) (rivven_health_finding{cause="wrong_advertised_address"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The advertised client address of node {{ $labels.node }} does not lead to it"
+          description: >-
+            Clients cannot use the partitions that it leads. Correct its `advertised_client_addr` and restart it.
+          runbook: docs/troubleshooting.md#wrong-advertised-address
+
+      - alert: RivvenVersionSkew
+        expr: max by (job, cause, node) (rivven_health_finding{cause="version_skew"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} runs another version than its peers"
+          description: >-
+            An upgrade has not finished within an hour. Bring all nodes to the same version, one at a time.
+          runbook: docs/troubleshooting.md#version-skew
+
+      - alert: RivvenPartitionOffline
+        expr: max by (job, cause, topic, partition) (rivven_health_finding{cause="partition_offline"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Partition {{ $labels.partition }} has no leader"
+          description: >-
+            It can be neither read nor written. Start a node that was in its ISR. `rivven-node topic describe
+            {{ $labels.topic }}` lists the replicas.
+          runbook: docs/troubleshooting.md#partition-offline
+
+      - alert: RivvenUnderMinIsr
+        expr: max by (job, cause, topic, partition) (rivven_health_finding{cause="under_min_isr"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Partition {{ $labels.partition }} is under its min ISR"
+          description: >-
+            It refuses produces with acks=all. Bring its missing replicas back. `rivven-node topic describe
+            {{ $labels.topic }}` lists them.
+          runbook: docs/troubleshooting.md#under-min-isr
+
+      # In a rolling restart, one replica after another is missing. Wait until no node has just started.
+      - alert: RivvenUnderReplicated
+        expr: |
+          max by (job, cause, topic, partition) (rivven_health_finding{cause="under_replicated"})
+          unless on (job) (time() - process_start_time_seconds < 600)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Partition {{ $labels.partition }} is under-replicated"
+          description: >-
+            A replica stays outside the ISR. Check that node, its disk and the replication throttle. `rivven-node
+            topic describe {{ $labels.topic }}` lists the replicas.
+          runbook: docs/troubleshooting.md#under-replicated
+
+      - alert: RivvenConsumerLagGrowing
+        expr: max by (job, cause, group) (rivven_health_finding{cause="consumer_lag_growing"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The lag of consumer group {{ $labels.group }} keeps growing"
+          description: >-
+            Its consumers are stopped or slower than the producers. Restart them or add more. `rivven-node group
+            describe` shows the lag by partition.
+          runbook: docs/troubleshooting.md#consumer-lag-growing
+
+  - name: rivven-nodes
+    rules:
+      - alert: RivvenScrapeFailing
+        expr: up{job=~".*rivven.*"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          description: >-
+            The node is down or paused, or its admin port is unreachable. If no node can be scraped, no other alert
+            fires. Run `rivven-node status`.
+          runbook: docs/troubleshooting.md#node-down
+
+      - alert: RivvenNodeRestarting
+        expr: |
+          changes(process_start_time_seconds[30m]) > 3
+          and on (job, instance) rivven_build_info
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting"
+          description: >-
+            It has started more than three times in 30 minutes. The end of its log says why it exits.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenFileDescriptorsLow
+        expr: |
+          process_open_fds / process_max_fds > 0.9
+          and on (job, instance) rivven_build_info
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90% of its file descriptors"
+          description: >-
+            Raise its limit on open files (LimitNOFILE), or lower `clients.max_connections`.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenDiskFillingUp
+        expr: predict_linear(rivven_disk_free_bytes[1h], 4 * 3600) < 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within four hours"
+          description: >-
+            Enlarge the disk, shorten the retention, or move partitions to other nodes.
+          runbook: docs/troubleshooting.md#disk-full
+
+      - alert: RivvenRaftDiskStalled
+        expr: rivven_raft_disk_stalled == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Raft writes hang on {{ $labels.instance }}"
+          description: >-
+            Check the disk of its data directory.
+          runbook: docs/troubleshooting.md#storage-failed
+
+      - alert: RivvenUncleanElection
+        expr: increase(rivven_unclean_elections_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} won an unclean election"
+          description: >-
+            Committed records may be lost. Its log names the partition; check it against the producers' data.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenCommittedRecordsTruncated
+        expr: increase(rivven_isr_committed_truncations_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} truncated committed records"
+          description: >-
+            Consumers may have read records that no longer exist. Its log names the partition and the offsets.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenRaftRestarted
+        expr: increase(rivven_raft_restarts_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Raft restarted after a panic on {{ $labels.instance }}"
+          description: >-
+            The node has recovered by itself. Report the panic in its log as a bug.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenRaftSnapshotFailing
+        expr: increase(rivven_raft_snapshot_failures_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write Raft snapshots"
+          description: >-
+            Its Raft log grows until it can. Check the free space and the permissions of its data directory.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenRaftSnapshotCorrupt
+        expr: |
+          rivven_raft_snapshot_fallbacks_total > 0
+          and on (job, instance) time() - process_start_time_seconds < 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} started with a corrupt Raft snapshot"
+          description: >-
+            It has recovered from an older one. Check its disk.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenGroupStateFull
+        expr: increase(rivven_groups_state_full_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses consumer group requests for lack of memory"
+          description: >-
+            Delete unused groups, or raise `limits.max_group_state_bytes`.
+          runbook: docs/monitoring.md#alerts
+
+      - alert: RivvenReloadFailed
+        expr: |
+          increase(rivven_tls_reloads_total{outcome="failed"}[15m]) > 0
+          or increase(rivven_secret_reloads_total{outcome="failed"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} could not load new secrets or certificates"
+          description: >-
+            It still uses the old ones, and would fail to start with these files. Its log names the file; correct it
+            and send SIGHUP.
+          runbook: docs/security.md#reloading-on-sighup
+
+      - alert: RivvenEarlyDataRefused
+        expr: increase(rivven_quic_zero_rtt_total{outcome="refused"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refused a 0-RTT request that is not read-only"
+          description: >-
+            No correct peer sends one. Its log names the peer; check that node.
+          runbook: docs/monitoring.md#alerts
