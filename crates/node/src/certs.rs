@@ -1,13 +1,18 @@
 //! `rivven-node certs`: creates a CA, node certificates and the gossip secret.
 
-use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use rivven_cluster::transport::{CertificateAuthority, TransportError};
 use rivven_cluster::types::{Entropy as _, NodeName, OsEntropy};
 
+use crate::cli::console::Console;
+use crate::cli::failure::Failure;
+
+/// The default validity of a node's certificate, in days.
+const DEFAULT_DAYS: u32 = 365;
 /// Validity of a CA, in days.
 const CA_DAYS: u32 = 3650;
 const CA: &str = "ca.pem";
@@ -29,7 +34,50 @@ pub struct CertsOptions {
     pub days: u32,
 }
 
-/// Why certificates could not be created. Files that were already written remain.
+/// Create a CA, node certificates and the gossip secret
+///
+/// Writes the files for `mode: mutual_tls`: ca.pem with ca.key and gossip.secret (unless they exist),
+/// and NAME.pem with NAME.key for each node. Nothing is overwritten. Keep ca.key away from the nodes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  rivven-node certs --out certs --cluster orders --node node-1 --node node-2 --node node-3")]
+pub(crate) struct CertsArgs {
+    /// The directory for the files
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// The name or id of the cluster, which every certificate carries
+    #[arg(long, value_name = "NAME")]
+    cluster: String,
+    /// A node that gets a certificate; may be repeated
+    #[arg(long = "node", value_name = "NAME", required = true)]
+    nodes: Vec<String>,
+    /// How long the nodes' certificates are valid
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS)]
+    days: u32,
+}
+
+impl CertsArgs {
+    pub(crate) fn into_options(self) -> CertsOptions {
+        CertsOptions {
+            out: self.out,
+            cluster: self.cluster,
+            nodes: self.nodes,
+            days: self.days,
+        }
+    }
+}
+
+pub(crate) fn execute(args: CertsArgs, console: Console) -> Result<(), Failure> {
+    let files = prepare(&args.into_options()).map_err(|e| Failure::BadInput(e.to_string()))?;
+    let written = files.iter().try_for_each(NewFile::write);
+    written.map_err(|e| Failure::Failed(e.to_string()))?;
+    let paths = files.iter().map(|file| file.path.display().to_string());
+    let paths: Vec<String> = paths.collect();
+    console.print(&serde_json::json!({"written": paths}), || paths.join("\n"));
+    Ok(())
+}
+
+/// Why certificates could not be created. If a write fails, the files before it remain.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertsError {
@@ -60,48 +108,54 @@ pub enum CertsError {
 /// Creates the node certificates, and the CA and gossip secret unless they exist. An existing CA in
 /// the directory signs the new certificates. Returns the paths written, one per line.
 pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
-    let nodes = options.nodes.iter().map(|name| {
-        NodeName::new(name).map_err(|e| CertsError::Name {
+    let files = prepare(options)?;
+    files.iter().try_for_each(NewFile::write)?;
+    Ok(files
+        .iter()
+        .map(|file| format!("{}\n", file.path.display()))
+        .collect())
+}
+
+/// Makes the contents of all files, and then the directory, so that bad options leave nothing
+/// behind.
+fn prepare(options: &CertsOptions) -> Result<Vec<NewFile>, CertsError> {
+    let mut files = Vec::new();
+    let authority = authority(options, &mut files)?;
+    for name in &options.nodes {
+        let refused = |reason: String| CertsError::Name {
             name: name.clone(),
-            reason: e.to_string(),
-        })
-    });
-    let nodes: Vec<NodeName> = nodes.collect::<Result<_, _>>()?;
-    fs::create_dir_all(&options.out).map_err(|source| CertsError::File {
-        path: options.out.clone(),
-        source,
-    })?;
-    let mut said = String::new();
-    let authority = authority(options, &mut said)?;
-    for node in &nodes {
+            reason,
+        };
+        let node = NodeName::new(name).map_err(|e| refused(e.to_string()))?;
         let certificate = options.out.join(format!("{node}.pem"));
         let key = options.out.join(format!("{node}.key"));
         if let Some(there) = [&certificate, &key].into_iter().find(|path| path.exists()) {
             return Err(CertsError::Exists(there.clone()));
         }
-        let issued = authority.issue(node, options.days)?;
-        write(&key, issued.key_pem.as_bytes(), true, &mut said)?;
-        let pem = issued.certificate_pem.as_bytes();
-        write(&certificate, pem, false, &mut said)?;
+        if files.iter().any(|file| file.path == key) {
+            return Err(refused(format!("{} would be written twice", key.display())));
+        }
+        let issued = authority.issue(&node, options.days)?;
+        files.push(NewFile::private(key, &issued.key_pem));
+        files.push(NewFile::public(certificate, &issued.certificate_pem));
     }
     let gossip = options.out.join(GOSSIP);
     if !gossip.exists() {
         let mut bytes = [0; GOSSIP_BYTES];
         OsEntropy.fill(&mut bytes);
-        let mut text = String::new();
-        for byte in bytes {
-            // Writing to a String cannot fail.
-            write!(text, "{byte:02x}").unwrap_or_default();
-        }
-        text.push('\n');
-        write(&gossip, text.as_bytes(), true, &mut said)?;
+        let text = bytes.map(|byte| format!("{byte:02x}")).concat() + "\n";
+        files.push(NewFile::private(gossip, &text));
     }
-    Ok(said)
+    fs::create_dir_all(&options.out).map_err(|source| CertsError::File {
+        path: options.out.clone(),
+        source,
+    })?;
+    Ok(files)
 }
 
 fn authority(
     options: &CertsOptions,
-    said: &mut String,
+    files: &mut Vec<NewFile>,
 ) -> Result<CertificateAuthority, CertsError> {
     let (certificate, key) = (options.out.join(CA), options.out.join(CA_KEY));
     let cluster = options
@@ -113,9 +167,8 @@ fn authority(
         return Ok(CertificateAuthority::from_pem(cluster, &pem, &key)?);
     }
     let authority = CertificateAuthority::create(cluster, CA_DAYS)?;
-    write(&key, authority.key_pem().as_bytes(), true, said)?;
-    let pem = authority.certificate_pem().as_bytes();
-    write(&certificate, pem, false, said)?;
+    files.push(NewFile::private(key, authority.key_pem()));
+    files.push(NewFile::public(certificate, authority.certificate_pem()));
     Ok(authority)
 }
 
@@ -126,31 +179,45 @@ fn read(path: &Path) -> Result<String, CertsError> {
     })
 }
 
-/// Writes a new file. A private file is created with mode 600, so other users can never read it.
-fn write(path: &Path, bytes: &[u8], private: bool, said: &mut String) -> Result<(), CertsError> {
-    let create = || -> io::Result<File> {
+/// A file that is yet to be written.
+struct NewFile {
+    path: PathBuf,
+    text: String,
+    is_private: bool,
+}
+
+impl NewFile {
+    fn public(path: PathBuf, text: &str) -> Self {
+        Self {
+            path,
+            text: text.to_owned(),
+            is_private: false,
+        }
+    }
+
+    fn private(path: PathBuf, text: &str) -> Self {
+        Self {
+            is_private: true,
+            ..Self::public(path, text)
+        }
+    }
+
+    /// A private file is created with mode 600, so other users can never read it.
+    fn write(&self) -> Result<(), CertsError> {
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
-        #[cfg(unix)]
-        if private {
-            use std::os::unix::fs::OpenOptionsExt as _;
+        if self.is_private {
             options.mode(0o600);
         }
-        #[cfg(not(unix))]
-        let _not_on_this_system = private;
-        options.open(path)
-    };
-    let written = create().and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    written.map_err(|source| CertsError::File {
-        path: path.to_owned(),
-        source,
-    })?;
-    // Writing to a String cannot fail.
-    writeln!(said, "{}", path.display()).unwrap_or_default();
-    Ok(())
+        let written = options.open(&self.path).and_then(|mut file| {
+            file.write_all(self.text.as_bytes())?;
+            file.sync_all()
+        });
+        written.map_err(|source| CertsError::File {
+            path: self.path.clone(),
+            source,
+        })
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The command line of `rivven-node`.
 
 pub(crate) mod admin_client;
+mod arguments;
 mod backup;
 pub mod cluster;
 mod config;
@@ -10,14 +11,26 @@ pub(crate) mod failure;
 pub mod group;
 mod kafka_client;
 pub mod placement;
+mod progress;
 pub mod raft;
 mod reach;
 pub mod recover;
 mod status;
+mod time;
 mod topic;
+mod tree;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
+use std::process::ExitCode;
 
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
+use self::arguments::Stop;
+use self::console::Console;
+use self::failure::Failure;
+use self::tree::{Cli, Command};
 use crate::certs::CertsOptions;
 
 /// What `--help` prints.
@@ -25,48 +38,51 @@ pub const HELP: &str = "\
 rivven-node - one node of a Rivven cluster; Kafka clients are its clients
 
 Usage: rivven-node --config FILE [--check]
-       rivven-node cluster COMMAND ...   Show and change a running cluster; see `cluster --help`
-       rivven-node raft COMMAND ...      Inspect the Raft store of a stopped node; see `raft --help`
-       rivven-node recover-quorum ...    Recover from the loss of most voters; see `recover-quorum --help`
-       rivven-node group COMMAND ...     Consumer groups: members, lag, resets; see `group --help`
-       rivven-node certs --out DIR --cluster NAME --node NAME [--node NAME]... [--days N]
-       rivven-node log inspect|verify DATA_DIR
-       rivven-node COMMAND --admin HOST:PORT [--json]
+       rivven-node COMMAND [options]
 
-Commands about replicas and leaders, served by any running node on its admin port:
-  plan                         Show what a rebalance would move, and how even the cluster is
-  placement                    Show what is in progress: draining, rebalancing, reassignments
-  rebalance [--stop]           Balance replicas and leaders in waves; --stop starts no more moves
-  drain NODE [--stop]          Move everything off a node (or replace it, if the node is dead)
-  reassign TOPIC N NODE...     Move partition N to these nodes, the preferred leader first
-  reassign TOPIC N --cancel    Cancel the partition's reassignment
-  elect-preferred              Elect the preferred replicas that are in sync
-  add-partitions TOPIC TOTAL   Add partitions to a topic
+Start:
+  certs            Create a CA, node certificates and the gossip secret
+  completions      Print a completion script for a shell
+
+Use and watch a running cluster:
+  group            List, describe, reset and delete consumer groups
+  cluster          List the nodes, remove one, or move the controller
+
+Move replicas and leaders:
+  plan             Show what a rebalance would move, and how even the cluster is
+  placement        Show or follow what is in progress
+  rebalance        Balance replicas and leaders in waves
+  drain            Move everything off a node, or replace it if it is dead
+  reassign         Move one partition to the given nodes
+  elect-preferred  Elect the preferred replicas that are in sync
+  add-partitions   Add partitions to a topic
+
+Inspect and recover a stopped node:
+  log              Inspect and verify the partition logs
+  raft             Inspect and verify the Raft store
+  recover-quorum   Recover from the loss of a majority of the voters
 
 Options:
-  --config FILE  The YAML configuration (docs/configuration.md describes every key)
-  --check        Validate the configuration and exit; changes nothing
-  --version      Print the version and exit
-  --help         Print this and exit
+  -c, --config FILE  Run a node with this YAML configuration (docs/configuration.md has every key)
+      --check        Validate the configuration and exit; changes nothing
+      --json         Print results and errors as JSON; every command takes it
+  -V, --version      Print the version
+  -h, --help         Print this; after a command, print its options and examples
 
-certs creates the files for mode: mutual_tls: DIR/ca.pem with ca.key (unless they exist), a certificate
-<node>.pem with <node>.key for each --node (valid for N days, default 365), and gossip.secret. Nothing is
-overwritten. Keep ca.key away from the nodes.
-
-Commands:
-  log inspect DATA_DIR  Show the partition logs of a stopped node; changes nothing
-  log verify DATA_DIR   The same, and check every record; exit status 1 if one is corrupt
+Examples:
+  rivven-node --config node.yaml
+  rivven-node group list --bootstrap node-1:9092
+  rivven-node drain node-3 --wait --admin node-1:9094
 
 Environment:
-  RUST_LOG       Log filter, for example `info,rivven_isr=debug` (default: info,openraft=error)
+  RIVVEN_ADMIN       The admin ports for commands without --admin (default: 127.0.0.1:9094)
+  RIVVEN_BOOTSTRAP   The Kafka ports for commands without --bootstrap (default: 127.0.0.1:9092)
+  RUST_LOG           Log filter, such as `info,rivven_isr=debug` (default: info,openraft=error)
 
 Signals: SIGTERM and SIGINT hand the leaderships over, flush and stop; a second one stops at once.
 
-Exit status: 0 clean shutdown, 1 cannot run (the reason is the last line), 2 wrong usage.
+Exit status: 0 done, 1 failed or unhealthy, 2 bad input (nothing was changed).
 ";
-
-/// The default validity of certificates, in days.
-const DEFAULT_DAYS: u32 = 365;
 
 /// A parsed command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,152 +125,85 @@ pub fn help(command: Option<&str>) -> &'static str {
     }
 }
 
-/// Parses the arguments after the program name. The error describes the mistake.
-pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Request, String> {
-    let mut config = None;
-    let mut check = false;
-    let mut arguments = arguments.into_iter().peekable();
-    if arguments.next_if_eq("cluster").is_some() {
-        let command = cluster::parse(arguments)?;
-        return Ok(command.map_or(Request::Help(cluster::HELP), Request::Cluster));
-    }
-    if arguments.next_if_eq("raft").is_some() {
-        let command = raft::parse(arguments)?;
-        return Ok(command.map_or(Request::Help(raft::HELP), Request::Raft));
-    }
-    if arguments.next_if_eq("group").is_some() {
-        let command = group::parse(arguments)?;
-        return Ok(command.map_or(Request::Help(group::HELP), Request::Group));
-    }
-    if arguments.next_if(|word| word == "certs").is_some() {
-        return certs(arguments);
-    }
-    if arguments.next_if_eq("log").is_some() {
-        return parse_log(arguments);
-    }
-    if let Some(command) = arguments.next_if(|word| placement::COMMANDS.contains(&word.as_str())) {
-        let rest: Vec<String> = arguments.collect();
-        if rest.iter().any(|word| word == "--help" || word == "-h") {
-            return Ok(Request::Help(HELP));
+/// Runs the command line that `arguments`, the words after the program name, spell. Prints its
+/// results and errors, and returns its exit status.
+pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let text = Console::new(false);
+    let (json, outcome) = match arguments::read(arguments.into_iter().collect()) {
+        Ok((cli, _)) => (cli.json, cli.run()),
+        Err(Stop::Mistake { message, json }) => (json, Err(Failure::BadInput(message))),
+        Err(Stop::Help(help)) => {
+            text.write(&help);
+            return ExitCode::SUCCESS;
         }
-        return placement::parse(&command, rest.into_iter()).map(Request::Placement);
-    }
-    while let Some(argument) = arguments.next() {
-        match argument.as_str() {
-            "--help" | "-h" => return Ok(Request::Help(HELP)),
-            "--version" | "-V" => return Ok(Request::Version),
-            "--check" => check = true,
-            "--config" | "-c" => {
-                config = Some(
-                    arguments
-                        .next()
-                        .ok_or("--config needs the path of a file")?,
-                );
-            }
-            other => match other.strip_prefix("--config=") {
-                Some(path) => config = Some(path.to_owned()),
-                None => return Err(format!("unknown argument {other:?}")),
-            },
+        Err(Stop::Version { json }) => {
+            let version = env!("CARGO_PKG_VERSION");
+            let value = serde_json::json!({"version": version});
+            Console::new(json).print(&value, || format!("{} {version}", tree::NAME));
+            return ExitCode::SUCCESS;
         }
-    }
-    let path = PathBuf::from(config.ok_or("--config FILE is required")?);
-    Ok(if check {
-        Request::Check(path)
-    } else {
-        Request::Run(path)
-    })
-}
-
-fn certs(mut arguments: impl Iterator<Item = String>) -> Result<Request, String> {
-    let (mut out, mut cluster, mut nodes, mut days) = (None, None, Vec::new(), DEFAULT_DAYS);
-    while let Some(argument) = arguments.next() {
-        if matches!(argument.as_str(), "--help" | "-h") {
-            return Ok(Request::Help(HELP));
-        }
-        let value = arguments.next();
-        let value = value.ok_or_else(|| format!("{argument} needs a value, or is unknown"))?;
-        match argument.as_str() {
-            "--out" => out = Some(PathBuf::from(value)),
-            "--cluster" => cluster = Some(value),
-            "--node" => nodes.push(value),
-            "--days" => {
-                days = value
-                    .parse()
-                    .map_err(|_| format!("--days {value:?} is not a number"))?;
-            }
-            other => return Err(format!("unknown argument {other:?}")),
-        }
-    }
-    if nodes.is_empty() {
-        return Err("certs needs at least one --node NAME".to_owned());
-    }
-    Ok(Request::Certs(CertsOptions {
-        out: out.ok_or("certs needs --out DIR")?,
-        cluster: cluster.ok_or("certs needs --cluster NAME")?,
-        nodes,
-        days,
-    }))
-}
-
-fn parse_log(mut arguments: impl Iterator<Item = String>) -> Result<Request, String> {
-    let verify = match arguments.next().as_deref() {
-        Some("inspect") => false,
-        Some("verify") => true,
-        Some("--help" | "-h") => return Ok(Request::Help(HELP)),
-        Some(other) => return Err(format!("unknown command log {other:?}")),
-        None => return Err("log needs inspect or verify".to_owned()),
     };
-    let data_dir = arguments
-        .next()
-        .ok_or("the data directory is missing")?
-        .into();
-    match arguments.next() {
-        None => Ok(Request::Log { data_dir, verify }),
-        Some(extra) => Err(format!("unknown argument {extra:?}")),
+    outcome.map_or_else(
+        |failure| {
+            let status = failure.exit_status();
+            Console::new(json).report(failure);
+            ExitCode::from(status)
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+/// Parses the arguments after the program name. The error describes the mistake.
+///
+/// A command line that [`Request`] cannot express, such as `status` or one with `--wait`, is an
+/// error here. [`main`] runs them all.
+pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Request, String> {
+    let arguments: Vec<String> = arguments.into_iter().collect();
+    let help = help(arguments.first().map(String::as_str));
+    match arguments::read(arguments.into_iter().map(OsString::from).collect()) {
+        Ok((cli, matches)) => request(cli, &matches).map_err(Failure::into_message),
+        Err(Stop::Help(_)) => Ok(Request::Help(help)),
+        Err(Stop::Version { .. }) => Ok(Request::Version),
+        Err(Stop::Mistake { message, .. }) => Err(message),
     }
+}
+
+fn request(cli: Cli, matches: &ArgMatches) -> Result<Request, Failure> {
+    let json = cli.json;
+    let Some(command) = cli.command else {
+        let flags = arguments::tree();
+        let mut ids = flags.get_arguments().map(|flag| flag.get_id().as_str());
+        let is_given = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        if let Some(id) = ids.find(|id| !matches!(*id, "config" | "check") && is_given(id)) {
+            return Err(beyond_request(&format!("the flag for {id}")));
+        }
+        let missing = || Failure::BadInput("--config FILE is required".to_owned());
+        let path = cli.node.config.ok_or_else(missing)?;
+        return Ok(match cli.node.check {
+            true => Request::Check(path),
+            false => Request::Run(path),
+        });
+    };
+    match command {
+        Command::Cluster(args) => args.to_command(json).map(Request::Cluster),
+        Command::Group(args) => args.into_command(json).map(Request::Group),
+        Command::Placement(args) => args.to_call(json).map(Request::Placement),
+        Command::Raft(args) => args.into_command(json).map(Request::Raft),
+        Command::Certs(_) | Command::Log(_) if json => Err(beyond_request("--json")),
+        Command::Certs(args) => Ok(Request::Certs(args.into_options())),
+        Command::Log(args) => {
+            let (data_dir, verify) = args.into_parts();
+            Ok(Request::Log { data_dir, verify })
+        }
+        _ => Err(beyond_request(
+            matches.subcommand_name().unwrap_or_default(),
+        )),
+    }
+}
+
+fn beyond_request(what: &str) -> Failure {
+    Failure::BadInput(format!("a Request cannot express {what}; use cli::main"))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(line: &str) -> Result<Request, String> {
-        parse(line.split_whitespace().map(str::to_owned))
-    }
-
-    #[test]
-    fn arguments_are_understood_or_named() {
-        assert_eq!(parsed("--config a.yaml"), Ok(Request::Run("a.yaml".into())));
-        assert_eq!(
-            parsed("--check --config=a.yaml"),
-            Ok(Request::Check("a.yaml".into()))
-        );
-        assert_eq!(parsed("--config a --help"), Ok(Request::Help(HELP)));
-        assert!(parsed("").unwrap_err().contains("--config FILE"));
-        assert!(parsed("--config").unwrap_err().contains("path"));
-        assert!(parsed("--frob").unwrap_err().contains("--frob"));
-        let certs = parsed("certs --out d --cluster c --node a --node b --days 7");
-        let Ok(Request::Certs(options)) = certs else {
-            panic!("{certs:?}");
-        };
-        assert_eq!((options.nodes.len(), options.days), (2, 7));
-        assert!(
-            parsed("certs --out d --cluster c")
-                .unwrap_err()
-                .contains("--node")
-        );
-        assert!(
-            parsed("certs --node a --out")
-                .unwrap_err()
-                .contains("--out")
-        );
-        let (data_dir, verify) = ("d".into(), true);
-        assert_eq!(
-            parsed("log verify d"),
-            Ok(Request::Log { data_dir, verify })
-        );
-        assert!(parsed("log mend d").unwrap_err().contains("mend"));
-        assert!(parsed("log inspect").unwrap_err().contains("directory"));
-        assert!(parsed("log inspect d e").unwrap_err().contains('e'));
-    }
-}
+mod tests;

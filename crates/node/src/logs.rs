@@ -1,10 +1,69 @@
 //! `rivven-node log`: a readable report on the partition logs of a stopped node.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
 use rivven_cluster::coordinator::segment_log::{PartitionReport, inspect};
 use rivven_cluster::types::OsVfs;
+use serde_json::{Value, json};
+
+use crate::cli::console::Console;
+use crate::cli::failure::Failure;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum LogArgs {
+    /// Show the partition logs of a stopped node; changes nothing
+    #[command(after_help = "Examples:\n  rivven-node log inspect /var/lib/rivven")]
+    Inspect {
+        /// The node's data directory
+        data_dir: PathBuf,
+    },
+    /// Show the logs and check every record; exit status 1 if one is corrupt
+    #[command(after_help = "Examples:\n  rivven-node log verify /var/lib/rivven")]
+    Verify {
+        /// The node's data directory
+        data_dir: PathBuf,
+    },
+}
+
+impl LogArgs {
+    /// The data directory, and whether to check every record.
+    pub(crate) fn into_parts(self) -> (PathBuf, bool) {
+        match self {
+            Self::Inspect { data_dir } => (data_dir, false),
+            Self::Verify { data_dir } => (data_dir, true),
+        }
+    }
+}
+
+pub(crate) fn execute(args: LogArgs, console: Console) -> Result<(), Failure> {
+    let (data_dir, verify) = args.into_parts();
+    let reports = read(&data_dir, verify)?;
+    let value = json!({
+        "logs": Value::from_iter(reports.iter().map(summary)),
+        "damaged": damaged(&reports),
+        "records_checked": verify,
+    });
+    console.print(&value, || render(&reports, verify));
+    (damaged(&reports) == 0)
+        .then_some(())
+        .ok_or(Failure::Status(1))
+}
+
+/// Refuses a path that is not a directory.
+pub(crate) fn require_directory(path: &Path) -> Result<(), Failure> {
+    let problem = match path.metadata() {
+        Ok(found) if found.is_dir() => return Ok(()),
+        Ok(_) => "it is not a directory".to_owned(),
+        Err(error) if error.kind() == ErrorKind::NotFound => "no such directory".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::BadInput(format!(
+        "cannot read {}: {problem}",
+        path.display()
+    )))
+}
 
 /// Describes every partition log below `data_dir`, and returns whether all are intact. With
 /// `verify` it checks every record, otherwise only the headers.
@@ -12,14 +71,48 @@ use rivven_cluster::types::OsVfs;
 /// # Errors
 /// The message names what could not be read.
 pub fn report(data_dir: &Path, verify: bool) -> Result<(String, bool), String> {
+    let reports = read(data_dir, verify).map_err(Failure::into_message)?;
+    Ok((render(&reports, verify), damaged(&reports) == 0))
+}
+
+fn read(data_dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, Failure> {
     let dir = data_dir.join("logs");
-    let reports = inspect(&OsVfs, &dir, verify)
-        .map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
+    require_directory(data_dir).and_then(|()| require_directory(&dir))?;
+    inspect(&OsVfs, &dir, verify)
+        .map_err(|error| Failure::Failed(format!("cannot read {}: {error}", dir.display())))
+}
+
+fn damaged(reports: &[PartitionReport]) -> usize {
+    reports.iter().filter(|r| r.problem.is_some()).count()
+}
+
+fn summary(report: &PartitionReport) -> Value {
+    let epochs = report.epochs.iter();
+    let epochs = epochs.map(|(epoch, start)| json!({"epoch": epoch.get(), "start": start.get()}));
+    let segments = report.segments.iter().map(|s| {
+        json!({"base": s.base.get(), "end": s.end.get(), "batches": s.batches, "bytes": s.bytes})
+    });
+    json!({
+        "topic_id": report.partition.topic.to_string(),
+        "partition": report.partition.index.get(),
+        "log_start": report.log_start.get(),
+        "end": report.end.get(),
+        "durable_to": report.durable_mark.map(|mark| mark.get()),
+        "flushed_lazily": report.lazy,
+        "truncated_bytes": report.cut_bytes,
+        "epochs": Value::from_iter(epochs),
+        "segments": Value::from_iter(segments),
+        "note": report.remark,
+        "problem": report.problem,
+    })
+}
+
+fn render(reports: &[PartitionReport], verify: bool) -> String {
     let mut text = String::new();
-    for report in &reports {
+    for report in reports {
         describe(&mut text, report);
     }
-    let corrupt = reports.iter().filter(|r| r.problem.is_some()).count();
+    let corrupt = damaged(reports);
     let checked = if verify {
         "every record checked"
     } else {
@@ -32,7 +125,7 @@ pub fn report(data_dir: &Path, verify: bool) -> Result<(String, bool), String> {
         "{count} partition logs, {corrupt} damaged ({checked})"
     )
     .unwrap_or_default();
-    Ok((text, corrupt == 0))
+    text
 }
 
 fn describe(text: &mut String, report: &PartitionReport) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::header::{CONTENT_LENGTH, HOST};
+use hyper::http::response::Parts;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use rivven_cluster::types::Address;
@@ -31,7 +32,7 @@ pub(crate) struct AdminArgs {
     /// 127.0.0.1:9094]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Connection")]
     #[arg(value_delimiter = ',', value_parser = reach::address, action = clap::ArgAction::Set)]
-    pub(super) admin: Vec<Address>,
+    admin: Vec<Address>,
     /// Take the admin port from a node's configuration
     #[arg(short, long, value_name = "FILE", help_heading = "Connection")]
     #[arg(overrides_with = "admin")]
@@ -51,6 +52,9 @@ impl AdminArgs {
     }
 }
 
+/// The response header with which a node blames the request for a refusal.
+const ERROR_HEADER: &str = "rivven-error";
+
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
@@ -60,6 +64,9 @@ pub(crate) enum AdminError {
     /// The node rejected the request.
     #[error("{text}")]
     Refused { status: StatusCode, text: String },
+    /// The node rejected a name or a value in the request.
+    #[error("{0}")]
+    BadInput(String),
     /// The response is not the JSON that this version expects.
     #[error("cannot read the response of {address}: {reason}")]
     Unreadable { address: Address, reason: String },
@@ -68,9 +75,7 @@ pub(crate) enum AdminError {
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
         match error {
-            AdminError::Refused { status, text } if status == StatusCode::BAD_REQUEST => {
-                Self::BadInput(text)
-            }
+            AdminError::BadInput(text) => Self::BadInput(text),
             other => Self::Failed(other.to_string()),
         }
     }
@@ -95,14 +100,23 @@ impl AdminClient {
 
     /// A client for the node that the file at `path` configures.
     pub(super) fn of_config(path: &Path) -> Result<Self, Failure> {
-        let options = crate::config::load(path).map_err(|e| Failure::BadInput(e.to_string()))?;
+        let found = crate::config::addresses(path);
+        let (admin, _) = found.map_err(|e| Failure::BadInput(e.to_string()))?;
         let missing = format!("{}: cluster.admin_addr is missing", path.display());
-        let listen = options.admin.listen.ok_or(Failure::BadInput(missing))?;
-        Ok(Self::new(vec![reach::local(listen)]))
+        let admin = admin.ok_or(Failure::BadInput(missing))?;
+        Ok(Self::new(vec![admin]))
     }
 
     pub(crate) fn addresses(&self) -> &[Address] {
         &self.addresses
+    }
+
+    /// The address of a client that has only one, as the public command types need it.
+    pub(super) fn single(&self) -> Result<Address, Failure> {
+        match self.addresses.as_slice() {
+            [only] => Ok(only.clone()),
+            _ => Err(super::beyond_request("several admin ports")),
+        }
     }
 
     /// A client for one address.
@@ -150,7 +164,7 @@ impl AdminClient {
         let address = self.choose()?;
         let (to, path, changes) = (address.clone(), path.to_owned(), method == Method::POST);
         let send = move || exchange(&to, method, &path, reach::BUSY + reach::SILENCE);
-        let (status, body) = reach::while_alive(address, probe, send).map_err(|reason| {
+        let (head, body) = reach::while_alive(address, probe, send).map_err(|reason| {
             self.chosen.store(usize::MAX, Ordering::Relaxed);
             let pending = changes && !matches!(reason, NoResponse::Broken(_));
             let doubt = if pending {
@@ -163,6 +177,7 @@ impl AdminClient {
                 reason: format!("{reason}{doubt}"),
             }
         })?;
+        let status = head.status;
         if status.is_success() {
             return Ok((address, body));
         }
@@ -170,6 +185,10 @@ impl AdminClient {
             "" => format!("{address} responds with {status}"),
             text => text.to_owned(),
         };
+        let blame = head.headers.get(ERROR_HEADER);
+        if status == StatusCode::BAD_REQUEST || blame.is_some_and(|blame| blame == "bad-input") {
+            return Err(AdminError::BadInput(text));
+        }
         Err(AdminError::Refused { status, text })
     }
 }
@@ -184,7 +203,7 @@ fn exchange(
     method: Method,
     path: &str,
     timeout: Duration,
-) -> Result<(StatusCode, String), String> {
+) -> Result<(Parts, String), String> {
     let mut request = Request::builder().uri(path);
     request = request.header(HOST, address.to_string());
     if method == Method::POST {
@@ -203,7 +222,7 @@ fn exchange(
         let (head, body) = response.await.map_err(not_http)?.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|e| e.to_string())?.to_bytes();
-        Ok((head.status, String::from_utf8_lossy(&body).into_owned()))
+        Ok((head, String::from_utf8_lossy(&body).into_owned()))
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build().map_err(|e| e.to_string())?;

@@ -5,27 +5,38 @@ use std::path::PathBuf;
 
 use rivven_cluster::NodeName;
 use rivven_cluster::types::Address;
+use serde::Deserialize;
+use serde_json::json;
 
-use super::admin_client::AdminClient;
+use super::admin_client::{AdminArgs, AdminClient, AdminError};
+use super::console::{Console, json_line};
+use super::failure::Failure;
+use crate::health::model::Staleness;
 
 /// What `rivven-node cluster --help` prints.
 pub const HELP: &str = "\
-Usage: rivven-node cluster COMMAND (--admin HOST:PORT | --config FILE) [options]
+Usage: rivven-node cluster COMMAND [options]
 
 Commands:
-  status              List the nodes with their role, state, replicas and metadata lag
+  status              List the nodes with their role, state, replicas and metadata lag. Fails if the
+                      node has no quorum, because its view is then stale
   remove-node NAME    Permanently remove a node that has lost its disk or is being retired. Its data
                       directory can never rejoin. With an empty one, it joins as a new member and takes
                       over its replicas. Refused while the node is active and holds replicas
   transfer NAME       Transfer the metadata leadership to the voter NAME; send it to the controller
 
 Options:
-  --admin HOST:PORT   The admin port of any running node
-  --config FILE       Take the admin port from a node's configuration
-  --json              status: print JSON
   --accept-loss       remove-node: even where no other electable replica holds a partition's records
+  --admin HOST:PORT   The admin port of any node, or several separated by commas
+                      (default: $RIVVEN_ADMIN, or 127.0.0.1:9094)
+  --config FILE       Take the admin port from a node's configuration
+  --json              Print results and errors as JSON
 
-Exit status: 0 done, 1 refused or not reachable (the reason is the last line), 2 wrong usage.
+Examples:
+  rivven-node cluster status --admin node-1:9094,node-2:9094
+  rivven-node cluster remove-node node-3 --config node.yaml
+
+Exit status: 0 done, 1 refused, stale or not reachable, 2 bad input.
 ";
 
 /// The admin port to connect to.
@@ -68,132 +79,148 @@ pub struct ClusterCommand {
     pub action: Action,
 }
 
-#[derive(Default)]
-struct Options {
-    endpoint: Option<Endpoint>,
-    json: bool,
-    accept_loss: bool,
-    words: Vec<String>,
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum ClusterArgs {
+    /// List the nodes with their role, state, replicas and metadata lag
+    #[command(after_help = "Examples:\n  rivven-node cluster status --admin node-1:9094")]
+    Status {
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Permanently remove a node that has lost its disk or is being retired
+    #[command(after_help = "Examples:\n  rivven-node cluster remove-node node-3")]
+    RemoveNode {
+        /// The node; its data directory can never rejoin
+        name: NodeName,
+        /// Remove it even where no other electable replica holds a partition's records
+        #[arg(long)]
+        accept_loss: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Transfer the metadata leadership; send it to the controller
+    #[command(after_help = "Examples:\n  rivven-node cluster transfer node-2")]
+    Transfer {
+        /// The voter that becomes the controller
+        name: NodeName,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
 }
 
-fn options(arguments: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
-    let mut found = Options::default();
-    let mut arguments = arguments.map(|a| match a.split_once('=') {
-        Some((key, value)) if key.starts_with("--") => (key.to_owned(), Some(value.to_owned())),
-        _ => (a, None),
-    });
-    while let Some((key, given)) = arguments.next() {
-        let mut value = |what: &str| {
-            given
-                .clone()
-                .or_else(|| arguments.next().map(|(word, _)| word))
-                .ok_or_else(|| format!("{key} needs {what}"))
-        };
-        match key.as_str() {
-            "--help" | "-h" => return Ok(None),
-            "--json" => found.json = true,
-            "--accept-loss" => found.accept_loss = true,
-            "--admin" => {
-                let text = value("HOST:PORT")?;
-                let address = text.parse().map_err(|e| format!("--admin {text}: {e}"))?;
-                found.endpoint = Some(Endpoint::Address(address));
+impl ClusterArgs {
+    fn parts(&self, json: bool) -> (Action, &AdminArgs) {
+        match self {
+            Self::Status { admin } => (Action::Status { json }, admin),
+            Self::RemoveNode {
+                name,
+                accept_loss,
+                admin,
+            } => {
+                let (name, accept_loss) = (name.clone(), *accept_loss);
+                (Action::RemoveNode { name, accept_loss }, admin)
             }
-            "--config" | "-c" => {
-                found.endpoint = Some(Endpoint::Config(value("the path of a file")?.into()));
-            }
-            word if word.starts_with('-') => return Err(format!("unknown option {word}")),
-            _ => found.words.push(key),
+            Self::Transfer { name, admin } => (Action::Transfer { name: name.clone() }, admin),
         }
     }
-    Ok(Some(found))
+
+    pub(super) fn to_command(&self, json: bool) -> Result<ClusterCommand, Failure> {
+        let (action, admin) = self.parts(json);
+        let endpoint = match &admin.config {
+            Some(path) => Endpoint::Config(path.clone()),
+            None => Endpoint::Address(admin.client()?.single()?),
+        };
+        Ok(ClusterCommand { endpoint, action })
+    }
 }
 
-/// Parses the arguments after `cluster`. Returns `None` if help was requested.
-pub(super) fn parse(
-    arguments: impl Iterator<Item = String>,
-) -> Result<Option<ClusterCommand>, String> {
-    let Some(found) = options(arguments)? else {
-        return Ok(None);
-    };
-    let name = |text: &str| NodeName::new(text).map_err(|e| e.to_string());
-    let words: Vec<&str> = found.words.iter().map(String::as_str).collect();
-    let action = match words.as_slice() {
-        ["status"] => Action::Status { json: found.json },
-        ["remove-node", node] => Action::RemoveNode {
-            name: name(node)?,
-            accept_loss: found.accept_loss,
-        },
-        ["transfer", node] => Action::Transfer { name: name(node)? },
-        ["remove-node" | "transfer", ..] => return Err("one node's name is needed".to_owned()),
-        [] => return Err("a command is needed: status, remove-node or transfer".to_owned()),
-        [other, ..] => return Err(format!("unknown cluster command {other:?}")),
-    };
-    let missing = "--admin HOST:PORT or --config FILE is required";
-    let endpoint = found.endpoint.ok_or(missing)?;
-    Ok(Some(ClusterCommand { endpoint, action }))
+/// The response to `GET /cluster`. Older nodes do not send `stale`.
+#[derive(Debug, Deserialize)]
+pub(super) struct Members {
+    controller: Option<String>,
+    stale: Option<Staleness>,
+    pub(super) nodes: Vec<Member>,
 }
 
-/// Runs a command and returns the text for standard output.
+#[derive(Debug, Deserialize)]
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) state: String,
+}
+
+pub(super) fn execute(args: &ClusterArgs, console: Console) -> Result<(), Failure> {
+    let (action, admin) = args.parts(console.is_json());
+    perform(&admin.client()?, &action, console.is_json(), |text| {
+        console.write(text)
+    })
+}
+
+/// Runs a command and returns the text for standard output. The status of a node without a quorum
+/// is an error.
 pub fn run(command: &ClusterCommand) -> Result<String, String> {
-    let admin = match &command.endpoint {
-        Endpoint::Address(address) => address.clone(),
-        Endpoint::Config(path) => {
-            let options = crate::config::load(path).map_err(|e| e.to_string())?;
-            let missing = || format!("{}: cluster.admin_addr is missing", path.display());
-            options.admin.listen.ok_or_else(missing)?
-        }
+    let client = match &command.endpoint {
+        Endpoint::Address(address) => AdminClient::new(vec![address.clone()]),
+        Endpoint::Config(path) => AdminClient::of_config(path).map_err(Failure::into_message)?,
     };
-    let (changes, path) = match &command.action {
-        Action::Status { json: true } => (false, "/cluster".to_owned()),
-        Action::Status { json: false } => (false, "/cluster?format=table".to_owned()),
+    let json = command.action == Action::Status { json: true };
+    let mut output = String::new();
+    let done = perform(&client, &command.action, json, |text| output.push_str(text));
+    done.map(|()| output).map_err(Failure::into_message)
+}
+
+fn perform(
+    client: &AdminClient,
+    action: &Action,
+    json: bool,
+    mut print: impl FnMut(&str),
+) -> Result<(), Failure> {
+    let (name, path) = match action {
+        Action::Status { .. } => return status(client, json, print),
         Action::RemoveNode { name, accept_loss } => (
-            true,
+            name,
             format!("/cluster/remove-node?node={name}&accept_loss={accept_loss}"),
         ),
-        Action::Transfer { name } => (true, format!("/cluster/transfer?node={name}")),
+        Action::Transfer { name } => (name, format!("/cluster/transfer?node={name}")),
     };
-    let client = AdminClient::new(vec![admin]);
-    let send = if changes {
-        AdminClient::post
-    } else {
-        AdminClient::get
-    };
-    send(&client, &path).map_err(|e| e.to_string())
+    let text = client
+        .post(&path)
+        .map_err(|error| blame(client, name, error))?;
+    let value = json!({"node": name.as_str(), "message": text.trim_end()});
+    print(&if json { json_line(&value)? } else { text });
+    Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn status(client: &AdminClient, json: bool, mut print: impl FnMut(&str)) -> Result<(), Failure> {
+    let body = client.get("/cluster")?;
+    let unreadable = |e| Failure::Failed(format!("cannot read the list of nodes: {e}"));
+    let members: Members = serde_json::from_str(&body).map_err(unreadable)?;
+    print(&if json {
+        body
+    } else {
+        client.get("/cluster?format=table")?
+    });
+    let reason = match (&members.stale, &members.controller) {
+        (Some(stale), _) => &stale.reason,
+        (None, None) => "it knows no controller",
+        (None, Some(_)) => return Ok(()),
+    };
+    Err(Failure::Failed(format!(
+        "this node's view is stale: {reason}. `rivven-node status` says what is wrong"
+    )))
+}
 
-    fn parsed(line: &str) -> Result<Option<ClusterCommand>, String> {
-        parse(line.split_whitespace().map(str::to_owned))
+/// Turns a refusal into bad input if the cluster has no node `name`. The node that was asked may
+/// have given another reason first, such as not being the controller.
+fn blame(client: &AdminClient, name: &NodeName, error: AdminError) -> Failure {
+    if matches!(error, AdminError::Refused { .. })
+        && let Ok(members) = client.get_json::<Members>("/cluster")
+        && members.stale.is_none()
+        && members.controller.is_some()
+        && members.nodes.iter().all(|node| node.name != name.as_str())
+    {
+        let names: Vec<String> = members.nodes.into_iter().map(|node| node.name).collect();
+        let names = names.join(", ");
+        return Failure::BadInput(format!("no node is named {name}; there are: {names}"));
     }
-
-    #[test]
-    fn commands_are_understood_or_what_is_wrong_is_named() {
-        let command = parsed("remove-node node-3 --admin 127.0.0.1:1 --accept-loss");
-        let name = NodeName::new("node-3").unwrap();
-        let action = Action::RemoveNode {
-            name: name.clone(),
-            accept_loss: true,
-        };
-        assert_eq!(command.unwrap().unwrap().action, action);
-        let command = parsed("--config=n.yaml transfer node-3").unwrap().unwrap();
-        assert_eq!(command.action, Action::Transfer { name });
-        assert_eq!(command.endpoint, Endpoint::Config("n.yaml".into()));
-        assert_eq!(parsed("status --help"), Ok(None));
-        for (line, word) in [
-            ("", "command"),
-            ("frob", "frob"),
-            ("status", "--admin"),
-            ("status --admin nowhere", "nowhere"),
-            ("remove-node --admin h:1", "name"),
-            ("remove-node a/b --admin h:1", "a/b"),
-            ("status --wat", "--wat"),
-            ("status --config", "path"),
-        ] {
-            let error = parsed(line).unwrap_err();
-            assert!(error.contains(word), "{line}: {error}");
-        }
-    }
+    error.into()
 }

@@ -6,6 +6,8 @@ use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use serde::Serialize;
 
+use super::failure::Failure;
+
 /// Where a command writes. Results go to standard output and everything else to standard error.
 ///
 /// Write errors are ignored, because a reader such as `head` may close the pipe early.
@@ -35,10 +37,34 @@ impl Console {
         }
     }
 
+    /// Prints a result that is already in the right format.
+    pub(crate) fn write(self, output: &str) {
+        drop(std::io::stdout().write_all(output.as_bytes()));
+    }
+
+    /// Prints why a command failed to standard error, unless the command has done so.
+    pub(super) fn report(self, failure: Failure) {
+        let exit_status = failure.exit_status();
+        match failure {
+            Failure::Status(_) => {}
+            Failure::BadInput(error) | Failure::Failed(error) if self.json => {
+                let value = serde_json::json!({"error": error, "exit_status": exit_status});
+                self.note(&value.to_string());
+            }
+            other => self.note(&format!("rivven-node: {}", other.into_message())),
+        }
+    }
+
     /// Prints a hint or a warning to standard error.
     pub(crate) fn note(self, text: &str) {
         drop(writeln!(std::io::stderr(), "{text}"));
     }
+}
+
+/// `value` as one line of JSON.
+pub(crate) fn json_line(value: &impl Serialize) -> Result<String, Failure> {
+    let text = serde_json::to_string(value);
+    Ok(text.map_err(|e| Failure::Failed(e.to_string()))? + "\n")
 }
 
 /// Aligns `rows` in columns below `header`, without borders.

@@ -66,8 +66,9 @@ impl KafkaArgs {
 
 /// The Kafka port of the node that the file at `path` configures.
 pub(super) fn configured(path: &Path) -> std::result::Result<Vec<Address>, Failure> {
-    let options = crate::config::load(path).map_err(|e| Failure::BadInput(e.to_string()))?;
-    Ok(vec![options.coordinator.node.client_addr])
+    let (_, kafka) =
+        crate::config::addresses(path).map_err(|e| Failure::BadInput(e.to_string()))?;
+    Ok(vec![kafka])
 }
 
 /// Why a command failed.

@@ -1,8 +1,12 @@
 //! The commands for replicas and leaders, which any running node serves on its admin port.
 
 use rivven_cluster::types::{Address, NodeName, TopicName};
+use serde_json::{Value, json};
 
-use super::admin_client::AdminClient;
+use super::admin_client::{AdminArgs, AdminClient};
+use super::console::Console;
+use super::failure::Failure;
+use super::progress::{self, WaitArgs, Work};
 
 /// A request to a running node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,81 +19,188 @@ pub struct Call {
     pub target: String,
 }
 
-/// The names of the commands, as `--help` shows them.
-pub(super) const COMMANDS: [&str; 7] = [
-    "plan",
-    "placement",
-    "rebalance",
-    "drain",
-    "reassign",
-    "elect-preferred",
-    "add-partitions",
-];
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum PlacementArgs {
+    /// Show what a rebalance would move, and how even the cluster is
+    #[command(after_help = "Examples:\n  rivven-node plan --admin node-1:9094")]
+    Plan {
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Show what is in progress: draining, rebalancing, reassignments
+    #[command(after_help = "Examples:\n  rivven-node placement --wait --timeout 1h30m")]
+    Placement {
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Balance replicas and leaders in waves
+    #[command(
+        after_help = "Examples:\n  rivven-node rebalance --wait\n  rivven-node rebalance --stop"
+    )]
+    Rebalance {
+        /// Start no more moves
+        #[arg(long, alias = "cancel", conflicts_with_all = ["wait", "timeout"])]
+        stop: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Move everything off a node, or replace it if it is dead
+    #[command(
+        after_help = "Examples:\n  rivven-node drain node-3 --wait\n  rivven-node drain node-3 --stop"
+    )]
+    Drain {
+        /// The name of the node
+        node: NodeName,
+        /// End the drain, so that the node may be given replicas again
+        #[arg(long, alias = "cancel", conflicts_with_all = ["wait", "timeout"])]
+        stop: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Move one partition to the given nodes
+    #[command(after_help = "Examples:
+  rivven-node reassign orders 0 node-2 node-3 node-4 --wait
+  rivven-node reassign orders 0 --cancel")]
+    Reassign {
+        /// The topic
+        topic: TopicName,
+        /// The index of the partition
+        #[arg(allow_negative_numbers = true)]
+        partition: u32,
+        /// Its new replicas, the preferred leader first
+        #[arg(
+            value_name = "NODE",
+            value_delimiter = ',',
+            required_unless_present = "cancel"
+        )]
+        nodes: Vec<NodeName>,
+        /// Cancel the partition's reassignment
+        #[arg(long, alias = "stop", conflicts_with_all = ["nodes", "wait", "timeout"])]
+        cancel: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Elect the preferred replicas that are in sync
+    #[command(after_help = "Examples:\n  rivven-node elect-preferred --admin node-1:9094")]
+    ElectPreferred {
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Add partitions to a topic; they can never be taken away
+    #[command(after_help = "Examples:\n  rivven-node add-partitions orders 12")]
+    AddPartitions {
+        /// The topic
+        topic: TopicName,
+        /// The number of partitions that the topic has afterwards
+        #[arg(allow_negative_numbers = true)]
+        total: u32,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+}
 
-/// Parses the arguments after the name of a command.
-pub(super) fn parse(
-    command: &str,
-    arguments: impl Iterator<Item = String>,
-) -> Result<Call, String> {
-    let (mut admin, mut json, mut stop, mut words) = (None::<String>, false, false, Vec::new());
-    let mut arguments = arguments;
-    while let Some(argument) = arguments.next() {
-        match argument.as_str() {
-            "--json" => json = true,
-            "--stop" | "--cancel" => stop = true,
-            "--admin" => admin = Some(arguments.next().ok_or("--admin needs HOST:PORT")?),
-            other => match other.strip_prefix("--admin=") {
-                Some(address) => admin = Some(address.to_owned()),
-                None if other.starts_with('-') => {
-                    return Err(format!("unknown argument {other:?}"));
-                }
-                None => words.push(argument),
-            },
+impl PlacementArgs {
+    const fn admin(&self) -> &AdminArgs {
+        match self {
+            Self::Plan { admin }
+            | Self::Placement { admin, .. }
+            | Self::Rebalance { admin, .. }
+            | Self::Drain { admin, .. }
+            | Self::Reassign { admin, .. }
+            | Self::ElectPreferred { admin }
+            | Self::AddPartitions { admin, .. } => admin,
         }
     }
-    let admin = admin.ok_or("--admin HOST:PORT of a running node is required")?;
-    let admin: Address = admin.parse().map_err(|e| format!("--admin {admin}: {e}"))?;
-    let format = if json { "?format=json" } else { "" };
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let node = |text: &str| NodeName::new(text).map_err(|e| e.to_string());
-    let topic = |text: &str| TopicName::new(text).map_err(|e| e.to_string());
-    let number = |text: &str| text.parse::<u32>().map_err(|e| format!("{text:?}: {e}"));
-    let (changes, target) = match (command, words.as_slice()) {
-        ("plan", []) => (false, format!("/placement/plan{format}")),
-        ("placement", []) => (false, format!("/placement{format}")),
-        ("rebalance", []) => (true, format!("/placement/rebalance?active={}", !stop)),
-        ("drain", [name]) => {
-            let name = node(name)?;
-            (
-                true,
-                format!("/placement/drain?node={name}&draining={}", !stop),
-            )
+
+    /// The path and query of the request. For a change, also the JSON object that describes it.
+    fn request(&self, json: bool) -> (String, Option<Value>) {
+        let format = if json { "?format=json" } else { "" };
+        let (target, change) = match self {
+            Self::Plan { .. } => return (format!("/placement/plan{format}"), None),
+            Self::Placement { .. } => return (format!("/placement{format}"), None),
+            Self::Rebalance { stop, .. } => (
+                format!("rebalance?active={}", !stop),
+                json!({"rebalancing": !stop}),
+            ),
+            Self::Drain { node, stop, .. } => (
+                format!("drain?node={node}&draining={}", !stop),
+                json!({"node": node.as_str(), "draining": !stop}),
+            ),
+            Self::Reassign {
+                topic,
+                partition,
+                nodes,
+                ..
+            } => {
+                let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+                let list = nodes.join(",");
+                (
+                    format!("reassign?topic={topic}&partition={partition}&nodes={list}"),
+                    json!({"topic": topic.as_str(), "partition": partition, "nodes": nodes}),
+                )
+            }
+            Self::ElectPreferred { .. } => ("elect-preferred".to_owned(), json!({})),
+            Self::AddPartitions { topic, total, .. } => (
+                format!("add-partitions?topic={topic}&total={total}"),
+                json!({"topic": topic.as_str(), "partitions": total}),
+            ),
+        };
+        (format!("/placement/{target}"), Some(change))
+    }
+
+    /// The work to follow, if `--wait` was given.
+    fn awaited(&self) -> Option<(Work, &WaitArgs)> {
+        let (work, args) = match self {
+            Self::Placement { wait, .. } => (Work::All, wait),
+            Self::Rebalance { wait, .. } => (Work::Rebalance, wait),
+            Self::Drain { node, wait, .. } => (Work::Drain(node.to_string()), wait),
+            Self::Reassign {
+                topic,
+                partition,
+                wait,
+                ..
+            } => (Work::Reassign(format!("{topic}-{partition}")), wait),
+            _ => return None,
+        };
+        args.wait.then_some((work, args))
+    }
+
+    pub(super) fn to_call(&self, json: bool) -> Result<Call, Failure> {
+        if self.awaited().is_some() {
+            return Err(super::beyond_request("--wait"));
         }
-        ("elect-preferred", []) => (true, "/placement/elect-preferred".to_owned()),
-        ("reassign", [name, partition, to @ ..]) if to.is_empty() == stop => {
-            let names: Result<Vec<NodeName>, String> = to.iter().map(|name| node(name)).collect();
-            let names: Vec<String> = names?.iter().map(ToString::to_string).collect();
-            let (name, partition) = (topic(name)?, number(partition)?);
-            let nodes = names.join(",");
-            (
-                true,
-                format!("/placement/reassign?topic={name}&partition={partition}&nodes={nodes}"),
-            )
+        let (target, change) = self.request(json);
+        Ok(Call {
+            admin: self.admin().client()?.single()?,
+            changes: change.is_some(),
+            target,
+        })
+    }
+}
+
+pub(super) fn execute(args: &PlacementArgs, console: Console) -> Result<(), Failure> {
+    let (client, awaited) = (args.admin().client()?, args.awaited());
+    match args.request(console.is_json()) {
+        (target, Some(mut change)) => {
+            let text = client.post(&target)?;
+            change["message"] = text.trim_end().into();
+            console.print(&change, || text);
         }
-        ("add-partitions", [name, total]) => {
-            let (name, total) = (topic(name)?, number(total)?);
-            (
-                true,
-                format!("/placement/add-partitions?topic={name}&total={total}"),
-            )
-        }
-        _ => return Err(format!("{command}: wrong number of arguments")),
-    };
-    Ok(Call {
-        admin,
-        changes,
-        target,
-    })
+        (target, None) if awaited.is_none() => console.write(&client.get(&target)?),
+        (_, None) => {}
+    }
+    match awaited {
+        Some((work, wait)) => progress::follow(&client, &work, wait.timeout, console),
+        None => Ok(()),
+    }
 }
 
 /// Sends the request and returns the text for standard output.
@@ -101,49 +212,4 @@ pub fn run(call: &Call) -> Result<String, String> {
         AdminClient::get
     };
     send(&client, &call.target).map_err(|error| error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn target(line: &str) -> Result<String, String> {
-        let mut words = line.split_whitespace().map(str::to_owned);
-        let command = words.next().unwrap();
-        let with_address = words.chain(["--admin".to_owned(), "h:1".to_owned()]);
-        parse(&command, with_address).map(|call| call.target)
-    }
-
-    #[test]
-    fn commands_are_understood_or_named() {
-        assert_eq!(
-            target("plan --json").unwrap(),
-            "/placement/plan?format=json"
-        );
-        assert_eq!(
-            target("drain n1").unwrap(),
-            "/placement/drain?node=n1&draining=true"
-        );
-        assert_eq!(
-            target("drain n1 --stop").unwrap(),
-            "/placement/drain?node=n1&draining=false"
-        );
-        assert_eq!(
-            target("reassign t 3 a b").unwrap(),
-            "/placement/reassign?topic=t&partition=3&nodes=a,b"
-        );
-        assert_eq!(
-            target("reassign t 3 --cancel").unwrap(),
-            "/placement/reassign?topic=t&partition=3&nodes="
-        );
-        assert!(target("reassign t 3").is_err());
-        assert!(target("drain n&x").is_err());
-        assert!(target("drain").unwrap_err().contains("arguments"));
-        assert!(target("add-partitions t many").is_err());
-        assert!(
-            parse("plan", std::iter::empty())
-                .unwrap_err()
-                .contains("--admin")
-        );
-    }
 }

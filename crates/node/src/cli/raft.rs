@@ -4,10 +4,15 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rivven_cluster::coordinator::lost_quorum;
+use rivven_cluster::coordinator::{CoordinatorError, lost_quorum};
 use rivven_cluster::raft::RaftStoreError;
 use rivven_cluster::raft::offline::{self, LogPosition, StoreReport};
 use rivven_cluster::types::{OsVfs, RaftGroupId, Vfs};
+use serde::Serialize;
+use serde_json::json;
+
+use super::console::{Console, json_line};
+use super::failure::Failure;
 
 /// What `rivven-node raft --help` prints.
 pub const HELP: &str = "\
@@ -28,7 +33,11 @@ Options:
   --json          Print JSON; dump: one object in each line
   --yes           force-single: confirm the change
 
-Only force-single writes. Exit status: 0 intact or done, 1 cannot read or refused, 2 wrong usage,
+Examples:
+  rivven-node raft verify --config node.yaml
+  rivven-node raft dump --data-dir /var/lib/rivven --group 1
+
+Only force-single writes. Exit status: 0 intact or done, 1 cannot read or refused, 2 bad input,
 3 the store is corrupt or inconsistent.
 ";
 
@@ -70,14 +79,94 @@ pub enum Place {
 }
 
 impl Place {
-    pub(super) fn data_dir(&self) -> Result<PathBuf, String> {
-        match self {
-            Self::DataDir(dir) => Ok(dir.clone()),
+    /// The data directory, which exists.
+    pub(super) fn data_dir(&self) -> Result<PathBuf, Failure> {
+        let dir = match self {
+            Self::DataDir(dir) => dir.clone(),
             Self::Config(path) => {
-                let options = crate::config::load(path).map_err(|e| e.to_string())?;
-                Ok(options.coordinator.data_dir)
+                let options = crate::config::load(path);
+                let options = options.map_err(|e| Failure::BadInput(e.to_string()))?;
+                options.coordinator.data_dir
             }
+        };
+        crate::logs::require_directory(&dir)?;
+        Ok(dir)
+    }
+}
+
+// The flags that name a data directory.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = true)]
+pub(super) struct PlaceArgs {
+    /// The node's data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Take the data directory from the node's configuration
+    #[arg(short, long, value_name = "FILE", overrides_with = "data_dir")]
+    config: Option<PathBuf>,
+}
+
+impl PlaceArgs {
+    pub(super) fn into_place(self) -> Place {
+        match self.config {
+            Some(path) => Place::Config(path),
+            None => Place::DataDir(self.data_dir.unwrap_or_default()),
         }
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct StoreArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    /// The Raft group: 0 is the metadata, 1 the consumer groups
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    group: u32,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum RaftArgs {
+    /// Show what the store holds: identity, vote, log, membership, snapshots
+    #[command(after_help = "Examples:\n  rivven-node raft inspect --config node.yaml")]
+    Inspect(StoreArgs),
+    /// Check every record, checksum and reference; exit status 3 if one is wrong
+    #[command(after_help = "Examples:\n  rivven-node raft verify --config node.yaml")]
+    Verify(StoreArgs),
+    /// Print one line for each entry of the log
+    #[command(after_help = "Examples:\n  rivven-node raft dump --data-dir /var/lib/rivven")]
+    Dump(StoreArgs),
+    /// Make this node the only voter of one group; prefer recover-quorum
+    #[command(after_help = "Examples:\n  rivven-node raft force-single --config node.yaml --yes")]
+    ForceSingle {
+        #[command(flatten)]
+        store: StoreArgs,
+        /// Confirm that what only the other members held is lost
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+impl RaftArgs {
+    pub(super) fn into_command(self, json: bool) -> Result<RaftCommand, Failure> {
+        let (action, store) = match self {
+            Self::Inspect(store) => (Action::Inspect, store),
+            Self::Verify(store) => (Action::Verify, store),
+            Self::Dump(store) => (Action::Dump, store),
+            Self::ForceSingle { store, yes: true } => (Action::ForceSingle, store),
+            Self::ForceSingle { .. } => {
+                return Err(Failure::BadInput(
+                    "force-single discards the entries that only other nodes have; confirm with --yes"
+                        .to_owned(),
+                ));
+            }
+        };
+        Ok(RaftCommand {
+            action,
+            place: store.place.into_place(),
+            group: RaftGroupId::new(store.group),
+            json,
+            yes: action == Action::ForceSingle,
+        })
     }
 }
 
@@ -90,58 +179,24 @@ pub struct Outcome {
     pub is_sound: bool,
 }
 
-/// Parses the arguments after `raft`. Returns `None` if help was requested.
-pub(super) fn parse(
-    mut arguments: impl Iterator<Item = String>,
-) -> Result<Option<RaftCommand>, String> {
-    let (mut place, mut group, mut action) = (None, RaftGroupId::METADATA, None);
-    let (mut json, mut yes) = (false, false);
-    while let Some(argument) = arguments.next() {
-        let (key, given) = match argument.split_once('=') {
-            Some((key, value)) if key.starts_with("--") => (key, Some(value.to_owned())),
-            _ => (argument.as_str(), None),
-        };
-        let mut value = |what: &str| {
-            let next = given.clone().or_else(|| arguments.next());
-            next.ok_or_else(|| format!("{key} needs {what}"))
-        };
-        match key {
-            "--help" | "-h" => return Ok(None),
-            "--json" => json = true,
-            "--yes" => yes = true,
-            "--data-dir" => place = Some(Place::DataDir(value("a directory")?.into())),
-            "--config" | "-c" => place = Some(Place::Config(value("the path of a file")?.into())),
-            "--group" => {
-                let text = value("a number")?;
-                let number = text.parse().map_err(|e| format!("--group {text}: {e}"))?;
-                group = RaftGroupId::new(number);
-            }
-            "inspect" => action = Some(Action::Inspect),
-            "verify" => action = Some(Action::Verify),
-            "dump" => action = Some(Action::Dump),
-            "force-single" => action = Some(Action::ForceSingle),
-            other => return Err(format!("unknown raft command or option {other:?}")),
-        }
-    }
-    let action = action.ok_or("a command is needed: inspect, verify, dump or force-single")?;
-    let place = place.ok_or("--data-dir DIR or --config FILE is required")?;
-    if action == Action::ForceSingle && !yes {
-        return Err(
-            "force-single discards the entries that only other nodes have; confirm with --yes"
-                .to_owned(),
-        );
-    }
-    Ok(Some(RaftCommand {
-        action,
-        place,
-        group,
-        json,
-        yes,
-    }))
+/// The exit status for a store that is corrupt or inconsistent.
+const UNSOUND: u8 = 3;
+
+pub(super) fn execute(args: RaftArgs, console: Console) -> Result<(), Failure> {
+    let outcome = perform(&args.into_command(console.is_json())?)?;
+    console.write(&outcome.text);
+    outcome
+        .is_sound
+        .then_some(())
+        .ok_or(Failure::Status(UNSOUND))
 }
 
 /// Runs a command.
 pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
+    perform(command).map_err(Failure::into_message)
+}
+
+fn perform(command: &RaftCommand) -> Result<Outcome, Failure> {
     let dir = command.place.data_dir()?;
     let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
     let success = |text: String| Outcome {
@@ -152,10 +207,10 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
         Action::Inspect | Action::Verify => {
             let report = match offline::inspect(&vfs, &dir, command.group) {
                 Ok(report) => report,
-                Err(error) => return report_corruption(&error, command.json),
+                Err(error) => return report_corruption(error, command.json),
             };
             let text = match (command.json, command.action) {
-                (true, _) => json(&report),
+                (true, _) => json_line(&Summary::of(&report))?,
                 (false, Action::Verify) => problems(&report),
                 (false, _) => describe(&report),
             };
@@ -163,28 +218,28 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
             Ok(Outcome { text, is_sound })
         }
         Action::Dump => {
-            let mut text = String::new();
+            let mut lines = Vec::new();
             let dumped = offline::dump(&vfs, &dir, command.group, |entry| {
                 let (at, kind, bytes) = (entry.at, entry.kind, entry.bytes);
-                let line = if command.json {
-                    let at = json_position(Some(at));
-                    format!("{{\"at\":{at},\"kind\":\"{kind}\",\"bytes\":{bytes}}}\n")
-                } else {
-                    format!("{} {kind} {bytes}\n", position(Some(at)))
-                };
-                text.push_str(&line);
+                lines.push(match command.json {
+                    true => json_line(&Entry {
+                        at: at.into(),
+                        kind,
+                        bytes,
+                    }),
+                    false => Ok(format!("{} {kind} {bytes}\n", position(Some(at)))),
+                });
             });
             match dumped {
-                Ok(()) => Ok(success(text)),
-                Err(error) => report_corruption(&error, command.json),
+                Ok(()) => lines.into_iter().collect::<Result<_, _>>().map(success),
+                Err(error) => report_corruption(error, command.json),
             }
         }
         Action::ForceSingle => {
             let done = lost_quorum::force_single(&vfs, &dir, command.group);
-            let at = done.map_err(|e| e.to_string())?;
+            let at = done.map_err(failure)?;
             if command.json {
-                let at = json_position(Some(at));
-                return Ok(success(format!("{{\"only_voter_from\":{at}}}\n")));
+                return json_line(&json!({"only_voter_from": Position::from(at)})).map(success);
             }
             let at = position(Some(at));
             Ok(success(format!(
@@ -195,15 +250,29 @@ pub fn run(command: &RaftCommand) -> Result<Outcome, String> {
     }
 }
 
+/// The failure of a command on a data directory. A store that is not there means that the directory
+/// or the group is the wrong one.
+pub(super) fn failure(error: CoordinatorError) -> Failure {
+    match &error {
+        CoordinatorError::InvalidRequest(_) => Failure::BadInput(error.to_string()),
+        CoordinatorError::RaftStore(RaftStoreError::Io { source, .. })
+            if source.kind() == std::io::ErrorKind::NotFound =>
+        {
+            Failure::BadInput(format!("no Raft store is there: {error}"))
+        }
+        _ => Failure::Failed(error.to_string()),
+    }
+}
+
 /// Returns corruption as the command's output, since finding it is the purpose of these commands.
 /// Any other failure is an error.
-fn report_corruption(error: &RaftStoreError, json: bool) -> Result<Outcome, String> {
+fn report_corruption(error: RaftStoreError, json: bool) -> Result<Outcome, Failure> {
     let found = error.to_string();
     if !matches!(error, RaftStoreError::Corrupt { .. }) {
-        return Err(found);
+        return Err(failure(error.into()));
     }
     let text = if json {
-        format!("{{\"problems\":[{}]}}\n", quoted(&found))
+        json_line(&json!({"problems": [found]}))?
     } else {
         found + "\n"
     };
@@ -281,97 +350,86 @@ fn describe(report: &StoreReport) -> String {
     text
 }
 
-/// Quotes `text` as a JSON string.
-fn quoted(text: &str) -> String {
-    let mut out = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            c if c.is_control() => {
-                let code = u32::from(c);
-                // Writing to a String cannot fail.
-                write!(out, "\\u{code:04x}").unwrap_or_default();
-            }
-            c => out.push(c),
+/// A position in the log, in JSON.
+#[derive(Serialize)]
+pub(super) struct Position {
+    term: u64,
+    index: u64,
+}
+
+impl From<LogPosition> for Position {
+    fn from(at: LogPosition) -> Self {
+        Self {
+            term: at.term.get(),
+            index: at.index.get(),
         }
     }
-    out.push('"');
-    out
 }
 
-fn json_position(at: Option<LogPosition>) -> String {
-    at.map_or_else(
-        || "null".to_owned(),
-        |at| format!("{{\"term\":{},\"index\":{}}}", at.term, at.index),
-    )
+#[derive(Serialize)]
+struct Entry {
+    at: Position,
+    kind: &'static str,
+    bytes: usize,
 }
 
-fn json(report: &StoreReport) -> String {
-    let list = |items: Vec<String>| format!("[{}]", items.join(","));
-    let names = |members: &[rivven_cluster::raft::Member]| {
-        list(members.iter().map(|m| quoted(m.name.as_str())).collect())
-    };
-    let cluster = report.cluster.map(|id| quoted(&id.to_string()));
-    let problems = report.problems.iter().map(|p| quoted(p)).collect();
-    format!(
-        "{{\"node\":{},\"raft_id\":{},\"incarnation\":\"{}\",\"cluster\":{},\"group\":{},\"entries\":{},\
-         \"first\":{},\"last\":{},\"committed\":{},\"purged\":{},\"database_bytes\":{},\"voters\":{},\
-         \"learners\":{},\"snapshots\":{},\"problems\":{}}}\n",
-        quoted(report.node.as_str()),
-        report.raft_id,
-        report.incarnation,
-        cluster.unwrap_or_else(|| "null".to_owned()),
-        report.group,
-        report.entries,
-        report.first,
-        json_position(report.last),
-        json_position(report.committed),
-        json_position(report.purged),
-        report.database_bytes,
-        names(&report.voters),
-        names(&report.learners),
-        report.snapshots.len(),
-        list(problems),
-    )
+/// A [`StoreReport`] in JSON.
+#[derive(Serialize)]
+struct Summary<'a> {
+    node: &'a str,
+    raft_id: u64,
+    incarnation: String,
+    cluster: Option<String>,
+    group: u32,
+    entries: u64,
+    first: u64,
+    last: Option<Position>,
+    committed: Option<Position>,
+    purged: Option<Position>,
+    database_bytes: u64,
+    voters: Vec<&'a str>,
+    learners: Vec<&'a str>,
+    snapshots: usize,
+    problems: &'a [String],
+}
+
+impl<'a> Summary<'a> {
+    fn of(report: &'a StoreReport) -> Self {
+        Self {
+            node: report.node.as_str(),
+            raft_id: report.raft_id.get(),
+            incarnation: report.incarnation.to_string(),
+            cluster: report.cluster.map(|id| id.to_string()),
+            group: report.group.get(),
+            entries: report.entries,
+            first: report.first.get(),
+            last: report.last.map(Position::from),
+            committed: report.committed.map(Position::from),
+            purged: report.purged.map(Position::from),
+            database_bytes: report.database_bytes,
+            voters: report.voters.iter().map(|m| m.name.as_str()).collect(),
+            learners: report.learners.iter().map(|m| m.name.as_str()).collect(),
+            snapshots: report.snapshots.len(),
+            problems: &report.problems,
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Option<RaftCommand>, String> {
-        parse(line.split_whitespace().map(str::to_owned))
-    }
-
     #[test]
-    fn commands_are_understood_or_what_is_wrong_is_named() {
-        let command = parsed("verify --data-dir /d --json --group=1")
-            .unwrap()
-            .unwrap();
-        assert_eq!(command.action, Action::Verify);
-        assert_eq!(command.place, Place::DataDir("/d".into()));
-        assert_eq!(command.group, RaftGroupId::new(1));
-        assert_eq!(parsed("inspect -h"), Ok(None));
-        for (line, word) in [
-            ("", "inspect"),
-            ("inspect", "--data-dir"),
-            ("frob", "frob"),
-            ("dump --group x --data-dir d", "--group"),
-            ("force-single --data-dir d", "--yes"),
-        ] {
-            let error = parsed(line).unwrap_err();
-            assert!(error.contains(word), "{line}: {error}");
-        }
+    fn corruption_is_a_result_and_a_locked_store_an_error() {
         let path = PathBuf::from("/d/log.redb");
         let corrupt = RaftStoreError::Corrupt {
             path: path.clone(),
             what: "vote".to_owned(),
             reason: "gone".to_owned(),
         };
-        let found = report_corruption(&corrupt, true).unwrap();
+        let found = report_corruption(corrupt, true).unwrap();
         assert!(!found.is_sound && found.text.starts_with("{\"problems\":["));
-        assert!(report_corruption(&RaftStoreError::AlreadyOpen { path }, true).is_err());
-        assert_eq!(quoted("a\"b\\c\n"), "\"a\\\"b\\\\c\\u000a\"");
+        let locked = report_corruption(RaftStoreError::AlreadyOpen { path }, true);
+        assert!(matches!(locked, Err(Failure::Failed(_))));
     }
 }

@@ -151,13 +151,3 @@ pub(super) fn from_environment(name: &str, default: &str) -> Result<Vec<Address>
     let addresses: Result<_, _> = text.split(',').map(address).collect();
     addresses.map_err(|e| Failure::BadInput(format!("{name}={text}: {e}")))
 }
-
-/// The address at which a node that listens on `listen` is reached from its own machine.
-pub(super) fn local(listen: Address) -> Address {
-    let loopback = match listen.host().parse() {
-        Ok(std::net::IpAddr::V4(ip)) if ip.is_unspecified() => "127.0.0.1",
-        Ok(std::net::IpAddr::V6(ip)) if ip.is_unspecified() => "::1",
-        _ => return listen,
-    };
-    Address::new(loopback, listen.port()).unwrap_or(listen)
-}

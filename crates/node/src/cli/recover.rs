@@ -1,13 +1,18 @@
 //! `rivven-node recover-quorum`: recovers from the permanent loss of a majority of the voters.
 
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use rivven_cluster::coordinator::lost_quorum::{GroupOutlook, PartitionOutlook, RecoveryPlan};
 use rivven_cluster::types::{NodeName, OsVfs, RaftGroupId, Vfs};
-use time::OffsetDateTime;
+use serde_json::{Value, json};
 
-use super::raft::Place;
+use super::arguments::{self, Stop};
+use super::console::Console;
+use super::failure::Failure;
+use super::raft::{Place, PlaceArgs, Position, failure};
+use super::tree::Command;
 
 /// The first argument of this command.
 pub const NAME: &str = "recover-quorum";
@@ -25,8 +30,12 @@ Options:
   --survivors A,B    All nodes that still have their data directory (default: only this one)
   --accept-loss      Also bring back the partitions of which no survivor has all records, by unclean elections
   --yes              Change the data directory. All nodes but the survivors are given up for good
+  --json             Print results and errors as JSON
 
-Exit status: 0 shown or done, 1 refused, 2 wrong usage.
+Examples:
+  rivven-node recover-quorum --config node.yaml --survivors node-1,node-4
+
+Exit status: 0 shown or done, 1 refused, 2 bad input.
 ";
 
 /// A parsed `recover-quorum` command.
@@ -38,44 +47,46 @@ pub struct RecoverCommand {
     yes: bool,
 }
 
+#[derive(Debug, clap::Args)]
+pub(super) struct RecoverArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    /// All nodes that still have their data directory [default: only this one]
+    #[arg(long, value_name = "A,B", value_delimiter = ',')]
+    survivors: Vec<NodeName>,
+    /// Also bring back the partitions of which no survivor has all records
+    #[arg(long)]
+    accept_loss: bool,
+    /// Change the data directory
+    #[arg(long)]
+    yes: bool,
+}
+
+impl RecoverArgs {
+    fn into_command(self) -> RecoverCommand {
+        RecoverCommand {
+            place: self.place.into_place(),
+            survivors: self.survivors,
+            accept_loss: self.accept_loss,
+            yes: self.yes,
+        }
+    }
+}
+
 /// Parses the arguments after [`NAME`]. Returns `None` if help was requested.
 ///
 /// # Errors
 /// The message describes the mistake.
-pub fn parse(
-    mut arguments: impl Iterator<Item = String>,
-) -> Result<Option<RecoverCommand>, String> {
-    let (mut place, mut survivors) = (None, Vec::new());
-    let (mut accept_loss, mut yes) = (false, false);
-    while let Some(argument) = arguments.next() {
-        let (key, given) = match argument.split_once('=') {
-            Some((key @ ("--data-dir" | "--config" | "--survivors"), value)) => (key, Some(value)),
-            _ => (argument.as_str(), None),
-        };
-        let mut value = |what: &str| {
-            let next = given.map(str::to_owned).or_else(|| arguments.next());
-            next.ok_or_else(|| format!("{key} needs {what}"))
-        };
-        match key {
-            "--help" | "-h" => return Ok(None),
-            "--yes" => yes = true,
-            "--accept-loss" => accept_loss = true,
-            "--data-dir" => place = Some(Place::DataDir(value("a directory")?.into())),
-            "--config" | "-c" => place = Some(Place::Config(value("the path of a file")?.into())),
-            "--survivors" => {
-                for name in value("node names")?.split(',') {
-                    survivors.push(name.parse().map_err(|e| format!("--survivors: {e}"))?);
-                }
-            }
-            other => return Err(format!("unknown argument {other:?}")),
-        }
+pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Option<RecoverCommand>, String> {
+    let line = [NAME.to_owned()].into_iter().chain(arguments);
+    match arguments::read(line.map(OsString::from).collect()) {
+        Ok((cli, _)) => match cli.command {
+            Some(Command::RecoverQuorum(args)) if !cli.json => Ok(Some(args.into_command())),
+            _ => Err("a RecoverCommand cannot express --json; use cli::main".to_owned()),
+        },
+        Err(Stop::Mistake { message, .. }) => Err(message),
+        Err(Stop::Help(_) | Stop::Version { .. }) => Ok(None),
     }
-    Ok(Some(RecoverCommand {
-        place: place.ok_or("--data-dir DIR or --config FILE is required")?,
-        survivors,
-        accept_loss,
-        yes,
-    }))
 }
 
 /// Runs the command and returns the text for standard output.
@@ -83,19 +94,72 @@ pub fn parse(
 /// # Errors
 /// The message says why the data directory cannot be read or changed.
 pub fn run(command: &RecoverCommand) -> Result<String, String> {
+    let plan = perform(command).map_err(Failure::into_message)?;
+    Ok(report(&plan, command))
+}
+
+pub(super) fn execute(args: RecoverArgs, console: Console) -> Result<(), Failure> {
+    let command = args.into_command();
+    let plan = perform(&command)?;
+    console.print(&summary(&plan, &command), || report(&plan, &command));
+    Ok(())
+}
+
+/// Plans the recovery, and applies it if it was confirmed.
+fn perform(command: &RecoverCommand) -> Result<RecoveryPlan, Failure> {
     let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
     let plan = RecoveryPlan::new(&vfs, &command.place.data_dir()?, &command.survivors);
-    let plan = plan.map_err(|e| e.to_string())?;
-    let mut text = describe(&plan, command.accept_loss);
-    if !command.yes {
-        return Ok(text + "\nNothing was changed. Run the command with --yes to recover.\n");
+    let plan = plan.map_err(failure)?;
+    if command.yes {
+        let applied = plan.apply(command.accept_loss);
+        applied.map_err(|e| Failure::Failed(e.to_string()))?;
     }
-    plan.apply(command.accept_loss).map_err(|e| e.to_string())?;
+    Ok(plan)
+}
+
+fn summary(plan: &RecoveryPlan, command: &RecoverCommand) -> Value {
+    let groups = plan.groups.iter().map(|group| {
+        json!({
+            "group": group.group.get(),
+            "last": group.last.map(Position::from),
+            "voters": Value::from_iter(group.voters.iter().map(NodeName::as_str)),
+            "is_member": group.is_member,
+        })
+    });
+    let partitions = plan.partitions.iter().flat_map(|(outlook, topics)| {
+        let outlook = match outlook {
+            PartitionOutlook::InSync => "in_sync",
+            PartitionOutlook::InSyncUnlessPowerLost => "in_sync_unless_power_lost",
+            PartitionOutlook::Incomplete => "incomplete",
+            PartitionOutlook::Behind => "behind",
+            _ => "no_replica",
+        };
+        topics.iter().map(move |(topic, indexes)| {
+            json!({"outlook": outlook, "topic": topic.as_str(), "partitions": indexes})
+        })
+    });
+    json!({
+        "node": plan.node.as_str(),
+        "survivors": Value::from_iter(plan.survivors.iter().map(|s| s.name.as_str())),
+        "lost": Value::from_iter(plan.lost.iter().map(NodeName::as_str)),
+        "last_contact_ms": plan.last_contact.map(|at| at.0),
+        "groups": Value::from_iter(groups),
+        "partitions": Value::from_iter(partitions),
+        "accept_loss": command.accept_loss,
+        "executed": command.yes,
+    })
+}
+
+fn report(plan: &RecoveryPlan, command: &RecoverCommand) -> String {
+    let mut text = describe(plan, command.accept_loss);
+    if !command.yes {
+        return text + "\nNothing was changed. Run the command with --yes to recover.\n";
+    }
     text += match plan.survivors.len() {
         1 => "\nDone. Start this node.",
         _ => "\nDone. Run the same command on the other survivors, then start all of them.",
     };
-    Ok(text + " Never start a lost node on its old data directory.\n")
+    text + " Never start a lost node on its old data directory.\n"
 }
 
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
@@ -118,12 +182,12 @@ fn describe(plan: &RecoveryPlan, accept_loss: bool) -> String {
     if plan.survivors.len() > 1 {
         text += "Each group continues from the most up-to-date log among the survivors.\n";
     }
-    let seconds = plan.last_contact.map(|at| at.0 / 1000);
-    if let Some(Ok(at)) = seconds.map(OffsetDateTime::from_unix_timestamp) {
-        let (date, (hour, minute, second)) = (at.date(), at.to_hms());
-        text += &format!(
-            "This node has not heard from a peer since {date} {hour:02}:{minute:02}:{second:02} UTC, or earlier.\n"
-        );
+    if let Some(Ok(at)) = plan
+        .last_contact
+        .map(|at| jiff::Timestamp::from_millisecond(at.0))
+    {
+        let at = at.strftime("%Y-%m-%d %H:%M:%S");
+        text += &format!("This node has not heard from a peer since {at} UTC, or earlier.\n");
     }
     text += "\nPartitions, according to this node's metadata. If this node was stopped or partitioned while the\n\
              others went on, those that are shown as in sync may lack records too.\n";
@@ -220,9 +284,9 @@ mod tests {
         assert!(done.yes && done.accept_loss && done.survivors.is_empty());
         for (line, word) in [
             ("--yes", "--data-dir"),
-            ("--data-dir d --yes=no", "--yes=no"),
+            ("--data-dir d --yes=no", "'no' for '--yes'"),
             ("--data-dir d --survivors a,,b", "--survivors"),
-            ("--data-dir d --survivors a b", "\"b\""),
+            ("--data-dir d --survivors a b", "'b'"),
         ] {
             let error = parsed(line).unwrap_err();
             assert!(error.contains(word), "{line}: {error}");

@@ -10,6 +10,7 @@ use kafka_protocol::messages::offset_delete_request::{
 use kafka_protocol::messages::{DeleteGroupsRequest, LeaveGroupRequest, OffsetDeleteRequest};
 use serde::Serialize;
 
+use super::describe::describe;
 use super::positions::TopicPartition;
 use super::{TopicChoice, Who};
 use super::{output, positions};
@@ -23,11 +24,20 @@ fn done(lines: String, json: bool, value: &impl Serialize) -> Result<String> {
     if json { output::json(value) } else { Ok(lines) }
 }
 
-/// Deletes the groups in order. Stops at the first failure, whose message lists the groups already
-/// deleted.
+/// Deletes the groups in order, or none if a name is unknown. Stops at the first failure, whose
+/// message lists the groups already deleted.
 pub(super) fn delete(client: &mut Client, groups: &[String], json: bool) -> Result<String> {
+    for group in groups {
+        describe(client, group).map_err(|error| match error {
+            ClientError::BadInput(why) => ClientError::BadInput(format!("not deleted: {why}")),
+            other => other,
+        })?;
+    }
     let mut deleted: Vec<&String> = Vec::new();
     for group in groups {
+        if deleted.contains(&group) {
+            continue;
+        }
         let request = DeleteGroupsRequest::default().with_groups_names(vec![text(group).into()]);
         let code = |response: &kafka_protocol::messages::DeleteGroupsResponse| {
             response
@@ -47,7 +57,9 @@ pub(super) fn delete(client: &mut Client, groups: &[String], json: bool) -> Resu
         let is_deleted =
             client.was_repeated() && code(&response) == ResponseError::GroupIdNotFound.code();
         if !is_deleted {
-            check(code(&response), || before("is not deleted"))?;
+            let checked = check(code(&response), || before("is not deleted"));
+            // Other groups may be deleted by now, so this is never bad input.
+            checked.map_err(|error| ClientError::Failed(error.to_string()))?;
         }
         deleted.push(group);
     }
@@ -124,7 +136,7 @@ fn choose<'a>(
             None => String::new(),
         };
         if !missing.is_empty() {
-            return Err(ClientError::Failed(format!(
+            return Err(ClientError::BadInput(format!(
                 "group {group} has no committed offset of {missing}; nothing is deleted"
             )));
         }
@@ -166,7 +178,7 @@ pub(super) fn remove_member(
     // An earlier attempt, whose response was lost, may have removed the member.
     if is_unknown && !client.was_repeated() {
         let none = format!("group {group} has no member {name}; describe shows its members");
-        return Err(ClientError::Failed(none));
+        return Err(ClientError::BadInput(none));
     }
     if !is_unknown {
         check(code, || format!("{name} is not removed from {group}"))?;

@@ -18,8 +18,8 @@ use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
 use crate::cli::kafka_client::{Client, ClientError, Result, check, text};
 
-const CONSUMER_DESCRIBE_VERSION: i16 = 1;
-const CLASSIC_DESCRIBE_VERSION: i16 = 5;
+pub(super) const CONSUMER_DESCRIBE_VERSION: i16 = 1;
+pub(super) const CLASSIC_DESCRIBE_VERSION: i16 = 5;
 /// The state that DescribeGroups reports for an unknown group before version 6 (KIP-1043).
 const DEAD: &str = "Dead";
 /// The state of a group without members.
@@ -150,9 +150,9 @@ pub(super) fn run(client: &mut Client, groups: &[String], json: bool) -> Result<
 /// Whether the error concerns only one group, so that others can still be described.
 fn is_of_group(error: &ClientError) -> bool {
     match error {
-        ClientError::BadInput(_) | ClientError::Failed(_) => true,
+        ClientError::BadInput(_) => true,
         ClientError::Refused { code, .. } => *code == ResponseError::InvalidGroupId.code(),
-        ClientError::Unreachable { .. } => false,
+        ClientError::Unreachable { .. } | ClientError::Failed(_) => false,
     }
 }
 
@@ -305,7 +305,7 @@ fn classic(client: &mut Client, name: &str) -> Result<Described> {
     let group = found.groups.into_iter().next();
     let Some(group) = group.filter(|group| group.group_state.as_str() != DEAD) else {
         let missing = format!("group {name} does not exist; list shows the groups");
-        return Err(ClientError::Failed(missing));
+        return Err(ClientError::BadInput(missing));
     };
     let members = group.members.into_iter().map(|member| MemberRow {
         member: member.member_id.to_string(),

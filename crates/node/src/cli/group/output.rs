@@ -1,9 +1,8 @@
 //! Formats output as tables or JSON.
 
-use std::fmt::Write as _;
-
 use serde::Serialize;
 
+use crate::cli::console::table;
 use crate::cli::kafka_client::{ClientError, Result};
 
 /// One line of a table.
@@ -17,22 +16,7 @@ pub(super) trait Row {
 
 /// A table with columns as wide as their widest cell.
 pub(super) fn render<R: Row>(rows: &[R]) -> String {
-    let mut lines = vec![R::HEAD.iter().map(|cell| (*cell).to_owned()).collect()];
-    lines.extend(rows.iter().map(Row::cells));
-    let mut widths = vec![0; R::HEAD.len()];
-    for line in &lines {
-        for (width, cell) in widths.iter_mut().zip(line) {
-            *width = cell.chars().count().max(*width);
-        }
-    }
-    let mut text = String::new();
-    for line in &lines {
-        let cells = line.iter().zip(&widths);
-        let cells: Vec<String> = cells.map(|(c, width)| format!("{c:<width$}")).collect();
-        // Writing to a String cannot fail.
-        writeln!(text, "{}", cells.join("  ").trim_end()).unwrap_or_default();
-    }
-    text
+    table(R::HEAD, rows.iter().map(Row::cells))
 }
 
 pub(super) fn json<T: Serialize>(value: &T) -> Result<String> {

@@ -33,27 +33,45 @@ pub(super) const LATEST: i64 = -1;
 /// The ListOffsets timestamp for the start of the log.
 pub(super) const EARLIEST: i64 = -2;
 
-/// The committed offsets of a group, by partition.
-pub(super) fn committed(client: &mut Client, group: &str) -> Result<BTreeMap<TopicPartition, i64>> {
-    let one = OffsetFetchRequestGroup::default()
-        .with_group_id(text(group).into())
-        .with_topics(None);
-    let request = OffsetFetchRequest::default().with_groups(vec![one]);
-    let code = |response: &kafka_protocol::messages::OffsetFetchResponse| {
-        response.groups.first().map_or(0, |group| group.error_code)
+/// Committed offsets, by partition.
+type Offsets = BTreeMap<TopicPartition, i64>;
+
+/// The committed offsets of a group.
+pub(super) fn committed(client: &mut Client, group: &str) -> Result<Offsets> {
+    let mut found = committed_of(client, &[group])?;
+    Ok(found.remove(group).unwrap_or_default())
+}
+
+/// The committed offsets of each of `groups`.
+pub(super) fn committed_of(
+    client: &mut Client,
+    groups: &[&str],
+) -> Result<BTreeMap<String, Offsets>> {
+    let one = |group: &&str| {
+        OffsetFetchRequestGroup::default()
+            .with_group_id(text(group).into())
+            .with_topics(None)
     };
-    let found = client.at_coordinator(group, OFFSET_FETCH_VERSION, &request, code)?;
-    check(code(&found), || format!("group {group}"))?;
-    let mut offsets = BTreeMap::new();
-    for topic in found.groups.into_iter().flat_map(|group| group.topics) {
-        for partition in topic.partitions {
-            if partition.error_code == 0 && partition.committed_offset >= 0 {
-                let at = (topic.name.to_string(), partition.partition_index);
-                offsets.insert(at, partition.committed_offset);
+    let request = OffsetFetchRequest::default().with_groups(groups.iter().map(one).collect());
+    let any = groups.first().copied().unwrap_or_default();
+    let found = client.at_coordinator(any, OFFSET_FETCH_VERSION, &request, |response| {
+        response.groups.first().map_or(0, |group| group.error_code)
+    })?;
+    let mut all = BTreeMap::<String, Offsets>::new();
+    for group in found.groups {
+        let name = group.group_id.to_string();
+        check(group.error_code, || format!("group {name}"))?;
+        let offsets = all.entry(name).or_default();
+        for topic in group.topics {
+            for partition in topic.partitions {
+                if partition.error_code == 0 && partition.committed_offset >= 0 {
+                    let at = (topic.name.to_string(), partition.partition_index);
+                    offsets.insert(at, partition.committed_offset);
+                }
             }
         }
     }
-    Ok(offsets)
+    Ok(all)
 }
 
 /// The partitions of some topics, with the addresses of their leaders.
@@ -67,7 +85,9 @@ impl Leaders {
             return Ok(Self::default());
         }
         let names: Vec<String> = topics.iter().cloned().collect();
-        Self::read(&client.metadata(&names)?)
+        let leaders = Self::read(&client.metadata(&names)?)?;
+        client.probe_all(leaders.0.values().flatten());
+        Ok(leaders)
     }
 
     fn read(metadata: &MetadataResponse) -> Result<Self> {

@@ -77,7 +77,12 @@ pub(super) fn run(
     } else {
         "nothing is changed; add --execute to do it\n".to_owned()
     };
-    Ok(render(&steps) + &end)
+    let start = match to {
+        ResetTo::Time(millis) => jiff::Timestamp::from_millisecond(millis).ok(),
+        _ => None,
+    };
+    let start = start.map(|time| format!("to the first records at or after {time} (UTC)\n"));
+    Ok(render(&steps) + &start.unwrap_or_default() + &end)
 }
 
 /// Rejects a group that has members, because they keep their own positions and would overwrite the
@@ -85,7 +90,7 @@ pub(super) fn run(
 fn refuse_live(client: &mut Client, group: &str) -> Result<()> {
     let described = match describe(client, group) {
         // The group does not exist yet. Committing offsets creates it.
-        Err(ClientError::Failed(_)) => return Ok(()),
+        Err(ClientError::BadInput(_)) => return Ok(()),
         described => described?,
     };
     if described.state == EMPTY {
@@ -106,7 +111,7 @@ fn plan(
     topics: &[TopicChoice],
     committed: &BTreeMap<TopicPartition, i64>,
 ) -> Result<Vec<Step>> {
-    let failed = |text: String| ClientError::Failed(text);
+    let bad = ClientError::BadInput;
     let names: BTreeSet<String> = if topics.is_empty() {
         committed.keys().map(|(topic, _)| topic.clone()).collect()
     } else {
@@ -114,7 +119,7 @@ fn plan(
     };
     if names.is_empty() {
         let none = format!("group {group} has no committed offset; name the topics with --topic");
-        return Err(failed(none));
+        return Err(bad(none));
     }
     let leaders = Leaders::of(client, &names)?;
     let mut chosen: BTreeSet<TopicPartition> = BTreeSet::new();
@@ -130,10 +135,10 @@ fn plan(
             .map(|at| at.1)
             .collect();
         if known.is_empty() {
-            return Err(failed(format!("there is no topic {name}")));
+            return Err(bad(format!("there is no topic {name}")));
         }
         if let Some(index) = topic.partitions.iter().find(|index| !known.contains(index)) {
-            return Err(failed(format!("topic {name} has no partition {index}")));
+            return Err(bad(format!("topic {name} has no partition {index}")));
         }
         let all = topic.partitions.is_empty();
         let wanted = known
@@ -151,7 +156,8 @@ fn plan(
     for at in chosen {
         let offset = |offsets: &BTreeMap<TopicPartition, Option<i64>>| offsets.get(&at).copied();
         let bounds = offset(&starts).flatten().zip(offset(&ends).flatten());
-        let no_response = || failed(format!("the leader of {}-{} does not respond", at.0, at.1));
+        let no_response =
+            || ClientError::Failed(format!("the leader of {}-{} does not respond", at.0, at.1));
         let (start, end) = bounds.ok_or_else(no_response)?;
         let from = committed.get(&at).copied();
         let wanted = match to {
@@ -177,7 +183,7 @@ fn plan(
     }
     if steps.is_empty() {
         let none = format!("group {group} has no committed offset there that could be shifted");
-        return Err(failed(none));
+        return Err(bad(none));
     }
     Ok(steps)
 }

@@ -1,0 +1,128 @@
+//! `list`: shows every group with its members and its total lag.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::{
+    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
+};
+use serde::Serialize;
+
+use super::describe::{CLASSIC_DESCRIBE_VERSION, CONSUMER_DESCRIBE_VERSION, EMPTY};
+use super::output::{self, Row, render};
+use super::positions::{LATEST, Leaders, committed_of};
+use crate::cli::kafka_client::{Client, Result, check, text};
+
+const LIST_GROUPS_VERSION: i16 = 5;
+/// Maximum number of groups in one request.
+const GROUPS_AT_ONCE: usize = 100;
+/// One node coordinates all groups, so any group id finds it.
+const ANY_GROUP: &str = "-";
+
+#[derive(Serialize)]
+struct Listed {
+    group: String,
+    #[serde(rename = "type")]
+    kind: String,
+    protocol: String,
+    state: String,
+    members: Option<usize>,
+    /// The total lag of the partitions with a committed offset whose leader responds. `None` if
+    /// there is no such partition.
+    lag: Option<i64>,
+    /// The number of partitions with a committed offset whose leader does not respond.
+    lag_unknown: usize,
+}
+
+impl Row for Listed {
+    const HEAD: &'static [&'static str] = &["GROUP", "TYPE", "PROTOCOL", "STATE", "MEMBERS", "LAG"];
+
+    fn cells(&self) -> Vec<String> {
+        let names = [&self.group, &self.kind, &self.protocol, &self.state];
+        let lag = match (self.lag, self.lag_unknown) {
+            (lag, 0) => output::number(lag),
+            (Some(lag), _) => format!("{lag}+"),
+            (None, _) => "unknown".to_owned(),
+        };
+        let names = names.into_iter().map(|cell| output::or_dash(cell));
+        names.chain([output::number(self.members), lag]).collect()
+    }
+}
+
+pub(super) fn run(client: &mut Client, states: &[String], json: bool) -> Result<String> {
+    let request = ListGroupsRequest::default()
+        .with_states_filter(states.iter().map(|state| text(state)).collect());
+    let found =
+        client.at_coordinator(ANY_GROUP, LIST_GROUPS_VERSION, &request, |a| a.error_code)?;
+    check(found.error_code, || "cannot list the groups".to_owned())?;
+    let listed = found.groups.into_iter().map(|group| Listed {
+        group: group.group_id.to_string(),
+        kind: group.group_type.to_string(),
+        protocol: group.protocol_type.to_string(),
+        members: (group.group_state.as_str() == EMPTY).then_some(0),
+        state: group.group_state.to_string(),
+        lag: None,
+        lag_unknown: 0,
+    });
+    let mut listed: Vec<Listed> = listed.collect();
+    for some in listed.chunks_mut(GROUPS_AT_ONCE) {
+        count_members(client, some)?;
+        add_lag(client, some)?;
+    }
+    if json {
+        return output::json(&listed);
+    }
+    Ok(render(&listed))
+}
+
+fn count_members(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
+    let ids = |is_classic: bool| -> Vec<GroupId> {
+        let live = groups.iter().filter(|group| group.members.is_none());
+        let of_kind = live.filter(|group| group.kind.eq_ignore_ascii_case("classic") == is_classic);
+        of_kind.map(|group| text(&group.group).into()).collect()
+    };
+    let mut counts = BTreeMap::new();
+    let request = DescribeGroupsRequest::default().with_groups(ids(true));
+    if !request.groups.is_empty() {
+        let found = client.at_coordinator(ANY_GROUP, CLASSIC_DESCRIBE_VERSION, &request, |a| {
+            a.groups.first().map_or(0, |group| group.error_code)
+        })?;
+        let found = found.groups.iter().filter(|group| group.error_code == 0);
+        counts.extend(found.map(|group| (group.group_id.to_string(), group.members.len())));
+    }
+    let request = ConsumerGroupDescribeRequest::default().with_group_ids(ids(false));
+    if !request.group_ids.is_empty() {
+        let found = client.at_coordinator(ANY_GROUP, CONSUMER_DESCRIBE_VERSION, &request, |a| {
+            a.groups.first().map_or(0, |group| group.error_code)
+        })?;
+        let found = found.groups.iter().filter(|group| group.error_code == 0);
+        counts.extend(found.map(|group| (group.group_id.to_string(), group.members.len())));
+    }
+    for group in groups {
+        group.members = group.members.or_else(|| counts.get(&group.group).copied());
+    }
+    Ok(())
+}
+
+fn add_lag(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
+    let names: Vec<&str> = groups.iter().map(|group| group.group.as_str()).collect();
+    let committed = committed_of(client, &names)?;
+    let partitions: BTreeSet<_> = committed
+        .values()
+        .flat_map(BTreeMap::keys)
+        .cloned()
+        .collect();
+    let topics = partitions.iter().map(|(topic, _)| topic.clone()).collect();
+    let ends = Leaders::of(client, &topics)?.list_offsets(client, &partitions, LATEST)?;
+    for group in groups {
+        for (at, done) in committed.get(&group.group).into_iter().flatten() {
+            match ends.get(at).copied().flatten() {
+                Some(end) => {
+                    let lag = end.saturating_sub(*done).max(0);
+                    group.lag = Some(group.lag.unwrap_or(0).saturating_add(lag));
+                }
+                None => group.lag_unknown += 1,
+            }
+        }
+    }
+    Ok(())
+}

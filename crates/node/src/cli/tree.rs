@@ -1,0 +1,110 @@
+//! The tree of commands, and the function that runs each.
+
+use std::path::PathBuf;
+
+use clap::{CommandFactory as _, Parser, Subcommand};
+use clap_complete::Shell;
+
+use super::console::Console;
+use super::failure::Failure;
+use super::{HELP, cluster, group, placement, raft, recover};
+use crate::{certs, logs};
+
+/// The name of the program.
+pub(super) const NAME: &str = "rivven-node";
+
+#[derive(Parser)]
+#[command(name = NAME, bin_name = NAME, version, override_help = HELP)]
+#[command(args_conflicts_with_subcommands = true, args_override_self = true)]
+pub(super) struct Cli {
+    /// Print results and errors as JSON
+    #[arg(long, global = true, display_order = 900)]
+    pub(super) json: bool,
+    #[command(subcommand)]
+    pub(super) command: Option<Command>,
+    #[command(flatten)]
+    pub(super) node: RunArgs,
+}
+
+#[derive(clap::Args)]
+pub(super) struct RunArgs {
+    /// The YAML configuration
+    #[arg(short, long, value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
+    /// Validate the configuration and exit
+    #[arg(long)]
+    pub(super) check: bool,
+}
+
+fn run_node(args: RunArgs, console: Console) -> Result<(), Failure> {
+    let missing = || Failure::BadInput("--config FILE is required".to_owned());
+    let path = args.config.ok_or_else(missing)?;
+    if !args.check {
+        return crate::run(&path).map_err(|e| Failure::Failed(e.to_string()));
+    }
+    crate::config::load(&path).map_err(|e| Failure::BadInput(e.to_string()))?;
+    let valid = serde_json::json!({"valid": true});
+    console.print(&valid, || format!("{}: valid", path.display()));
+    Ok(())
+}
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// List the nodes, remove one, or move the controller
+    #[command(subcommand, override_help = cluster::HELP, arg_required_else_help = false)]
+    Cluster(cluster::ClusterArgs),
+    /// List, describe, reset and delete consumer groups
+    #[command(subcommand, override_help = group::HELP, arg_required_else_help = false)]
+    Group(group::GroupArgs),
+    #[command(flatten)]
+    Placement(placement::PlacementArgs),
+    Certs(certs::CertsArgs),
+    /// Inspect and verify the partition logs of a stopped node
+    #[command(subcommand, arg_required_else_help = false)]
+    Log(logs::LogArgs),
+    /// Inspect and verify the Raft store of a stopped node
+    #[command(subcommand, override_help = raft::HELP, arg_required_else_help = false)]
+    Raft(raft::RaftArgs),
+    /// Recover from the loss of a majority of the voters
+    #[command(override_help = recover::HELP)]
+    RecoverQuorum(recover::RecoverArgs),
+    /// Print a completion script for a shell
+    #[command(after_help = "Examples:
+  rivven-node completions bash > ~/.local/share/bash-completion/completions/rivven-node
+  rivven-node completions fish > ~/.config/fish/completions/rivven-node.fish")]
+    Completions {
+        #[arg(ignore_case = true)]
+        shell: Shell,
+    },
+}
+
+impl Cli {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let console = Console::new(self.json);
+        let Some(command) = self.command else {
+            return run_node(self.node, console);
+        };
+        match command {
+            Command::Cluster(args) => cluster::execute(&args, console),
+            Command::Group(args) => group::execute(args, console),
+            Command::Placement(args) => placement::execute(&args, console),
+            Command::Certs(args) => certs::execute(args, console),
+            Command::Log(args) => logs::execute(args, console),
+            Command::Raft(args) => raft::execute(args, console),
+            Command::RecoverQuorum(args) => recover::execute(args, console),
+            Command::Completions { shell } => {
+                completions(shell, console);
+                Ok(())
+            }
+        }
+    }
+}
+
+fn completions(shell: Shell, console: Console) {
+    // The generator panics if it cannot write, so it gets a buffer and not a pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), NAME, &mut script);
+    let script = String::from_utf8_lossy(&script);
+    let value = serde_json::json!({"shell": shell.to_string(), "script": script});
+    console.print(&value, || script.to_string());
+}
