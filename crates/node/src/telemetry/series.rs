@@ -216,17 +216,4 @@ mod tests {
             ]
         );
     }
-
-    #[test]
-    fn every_cause_has_an_alert() {
-        let rules = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../docs/monitoring/alerts.yml"
-        );
-        let rules = std::fs::read_to_string(rules).unwrap();
-        for cause in Cause::ALL {
-            let selector = format!("rivven_health_finding{{cause=\"{}\"}}", cause.code());
-            assert!(rules.contains(&selector), "{selector}");
-        }
-    }
 }

@@ -1,6 +1,6 @@
 //! Has promtool evaluate the alert rules and the dashboard in `docs/monitoring`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -194,6 +194,22 @@ fn the_rules_pass_their_tests_and_each_rule_has_one() {
         let (passed, output) = promtool(&["test", "rules", tests.to_str().unwrap()], "");
         assert!(passed, "{output}");
     }
+}
+
+#[test]
+fn every_cause_has_an_alert() {
+    // `Cause` is private, so the codes are read from its definition.
+    let (_, causes) = include_str!("../../src/health/model.rs")
+        .split_once("\ncauses! {")
+        .unwrap();
+    let (causes, _) = causes.split_once("\n}").unwrap();
+    let codes = causes
+        .lines()
+        .filter_map(|line| line.split_once(" = ")?.1.strip_suffix(','));
+    let rules = shipped("alerts.yml");
+    let selectors = rules.split("rivven_health_finding{cause=").skip(1);
+    let alerted = selectors.filter_map(|rest| rest.split('}').next());
+    assert_eq!(codes.collect::<BTreeSet<_>>(), alerted.collect());
 }
 
 #[test]
