@@ -126,6 +126,7 @@ async fn serve(
                 coordinator: coordinator.clone(),
                 metrics,
                 takes_clients: Arc::clone(&takes_clients),
+                monitor,
             }
             .serve(listener),
         );

@@ -104,6 +104,43 @@ impl Browser {
         self.command("/execute/sync", &script)
     }
 
+    /// Waits until a JavaScript expression is true.
+    pub(crate) fn wait_until(&self, expression: &str) {
+        poll(expression, || match self.eval(expression) {
+            Value::Bool(true) => Ok(()),
+            _ => Err(self.text()),
+        });
+    }
+
+    /// Presses and releases each key in turn.
+    pub(crate) fn press(&self, keys: &str) {
+        let stroke = |key| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key}));
+        let actions: Vec<Value> = keys.chars().flat_map(stroke).collect();
+        let source = json!({"type": "key", "id": "keyboard", "actions": actions});
+        self.command("/actions", &json!({"actions": [source]}));
+    }
+
+    /// Sends a command of the Chrome DevTools Protocol.
+    pub(crate) fn devtools(&self, name: &str, parameters: &Value) -> Value {
+        self.command(
+            "/goog/cdp/execute",
+            &json!({"cmd": name, "params": parameters}),
+        )
+    }
+
+    /// The warnings and errors in the console since the last call. They include failed requests
+    /// and violations of the Content-Security-Policy.
+    pub(crate) fn console_errors(&self) -> Vec<Value> {
+        let log = self.command("/se/log", &json!({"type": "browser"}));
+        let is_bad = |entry: &&Value| entry["level"] == "SEVERE" || entry["level"] == "WARNING";
+        log.as_array()
+            .unwrap()
+            .iter()
+            .filter(is_bad)
+            .cloned()
+            .collect()
+    }
+
     /// Sends a WebDriver command of this session.
     pub(crate) fn command(&self, path: &str, body: &Value) -> Value {
         let sent = self.send("POST", &format!("{}{path}", self.session), body);
@@ -150,7 +187,7 @@ impl Drop for Browser {
 
 /// Calls `probe` until it succeeds. Panics with its last error after [`LIMIT`].
 #[allow(clippy::disallowed_methods, reason = "a poll with a deadline")]
-pub(super) fn poll<T>(what: &str, mut probe: impl FnMut() -> Result<T, String>) -> T {
+fn poll<T>(what: &str, mut probe: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + LIMIT;
     loop {
         match probe() {

@@ -1,0 +1,164 @@
+//! `/api`: the monitor's view as JSON, for the status page and `rivven-node status`.
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::Uri;
+use axum::routing::get;
+use serde::Serialize;
+
+use super::listing::{Column, Key, Row, Selection};
+use super::reply::{Refusal, Reply, json, render};
+use crate::health::Monitor;
+use crate::health::model::{Group, Partition, PartitionHealth, PartitionLag, Sample, Topic};
+
+pub(super) fn routes() -> Router<Monitor> {
+    Router::new()
+        .route("/api/overview", get(overview))
+        .route("/api/history", get(history))
+        .route("/api/topics", get(topics))
+        .route("/api/partitions", get(partitions))
+        .route("/api/groups", get(groups))
+        .route("/api/lag", get(lag))
+}
+
+/// The overview is small, so it does not queue behind other responses that are being rendered.
+async fn overview(State(monitor): State<Monitor>) -> Reply {
+    json(monitor.snapshot().overview())
+}
+
+async fn history(State(monitor): State<Monitor>) -> Reply {
+    #[derive(Serialize)]
+    struct History<'a> {
+        samples: &'a [Sample],
+    }
+    render(move || {
+        let snapshot = monitor.snapshot();
+        let samples = snapshot.history();
+        json(&History { samples })
+    })
+    .await
+}
+
+async fn topics(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+    let (selection, _) = Selection::parse(&uri, &[])?;
+    let snapshot = monitor.snapshot();
+    render(move || json(&selection.page(|| snapshot.topics().iter().cloned()))).await
+}
+
+async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+    let (selection, parameters) = Selection::parse(&uri, &["topic", "node"])?;
+    let snapshot = monitor.snapshot();
+    render(move || {
+        let mut topics = snapshot.topics();
+        if let Some(name) = parameters.get("topic") {
+            let topic = topics.iter().find(|topic| topic.name == name);
+            let unknown = || Refusal::not_found(format!("there is no topic {name:?}"));
+            topics = std::slice::from_ref(topic.ok_or_else(unknown)?);
+        }
+        let node = parameters.get("node");
+        let is_held = |p: &Partition| node.is_none_or(|node| p.replicas.iter().any(|r| r == node));
+        let all = || topics.iter().flat_map(|t| snapshot.partitions(&t.name));
+        json(&selection.page(|| all().filter(is_held)))
+    })
+    .await
+}
+
+async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+    let (selection, _) = Selection::parse(&uri, &[])?;
+    let snapshot = monitor.snapshot();
+    render(move || json(&selection.page(|| snapshot.groups().iter().cloned()))).await
+}
+
+/// The group is a parameter and not a path segment, because a group may be named `..`.
+async fn lag(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+    let (selection, parameters) = Selection::parse(&uri, &["group"])?;
+    let group: String = parameters.required("group")?;
+    render(move || {
+        let unknown = || Refusal::not_found(format!("there is no group {group:?}"));
+        let positions = monitor.snapshot().group_lag(&group).ok_or_else(unknown)?;
+        json(&selection.page(|| positions.iter().cloned()))
+    })
+    .await
+}
+
+impl Row for Topic {
+    const COLUMNS: &[Column<Self>] = &[
+        ("health", |t| {
+            Key::Count(match (t.offline_partitions, t.under_min_isr_partitions) {
+                (1.., _) => 3,
+                (_, 1..) => 2,
+                _ => t.under_replicated_partitions.min(1),
+            })
+        }),
+        ("partitions", |t| Key::Count(t.partitions)),
+        ("records", |t| Key::Number(Some(t.records))),
+        // The bits of a float that is not negative sort as the float does.
+        ("rate", |t| {
+            Key::Number(Some(t.records_per_second.to_bits()))
+        }),
+        ("size", |t| Key::Number(Some(t.size_bytes))),
+    ];
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn has_problem(&self) -> bool {
+        self.offline_partitions + self.under_min_isr_partitions + self.under_replicated_partitions
+            > 0
+    }
+}
+
+impl Row for Partition {
+    const COLUMNS: &[Column<Self>] = &[
+        ("health", |p| {
+            Key::Count(match p.health {
+                PartitionHealth::Healthy => 0,
+                PartitionHealth::UnderReplicated => 1,
+                PartitionHealth::UnderMinIsr => 2,
+                PartitionHealth::Offline => 3,
+            })
+        }),
+        ("leader", |p| {
+            Key::Text(p.leader.clone().unwrap_or_default())
+        }),
+        ("high_watermark", |p| Key::Number(p.high_watermark)),
+        ("size", |p| Key::Number(p.size_bytes)),
+    ];
+
+    fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.partition)
+    }
+
+    fn has_problem(&self) -> bool {
+        self.health != PartitionHealth::Healthy
+    }
+}
+
+impl Row for Group {
+    const COLUMNS: &[Column<Self>] = &[
+        ("state", |g| Key::Text(g.state.clone())),
+        ("members", |g| Key::Count(g.members)),
+        ("lag", |g| Key::Number(Some(g.lag))),
+    ];
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn has_problem(&self) -> bool {
+        self.is_lag_growing
+    }
+}
+
+impl Row for PartitionLag {
+    const COLUMNS: &[Column<Self>] = &[("lag", |p| Key::Number(p.lag))];
+
+    fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.partition)
+    }
+
+    fn has_problem(&self) -> bool {
+        self.lag != Some(0)
+    }
+}

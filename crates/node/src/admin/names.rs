@@ -1,0 +1,63 @@
+//! Turns the ids of brokers and partitions into the names that an operator knows.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use rivven_cluster::coordinator::{ClusterCoordinator, CoordinatorError};
+use rivven_cluster::metadata::Rejection;
+use rivven_cluster::types::{BrokerId, NodeName, PartitionId, TopicId, TopicName};
+
+use super::reply::Refusal;
+
+/// The names of brokers and topics.
+pub(super) struct Names {
+    brokers: BTreeMap<BrokerId, NodeName>,
+    topics: BTreeMap<TopicId, TopicName>,
+}
+
+impl Names {
+    pub(super) fn of(coordinator: &ClusterCoordinator) -> Self {
+        let state = coordinator.cluster_state();
+        let brokers = state.brokers().map(|b| (b.id, b.info.name.clone()));
+        Self {
+            brokers: brokers.collect(),
+            topics: state.topics().map(|t| (t.id, t.name.clone())).collect(),
+        }
+    }
+
+    pub(super) fn broker(&self, id: BrokerId) -> String {
+        self.brokers
+            .get(&id)
+            .map_or_else(|| id.to_string(), ToString::to_string)
+    }
+
+    pub(super) fn partition(&self, id: PartitionId) -> String {
+        match self.topics.get(&id.topic) {
+            Some(topic) => format!("{topic}-{}", id.index),
+            None => id.to_string(),
+        }
+    }
+
+    /// The response for `error`, with names in place of the ids in its text.
+    pub(super) fn refusal(&self, status: StatusCode, error: &CoordinatorError) -> Refusal {
+        let mut text = error.to_string();
+        if let CoordinatorError::Rejected(rejection) = error {
+            if let Rejection::UnknownPartition { partition }
+            | Rejection::InvalidTarget { partition }
+            | Rejection::NoReassignment { partition }
+            | Rejection::UnsafeReassignment { partition }
+            | Rejection::LastElectableReplica { partition, .. } = rejection
+            {
+                text = text.replace(&partition.to_string(), &self.partition(*partition));
+            }
+            if let Rejection::BrokerInUse { broker, .. }
+            | Rejection::BrokerRemoved { broker }
+            | Rejection::LastElectableReplica { broker, .. } = rejection
+                && let Some(name) = self.brokers.get(broker)
+            {
+                text = text.replace(&format!("broker {broker}"), name.as_str());
+            }
+        }
+        Refusal::of(status, error, text)
+    }
+}

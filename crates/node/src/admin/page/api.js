@@ -1,0 +1,97 @@
+// Requests to the admin port. The types mirror health/model.rs.
+
+/**
+ * @typedef {object} Overview
+ * @property {string} node
+ * @property {string | null} cluster
+ * @property {number} time_ms
+ * @property {"healthy" | "degraded" | "unhealthy"} verdict
+ * @property {{reason: string, since_ms: number | null} | null} stale
+ * @property {string | null} controller
+ * @property {Finding[]} findings
+ * @property {number} more_findings
+ * @property {Totals} totals
+ * @property {ClusterNode[]} nodes
+ * @property {{rebalancing: boolean, count: number, running: Move[]}} moves
+ */
+
+/**
+ * @typedef {object} Finding
+ * @property {string} cause
+ * @property {"critical" | "warning"} severity
+ * @property {string[]} subjects
+ * @property {string} message
+ * @property {string} action
+ * @property {Finding[]} consequences
+ */
+
+/**
+ * @typedef {object} ClusterNode
+ * @property {string} name
+ * @property {number | null} broker
+ * @property {string} state
+ * @property {string} raft_role
+ * @property {string | null} swim
+ * @property {boolean} draining
+ * @property {string | null} rack
+ * @property {string | null} client_address
+ * @property {string | null} version
+ * @property {number} replicas
+ * @property {number} leaders
+ * @property {number | null} disk_free_bytes
+ * @property {number | null} disk_total_bytes
+ */
+
+/**
+ * @typedef {object} Partition
+ * @property {string} topic
+ * @property {number} partition
+ * @property {"healthy" | "under_replicated" | "under_min_isr" | "offline"} health
+ * @property {string | null} leader
+ * @property {string[]} replicas
+ * @property {string[]} isr
+ * @property {number} min_isr
+ * @property {number | null} high_watermark
+ * @property {number | null} size_bytes
+ */
+
+/**
+ * @typedef {{offline_partitions: number, under_min_isr_partitions: number,
+ *   under_replicated_partitions: number}} Problems
+ * @typedef {{records_per_second: number, bytes_in_per_second: number, bytes_out_per_second: number}} Rates
+ * @typedef {Problems & Rates & {topics: number, partitions: number, groups: number, size_bytes: number,
+ *   lag: number}} Totals
+ * @typedef {Rates & {time_ms: number, lag: number}} Sample
+ * @typedef {{topic: string, partition: number, adding: string[], removing: string[],
+ *   size_bytes: number | null}} Move
+ * @typedef {Problems & {name: string, partitions: number, replication_factor: number, size_bytes: number,
+ *   records: number, records_per_second: number}} Topic
+ * @typedef {{name: string, state: string, members: number, lag: number, is_lag_growing: boolean,
+ *   topics: {topic: string, lag: number}[]}} Group
+ * @typedef {{topic: string, partition: number, committed: number, high_watermark: number | null,
+ *   lag: number | null}} Position
+ */
+
+/**
+ * @template T
+ * @typedef {{total: number, offset: number, items: T[]}} Page
+ */
+
+/** How long the node may take to respond. */
+const TIMEOUT_MS = 5000;
+
+/** The node has responded that the request is wrong. */
+export class Refusal extends Error {}
+
+/**
+ * The JSON of `api/PATH`. The URL is relative, so the page also works below a proxy's prefix.
+ * @template T
+ * @param {string} path
+ * @returns {Promise<T>}
+ */
+export async function get(path) {
+  const response = await fetch(`api/${path}`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (response.ok) return response.json();
+  const text = (await response.text()).trim() || response.statusText;
+  throw response.status < 500 ? new Refusal(text) : new Error(text);
+}

@@ -1,0 +1,47 @@
+// Numbers, sizes and times as text.
+
+/** Stands for a value that no node has reported. */
+export const UNKNOWN = "–";
+
+const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const ROUNDED = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const CLOCK = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+/** @param {number | null} value */
+export function count(value) {
+  return value === null ? UNKNOWN : WHOLE.format(value);
+}
+
+/**
+ * Three digits, such as 12.3K.
+ * @param {number} value
+ */
+export function compact(value) {
+  return COMPACT.format(Math.round(value * 10) / 10);
+}
+
+/** @param {number | null} value */
+export function bytes(value) {
+  if (value === null) return UNKNOWN;
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), UNITS.length - 1);
+  const scaled = value / 1024 ** power;
+  return `${(power === 0 || scaled >= 100 ? WHOLE : ROUNDED).format(scaled)} ${UNITS[power]}`;
+}
+
+/**
+ * @param {number} value
+ * @param {string} noun
+ */
+export function counted(value, noun) {
+  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+/**
+ * The local time of day.
+ * @param {number} milliseconds since 1970
+ */
+export function clock(milliseconds) {
+  return CLOCK.format(milliseconds);
+}

@@ -1,0 +1,223 @@
+// The lists of topics, partitions, groups and positions. The node filters, sorts and pages them.
+
+import { get } from "./api.js";
+import { badge, h } from "./dom.js";
+import { bytes, compact, count, UNKNOWN } from "./format.js";
+import { changed, href } from "./route.js";
+import { empty, table } from "./table.js";
+
+/** @import { Group, Page, Partition, Position, Topic } from "./api.js" */
+/** @import { Child } from "./dom.js" */
+/** @import { View } from "./main.js" */
+/** @import { Route } from "./route.js" */
+/** @import { Layout } from "./table.js" */
+
+const PAGE_ROWS = 50;
+/** How many of its topics a group's row names. */
+const MAX_TOPICS_SHOWN = 3;
+
+/**
+ * A link whose text a client has chosen. <bdi> keeps its writing direction from affecting its neighbours.
+ * @param {string} target
+ * @param {string} name
+ */
+function nameLink(target, name) {
+  return h("a", { href: target, class: "name" }, h("bdi", {}, name || "(empty name)"));
+}
+
+/** @param {{topic: string, partition: number}} row */
+function partitionName({ topic, partition }) {
+  return `${topic}-${partition}`;
+}
+
+/** @param {{topic: string, partition: number}} row */
+export function partitionLink(row) {
+  return nameLink(href("partitions", { topic: row.topic }), partitionName(row));
+}
+
+/** @param {Topic} topic */
+function topicHealth(topic) {
+  if (topic.offline_partitions) return badge("critical", `${count(topic.offline_partitions)} offline`);
+  if (topic.under_min_isr_partitions) return badge("critical", `${count(topic.under_min_isr_partitions)} under min ISR`);
+  const lagging = topic.under_replicated_partitions;
+  return lagging ? badge("warning", `${count(lagging)} under-replicated`) : badge("good", "healthy");
+}
+
+/** @type {Layout<Topic>} */
+export const TOPICS = {
+  label: "Topics",
+  key: (topic) => topic.name,
+  columns: [
+    { title: "Topic", sort: "name", cell: (t) => nameLink(href("partitions", { topic: t.name }), t.name) },
+    { title: "Health", sort: "health", cell: topicHealth },
+    { title: "Partitions", sort: "partitions", isNumber: true, cell: (t) => count(t.partitions) },
+    { title: "Replicas", isNumber: true, cell: (t) => count(t.replication_factor) },
+    { title: "Records", sort: "records", isNumber: true, cell: (t) => count(t.records) },
+    { title: "Records/s", sort: "rate", isNumber: true, cell: (t) => compact(t.records_per_second) },
+    { title: "Size", sort: "size", isNumber: true, cell: (t) => bytes(t.size_bytes) },
+  ],
+};
+
+const PARTITION_HEALTH = /** @type {const} */ ({
+  healthy: ["good", "healthy"],
+  under_replicated: ["warning", "under-replicated"],
+  under_min_isr: ["critical", "under min ISR"],
+  offline: ["critical", "offline"],
+});
+
+/** @type {Layout<Partition>} */
+const PARTITIONS = {
+  label: "Partitions",
+  key: partitionName,
+  columns: [
+    { title: "Partition", sort: "name", cell: partitionLink },
+    { title: "Health", sort: "health", cell: (p) => badge(PARTITION_HEALTH[p.health][0], PARTITION_HEALTH[p.health][1]) },
+    { title: "Leader", sort: "leader", cell: (p) => p.leader ?? "none" },
+    { title: "ISR", cell: (p) => p.isr.join(", ") || "none" },
+    { title: "Out of sync", cell: (p) => p.replicas.filter((node) => !p.isr.includes(node)).join(", ") || "none" },
+    { title: "Min ISR", isNumber: true, cell: (p) => count(p.min_isr) },
+    { title: "High watermark", sort: "high_watermark", isNumber: true, cell: (p) => count(p.high_watermark) },
+    { title: "Size", sort: "size", isNumber: true, cell: (p) => bytes(p.size_bytes) },
+  ],
+};
+
+/** @param {Group} group */
+function groupTopics({ topics }) {
+  const names = topics.slice(0, MAX_TOPICS_SHOWN).map(({ topic }) => topic);
+  const more = topics.length - names.length;
+  return h("span", { class: "name" }, more ? `${names.join(", ")} and ${count(more)} more` : names.join(", ") || UNKNOWN);
+}
+
+/** @type {Layout<Group>} */
+export const GROUPS = {
+  label: "Consumer groups",
+  key: (group) => group.name,
+  columns: [
+    { title: "Group", sort: "name", cell: (g) => nameLink(href("lag", { group: g.name }), g.name) },
+    { title: "State", sort: "state", cell: (g) => badge(g.state === "Stable" ? "good" : "plain", g.state) },
+    { title: "Topics", cell: groupTopics },
+    { title: "Members", sort: "members", isNumber: true, cell: (g) => count(g.members) },
+    {
+      title: "Lag",
+      sort: "lag",
+      isNumber: true,
+      cell: (g) => [g.is_lag_growing && badge("warning", "growing"), " ", count(g.lag)],
+    },
+  ],
+};
+
+/** @type {Layout<Position>} */
+const POSITIONS = {
+  label: "Positions",
+  key: partitionName,
+  columns: [
+    { title: "Partition", sort: "name", cell: partitionLink },
+    { title: "Committed offset", isNumber: true, cell: (p) => count(p.committed) },
+    { title: "High watermark", isNumber: true, cell: (p) => count(p.high_watermark) },
+    { title: "Lag", sort: "lag", isNumber: true, cell: (p) => count(p.lag) },
+  ],
+};
+
+export const noTopics = () => empty("No topics yet. Create one with ", h("code", {}, "rivven-node topic create NAME"), ".");
+export const noGroups = () => empty("No consumer groups yet. A group appears when a consumer joins it or commits an offset.");
+
+/**
+ * @param {Route} route
+ * @param {string} problems the label of the checkbox
+ */
+function toolbar({ query }, problems) {
+  const filter = { type: "search", name: "filter", value: query.get("filter") ?? "", autocomplete: "off" };
+  const checkbox = { type: "checkbox", name: "problems", checked: query.get("problems") === "true" };
+  return h(
+    "div",
+    { class: "toolbar", role: "search", "data-key": "toolbar" },
+    h("input", { ...filter, placeholder: "Filter by name", "aria-label": "Filter by name", "aria-keyshortcuts": "/" }),
+    h("label", {}, h("input", checkbox), problems),
+  );
+}
+
+/**
+ * @param {Route} route
+ * @param {Page<unknown>} page
+ */
+function pager(route, { total, offset, items }) {
+  const last = Math.floor((total - 1) / PAGE_ROWS) * PAGE_ROWS;
+  /** @type {[string, number][]} */
+  const steps = [
+    ["First", 0],
+    ["Previous", Math.max(offset - PAGE_ROWS, 0)],
+    ["Next", Math.min(offset + PAGE_ROWS, last)],
+    ["Last", last],
+  ];
+  // A link that leads nowhere stays a link, so that it keeps the focus.
+  const links = steps.map(([text, to]) =>
+    h("a", { href: changed(route, { offset: to ? String(to) : null }), "aria-disabled": String(to === offset) }, text),
+  );
+  const range = `${count(offset + 1)}–${count(offset + items.length)} of ${count(total)}`;
+  return h("nav", { class: "pager", "aria-label": "Pages" }, h("span", { role: "status" }, range), last > 0 && links);
+}
+
+/**
+ * @template T
+ * @param {Layout<T>} layout
+ * @param {{title: (query: URLSearchParams) => Child[], problems: string, none: () => Element}} texts
+ * @returns {View}
+ */
+function list(layout, { title, problems, none }) {
+  /**
+   * @param {Route} route
+   * @param {Page<T>} page
+   */
+  function content(route, page) {
+    if (page.items.length) return [table(layout, page.items, route), pager(route, page)];
+    if (page.total) {
+      const first = h("a", { href: changed(route, { offset: null }) }, "Go to the first page");
+      return [empty("The list ends before this page. ", first)];
+    }
+    if (!route.query.get("filter") && route.query.get("problems") !== "true") return [none()];
+    const all = h("a", { href: changed(route, { filter: null, problems: null, offset: null }) }, "Show all");
+    return [empty(route.query.get("filter") ? "Nothing matches the filter. " : "Nothing here has a problem. ", all)];
+  }
+
+  return async ({ view, query }) => {
+    const parameters = new URLSearchParams(query);
+    parameters.set("limit", String(PAGE_ROWS));
+    /** @type {Page<T>} */
+    const page = await get(`${view}?${parameters}`);
+    return (_overview, route) => [
+      h("h2", { class: "title name" }, title(query)),
+      h("section", { class: "card", "data-key": view }, toolbar(route, problems), content({ view, query }, page)),
+    ];
+  };
+}
+
+/**
+ * @param {string} word
+ * @param {string | null} name
+ * @returns {Child[]}
+ */
+function qualifier(word, name) {
+  return name === null ? [] : [` ${word} `, h("bdi", {}, name)];
+}
+
+/** The views, by the name that they have in the URL and in the API. */
+export const LISTS = new Map([
+  ["topics", list(TOPICS, { title: () => ["Topics"], problems: "Only problems", none: noTopics })],
+  [
+    "partitions",
+    list(PARTITIONS, {
+      title: (query) => ["Partitions", ...qualifier("of", query.get("topic")), ...qualifier("on", query.get("node"))],
+      problems: "Only problems",
+      none: () => empty("No partitions."),
+    }),
+  ],
+  ["groups", list(GROUPS, { title: () => ["Consumer groups"], problems: "Only problems", none: noGroups })],
+  [
+    "lag",
+    list(POSITIONS, {
+      title: (query) => ["Lag", ...qualifier("of", query.get("group"))],
+      problems: "Only with lag",
+      none: () => empty("This group has not committed an offset."),
+    }),
+  ],
+]);

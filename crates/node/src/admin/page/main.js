@@ -1,0 +1,179 @@
+// Polls the node, shows the verdict and the current view, and handles input.
+
+import { get, Refusal } from "./api.js";
+import { h, show } from "./dom.js";
+import { clock, counted } from "./format.js";
+import { LISTS } from "./lists.js";
+import { overview as overviewView } from "./overview.js";
+import { changed, currentRoute, href } from "./route.js";
+import { empty } from "./table.js";
+
+/** @import { Overview } from "./api.js" */
+/** @import { Child } from "./dom.js" */
+/** @import { Route } from "./route.js" */
+
+/**
+ * A view fetches its data, and returns the function that draws it.
+ * @typedef {(route: Route) => Promise<Draw>} View
+ * @typedef {(overview: Overview, route: Route) => Child[]} Draw
+ */
+
+const REFRESH_MS = 2000;
+/** The pause in typing after which the filter is sent. */
+const TYPING_MS = 150;
+/** If the node repeats one overview for this long, its monitor is stuck. */
+const MAX_AGE_MS = 30_000;
+const VIEWS = new Map([["", overviewView], ...LISTS]);
+const TABS = [["", "Overview"], ["topics", "Topics"], ["partitions", "Partitions"], ["groups", "Groups"]];
+const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["warning", "Degraded"], unhealthy: ["critical", "Unhealthy"] };
+
+/** The last overview, when it was last received, and when it was first received. */
+let known = /** @type {{overview: Overview, at: number, since: number} | null} */ (null);
+/** Draws the data that was last received for the current view. */
+let draw = /** @type {Draw | null} */ (null);
+let shownView = currentRoute().view;
+let isAnswering = true;
+let isPaused = false;
+/** Counts the refreshes, so that a late response cannot replace a newer one. */
+let round = 0;
+let timer = 0;
+
+/** @param {string} id */
+function element(id) {
+  return /** @type {HTMLElement} */ (document.getElementById(id));
+}
+
+/**
+ * The tone, headline and explanation of the banner. Only a current view can be called healthy.
+ * @returns {string[]}
+ */
+function verdict() {
+  if (!isAnswering) {
+    const age = known ? `What you see is from ${clock(known.at)}. ` : "";
+    const advice = "Open the admin port of another node, or wait: this page keeps trying.";
+    return ["critical", `${known?.overview.node ?? "The node"} is not answering`, age + advice];
+  }
+  if (!known) return ["plain", "Connecting", ""];
+  const { node, stale, controller, findings, more_findings: more } = known.overview;
+  if (isPaused) return ["plain", "Paused", `What you see is from ${clock(known.at)}.`];
+  if (stale) {
+    const since = stale.since_ms === null ? "" : ` It was last current at ${clock(stale.since_ms)}.`;
+    return ["critical", "Unhealthy", `The view of ${node} is stale, because ${stale.reason}.${since}`];
+  }
+  if (known.at - known.since > MAX_AGE_MS) {
+    return ["critical", "Unknown", `The view of ${node} is stale: it was last refreshed at ${clock(known.since)}.`];
+  }
+  const found = findings.length ? counted(findings.length + more, "finding") : "No findings";
+  return [...VERDICTS[known.overview.verdict], `${found}. Seen from ${node}; the controller is ${controller ?? "unknown"}.`];
+}
+
+function render() {
+  const route = currentRoute();
+  const tab = route.view === "lag" ? "groups" : route.view;
+  show(element("nav"), TABS.map(([view, text]) => h("a", { href: href(view), "aria-current": view === tab && "page" }, text)));
+
+  const [tone, headline, detail] = verdict();
+  const link = route.view !== "" && !!known?.overview.findings.length && h("a", { href: href("") }, "Show findings");
+  show(element("verdict"), [h("div", { class: `verdict ${tone}` }, h("h1", {}, headline), h("p", {}, detail, " ", link))]);
+  document.title = known ? `${headline} · ${known.overview.node} · Rivven` : "Rivven";
+  show(element("updated"), [known && `Updated ${clock(known.at)}`]);
+  show(element("pause"), [isPaused ? "Resume" : "Pause"]);
+
+  const isOld = !isAnswering || !!known?.overview.stale || (!!known && known.at - known.since > MAX_AGE_MS);
+  element("view").classList.toggle("old", isOld);
+  const waiting = empty(isAnswering ? "Loading." : "This view needs a response from the node.");
+  show(element("view"), known && draw ? draw(known.overview, route) : [waiting]);
+}
+
+/**
+ * Loads a view. If the link is wrong, the view says why.
+ * @param {Route} route
+ * @returns {Promise<Draw>}
+ */
+async function load(route) {
+  try {
+    const view = VIEWS.get(route.view);
+    if (!view) throw new Refusal(`there is no view "${route.view}"`);
+    return await view(route);
+  } catch (error) {
+    if (!(error instanceof Refusal)) throw error;
+    const back = () => h("a", { href: href("") }, "Go to the overview");
+    return () => [h("section", { class: "card" }, empty("Cannot show this link: ", h("bdi", {}, error.message), ". ", back()))];
+  }
+}
+
+async function refresh() {
+  clearTimeout(timer);
+  const mine = ++round;
+  /** @type {Promise<Overview>} */
+  const asked = get("overview");
+  const responses = await Promise.all([asked, load(currentRoute())]).catch(() => null);
+  if (mine !== round) return;
+  isAnswering = responses !== null;
+  if (responses) {
+    const [overview, drawn] = responses;
+    const at = Date.now();
+    known = { overview, at, since: known?.overview.time_ms === overview.time_ms ? known.since : at };
+    draw = drawn;
+  }
+  if (!isPaused && !document.hidden) timer = setTimeout(refresh, REFRESH_MS);
+  render();
+}
+
+/** @param {string} theme a value of the CSS property color-scheme */
+function setTheme(theme) {
+  document.documentElement.style.colorScheme = theme;
+  /** @type {HTMLSelectElement} */ (element("theme")).value = theme;
+}
+
+addEventListener("hashchange", () => {
+  if (currentRoute().view !== shownView) {
+    shownView = currentRoute().view;
+    draw = null;
+    // The link that was followed disappears with its view.
+    if (element("main").contains(document.activeElement)) element("main").focus();
+    scrollTo(0, 0);
+  }
+  render();
+  refresh();
+});
+
+// A tab in the background does not poll.
+document.addEventListener("visibilitychange", () => {
+  if (!document.hidden && !isPaused) refresh();
+});
+
+element("view").addEventListener("input", ({ target }) => {
+  if (!(target instanceof HTMLInputElement)) return;
+  const value = target.type === "checkbox" ? (target.checked ? "true" : "") : target.value;
+  history.replaceState(null, "", changed(currentRoute(), { [target.name]: value || null, offset: null }));
+  clearTimeout(timer);
+  round++;
+  timer = setTimeout(refresh, TYPING_MS);
+});
+
+addEventListener("keydown", (event) => {
+  const filter = document.querySelector("input[type=search]");
+  if (event.key === "/" && filter instanceof HTMLElement && event.target !== filter) {
+    event.preventDefault();
+    filter.focus();
+  }
+});
+
+element("skip").addEventListener("click", () => element("main").focus());
+
+element("pause").addEventListener("click", () => {
+  isPaused = !isPaused;
+  refresh();
+});
+
+element("theme").addEventListener("change", ({ target }) => {
+  const theme = /** @type {HTMLSelectElement} */ (target).value;
+  setTheme(theme);
+  localStorage.setItem("theme", theme);
+});
+
+render();
+refresh();
+// Last, because a browser that blocks storage throws here.
+setTheme(localStorage.getItem("theme") ?? "light dark");

@@ -1,0 +1,204 @@
+// The first view: findings, totals, plots, nodes, moves, and the largest topics and lags.
+
+import { get } from "./api.js";
+import { badge, h } from "./dom.js";
+import { bytes, compact, count, counted, UNKNOWN } from "./format.js";
+import { GROUPS, noGroups, noTopics, partitionLink, TOPICS } from "./lists.js";
+import { figure } from "./plot.js";
+import { href } from "./route.js";
+import { empty, table } from "./table.js";
+
+/** @import { ClusterNode, Finding, Group, Move, Overview, Page, Sample, Topic } from "./api.js" */
+/** @import { Child } from "./dom.js" */
+/** @import { View } from "./main.js" */
+/** @import { Plot } from "./plot.js" */
+/** @import { Layout } from "./table.js" */
+
+/** How many topics and groups the overview lists. */
+const TOP_ROWS = 5;
+const PARTITION_CAUSES = ["partition_offline", "under_min_isr", "under_replicated"];
+
+/** @type {Plot[]} */
+const PLOTS = [
+  {
+    title: "Throughput",
+    unit: "bytes per second",
+    format: (value) => `${bytes(value)}/s`,
+    base: 1024,
+    series: [
+      { name: "In", value: (sample) => sample.bytes_in_per_second },
+      { name: "Out", value: (sample) => sample.bytes_out_per_second },
+    ],
+  },
+  {
+    title: "Records",
+    unit: "per second",
+    format: (value) => `${compact(value)}/s`,
+    base: 1000,
+    series: [{ name: "Committed", value: (sample) => sample.records_per_second }],
+  },
+  {
+    title: "Consumer lag",
+    unit: "records",
+    format: compact,
+    base: 1000,
+    series: [{ name: "All groups", value: (sample) => sample.lag }],
+  },
+];
+
+/** @param {ClusterNode} node */
+function nodeState({ state, draining }) {
+  const isChanging = state === "joining" || state === "stopping";
+  const tone = state === "up" ? "good" : isChanging ? "warning" : "critical";
+  return [badge(tone, state), " ", draining && badge("info", "draining")];
+}
+
+/** @param {ClusterNode} node */
+function disk({ disk_free_bytes: free, disk_total_bytes: total }) {
+  if (free === null || !total) return UNKNOWN;
+  const used = 1 - free / total;
+  const label = `${count(100 * used)}% of ${bytes(total)} used`;
+  return [`${bytes(free)} `, h("meter", { value: used.toFixed(2), title: label, "aria-label": label })];
+}
+
+/** @type {Layout<ClusterNode>} */
+const NODES = {
+  label: "Nodes",
+  key: (node) => node.name,
+  columns: [
+    { title: "Node", cell: (n) => h("a", { href: href("partitions", { node: n.name }), class: "name" }, n.name) },
+    { title: "State", cell: nodeState },
+    { title: "Raft role", cell: (n) => (n.raft_role === "leader" ? badge("info", "leader") : n.raft_role) },
+    { title: "SWIM", cell: (n) => n.swim ?? UNKNOWN },
+    { title: "Broker", cell: (n) => String(n.broker ?? UNKNOWN) },
+    { title: "Client address", cell: (n) => n.client_address ?? UNKNOWN },
+    { title: "Rack", cell: (n) => n.rack ?? UNKNOWN },
+    { title: "Version", cell: (n) => n.version ?? UNKNOWN },
+    { title: "Leaders", isNumber: true, cell: (n) => count(n.leaders) },
+    { title: "Replicas", isNumber: true, cell: (n) => count(n.replicas) },
+    { title: "Disk free", isNumber: true, cell: disk },
+  ],
+};
+
+/** @type {Layout<Move>} */
+const MOVES = {
+  label: "Moves",
+  key: (move) => `${move.topic}-${move.partition}`,
+  columns: [
+    { title: "Partition", cell: partitionLink },
+    { title: "Adding", cell: (move) => move.adding.join(", ") || "none" },
+    { title: "Removing", cell: (move) => move.removing.join(", ") || "none" },
+    { title: "Size", isNumber: true, cell: (move) => bytes(move.size_bytes) },
+  ],
+};
+
+/**
+ * A link to the list that holds the subjects of a finding.
+ * @param {Finding} finding
+ */
+function subjectsLink({ cause }) {
+  if (PARTITION_CAUSES.includes(cause)) {
+    return h("a", { href: href("partitions", { problems: "true", sort: "health", order: "desc" }) }, "Show partitions");
+  }
+  return cause === "consumer_lag_growing" && h("a", { href: href("groups", { problems: "true" }) }, "Show groups");
+}
+
+/**
+ * Shows the commands in advice, which are between backticks, as code.
+ * @param {string} text
+ */
+function withCode(text) {
+  const parts = text.split("`");
+  return parts.length % 2 ? parts.map((part, index) => (index % 2 ? h("code", {}, part) : part)) : [text];
+}
+
+/** @param {Finding} finding */
+function findingItem(finding) {
+  const { cause, severity, subjects, action, consequences } = finding;
+  /** @param {Finding} of */
+  const says = (of) => [h("bdi", {}, of.message), " ", h("code", { class: "cause" }, of.cause), " ", subjectsLink(of)];
+  return h(
+    "li",
+    { class: `finding ${severity}`, "data-key": `${cause} ${subjects[0]}` },
+    badge(severity, severity),
+    h(
+      "div",
+      {},
+      h("p", { class: "message" }, says(finding)),
+      h("p", {}, h("span", { class: "lead" }, "What to do: "), withCode(action)),
+      consequences.map((each) => h("p", { "data-key": each.cause }, h("span", { class: "lead" }, "As a result: "), says(each))),
+    ),
+  );
+}
+
+/**
+ * @param {string} title
+ * @param {Child} aside
+ * @param {...Child} content
+ */
+function card(title, aside, ...content) {
+  const head = h("div", { class: "card-head", "data-key": "head" }, h("h2", {}, title), aside);
+  return h("section", { class: "card", "data-key": title }, head, content);
+}
+
+/** @param {Overview} overview */
+function findings({ findings, more_findings: more }) {
+  const rest = more > 0 && h("span", {}, `${count(more)} more are not shown`);
+  return findings.length > 0 && card("Findings", rest, h("ul", { class: "findings" }, findings.map(findingItem)));
+}
+
+/** @param {Overview} overview */
+function totals({ nodes, totals }) {
+  const up = nodes.filter((node) => node.state === "up").length;
+  const tiles = [
+    ["Nodes up", `${up} of ${nodes.length}`],
+    ["Topics", count(totals.topics)],
+    ["Partitions", count(totals.partitions)],
+    ["Under-replicated", count(totals.under_replicated_partitions)],
+    ["Offline", count(totals.offline_partitions)],
+    ["Size", bytes(totals.size_bytes)],
+  ];
+  return h("dl", { class: "card totals" }, tiles.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+}
+
+/** @param {Overview} overview */
+function moves({ moves: { rebalancing, count: total, running } }) {
+  const notes = [
+    rebalancing && "Rebalancing",
+    total > 0 && `${counted(total, "partition")} moving`,
+    total > running.length && `the first ${running.length} are shown`,
+  ];
+  const content = running.length ? table(MOVES, running) : empty("No replicas are moving.");
+  return card("Moves", h("span", {}, notes.filter(Boolean).join(" · ")), content);
+}
+
+/**
+ * @template T
+ * @param {Layout<T>} layout
+ * @param {Page<T>} page
+ * @param {string} view
+ * @param {() => Element} none
+ */
+function top(layout, { total, items }, view, none) {
+  const all = total > items.length && h("a", { href: href(view) }, `All ${count(total)} ${view}`);
+  return card(layout.label, all, total ? table(layout, items) : none());
+}
+
+/** @type {View} */
+export async function overview() {
+  /** @type {[{samples: Sample[]}, Page<Topic>, Page<Group>]} */
+  const [{ samples }, topics, groups] = await Promise.all([
+    get("history"),
+    get(`topics?sort=size&order=desc&limit=${TOP_ROWS}`),
+    get(`groups?sort=lag&order=desc&limit=${TOP_ROWS}`),
+  ]);
+  return (overview) => [
+    findings(overview),
+    totals(overview),
+    card("Nodes", null, overview.nodes.length ? table(NODES, overview.nodes) : empty("This node knows no members yet.")),
+    h("div", { class: "plots" }, PLOTS.map((plot) => figure(plot, samples))),
+    top(TOPICS, topics, "topics", noTopics),
+    top(GROUPS, groups, "groups", noGroups),
+    moves(overview),
+  ];
+}

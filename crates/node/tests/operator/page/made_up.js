@@ -1,0 +1,79 @@
+// Runs before the page and answers its requests with a made-up cluster: 10,000 partitions, and markup in
+// every text that a node could send. A test changes `madeUp` to change the next response.
+
+const markup = (field) => `<img src=x onerror=alert('${field}')>`;
+const finding = (cause, consequences) => ({
+  cause,
+  severity: "critical",
+  subjects: [markup("subject")],
+  message: `The client ${markup("client")} ${"x".repeat(200)}`,
+  action: `Run \`${markup("action")}\`.`,
+  consequences,
+});
+const problems = { offline_partitions: 0, under_min_isr_partitions: 0, under_replicated_partitions: 3 };
+const rates = (n) => ({ records_per_second: n, bytes_in_per_second: 1000 * n, bytes_out_per_second: 500 * n });
+
+globalThis.madeUp = {
+  overview: {
+    node: "node-1",
+    verdict: "unhealthy",
+    stale: null,
+    controller: "node-1",
+    findings: [finding("node_down", [finding("under_min_isr", [])])],
+    more_findings: 0,
+    totals: { ...problems, topics: 1, partitions: 10_000, size_bytes: 2 ** 40 },
+    nodes: ["up", "joining", "down"].map((state, index) => ({
+      name: `node-${index + 1}`,
+      broker: index,
+      state,
+      raft_role: index ? "voter" : "leader",
+      swim: "alive",
+      draining: false,
+      rack: markup("rack"),
+      client_address: markup("address"),
+      version: markup("version"),
+      replicas: 10_000,
+      leaders: 3333,
+      disk_free_bytes: 2 ** 30,
+      disk_total_bytes: 2 ** 32,
+    })),
+    moves: {
+      rebalancing: true,
+      count: 7,
+      running: [{ topic: "big", partition: 1, adding: ["node-3"], removing: ["node-2"], size_bytes: 1536 }],
+    },
+  },
+  history: { samples: Array.from({ length: 60 }, (_, n) => ({ time_ms: 5000 * n, lag: 100 * n, ...rates(n) })) },
+  topics: [
+    { ...problems, ...rates(1), name: markup("topic"), partitions: 10_000, replication_factor: 3, size_bytes: 0, records: 0 },
+  ],
+  groups: ["first", "second", "g".repeat(1000)].map((name) => ({
+    name,
+    state: "Stable",
+    members: 1,
+    lag: 5,
+    is_lag_growing: true,
+    topics: [],
+  })),
+  partitions: Array.from({ length: 10_000 }, (_, partition) => ({
+    topic: "big",
+    partition,
+    health: "healthy",
+    leader: "node-1",
+    replicas: ["node-1", "node-2", "node-3"],
+    isr: ["node-1", "node-2", "node-3"],
+    min_isr: 2,
+    high_watermark: partition,
+    size_bytes: null,
+  })),
+};
+
+globalThis.fetch = async (url) => {
+  const [path, query] = url.replace("api/", "").split("?");
+  const data = globalThis.madeUp[path];
+  if (!Array.isArray(data)) return Response.json({ time_ms: Date.now(), ...data });
+  const parameters = new URLSearchParams(query);
+  const offset = Number(parameters.get("offset"));
+  const items = data.slice(offset, offset + Number(parameters.get("limit")));
+  return Response.json({ total: data.length, offset, items });
+};
