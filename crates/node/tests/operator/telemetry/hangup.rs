@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -26,7 +27,13 @@ const TLS_FILES: [&str; 5] = [
 fn replace_unnoticed(path: &Path, mut content: Vec<u8>) {
     content.resize(4096, b'\n');
     let new = path.with_extension("new");
-    let mut file = File::create(&new).unwrap();
+    let mut options = File::options();
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&new)
+        .unwrap();
     file.write_all(&content).unwrap();
     file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
     std::fs::rename(new, path).unwrap();
