@@ -1,10 +1,13 @@
 //! The records of the demo: the flights that left New York City in January 2013.
 
+mod spreadsheet;
+
 use std::io::Read as _;
 use std::path::Path;
 
 use ruzstd::decoding::StreamingDecoder;
 
+use self::spreadsheet::records as csv;
 use crate::failure::{Doing, Failure};
 
 /// The column by which the flights are keyed.
@@ -17,7 +20,7 @@ const MAX_INPUT_BYTES: u64 = 1 << 30;
 pub struct InputRecord {
     /// Its key, if the input has one.
     pub key: Option<String>,
-    /// Its value: the line.
+    /// Its value: the line, or the row of a CSV file.
     pub value: String,
 }
 
@@ -55,7 +58,8 @@ pub fn from_file(path: &Path, key: Option<&str>) -> Result<Vec<InputRecord>, Fai
         );
         return Err(Failure::new(text));
     }
-    let text = std::fs::read_to_string(path).doing(what)?;
+    let bytes = std::fs::read(path).doing(what)?;
+    let text = spreadsheet::decode(&bytes);
     let records = match key {
         Some(key) => csv(&text, key).doing(what)?,
         None => {
@@ -72,56 +76,6 @@ pub fn from_file(path: &Path, key: Option<&str>) -> Result<Vec<InputRecord>, Fai
         return Err(Failure::new(format!("{}: no records", path.display())));
     }
     Ok(records)
-}
-
-fn csv(text: &str, key: &str) -> Result<Vec<InputRecord>, Failure> {
-    let mut lines = text.lines();
-    let header = fields(lines.next().unwrap_or_default());
-    let column = header.iter().position(|name| name == key).ok_or_else(|| {
-        Failure::new(format!(
-            "no column {key:?}; the columns are {}",
-            header.join(", ")
-        ))
-    })?;
-    let rows = lines.zip(2..).filter(|(line, _)| !line.is_empty());
-    let record = |(line, number): (&str, usize)| {
-        let mut fields = fields(line);
-        if column >= fields.len() {
-            return Err(Failure::new(format!(
-                "line {number} has no column {key:?}: {line:?}"
-            )));
-        }
-        Ok(InputRecord {
-            key: Some(fields.swap_remove(column)),
-            value: line.to_owned(),
-        })
-    };
-    rows.map(record).collect()
-}
-
-/// The fields of one line (RFC 4180, except for line breaks within quotes).
-fn fields(line: &str) -> Vec<String> {
-    let mut fields = vec![String::new()];
-    let mut quoted = false;
-    let mut chars = line.chars().peekable();
-    while let Some(c) = chars.next() {
-        match c {
-            '"' if quoted && chars.peek() == Some(&'"') => {
-                chars.next();
-                push(&mut fields, '"');
-            }
-            '"' => quoted = !quoted,
-            ',' if !quoted => fields.push(String::new()),
-            c => push(&mut fields, c),
-        }
-    }
-    fields
-}
-
-fn push(fields: &mut [String], c: char) {
-    if let Some(field) = fields.last_mut() {
-        field.push(c);
-    }
 }
 
 #[cfg(test)]

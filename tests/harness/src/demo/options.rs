@@ -17,7 +17,8 @@ every record is there once and in order, and that the logs of the three nodes ar
 Options:
   --runs N      Run N times, each with a new cluster; fails if any run fails (default: 1)
   --input FILE  Write the lines of FILE instead of the flights
-  --key COLUMN  FILE is a CSV file with a header; key each record by this column
+  --key COLUMN  FILE is a CSV file with a header; key each row by this column. Other delimiters, title
+                rows, UTF-16 and Windows-1252 are recognized
   --keep        Leave the cluster running at the end, and say how to use and to stop it
   --json        Print the figures as one JSON object, the last line of standard output. Of several runs
                 it has the sums of the counts, the longest times and the lowest rate; `results` has
