@@ -6,4 +6,4 @@ mod partition_events;
 pub(crate) mod producer_ids;
 pub(crate) mod replicas;
 pub(crate) mod session;
-mod storage_fault;
+pub(crate) mod storage_fault;

@@ -1,9 +1,10 @@
 //! Exposes the decoders of peer messages to the fuzzer. Requires the feature `fuzzing`.
 
+use bytes::Bytes;
 use rivven_consumer_groups::{GroupError, MemberRequest, MemberResponse};
 use rivven_core_types::{
     Address, ClusterId, Incarnation, LeaderEpoch, NodeName, Offset, PartitionEpoch, PartitionId,
-    RaftNodeId, TopicId,
+    RaftNodeId, RpcError, TopicId,
 };
 use serde::de::DeserializeOwned;
 
@@ -16,8 +17,10 @@ use crate::messages::{
     ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
 };
 use crate::recovery::generation::messages::{Announcement, Report};
+use crate::reports::messages::{Changes, Cursor, ReportReply, ReportRequest};
+use crate::reports::{GroupReport, GroupsReport, LogReport, NodeReport};
 
-const DECODERS: [fn(&[u8]) -> bool; 23] = [
+const DECODERS: [fn(&[u8]) -> bool; 26] = [
     is::<Announcement>,
     is::<Report>,
     is::<ProbeRequest>,
@@ -39,6 +42,9 @@ const DECODERS: [fn(&[u8]) -> bool; 23] = [
     is::<ProduceReply>,
     is::<FetchRequest>,
     is::<FetchReply>,
+    is::<ReportRequest>,
+    is::<ReportReply>,
+    |bytes| !bytes.is_empty() && Changes::decode(bytes).is_ok(),
     |bytes| MemberRequest::decode(bytes).is_ok(),
     |bytes| MemberResponse::decode(bytes).is_ok(),
 ];
@@ -106,8 +112,39 @@ pub fn samples() -> Option<Vec<Vec<u8>>> {
     let refused = MemberResponse::refused(GroupError::InvalidRequest("no topics".to_owned()));
     encoded
         .into_iter()
+        .chain(report_samples(partition))
         .map(Result::ok)
         .chain([refused.encode().ok()])
         .map(|bytes| bytes.map(Vec::from))
         .collect()
+}
+
+fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 2] {
+    let reply = ReportReply {
+        node: NodeReport {
+            disk: Some((1 << 30, 1 << 40)),
+            storage_fault: Some("the Raft store has failed".to_owned()),
+            ..NodeReport::default()
+        },
+        seen: Cursor::default(),
+        has_more: true,
+    };
+    let log = LogReport {
+        leader_epoch: LeaderEpoch::new(2),
+        log_start: Offset::ZERO,
+        high_watermark: Offset::MAX,
+        log_end: Offset::MAX,
+        size_bytes: 70,
+    };
+    let groups = vec![GroupReport {
+        id: "readers".to_owned(),
+        state: "Empty".to_owned(),
+        members: 0,
+        offsets: vec![(partition, 5)],
+    }];
+    let changes = Changes {
+        logs: vec![(partition, log); 2],
+        groups: Some((9, GroupsReport { groups, count: 1 })),
+    };
+    [encode(&reply), changes.encode()]
 }

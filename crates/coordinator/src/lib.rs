@@ -20,6 +20,7 @@ mod messages;
 mod node;
 mod raft;
 mod recovery;
+pub mod reports;
 pub mod settings;
 mod sync;
 #[cfg(test)]

@@ -41,6 +41,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftStores;
 use crate::recovery::generation::Generations;
 use crate::recovery::unclean::UncleanRecovery;
+use crate::reports::ReportServer;
 use crate::topics::quota::PartitionQuota;
 use health::ClusterHealth;
 use lifecycle::Lifecycle;
@@ -76,6 +77,7 @@ struct Inner {
     partition_quota: PartitionQuota,
     producer_ids: ProducerIds,
     client: ClientState,
+    report_server: ReportServer,
     session: watch::Sender<SessionStatus>,
     lifecycle: Lifecycle,
 }
@@ -242,6 +244,10 @@ impl ClusterCoordinator {
 
     pub(crate) fn client_state(&self) -> &ClientState {
         &self.inner.client
+    }
+
+    pub(crate) fn report_server(&self) -> &ReportServer {
+        &self.inner.report_server
     }
 
     pub(crate) fn recovery(&self) -> UncleanRecovery {

@@ -2,6 +2,7 @@ mod cluster;
 mod consuming;
 mod decoding;
 mod producing;
+mod reporting;
 
 use rivven_core_types::{BatchBuilder, PartitionId, RecordBatch, TopicName};
 use rivven_isr::{Acks, Produce, Produced, ReplicationError};

@@ -12,7 +12,7 @@ pub enum HealthState {
     Healthy,
     /// The cluster serves requests, but a broker is not active or a partition is under-replicated.
     Degraded,
-    /// There is no controller, or a partition has no leader.
+    /// This node has no contact with a controller, or a partition has no leader.
     Unhealthy,
 }
 
@@ -62,10 +62,15 @@ impl ClusterHealth {
                 usize::from(partition.isr.len() < partition.replicas.len());
             under_min_isr_partitions += usize::from(partition.is_under_min_isr());
         }
-        let has_controller = raft.leader.is_some() && !session.is_lost;
+        // A restarted node remembers a leader and active brokers. Only its registration shows that
+        // it has reached them.
+        let has_controller = raft.leader.is_some() && session.local.is_some() && !session.is_lost;
         let verdict = if !has_controller || offline_partitions > 0 {
             HealthState::Unhealthy
-        } else if healthy_nodes < node_count || under_replicated_partitions > 0 {
+        } else if !session.is_active()
+            || healthy_nodes < node_count
+            || under_replicated_partitions > 0
+        {
             HealthState::Degraded
         } else {
             HealthState::Healthy

@@ -127,8 +127,14 @@ impl ClusterCoordinator {
         reasons
     }
 
+    /// What this node waits for, if it is not in a cluster yet.
+    pub(crate) fn why_not_joined(&self) -> Option<Vec<String>> {
+        let is_member = self.context().rafts.metadata().is_initialized();
+        (!is_member).then(|| self.inner.bootstrapper.waiting_for())
+    }
+
     /// Why this member's broker is not active, if it is not.
-    fn why_inactive(&self) -> Option<String> {
+    pub(crate) fn why_inactive(&self) -> Option<String> {
         let inner = &self.inner;
         if let Some(reason) = inner.generations.quarantine_reason() {
             return Some(reason.to_owned());

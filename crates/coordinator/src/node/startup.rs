@@ -35,6 +35,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::{GROUP_COUNT, RaftStores};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::{GatedRpc, Generations, SharedGate};
+use crate::reports::ReportServer;
 use crate::topics::quota::PartitionQuota;
 
 impl ClusterCoordinator {
@@ -135,6 +136,7 @@ impl ClusterCoordinator {
             partition_quota: PartitionQuota::new(limits.max_partitions),
             producer_ids: ProducerIds::default(),
             client: ClientState::default(),
+            report_server: ReportServer::new(boot_id),
             session: watch::Sender::new(SessionStatus::NONE),
             lifecycle: Lifecycle::new(&context.ports),
             groups,

@@ -1,0 +1,144 @@
+//! What each node reports about itself, for monitoring: its build, its disk, its certificate, and
+//! the offsets and sizes of the partitions that it leads.
+//!
+//! A node does nothing for this until a [`ReportCollector`] asks. Reports are hints: no protocol
+//! depends on them.
+
+mod collector;
+mod led_logs;
+pub(crate) mod messages;
+mod server;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rivven_core_types::{Address, LeaderEpoch, NodeName, Offset, PartitionId, RpcError, TopicId};
+use rivven_metadata::LevelRange;
+use serde::{Deserialize, Serialize};
+
+pub use collector::ReportCollector;
+pub(crate) use server::{ReportServer, handle};
+
+/// What a node says about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The version of this crate in the node's build.
+    pub version: String,
+    /// The metadata levels that the build supports.
+    pub levels: LevelRange,
+    /// The free and the total bytes of the disk of the logs, if known.
+    pub disk: Option<(u64, u64)>,
+    /// Whether the disk is so full that the node's leaders refuse records.
+    pub is_disk_low: bool,
+    /// What is wrong with the node's storage, if anything.
+    pub storage_fault: Option<String>,
+    /// Why the broker is not active, if it is not.
+    pub inactive_reason: Option<String>,
+    /// When the node's certificate expires, in seconds since 1970. `None` without TLS.
+    pub certificate_expires: Option<u64>,
+    /// The first few peers with which the node's latest handshake failed to authenticate.
+    pub rejected_peers: Vec<NodeName>,
+    /// What the node's program has set with
+    /// [`set_client_port_report`](crate::ClusterCoordinator::set_client_port_report).
+    pub client_port: ClientPortReport,
+}
+
+impl Default for NodeReport {
+    /// The report of a node of this build that has nothing to tell.
+    fn default() -> Self {
+        Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            levels: LevelRange::SUPPORTED,
+            disk: None,
+            is_disk_low: false,
+            storage_fault: None,
+            inactive_reason: None,
+            certificate_expires: None,
+            rejected_peers: Vec::new(),
+            client_port: ClientPortReport::default(),
+        }
+    }
+}
+
+/// The state of the port on which a node serves clients. The coordinator does not own that port.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClientPortReport {
+    /// Record bytes received from clients since the process started.
+    pub bytes_in: u64,
+    /// Record bytes sent to clients since the process started.
+    pub bytes_out: u64,
+    /// Why the advertised client address does not seem to lead to this node.
+    pub address_fault: Option<String>,
+}
+
+/// A partition's log, as its leader last reported it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogReport {
+    /// The epoch of the leader that reported it.
+    pub leader_epoch: LeaderEpoch,
+    /// The log start offset.
+    pub log_start: Offset,
+    /// The high watermark.
+    pub high_watermark: Offset,
+    /// The log end offset.
+    pub log_end: Offset,
+    /// The size of the log, in bytes.
+    pub size_bytes: u64,
+}
+
+/// The committed offsets of the consumer groups.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupsReport {
+    /// The groups, sorted by id. Those that do not fit into 4 MiB are left out.
+    pub groups: Vec<GroupReport>,
+    /// The number of groups, including those left out.
+    pub count: usize,
+}
+
+/// One consumer group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupReport {
+    /// The group id.
+    pub id: String,
+    /// Kafka's name of the group's state.
+    pub state: String,
+    /// The number of members.
+    pub members: usize,
+    /// The committed offsets.
+    pub offsets: Vec<(PartitionId, u64)>,
+}
+
+/// The outcome of asking one node for its report.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct PeerReport {
+    /// The node. `None` for a seed whose name is not configured.
+    pub name: Option<NodeName>,
+    /// The node's cluster address.
+    pub address: Address,
+    /// The report. A build without reports causes [`RpcError::UnknownKind`].
+    pub outcome: Result<NodeReport, RpcError>,
+}
+
+/// The result of [`ReportCollector::collect`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ClusterReport {
+    /// Whether a quorum confirmed that this node's metadata is current.
+    pub is_current: bool,
+    /// Why this node is not in a cluster yet. `None` once it is.
+    pub joining: Option<Vec<String>>,
+    /// This node and its peers. Until it has joined, its peers are the configured members.
+    pub nodes: Vec<PeerReport>,
+    /// The latest report of each partition. It is the same `Arc` as before if none has changed.
+    pub logs: Arc<BTreeMap<PartitionId, LogReport>>,
+    /// By how many records each topic's high watermarks have advanced since the previous call.
+    pub new_records: BTreeMap<TopicId, u64>,
+    /// The consumer groups. It is the same `Arc` as before if they have not changed.
+    pub groups: Arc<GroupsReport>,
+}

@@ -1,0 +1,212 @@
+//! Responds to `NODE_REPORT`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, UNIX_EPOCH};
+
+use rivven_consumer_groups::GroupsState;
+use rivven_core_types::{MonoTime, NodeName, PartitionId, Reply, RpcError, RpcResponse};
+use rivven_isr::{ReplicaRole, ReplicationManager};
+use rivven_raft_store::RaftState;
+
+use super::led_logs::LedLogs;
+use super::messages::{Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest};
+use super::{ClientPortReport, GroupReport, GroupsReport, LogReport, NodeReport};
+use crate::broker::storage_fault::StorageFault;
+use crate::messages;
+use crate::node::ClusterCoordinator;
+use crate::sync::lock;
+
+/// Requests within this time share one scan of the logs.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum length of a text in a report, in characters.
+const MAX_TEXT_CHARS: usize = 500;
+/// Maximum number of rejected peers in a report.
+const MAX_REJECTED_PEERS: usize = 16;
+/// Upper bounds of the encoded sizes of a group without its id and offsets, and of one offset.
+const GROUP_BYTES: usize = 48;
+const OFFSET_BYTES: usize = 32;
+
+/// What a node keeps between requests for its report.
+#[derive(Debug, Default)]
+pub(crate) struct ReportServer {
+    boot_id: u64,
+    /// The led logs, and when they were last scanned.
+    logs: Mutex<(LedLogs, Option<MonoTime>)>,
+    disk: Arc<DiskSpace>,
+    client_port: Mutex<ClientPortReport>,
+    rejected_peers: Mutex<Vec<NodeName>>,
+}
+
+/// The free and total bytes of the disk. They are read in the background, because the disk may hang.
+#[derive(Debug, Default)]
+struct DiskSpace {
+    latest: Mutex<Option<(u64, u64)>>,
+    is_reading: AtomicBool,
+}
+
+impl ReportServer {
+    pub(crate) fn new(boot_id: u64) -> Self {
+        Self {
+            boot_id,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn set_rejected_peers(&self, peers: impl Iterator<Item = NodeName>) {
+        *lock(&self.rejected_peers) = peers.take(MAX_REJECTED_PEERS).collect();
+    }
+}
+
+impl ClusterCoordinator {
+    /// Sets the part of this node's [`NodeReport`] that only the program knows.
+    pub fn set_client_port_report(&self, mut report: ClientPortReport) {
+        report.address_fault = report.address_fault.as_deref().map(shortened);
+        *lock(&self.report_server().client_port) = report;
+    }
+}
+
+/// Handles `NODE_REPORT`.
+pub(crate) fn handle(node: ClusterCoordinator, meta: &[u8]) -> Result<Reply, RpcError> {
+    let request = messages::decode(meta)?;
+    Ok(Reply::Later(Box::pin(respond(node, request))))
+}
+
+/// Builds the response on a thread that may block, because it takes time in proportion to the
+/// number of partitions.
+pub(super) async fn respond(
+    node: ClusterCoordinator,
+    request: ReportRequest,
+) -> Result<RpcResponse, RpcError> {
+    let work = tokio::task::spawn_blocking(move || {
+        let (logs, seen) = changed_logs(&node, request.seen);
+        let state = node.groups().applied_state();
+        let is_wanted = request.groups_unless.is_some_and(|h| h != state.hash());
+        let reply = ReportReply {
+            node: node_report(&node),
+            seen,
+            has_more: logs.len() == MAX_LOGS,
+        };
+        let groups = is_wanted.then(|| (state.hash(), groups_report(&state)));
+        Ok(RpcResponse {
+            meta: messages::encode(&reply)?,
+            body: Changes { logs, groups }.encode()?,
+        })
+    });
+    work.await.unwrap_or(Err(RpcError::Shutdown))
+}
+
+/// Reads only the statuses that the shards have published, so it opens no log and wakes no
+/// partition.
+fn changed_logs(
+    node: &ClusterCoordinator,
+    seen: Cursor,
+) -> (Vec<(PartitionId, LogReport)>, Cursor) {
+    let server = node.report_server();
+    let (logs, scanned) = &mut *lock(&server.logs);
+    let now = node.now();
+    if scanned.is_none_or(|at| now.since(at) >= SCAN_INTERVAL) {
+        *scanned = Some(now);
+        read_disk_space(node);
+        if let Some(replication) = node.replication() {
+            logs.scan(&replication.led_sizes(), |id| log_report(&replication, id));
+        }
+    }
+    let boot_id = server.boot_id;
+    let is_same_process = seen.boot_id == boot_id;
+    let (logs, change) = logs.since(if is_same_process { seen.change } else { 0 }, MAX_LOGS);
+    (logs, Cursor { boot_id, change })
+}
+
+fn log_report(replication: &ReplicationManager, id: PartitionId) -> Option<LogReport> {
+    let status = replication.status(id)?;
+    (status.role == ReplicaRole::Leader).then_some(LogReport {
+        leader_epoch: status.leader_epoch,
+        log_start: status.log_start,
+        high_watermark: status.high_watermark,
+        log_end: status.log_end,
+        size_bytes: status.size_bytes,
+    })
+}
+
+fn read_disk_space(node: &ClusterCoordinator) {
+    let disk = Arc::clone(&node.report_server().disk);
+    if disk.is_reading.swap(true, Ordering::AcqRel) {
+        return;
+    }
+    let vfs = Arc::clone(&node.ports().vfs);
+    let dir = node.config().data_dir.join("logs");
+    drop(tokio::task::spawn_blocking(move || {
+        let room = vfs.room(&dir).ok().flatten();
+        *lock(&disk.latest) = room.map(|room| (room.free, room.total));
+        disk.is_reading.store(false, Ordering::Release);
+    }));
+}
+
+fn node_report(node: &ClusterCoordinator) -> NodeReport {
+    let server = node.report_server();
+    let expires = node.context().network.rpc.certificate_expiry();
+    let expires = expires.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    NodeReport {
+        disk: *lock(&server.disk.latest),
+        is_disk_low: node.replication().is_some_and(|r| !r.takes_records()),
+        storage_fault: storage_fault(node).as_deref().map(shortened),
+        inactive_reason: node.why_inactive().as_deref().map(shortened),
+        certificate_expires: expires.map(|since| since.as_secs()),
+        rejected_peers: lock(&server.rejected_peers).clone(),
+        client_port: lock(&server.client_port).clone(),
+        ..NodeReport::default()
+    }
+}
+
+fn storage_fault(node: &ClusterCoordinator) -> Option<String> {
+    let replication = node.replication()?;
+    let failed = replication.failed_logs();
+    let is_raft_failed = node.raft_status().state == RaftState::Failed;
+    let id = match StorageFault::find(&failed, replication.is_disk_stalled(), is_raft_failed) {
+        Some(StorageFault::LogFailed(id)) => id,
+        Some(fault) => return Some(fault.to_string()),
+        None => failed.first()?.0,
+    };
+    let state = node.cluster_state();
+    let topic = state.topic_by_id(&id.topic)?;
+    let reason = replication.status(id)?.offline_reason?;
+    let others = match failed.len() {
+        1 => String::new(),
+        count => format!(" (one of {count})"),
+    };
+    let (topic, index) = (&topic.name, id.index);
+    Some(format!(
+        "the log of {topic}-{index}{others} has failed: {reason}"
+    ))
+}
+
+fn groups_report(state: &GroupsState) -> GroupsReport {
+    let mut room = MAX_GROUP_BYTES;
+    let mut groups = Vec::new();
+    for group in state.groups() {
+        let id = group.id().as_str();
+        let bytes = GROUP_BYTES + id.len() + OFFSET_BYTES * group.offset_count();
+        let Some(left) = room.checked_sub(bytes) else {
+            continue;
+        };
+        room = left;
+        let offsets = group.offsets();
+        let offsets = offsets.filter_map(|(id, c)| Some((*id, u64::try_from(c.offset).ok()?)));
+        groups.push(GroupReport {
+            id: id.to_owned(),
+            state: group.phase().name().to_owned(),
+            members: group.member_count(),
+            offsets: offsets.collect(),
+        });
+    }
+    groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
+    GroupsReport {
+        groups,
+        count: state.group_count(),
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(MAX_TEXT_CHARS).collect()
+}
