@@ -45,6 +45,7 @@ Start:
   completions      Print a completion script for a shell
 
 Use and watch a running cluster:
+  status           Say whether the cluster is healthy, or what is wrong and what to do
   group            List, describe, reset and delete consumer groups
   cluster          List the nodes, remove one, or move the controller
 

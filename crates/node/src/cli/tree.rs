@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 use super::console::Console;
 use super::failure::Failure;
-use super::{HELP, cluster, group, placement, raft, recover};
+use super::{HELP, cluster, group, placement, raft, recover, status};
 use crate::{certs, logs};
 
 /// The name of the program.
@@ -50,6 +50,7 @@ fn run_node(args: RunArgs, console: Console) -> Result<(), Failure> {
 
 #[derive(Subcommand)]
 pub(super) enum Command {
+    Status(status::StatusArgs),
     /// List the nodes, remove one, or move the controller
     #[command(subcommand, override_help = cluster::HELP, arg_required_else_help = false)]
     Cluster(cluster::ClusterArgs),
@@ -85,6 +86,7 @@ impl Cli {
             return run_node(self.node, console);
         };
         match command {
+            Command::Status(args) => status::run(args, console),
             Command::Cluster(args) => cluster::execute(&args, console),
             Command::Group(args) => group::execute(args, console),
             Command::Placement(args) => placement::execute(&args, console),

@@ -96,9 +96,6 @@ macro_rules! causes {
         }
 
         impl Cause {
-            /// Every cause that this build reports.
-            pub(crate) const ALL: &[Self] = &[$(Self::$variant),*];
-
             /// The code in JSON and in metric labels.
             pub(crate) const fn code(self) -> &'static str {
                 match self {

@@ -1,0 +1,268 @@
+//! Lays out the overview so that it fits one screen.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+use super::OlderStatus;
+use crate::cli::console::table;
+use crate::health::model::{Finding, Node, Overview, Severity, Verdict};
+
+/// Maximum number of root causes and of nodes on the screen. `--json` has more.
+const MAX_FINDINGS: usize = 5;
+const MAX_NODES: usize = 9;
+/// The width of a terminal, unless `COLUMNS` is set.
+const DEFAULT_WIDTH: usize = 80;
+/// The width of the labels before a finding's lines.
+const LABEL_WIDTH: usize = 10;
+const RED: &str = "1;31";
+const YELLOW: &str = "1;33";
+const GREEN: &str = "1;32";
+
+/// The properties of the output.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Screen {
+    /// `None` for a pipe, where whole lines are easier to search.
+    width: Option<usize>,
+    has_color: bool,
+}
+
+impl Screen {
+    pub(super) fn of_stdout() -> Self {
+        let is_terminal = std::io::stdout().is_terminal();
+        let columns = std::env::var("COLUMNS").ok().and_then(|n| n.parse().ok());
+        let wants_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        Self {
+            width: is_terminal.then(|| columns.unwrap_or(DEFAULT_WIDTH)),
+            has_color: is_terminal && !wants_plain,
+        }
+    }
+
+    pub(super) fn overview(self, overview: &Overview) -> String {
+        let mut text = self.headline(overview);
+        for finding in overview.findings.iter().take(MAX_FINDINGS) {
+            text += "\n";
+            text += &self.finding(finding);
+        }
+        let hidden = overview.findings.len().saturating_sub(MAX_FINDINGS) + overview.more_findings;
+        if hidden > 0 {
+            text += &format!("\n{hidden} more; see --json.\n");
+        }
+        if !overview.nodes.is_empty() {
+            text += &format!("\n{}\n{}", nodes(&overview.nodes), totals(overview));
+        }
+        text
+    }
+
+    pub(super) fn older(self, verdict: Verdict, status: &OlderStatus) -> String {
+        let node = &status.node;
+        let caution = format!(
+            "{node} runs an older build, which reports only the counts below. For a diagnosis, ask \
+             an upgraded node."
+        );
+        let mut text = self.verdict(verdict, &caution);
+        if status.fenced || status.controller.is_none() {
+            let stale = format!("{node} is not active in a cluster, so its counts may be stale.");
+            text += &self.line("STALE", Some(RED), &stale);
+        }
+        text + &format!(
+            "\nBrokers     {} of {} active\nPartitions  {}: {} offline, {} under min ISR, {} \
+             under-replicated\n",
+            status.active_brokers,
+            status.brokers,
+            status.partitions,
+            status.offline_partitions,
+            status.under_min_isr_partitions,
+            status.under_replicated_partitions,
+        )
+    }
+
+    pub(super) fn unreachable(self, error: &str) -> String {
+        let lines = error
+            .lines()
+            .map(|line| self.line("UNKNOWN", Some(RED), line));
+        lines.collect()
+    }
+
+    fn headline(self, overview: &Overview) -> String {
+        let node = &overview.node;
+        let Some(stale) = &overview.stale else {
+            let up = overview.nodes.iter().filter(|n| n.state == "up").count();
+            let controller = overview.controller.as_deref().unwrap_or("being elected");
+            let summary = format!(
+                "{up} of {} nodes up, controller {controller} (as {node} sees it)",
+                overview.nodes.len()
+            );
+            return self.verdict(overview.verdict, &summary);
+        };
+        let age = stale.since_ms.map_or_else(String::new, |since| {
+            let age = Duration::from_secs(overview.time_ms.saturating_sub(since) / 1_000);
+            format!(
+                " It was last current {} ago.",
+                humantime::format_duration(age)
+            )
+        });
+        let summary = format!("The view of {node} is stale: {}.{age}", stale.reason);
+        self.verdict(overview.verdict, &summary)
+    }
+
+    fn verdict(self, verdict: Verdict, summary: &str) -> String {
+        let color = match verdict {
+            Verdict::Healthy => GREEN,
+            Verdict::Degraded => YELLOW,
+            Verdict::Unhealthy => RED,
+        };
+        self.line(&verdict.name().to_uppercase(), Some(color), summary)
+    }
+
+    fn finding(self, finding: &Finding) -> String {
+        let color = match finding.severity {
+            Severity::Critical => RED,
+            Severity::Warning => YELLOW,
+        };
+        let coded = |f: &Finding| format!("{} [{}]", f.message, f.cause.code());
+        let mut text = self.line(finding.severity.name(), Some(color), &coded(finding));
+        for consequence in &finding.consequences {
+            text += &self.line("  effect", None, &coded(consequence));
+        }
+        text + &self.line("  fix", None, &finding.action)
+    }
+
+    /// `text` after `label`, wrapped below itself.
+    fn line(self, label: &str, color: Option<&str>, text: &str) -> String {
+        let padding = " ".repeat(LABEL_WIDTH.saturating_sub(label.len()));
+        let mut out = match color.filter(|_| self.has_color) {
+            Some(color) => format!("\x1b[{color}m{label}\x1b[0m{padding}"),
+            None => format!("{label}{padding}"),
+        };
+        let mut column = LABEL_WIDTH;
+        for word in text.split(' ') {
+            let length = word.chars().count();
+            if column > LABEL_WIDTH && self.width.is_some_and(|w| column + 1 + length > w) {
+                out += "\n";
+                out += &" ".repeat(LABEL_WIDTH);
+                column = LABEL_WIDTH;
+            }
+            out.push(' ');
+            out.extend(word.chars().filter(|c| !c.is_control()));
+            column += 1 + length;
+        }
+        out + "\n"
+    }
+}
+
+/// The table of nodes. If they are too many, it keeps those that are not up.
+fn nodes(nodes: &[Node]) -> String {
+    let mut shown: Vec<_> = nodes.iter().collect();
+    if shown.len() > MAX_NODES {
+        shown.sort_by_key(|node| node.state == "up");
+        shown.truncate(MAX_NODES);
+    }
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let rows = shown.iter().map(|node| {
+        let draining = if node.draining { ", draining" } else { "" };
+        vec![
+            node.name.clone(),
+            format!("{}{draining}", node.state),
+            node.raft_role.clone(),
+            or_dash(node.swim.clone()),
+            node.leaders.to_string(),
+            node.replicas.to_string(),
+            or_dash(node.disk_free_bytes.map(|n| ByteSize(n).to_string())),
+            or_dash(node.version.clone()),
+        ]
+    });
+    let header = [
+        "NODE",
+        "STATE",
+        "RAFT",
+        "SWIM",
+        "LEADERS",
+        "REPLICAS",
+        "DISK FREE",
+        "VERSION",
+    ];
+    match nodes.len() - shown.len() {
+        0 => table(&header, rows),
+        hidden => table(&header, rows) + &format!("and {hidden} more; see --json\n"),
+    }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{plural}")
+}
+
+fn totals(overview: &Overview) -> String {
+    let totals = &overview.totals;
+    let data = format!(
+        "{}, {}, {}; {}, lag {}",
+        counted(totals.topics, "topic"),
+        counted(totals.partitions, "partition"),
+        ByteSize(totals.size_bytes),
+        counted(totals.groups, "group"),
+        totals.lag
+    );
+    if overview.stale.is_some() {
+        return format!("Last known: {data}\n");
+    }
+    #[allow(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a rate is not negative, and the cast saturates"
+    )]
+    let bytes = |rate: f64| ByteSize(rate as u64);
+    let mut text = format!(
+        "{data}\n{:.0} records/s, {}/s in, {}/s out\n",
+        totals.rates.records_per_second,
+        bytes(totals.rates.bytes_in_per_second),
+        bytes(totals.rates.bytes_out_per_second),
+    );
+    if overview.moves.count > 0 || overview.moves.rebalancing {
+        let moving = counted(overview.moves.count, "partition");
+        text += &format!("Moving {moving}; see `rivven-node placement status`\n");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::model::Cause;
+
+    #[test]
+    fn a_large_outage_fits_a_narrow_terminal_and_keeps_the_failed_nodes() {
+        let node = |n| Node {
+            name: format!("node-{n}"),
+            state: if n == 99 { "down" } else { "up" }.to_owned(),
+            ..Node::default()
+        };
+        let finding = Finding {
+            cause: Cause::NodeDown,
+            severity: Severity::Warning,
+            subjects: Vec::new(),
+            count: 0,
+            message: "word \x1b[2J ".repeat(10),
+            action: "Start it.".to_owned(),
+            consequences: Vec::new(),
+        };
+        let overview = Overview {
+            nodes: (0..100).map(node).collect(),
+            findings: vec![finding; 20],
+            more_findings: 30,
+            ..Overview::default()
+        };
+        let screen = Screen {
+            width: Some(80),
+            has_color: false,
+        };
+        let text = screen.overview(&overview);
+        assert!(text.lines().count() <= 40, "{text}");
+        assert!(text.lines().all(|line| line.len() <= 80), "{text}");
+        assert!(!text.contains('\x1b'));
+        for expected in ["node-99  down", "45 more", "and 91 more"] {
+            assert!(text.contains(expected), "{expected}: {text}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Checks that this node's advertised client address leads to this node. No node connects to the
+//! client address of another.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{
+    ListOffsetsRequest, MetadataRequest, RequestHeader, ResponseHeader,
+};
+use kafka_protocol::protocol::{Decodable as _, Encodable as _, HeaderVersion, Request, StrBytes};
+use rivven_cluster::coordinator::ClusterCoordinator;
+use rivven_cluster::isr::ReplicaRole;
+use rivven_cluster::types::Address;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// The pause after a check that passed, and after one that failed.
+const PASSED_PAUSE: Duration = Duration::from_secs(60);
+const FAILED_PAUSE: Duration = Duration::from_secs(10);
+/// How often a starting node checks whether its Kafka port is open.
+const START_PAUSE: Duration = Duration::from_millis(500);
+/// The timeout of one check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum size of a response, in bytes.
+const MAX_RESPONSE_BYTES: u32 = 1 << 20;
+const METADATA_VERSION: i16 = 4;
+const LIST_OFFSETS_VERSION: i16 = 2;
+const LATEST_OFFSET: i64 = -1;
+const NOT_KAFKA: &str = "what listens there does not speak Kafka";
+
+/// Publishes what is wrong with the address, if anything. Never returns.
+pub(super) async fn keep_checking(
+    node: &ClusterCoordinator,
+    listen: SocketAddr,
+    fault: watch::Sender<Option<String>>,
+) {
+    let advertised = &node.config().node.client_addr;
+    loop {
+        let found = match resolve(advertised).await {
+            Ok(targets) if targets.iter().any(|target| is_own(*target, listen)) => None,
+            _ if !is_serving(node, listen).await => {
+                sleep(START_PAUSE).await;
+                continue;
+            }
+            Ok(targets) => match timeout(CHECK_TIMEOUT, visit(node, &targets)).await {
+                Ok(outcome) => outcome.err(),
+                Err(_) => Some(format!("nothing responds there within {CHECK_TIMEOUT:?}")),
+            },
+            Err(reason) => Some(reason),
+        };
+        let pause = found.as_ref().map_or(PASSED_PAUSE, |_| FAILED_PAUSE);
+        drop(fault.send_replace(found.map(|why| format!("{why}; the node listens on {listen}"))));
+        sleep(pause).await;
+    }
+}
+
+async fn resolve(address: &Address) -> Result<Vec<SocketAddr>, String> {
+    let lookup = tokio::net::lookup_host((address.host(), address.port()));
+    match timeout(CHECK_TIMEOUT, lookup).await {
+        Ok(Ok(found)) => Ok(found.collect()),
+        Ok(Err(_)) | Err(_) => Err("the name does not resolve".to_owned()),
+    }
+}
+
+/// Whether `target` is this node's listener itself. That is the usual case, and needs no connection.
+fn is_own(target: SocketAddr, listen: SocketAddr) -> bool {
+    let takes_any = listen.ip().is_unspecified() && (target.is_ipv4() || listen.is_ipv6());
+    let is_local = || UdpSocket::bind((target.ip(), 0)).is_ok();
+    target.port() == listen.port() && (target.ip() == listen.ip() || takes_any && is_local())
+}
+
+/// Whether the Kafka port is open, so that a failure can be blamed on the address.
+async fn is_serving(node: &ClusterCoordinator, listen: SocketAddr) -> bool {
+    let ip = match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    let connect = timeout(CHECK_TIMEOUT, TcpStream::connect((ip, listen.port())));
+    node.session().is_active() && matches!(connect.await, Ok(Ok(_)))
+}
+
+/// Connects as a client would, and finds out who responds.
+async fn visit(node: &ClusterCoordinator, targets: &[SocketAddr]) -> Result<(), String> {
+    let stream = TcpStream::connect(targets).await;
+    let mut stream = stream.map_err(|error| format!("connecting fails ({})", error.kind()))?;
+    let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+    let metadata = call(&mut stream, &request, METADATA_VERSION).await;
+    let cluster = node.cluster_state().cluster_id().map(|id| id.to_string());
+    if metadata.ok_or(NOT_KAFKA)?.cluster_id.as_deref() != cluster.as_deref() {
+        return Err("a broker of another cluster responds there".to_owned());
+    }
+    if leads_elsewhere(node, &mut stream).await == Some(true) {
+        return Err("another node of this cluster responds there".to_owned());
+    }
+    Ok(())
+}
+
+/// Whether the broker behind `stream` denies leading a partition that this node leads. No Kafka
+/// response names its sender. Returns `None` if there is no telling.
+async fn leads_elsewhere(node: &ClusterCoordinator, stream: &mut TcpStream) -> Option<bool> {
+    let (state, replication) = (node.cluster_state(), node.replication()?);
+    let own = replication.node_id();
+    let id = state.partitions_of(own).find(|p| p.leader == Some(own))?.id;
+    let epoch = || {
+        let status = replication.status(id)?;
+        (status.role == ReplicaRole::Leader).then_some(status.leader_epoch)
+    };
+    let before = epoch()?;
+    let partition = ListOffsetsPartition::default()
+        .with_partition_index(i32::try_from(id.index.get()).ok()?)
+        .with_timestamp(LATEST_OFFSET);
+    let name = StrBytes::from_string(state.topic_by_id(&id.topic)?.name.to_string());
+    let topic = ListOffsetsTopic::default().with_name(name.into());
+    let request = ListOffsetsRequest::default()
+        .with_replica_id((-1).into())
+        .with_topics(vec![topic.with_partitions(vec![partition])]);
+    let response = call(stream, &request, LIST_OFFSETS_VERSION).await?;
+    let code = response.topics.first()?.partitions.first()?.error_code;
+    (epoch()? == before).then_some(code == ResponseError::NotLeaderOrFollower.code())
+}
+
+async fn call<R: Request>(
+    stream: &mut TcpStream,
+    request: &R,
+    version: i16,
+) -> Option<R::Response> {
+    let header = RequestHeader::default()
+        .with_request_api_key(R::KEY)
+        .with_request_api_version(version)
+        .with_correlation_id(R::KEY.into())
+        .with_client_id(Some(StrBytes::from_static_str("rivven-address-check")));
+    let mut body = BytesMut::new();
+    header.encode(&mut body, R::header_version(version)).ok()?;
+    request.encode(&mut body, version).ok()?;
+    let length = u32::try_from(body.len()).ok()?.to_be_bytes();
+    stream.write_all(&[&length, &*body].concat()).await.ok()?;
+    let length = stream.read_u32().await.ok();
+    let length = length.filter(|length| *length <= MAX_RESPONSE_BYTES)?;
+    let mut response = vec![0; usize::try_from(length).ok()?];
+    stream.read_exact(&mut response).await.ok()?;
+    let mut response = Bytes::from(response);
+    let echo = ResponseHeader::decode(&mut response, R::Response::header_version(version)).ok()?;
+    if echo.correlation_id != header.correlation_id {
+        return None;
+    }
+    R::Response::decode(&mut response, version).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_port_and_an_address_of_the_listener_are_its_own() {
+        let own =
+            |target: &str, listen: &str| is_own(target.parse().unwrap(), listen.parse().unwrap());
+        assert!(own("127.0.0.1:9092", "127.0.0.1:9092"));
+        assert!(own("127.0.0.1:9092", "0.0.0.0:9092"));
+        assert!(!own("127.0.0.1:9192", "0.0.0.0:9092"));
+        assert!(!own("127.0.0.2:9092", "127.0.0.1:9092"));
+        assert!(!own("[::1]:9092", "0.0.0.0:9092"));
+    }
+}

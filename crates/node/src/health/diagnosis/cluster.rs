@@ -1,0 +1,123 @@
+//! Findings about this node's place in the cluster, and about the builds of all nodes.
+
+use std::collections::BTreeMap;
+
+use super::{Facts, NodeFacts, Standing, finding, list};
+use crate::health::contact::Contact;
+use crate::health::model::{Cause, Finding, Severity};
+
+/// Maximum number of reasons that are quoted for a node that has not joined.
+const MAX_REASONS: usize = 2;
+
+fn names<'a>(facts: &Facts<'a>, keep: impl Fn(&NodeFacts) -> bool) -> Vec<&'a str> {
+    let kept = facts.nodes.iter().filter(|node| keep(node));
+    kept.map(|node| node.name.as_str()).collect()
+}
+
+/// Blames this node's secret if no peer accepts it and several reject it. If only one does, either
+/// of the two may be wrong.
+pub(super) fn own_secret(facts: &Facts<'_>) -> Option<Finding> {
+    let own = facts.own;
+    let rejecting = names(facts, |node| node.contact == Contact::WrongSecret);
+    let accepting = names(facts, |node| node.name != own && node.contact.responds());
+    if facts.standing == Standing::Current || rejecting.len() < 2 || !accepting.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "{own} has the wrong secret or security mode: {} reject it.",
+        list(&rejecting)
+    );
+    let action = format!("Give {own} the same secret and `security.mode` as the other nodes.");
+    let (cause, severity) = (Cause::WrongSecret, Severity::Critical);
+    Some(finding(cause, severity, &[own], message, action))
+}
+
+/// Says why the view is stale, if it is.
+pub(super) fn standing(facts: &Facts<'_>) -> Option<Finding> {
+    let own = facts.own;
+    let (cause, (message, action)) = match &facts.standing {
+        Standing::Current => return None,
+        Standing::NoQuorum => (Cause::QuorumLost, no_quorum(facts)),
+        Standing::Joining(reasons) => {
+            let absent = names(facts, |node| !node.contact.responds());
+            let why = match (absent.is_empty(), reasons.is_empty()) {
+                (false, _) => format!(": it has no contact with {}", list(&absent)),
+                (true, true) => String::new(),
+                (true, false) => {
+                    let first = &reasons[..reasons.len().min(MAX_REASONS)];
+                    format!(": {}", first.join("; "))
+                }
+            };
+            let message = format!("{own} has not joined a cluster{why}.");
+            let action = "A new cluster forms when all its initial members run. Check them, and \
+                          `initial_members` or `seeds`.";
+            (Cause::NotJoined, (message, action.to_owned()))
+        }
+    };
+    Some(finding(cause, Severity::Critical, &[own], message, action))
+}
+
+fn no_quorum(facts: &Facts<'_>) -> (String, String) {
+    let own = facts.own;
+    let voters = names(facts, |node| node.is_voter).len();
+    let absent = names(facts, |node| node.is_voter && !node.contact.responds());
+    let (reached, needed) = (voters - absent.len(), voters / 2 + 1);
+    if reached >= needed {
+        return (
+            format!(
+                "No quorum confirms the view of {own}, although it reaches {reached} of {voters} \
+                 voters."
+            ),
+            format!(
+                "An election or a catch-up should end within seconds. Otherwise read the log of \
+                 {own}, and check the voters' disks."
+            ),
+        );
+    }
+    (
+        format!("Quorum lost: {own} reaches {reached} of {voters} voters and needs {needed}."),
+        format!(
+            "Bring back {}. If they run, only {own} is cut off: ask another node. If their disks \
+             are lost, see `rivven-node recover-quorum --help`.",
+            list(&absent)
+        ),
+    )
+}
+
+pub(super) fn version_skew(facts: &Facts<'_>) -> Option<Finding> {
+    let reports = || facts.nodes.iter().filter_map(|n| n.contact.report());
+    let first = reports().next()?;
+    let levels_differ = reports().any(|report| report.levels != first.levels);
+    let build = |node: &NodeFacts| match &node.contact {
+        Contact::Reported(report) if levels_differ => Some(format!(
+            "{} with metadata levels up to {}",
+            report.version,
+            report.levels.max.get()
+        )),
+        Contact::Reported(report) => Some(report.version.clone()),
+        Contact::OtherBuild => Some("a build too old or too new to report its version".to_owned()),
+        _ => None,
+    };
+    let mut builds: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for node in facts.nodes {
+        if let Some(build) = build(node) {
+            builds.entry(build).or_default().push(&node.name);
+        }
+    }
+    if builds.len() < 2 {
+        return None;
+    }
+    // The subjects are the nodes that differ from the most common build.
+    let mut builds: Vec<_> = builds.into_iter().collect();
+    builds.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
+    let odd: Vec<_> = builds.iter().skip(1).flat_map(|(_, nodes)| nodes).collect();
+    let runs = |(build, nodes): &(String, Vec<&str>)| {
+        let verb = if nodes.len() == 1 { "runs" } else { "run" };
+        format!("{} {verb} {build}", list(nodes))
+    };
+    let parts: Vec<_> = builds.iter().rev().map(runs).collect();
+    let message = format!("Version skew: {}.", parts.join("; "));
+    let action = "Finish the rolling upgrade, one node at a time.";
+    let (cause, severity) = (Cause::VersionSkew, Severity::Warning);
+    Some(finding(cause, severity, &odd, message, action))
+}

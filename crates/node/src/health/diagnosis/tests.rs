@@ -1,0 +1,84 @@
+//! A cluster of three voters, seen from node-1.
+
+mod findings;
+
+use rivven_cluster::coordinator::reports::NodeReport;
+
+use super::*;
+
+const NOW_SECONDS: u64 = 1_800_000_000;
+
+struct Scene {
+    standing: Standing,
+    nodes: Vec<NodeFacts>,
+    partitions: Vec<TroubledPartition>,
+    groups: Vec<Group>,
+}
+
+impl Scene {
+    fn healthy() -> Self {
+        let node = |n| NodeFacts {
+            name: format!("node-{n}"),
+            address: format!("node-{n}:9093"),
+            contact: Contact::Reported(Box::default()),
+            is_voter: true,
+            broker: Some(FencedState::Active),
+            client_address: Some(format!("node-{n}:9092")),
+        };
+        Self {
+            standing: Standing::Current,
+            nodes: (1..=3).map(node).collect(),
+            partitions: Vec::new(),
+            groups: Vec::new(),
+        }
+    }
+
+    fn node(&mut self, number: usize) -> &mut NodeFacts {
+        &mut self.nodes[number - 1]
+    }
+
+    fn report(&mut self, number: usize) -> &mut NodeReport {
+        match &mut self.node(number).contact {
+            Contact::Reported(report) => report,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Adds `count` partitions of `topic` that miss their replica on the node `missing`.
+    fn trouble(&mut self, topic: &str, count: u32, health: PartitionHealth, missing: &str) {
+        let partition = |index| TroubledPartition {
+            topic: TopicName::new(topic).unwrap(),
+            index,
+            health,
+            missing: vec![NodeName::new(missing).unwrap()],
+        };
+        self.partitions.extend((0..count).map(partition));
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        diagnose(&Facts {
+            own: "node-1",
+            now_ms: NOW_SECONDS * 1_000,
+            standing: self.standing.clone(),
+            nodes: &self.nodes,
+            partitions: &self.partitions,
+            groups: &self.groups,
+        })
+    }
+
+    /// The verdict and each finding's cause and first subject. `>` marks a consequence.
+    fn summary(&self) -> String {
+        let findings = self.findings();
+        let name = |f: &Finding| format!("{} {}", f.cause.code(), f.subjects[0]);
+        let roots = findings.iter().map(|root| {
+            let all: Vec<_> = [root]
+                .into_iter()
+                .chain(&root.consequences)
+                .map(name)
+                .collect();
+            all.join(" > ")
+        });
+        let roots: Vec<_> = roots.collect();
+        format!("{}: {}", verdict(&findings).name(), roots.join(", "))
+    }
+}

@@ -1,0 +1,253 @@
+//! Builds a snapshot from the reports of one round. It rebuilds a table only if its sources have
+//! changed, so an idle cluster costs no work for its partitions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use rivven_cluster::coordinator::ClusterCoordinator;
+use rivven_cluster::coordinator::reports::ClusterReport;
+use rivven_cluster::metadata::ClusterState;
+use rivven_cluster::raft::{Member, RaftStatus};
+use rivven_cluster::swim::MemberState;
+use rivven_cluster::types::{FencedState, NodeName};
+
+use super::contact::{Contact, Peer};
+use super::diagnosis::{self, Facts, NodeFacts, Standing, TroubledPartition};
+use super::history::History;
+use super::lag::LagTrend;
+use super::model::{Group, MAX_NUMBER, Node, Overview, Staleness, Topic, Totals};
+use super::snapshot::{Snapshot, Sources};
+use super::tables::{self, sum};
+
+/// Maximum number of root causes in the overview.
+const MAX_FINDINGS: usize = 20;
+
+/// What is remembered between rounds.
+pub(super) struct Observer {
+    coordinator: ClusterCoordinator,
+    origin: Instant,
+    sources: Sources,
+    troubled: Vec<TroubledPartition>,
+    topics: Arc<[Topic]>,
+    groups: Arc<[Group]>,
+    trends: BTreeMap<String, LagTrend>,
+    history: History,
+    /// When the view was last current.
+    current_at_ms: Option<u64>,
+}
+
+impl Observer {
+    pub(super) fn new(coordinator: ClusterCoordinator) -> Self {
+        Self {
+            coordinator,
+            origin: Instant::now(),
+            sources: Sources::default(),
+            troubled: Vec::new(),
+            topics: Arc::default(),
+            groups: Arc::default(),
+            trends: BTreeMap::new(),
+            history: History::default(),
+            current_at_ms: None,
+        }
+    }
+
+    pub(super) fn observe(
+        &mut self,
+        report: ClusterReport,
+        peers: Vec<Peer>,
+        time_ms: u64,
+    ) -> Snapshot {
+        self.update_tables(&report, &peers, time_ms);
+        let standing = match report.joining {
+            Some(reasons) => Standing::Joining(reasons),
+            None if report.is_current => Standing::Current,
+            None => Standing::NoQuorum,
+        };
+        let stale = standing.stale_reason().map(|reason| Staleness {
+            reason: reason.to_owned(),
+            since_ms: self.current_at_ms,
+        });
+        let mut raft = self.coordinator.raft_status();
+        if stale.is_some() {
+            raft.leader = None;
+        } else {
+            self.current_at_ms = Some(time_ms);
+        }
+        let state = &self.sources.state;
+        let nodes: Vec<_> = peers.into_iter().map(|p| facts(p, state, &raft)).collect();
+        let own = self.coordinator.config().node.name.as_str();
+        let findings = diagnosis::diagnose(&Facts {
+            own,
+            now_ms: time_ms,
+            standing,
+            nodes: &nodes,
+            partitions: &self.troubled,
+            groups: &self.groups,
+        });
+        let history = self.history.samples();
+        let mut totals = self.totals();
+        totals.rates = history.last().map(|s| s.rates).unwrap_or_default();
+        let overview = Overview {
+            node: own.to_owned(),
+            cluster: state.cluster_id().map(|id| id.to_string()),
+            time_ms,
+            verdict: diagnosis::verdict(&findings),
+            stale,
+            controller: raft.leader.as_ref().map(ToString::to_string),
+            metadata_level: state.level().get().into(),
+            findings: findings.iter().take(MAX_FINDINGS).cloned().collect(),
+            more_findings: findings.len().saturating_sub(MAX_FINDINGS),
+            totals,
+            nodes: nodes.iter().map(|node| self.row(node, &raft)).collect(),
+            moves: tables::moves(&self.sources),
+        };
+        Snapshot {
+            overview,
+            findings,
+            history,
+            topics: Arc::clone(&self.topics),
+            groups: Arc::clone(&self.groups),
+            sources: self.sources.clone(),
+        }
+    }
+
+    fn update_tables(&mut self, report: &ClusterReport, peers: &[Peer], time_ms: u64) {
+        let sources = Sources {
+            state: self.coordinator.cluster_state(),
+            logs: Arc::clone(&report.logs),
+            groups: Arc::clone(&report.groups),
+        };
+        let before = std::mem::replace(&mut self.sources, sources);
+        let sources = &self.sources;
+        let has_new_state = !Arc::ptr_eq(&before.state, &sources.state);
+        let has_new_logs = has_new_state || !Arc::ptr_eq(&before.logs, &sources.logs);
+        if has_new_state {
+            self.troubled = tables::troubled(&sources.state);
+        }
+        if has_new_logs || !Arc::ptr_eq(&before.groups, &sources.groups) {
+            let groups = &sources.groups.groups;
+            self.groups = groups.iter().map(|g| tables::group(sources, g)).collect();
+            let exists = |name: &String| groups.binary_search_by(|g| g.id.cmp(name)).is_ok();
+            self.trends.retain(|name, _| exists(name));
+        }
+        self.follow_lag();
+
+        self.history.add_records(&report.new_records);
+        for peer in peers {
+            if let Some(port) = peer.contact.report().map(|report| &report.client_port) {
+                let totals = (port.bytes_in, port.bytes_out);
+                self.history.add_totals(&peer.name, totals);
+            }
+        }
+        let lag = sum(self.groups.iter().map(|group| group.lag));
+        let has_new_rates = self.history.sample(self.origin.elapsed(), time_ms, lag);
+        if has_new_logs || has_new_rates {
+            self.topics = tables::topics(&self.sources, self.history.topic_rates()).into();
+        }
+    }
+
+    fn follow_lag(&mut self) {
+        let now = self.origin.elapsed();
+        let mut changed = Vec::new();
+        for (index, group) in self.groups.iter().enumerate() {
+            let Some(trend) = self.trends.get_mut(&group.name) else {
+                let trend = LagTrend::new(now, group.lag);
+                self.trends.insert(group.name.clone(), trend);
+                continue;
+            };
+            trend.record(now, group.lag);
+            if trend.is_growing() != group.is_lag_growing {
+                changed.push(index);
+            }
+        }
+        for index in changed {
+            Arc::make_mut(&mut self.groups)[index].is_lag_growing ^= true;
+        }
+    }
+
+    fn totals(&self) -> Totals {
+        let count = |field: fn(&Topic) -> usize| self.topics.iter().map(field).sum();
+        Totals {
+            topics: self.topics.len(),
+            partitions: count(|topic| topic.partitions),
+            offline_partitions: count(|topic| topic.offline_partitions),
+            under_min_isr_partitions: count(|topic| topic.under_min_isr_partitions),
+            under_replicated_partitions: count(|topic| topic.under_replicated_partitions),
+            groups: self.sources.groups.count,
+            size_bytes: sum(self.topics.iter().map(|topic| topic.size_bytes)),
+            lag: sum(self.groups.iter().map(|group| group.lag)),
+            ..Totals::default()
+        }
+    }
+
+    fn row(&self, node: &NodeFacts, raft: &RaftStatus) -> Node {
+        let state = &self.sources.state;
+        let name = NodeName::new(&node.name).ok();
+        let broker = name.as_ref().and_then(|name| state.broker_by_name(name));
+        let swim = self.coordinator.membership().zip(name.as_ref());
+        let swim = swim.and_then(|(swim, name)| swim.state_of(name));
+        let swim = swim.map(|state| match state {
+            MemberState::Alive => "alive",
+            MemberState::Suspect => "suspect",
+            MemberState::Dead => "dead",
+            MemberState::Left => "left",
+        });
+        let raft_role = match node.is_voter {
+            true if raft.leader == name => "leader",
+            true => "voter",
+            false if lists(&raft.learners, &node.name) => "learner",
+            false => "none",
+        };
+        let report = node.contact.report();
+        let disk = report.and_then(|report| report.disk);
+        let expires = report.and_then(|report| report.certificate_expires);
+        Node {
+            name: node.name.clone(),
+            broker: broker.and_then(|b| u32::try_from(b.id.get()).ok()),
+            state: state_word(node).to_owned(),
+            raft_role: raft_role.to_owned(),
+            swim: swim.map(str::to_owned),
+            draining: broker.is_some_and(|b| state.is_draining(b.id)),
+            rack: broker.and_then(|b| b.info.rack.as_ref().map(ToString::to_string)),
+            cluster_address: node.address.clone(),
+            client_address: node.client_address.clone(),
+            version: report.map(|report| report.version.clone()),
+            replicas: broker.map_or(0, |b| state.replica_count(b.id)),
+            leaders: broker.map_or(0, |b| state.leaderships_of(b.id)),
+            disk_free_bytes: disk.map(|(free, _)| free.min(MAX_NUMBER)),
+            disk_total_bytes: disk.map(|(_, total)| total.min(MAX_NUMBER)),
+            certificate_expires_ms: expires.map(|at| at.saturating_mul(1_000).min(MAX_NUMBER)),
+        }
+    }
+}
+
+fn lists(members: &[Member], name: &str) -> bool {
+    members.iter().any(|member| member.name.as_str() == name)
+}
+
+fn facts(peer: Peer, state: &ClusterState, raft: &RaftStatus) -> NodeFacts {
+    let name = NodeName::new(&peer.name).ok();
+    let broker = name.and_then(|name| state.broker_by_name(&name));
+    let broker = broker.filter(|broker| broker.state != FencedState::Removed);
+    NodeFacts {
+        is_voter: lists(&raft.voters, &peer.name),
+        name: peer.name,
+        address: peer.address.to_string(),
+        contact: peer.contact,
+        broker: broker.map(|broker| broker.state),
+        client_address: broker.map(|broker| broker.info.client_addr.to_string()),
+    }
+}
+
+const fn state_word(node: &NodeFacts) -> &'static str {
+    match (&node.contact, node.broker) {
+        (Contact::Closed | Contact::Unreachable(_), _) => "down",
+        (Contact::Silent, _) => "paused",
+        (Contact::WrongSecret | Contact::Rejected(_), _) => "rejected",
+        (_, None | Some(FencedState::Removed)) => "joining",
+        (_, Some(FencedState::Active)) => "up",
+        (_, Some(FencedState::Fenced)) => "fenced",
+        (_, Some(FencedState::ShuttingDown)) => "stopping",
+    }
+}
