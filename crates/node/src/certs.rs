@@ -39,6 +39,7 @@ pub struct CertsOptions {
 /// Writes the files for `mode: mutual_tls`: ca.pem with ca.key and gossip.secret (unless they exist),
 /// and NAME.pem with NAME.key for each node. Nothing is overwritten. Keep ca.key away from the nodes.
 #[derive(Debug, clap::Args)]
+#[command(verbatim_doc_comment)]
 #[command(after_help = "Examples:
   rivven-node certs --out certs --cluster orders --node node-1 --node node-2 --node node-3")]
 pub(crate) struct CertsArgs {

@@ -156,8 +156,11 @@ pub(super) async fn group(fixture: &Fixture, arguments: &str) -> Result<String, 
     if output.status.success() {
         return Ok(text(output.stdout));
     }
-    assert_eq!(output.status.code(), Some(1), "{arguments}");
-    Err(text(output.stdout) + &text(output.stderr))
+    let error = text(output.stderr);
+    let is_unknown_name = error.contains("does not exist") || error.contains("has no member");
+    let status = if is_unknown_name { 2 } else { 1 };
+    assert_eq!(output.status.code(), Some(status), "{arguments}: {error}");
+    Err(text(output.stdout) + &error)
 }
 
 /// The next line of a client. Panics if none comes within `limit`.
@@ -285,7 +288,8 @@ async fn live_groups_are_described_and_protected(fixture: &Fixture) {
             .find(row)
             .unwrap_or_else(|| panic!("{listed}"));
         let words: Vec<&str> = row.split_whitespace().skip(1).collect();
-        assert_eq!(words, [kind, "consumer", "Stable"]);
+        assert_eq!(words[..3], [kind, "consumer", "Stable"]);
+        assert!(words[3].parse::<u32>().unwrap() > 0, "members: {listed}");
         let name = format!("flights-{kind}");
         let described = group(fixture, &format!("describe {name}")).await.unwrap();
         assert!(

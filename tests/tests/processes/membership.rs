@@ -39,7 +39,12 @@ async fn until_role(cluster: &mut ProcessCluster, at: usize, roles: &[&str], nam
     let wanted: BTreeSet<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let what = format!("{names:?} are {roles:?}");
     let shown = cluster.until(&what, LIMIT, async |cluster| {
-        let table = done(cluster, at, &["status"]).await;
+        let output = ask(cluster, at, &["status"]).await;
+        // During an election the node's view is stale, and the command fails.
+        if !output.status.success() {
+            return Err(Failure::new(format!("{output:?}")));
+        }
+        let table = String::from_utf8(output.stdout).unwrap();
         let rows = table
             .lines()
             .skip(1)
@@ -156,7 +161,7 @@ async fn shrink(cluster: &mut ProcessCluster) {
     let again = ask(cluster, 2, &["remove-node", "node-4"]).await;
     assert!(again.status.success(), "removing again changes nothing");
     let unknown = ask(cluster, 2, &["remove-node", "node-9"]).await;
-    assert_eq!(unknown.status.code(), Some(1));
+    assert_eq!(unknown.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&unknown.stderr).contains("node-9"));
     let serving = ask(cluster, 0, &["remove-node", "node-2"]).await;
     assert_eq!(serving.status.code(), Some(1));

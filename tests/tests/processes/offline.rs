@@ -68,7 +68,7 @@ async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
     raft(&cluster, lost, "force-single --yes", 1).await;
 
     run(&cluster, lost, "recover-quorum --yes", 1).await;
-    run(&cluster, last, "recover-quorum --yes --survivors typo", 1).await;
+    run(&cluster, last, "recover-quorum --yes --survivors typo", 2).await;
     let shown = run(&cluster, last, "recover-quorum", 0).await;
     for part in ["Raft group 1", "In sync (1)", "  before: 0\n", " UTC"] {
         assert!(shown.contains(part), "{shown}");

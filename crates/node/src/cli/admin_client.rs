@@ -28,9 +28,14 @@ const DEFAULT: &str = "127.0.0.1:9094";
 #[derive(Debug, Clone, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct AdminArgs {
-    /// The admin port of any node, or several separated by commas [default: $RIVVEN_ADMIN, or
-    /// 127.0.0.1:9094]
-    #[arg(long, value_name = "HOST:PORT", help_heading = "Connection")]
+    /// The admin port of any node, or several separated by commas
+    /// [default: $RIVVEN_ADMIN, or 127.0.0.1:9094]
+    #[arg(
+        verbatim_doc_comment,
+        long,
+        value_name = "HOST:PORT",
+        help_heading = "Connection"
+    )]
     #[arg(value_delimiter = ',', value_parser = reach::address, action = clap::ArgAction::Set)]
     admin: Vec<Address>,
     /// Take the admin port from a node's configuration

@@ -2,6 +2,7 @@
 //! node.
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use rivven_cluster::NodeName;
 use rivven_cluster::types::Address;
@@ -11,6 +12,7 @@ use serde_json::json;
 use super::admin_client::{AdminArgs, AdminClient, AdminError};
 use super::console::{Console, json_line};
 use super::failure::Failure;
+use super::reach;
 use crate::health::model::Staleness;
 
 /// What `rivven-node cluster --help` prints.
@@ -38,6 +40,9 @@ Examples:
 
 Exit status: 0 done, 1 refused, stale or not reachable, 2 bad input.
 ";
+
+/// The pause between two checks for a quorum.
+const QUORUM_POLL: Duration = Duration::from_millis(200);
 
 /// The admin port to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +147,17 @@ pub(super) struct Members {
     pub(super) nodes: Vec<Member>,
 }
 
+impl Members {
+    /// Why the node's view may be out of date, if it may.
+    pub(super) fn staleness(&self) -> Option<&str> {
+        match (&self.stale, &self.controller) {
+            (Some(stale), _) => Some(&stale.reason),
+            (None, None) => Some("it knows no controller"),
+            (None, Some(_)) => None,
+        }
+    }
+}
+
 #[derive(Debug, Deserialize)]
 pub(super) struct Member {
     pub(super) name: String,
@@ -182,6 +198,9 @@ fn perform(
         ),
         Action::Transfer { name } => (name, format!("/cluster/transfer?node={name}")),
     };
+    if matches!(action, Action::RemoveNode { .. }) {
+        require_quorum(client)?;
+    }
     let text = client
         .post(&path)
         .map_err(|error| blame(client, name, error))?;
@@ -199,14 +218,34 @@ fn status(client: &AdminClient, json: bool, mut print: impl FnMut(&str)) -> Resu
     } else {
         client.get("/cluster?format=table")?
     });
-    let reason = match (&members.stale, &members.controller) {
-        (Some(stale), _) => &stale.reason,
-        (None, None) => "it knows no controller",
-        (None, Some(_)) => return Ok(()),
+    let Some(reason) = members.staleness() else {
+        return Ok(());
     };
     Err(Failure::Failed(format!(
         "this node's view is stale: {reason}. `rivven-node status` says what is wrong"
     )))
+}
+
+/// Waits out an election. Without a quorum, the node would spend the whole deadline of a removal
+/// waiting for its silent peers.
+fn require_quorum(client: &AdminClient) -> Result<(), Failure> {
+    let started = Instant::now();
+    loop {
+        let members = match client.get_json::<Members>("/cluster") {
+            Err(error @ AdminError::Unreachable { .. }) => return Err(error.into()),
+            members => members.ok(),
+        };
+        let Some(reason) = members.as_ref().and_then(Members::staleness) else {
+            return Ok(());
+        };
+        if started.elapsed() > reach::SILENCE {
+            return Err(Failure::Failed(format!(
+                "not removed yet: this node's view is stale: {reason}. A removal needs a majority of the voters"
+            )));
+        }
+        // A spurious wake-up only costs one extra request.
+        std::thread::park_timeout(QUORUM_POLL);
+    }
 }
 
 /// Turns a refusal into bad input if the cluster has no node `name`. The node that was asked may
@@ -214,8 +253,7 @@ fn status(client: &AdminClient, json: bool, mut print: impl FnMut(&str)) -> Resu
 fn blame(client: &AdminClient, name: &NodeName, error: AdminError) -> Failure {
     if matches!(error, AdminError::Refused { .. })
         && let Ok(members) = client.get_json::<Members>("/cluster")
-        && members.stale.is_none()
-        && members.controller.is_some()
+        && members.staleness().is_none()
         && members.nodes.iter().all(|node| node.name != name.as_str())
     {
         let names: Vec<String> = members.nodes.into_iter().map(|node| node.name).collect();

@@ -38,9 +38,14 @@ const DEFAULT: &str = "127.0.0.1:9092";
 #[derive(Debug, Clone, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(super) struct KafkaArgs {
-    /// The Kafka port of any node, or several separated by commas [default: $RIVVEN_BOOTSTRAP, or
-    /// 127.0.0.1:9092]
-    #[arg(long, value_name = "HOST:PORT", help_heading = "Connection")]
+    /// The Kafka port of any node, or several separated by commas
+    /// [default: $RIVVEN_BOOTSTRAP, or 127.0.0.1:9092]
+    #[arg(
+        verbatim_doc_comment,
+        long,
+        value_name = "HOST:PORT",
+        help_heading = "Connection"
+    )]
     #[arg(value_delimiter = ',', value_parser = reach::address, action = clap::ArgAction::Set)]
     bootstrap: Vec<Address>,
     /// Take the Kafka port from a node's configuration

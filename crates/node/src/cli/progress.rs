@@ -249,7 +249,8 @@ fn is_whole(client: &AdminClient, now: &Placement) -> Result<bool, AdminError> {
     let members: super::cluster::Members = get(client, "/cluster")?;
     let is_leaving = |name: &str| now.draining.iter().any(|d| d.node == name);
     let mut nodes = members.nodes.iter().filter(|n| !is_leaving(&n.name));
-    Ok(now.stale.is_none() && nodes.all(|n| matches!(n.state.as_str(), "active" | "removed")))
+    Ok(members.staleness().is_none()
+        && nodes.all(|n| matches!(n.state.as_str(), "active" | "removed")))
 }
 
 /// Shows steps as a bar on a terminal, and otherwise as one line for each change.

@@ -142,7 +142,11 @@ fn no_switch_of_any_command_reads_false_as_true() {
                 matches.ok().map(|m| m.get_flag(flag.get_id().as_str()))
             };
             let off = format!("{name}=false");
-            assert_eq!(value(&[&name, &off]), Some(false), "{line:?} {off}");
+            // A line that needs the switch is refused without it.
+            assert_ne!(value(&[&name, &off]), Some(true), "{line:?} {off}");
+            if value(&[]) == Some(false) {
+                assert_eq!(value(&[&off]), Some(false), "{line:?} {off}");
+            }
             assert_eq!(
                 value(&[&format!("{name}=true")]),
                 value(&[&name]),
@@ -175,8 +179,8 @@ fn the_written_help_texts_match_the_command_tree() {
         let words = text.split(|c: char| c != '-' && !c.is_alphanumeric());
         let named = words.filter(|word| word.starts_with("--"));
         let mut named: BTreeSet<String> = named.map(str::to_owned).collect();
-        let mut real = long_flags(command);
-        real.extend(inner.into_iter().flat_map(long_flags));
+        let below = all.iter().filter(|(path, _)| path.trim().starts_with(name));
+        let real: BTreeSet<String> = below.flat_map(|(_, command)| long_flags(command)).collect();
         named.insert("--help".to_owned());
         // The main help leaves the options of its commands to them.
         assert!(

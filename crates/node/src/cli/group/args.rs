@@ -59,8 +59,9 @@ pub(in crate::cli) enum GroupArgs {
     Reset {
         /// The group
         group: String,
-        /// Only this topic, or these partitions of it; may be repeated [default: every topic with a
-        /// committed offset]
+        /// Only this topic, or these partitions of it; may be repeated
+        /// [default: every topic with a committed offset]
+        #[arg(verbatim_doc_comment)]
         #[arg(long = "topic", value_name = "TOPIC[:P,...]", value_parser = topic)]
         topics: Vec<TopicChoice>,
         /// Change the offsets; without it nothing changes
@@ -99,8 +100,9 @@ pub(in crate::cli) struct Target {
     /// To this offset
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     to_offset: Vec<i64>,
-    /// To the first record at or after this time: 2026-11-23, '2026-11-23 10:00' or
-    /// 2026-11-23T10:00:00+01:00. Without an offset it is UTC
+    /// To the first record at or after this time, in UTC unless it has an offset:
+    /// 2026-11-23, '2026-11-23 10:00' or 2026-11-23T10:00:00+01:00
+    #[arg(verbatim_doc_comment)]
     #[arg(long, value_name = "TIME", value_parser = time::datetime)]
     to_datetime: Vec<i64>,
     /// To the first record that is at most this old, such as 1h30m
