@@ -143,7 +143,7 @@ async fn a_cluster_is_operated_with_json_and_exit_statuses() {
     let started = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
     let mut cluster = started.unwrap();
     let client = KafkaClient::new(cluster.bootstrap());
-    client.create_topic("t", 6, 2, 1, LIMIT).await.unwrap();
+    client.create_topic("t", 3, 2, 1, LIMIT).await.unwrap();
     group_list_shows_lag(&cluster, &client).await;
     unknown_names_are_bad_input(&cluster).await;
     moves_are_followed(&cluster).await;
@@ -197,7 +197,7 @@ async fn group_list_shows_lag(cluster: &ProcessCluster, client: &KafkaClient) {
 async fn unknown_names_are_bad_input(cluster: &ProcessCluster) {
     for (line, word) in [
         ("add-partitions t 9 --cancel", "--cancel"),
-        ("add-partitions t 2", "has 6 partitions"),
+        ("add-partitions t 2", "has 3 partitions"),
         ("add-partitions none 9", "none"),
         ("drain node-9", "node-9"),
         ("reassign t 9 node-1", "t-9"),
