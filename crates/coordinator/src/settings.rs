@@ -4,8 +4,12 @@
 //! that is `None` takes its default. Unknown keys are errors, so a misspelt setting is never ignored.
 
 mod addresses;
+mod checker;
 mod deserialize;
+#[cfg(feature = "yaml")]
+mod document;
 mod error;
+mod lenient;
 mod memory_limit;
 mod origin;
 mod resolve;
@@ -25,17 +29,22 @@ use serde::Serialize;
 
 use crate::config::ClusterMode;
 
+#[doc(hidden)]
+pub use addresses::{DEFAULT_CLIENT_ADDR, parse_address, parse_peer_address};
+#[cfg(feature = "yaml")]
+#[doc(hidden)]
+pub use document::{YamlNode, YamlValue};
 pub use error::ConfigError;
 #[doc(hidden)]
 pub use memory_limit::detect as detect_memory_limit;
 #[doc(hidden)]
 pub use resolve::{Host, Resolved, ResolvedQuic};
 #[doc(hidden)]
-pub use secret_file::{SecretFiles, Secrets};
+pub use secret_file::{SecretFiles, SecretVariables, Secrets};
 pub use sections::{
-    ClientSettings, CompressionKind, GroupSettings, LimitSettings, MemberSettings,
-    PlacementSettings, RaftConfig, ReplicationSettings, SecurityKind, SecuritySettings,
-    SessionSettings, SwimSettings, TopicSettings, TransportKind,
+    ClientSettings, CompressionKind, GroupSettings, LimitSettings, LogFormatKind, MemberSettings,
+    MetricsSettings, PlacementSettings, RaftConfig, ReplicationSettings, SecurityKind,
+    SecuritySettings, SessionSettings, SwimSettings, TopicSettings, TransportKind,
 };
 
 /// The configuration of one node: the `cluster` section of a YAML file.
@@ -77,10 +86,10 @@ pub struct ClusterConfig {
     /// `127.0.0.1:9093`. An embedded standalone node may use port 0.
     pub cluster_addr: Option<String>,
     /// The address at which clients reach this node. Default: `client_addr`. If that is a wildcard,
-    /// `rivven-node` requires this key, and an embedded node uses the host that peers connect to.
+    /// `rivven-node` uses the host's name or address, and an embedded node uses the host that peers connect to.
     pub advertised_client_addr: Option<String>,
-    /// The address at which peers reach this node. Default: `cluster_addr`. Required if that is a
-    /// wildcard.
+    /// The address at which peers reach this node. Default: `cluster_addr`. If that is a wildcard,
+    /// `rivven-node` uses the host's name or address, and an embedded node requires this key.
     pub advertised_cluster_addr: Option<String>,
     /// The address of the admin HTTP port of `rivven-node`. An embedded node ignores it.
     pub admin_addr: Option<String>,
@@ -96,7 +105,8 @@ pub struct ClusterConfig {
     /// Compression of large messages between nodes. Default: `none`.
     pub compression: Option<CompressionKind>,
     /// The cluster addresses of the nodes that form the cluster, or of members of the cluster to
-    /// join. The list may include this node, so that all nodes can share one list.
+    /// join. The list may include this node, so that all nodes can share one list. A host
+    /// without a port means port 9093.
     pub seeds: Vec<String>,
     /// The nodes that form the cluster, with their names and including this node. Overrides `seeds`.
     pub initial_members: Vec<MemberSettings>,
@@ -120,6 +130,13 @@ pub struct ClusterConfig {
     pub topic_defaults: TopicSettings,
     /// Placement and movement of replicas.
     pub placement: PlacementSettings,
+    /// The format of the log of `rivven-node`. Default: `text`. An embedded node ignores it.
+    // Not written by default, so that older builds can read what this one serializes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_format: Option<LogFormatKind>,
+    /// The metrics of `rivven-node`. An embedded node ignores them.
+    #[serde(skip_serializing_if = "MetricsSettings::is_default")]
+    pub metrics: MetricsSettings,
     #[serde(skip)]
     origin: origin::Origin,
 }
@@ -133,5 +150,13 @@ impl ClusterConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.resolve(Host::Embedded { secret: None }, None)
             .map(drop)
+    }
+
+    /// The paths that are set, with their keys. Public for `rivven-node`.
+    #[doc(hidden)]
+    pub fn paths_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
+        let security = self.security.iter_mut().flat_map(|s| s.files_mut());
+        let paths = security.chain([("data_dir", &mut self.data_dir)]);
+        paths.filter_map(|(key, path)| Some((key, path.as_mut()?)))
     }
 }

@@ -1,13 +1,20 @@
 //! Checks the addresses of this node and of its peers.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use rivven_core_types::{Address, NodeName};
 
+use super::checker::Checker;
 use super::resolve::ResolvedQuic;
 use super::{ClusterConfig, ConfigError, SecurityKind, TransportKind};
 use crate::config::{ClusterMember, ClusterMode};
 
-const DEFAULT_CLIENT_ADDR: &str = "127.0.0.1:9092";
+/// The default of `client_addr` in `rivven-node`.
+#[doc(hidden)]
+pub const DEFAULT_CLIENT_ADDR: &str = "127.0.0.1:9092";
 const DEFAULT_CLUSTER_ADDR: &str = "127.0.0.1:9093";
+/// The port of a peer that is listed without one.
+const DEFAULT_PEER_PORT: u16 = 9093;
 
 const CLIENT: &str = "cluster.client_addr";
 const ADVERTISED_CLIENT: &str = "cluster.advertised_client_addr";
@@ -26,14 +33,36 @@ pub(super) struct Endpoint {
 
 impl ClusterConfig {
     pub(super) fn address(&self, text: &str, key: &'static str) -> Result<Address, ConfigError> {
-        let invalid = |reason: String| self.origin.invalid(text, key, reason);
-        let address = text.parse::<Address>();
-        let address = address.map_err(|e| invalid(e.to_string()))?;
-        if address.port() == 0 {
-            let reason = "peers cannot connect to port 0; choose a port";
-            return Err(invalid(reason.to_owned()));
+        parse_address(text).map_err(|reason| self.origin.invalid(text, key, reason))
+    }
+
+    /// The address of another node, whose port may be left out.
+    fn peer_address(&self, text: &str, key: &'static str) -> Result<Address, ConfigError> {
+        let address = parse_peer_address(text);
+        address.map_err(|reason| self.origin.invalid(text, key, reason))
+    }
+
+    /// Reports TCP listeners that would compete for one port.
+    pub(super) fn check_ports_differ(
+        &self,
+        check: &Checker<'_>,
+        client: Option<&Address>,
+        cluster: Option<&Address>,
+        admin: Option<&Address>,
+    ) {
+        let client = (client, CLIENT, &self.client_addr);
+        let cluster = (cluster, CLUSTER, &self.cluster_addr);
+        let admin = (admin, "cluster.admin_addr", &self.admin_addr);
+        for (a, b) in [(client, cluster), (client, admin), (cluster, admin)] {
+            // Blame a key that is set.
+            let (other, blamed) = if b.2.is_some() { (a, b) } else { (b, a) };
+            if let ((Some(taken), owner, _), (Some(address), key, Some(text))) = (other, blamed)
+                && overlap(taken, address)
+            {
+                let reason = format!("{owner} ({taken}) has the same port; choose another one");
+                check.invalid(text, key, reason);
+            }
         }
-        Ok(address)
     }
 
     /// Pairs `listen` with the advertised address, which defaults to `listen` unless that is a wildcard.
@@ -166,25 +195,26 @@ impl ClusterConfig {
         }))
     }
 
-    /// The other nodes that form the cluster. `own_address` is `None` if it is invalid or missing.
+    /// The other nodes that form the cluster. `own` and `own_address` are `None` if they are invalid.
     pub(super) fn members(
         &self,
-        own: &NodeName,
+        check: &Checker<'_>,
+        own: Option<&NodeName>,
         own_address: Option<&Address>,
-    ) -> Result<Vec<ClusterMember>, ConfigError> {
-        let origin = &self.origin;
+    ) -> Vec<ClusterMember> {
         if self.mode == ClusterMode::Standalone {
             if let Some(seed) = self.seeds.first() {
                 let reason =
                     "a standalone node has no peers; remove the seeds, or use mode: cluster";
-                return Err(origin.invalid(seed, "cluster.seeds", reason));
+                check.invalid(seed, "cluster.seeds", reason);
             }
-            return Ok(Vec::new());
+            return Vec::new();
         }
-        let mut members = self.named_members(own)?;
+        let before = check.count();
+        let mut members = self.named_members(check, own);
         if members.is_empty() {
-            for seed in &self.seeds {
-                let address = self.address(seed, "cluster.seeds")?;
+            let seeds = self.seeds.iter();
+            for address in seeds.filter_map(|s| check.keep(self.peer_address(s, "cluster.seeds"))) {
                 // A list that all nodes share includes this node.
                 if Some(&address) != own_address && members.iter().all(|m| m.address != address) {
                     let name = None;
@@ -192,36 +222,108 @@ impl ClusterConfig {
                 }
             }
         }
-        if members.is_empty() {
+        if members.is_empty() && check.count() == before {
             let reason = "name the other nodes here (or set mode: standalone)";
-            return Err(origin.missing("cluster.seeds", reason));
+            check.missing("cluster.seeds", reason);
         }
-        Ok(members)
+        members
     }
 
     /// `initial_members` without this node.
-    fn named_members(&self, own: &NodeName) -> Result<Vec<ClusterMember>, ConfigError> {
-        let origin = &self.origin;
+    fn named_members(&self, check: &Checker<'_>, own: Option<&NodeName>) -> Vec<ClusterMember> {
         let mut members: Vec<ClusterMember> = Vec::new();
-        let mut is_listed = self.initial_members.is_empty();
         for member in &self.initial_members {
             let (id, key) = (&member.node_id, "cluster.initial_members.node_id");
-            let name = NodeName::new(id).map_err(|e| origin.invalid(id, key, e))?;
-            let address =
-                self.address(&member.cluster_addr, "cluster.initial_members.cluster_addr")?;
-            if name == *own {
-                is_listed = true;
-            } else if members.iter().any(|m| m.name.as_ref() == Some(&name)) {
-                return Err(origin.invalid(id, key, "this name is listed twice"));
-            } else {
+            let name = check.keep(NodeName::new(id).map_err(|e| self.origin.invalid(id, key, e)));
+            let address_key = "cluster.initial_members.cluster_addr";
+            let address = check.keep(self.peer_address(&member.cluster_addr, address_key));
+            let (Some(name), Some(address)) = (name, address) else {
+                continue;
+            };
+            if members.iter().any(|m| m.name.as_ref() == Some(&name)) {
+                check.invalid(id, key, format!("{id:?} is listed twice"));
+            } else if Some(&name) != own {
                 let name = Some(name);
                 members.push(ClusterMember { name, address });
             }
         }
-        if !is_listed {
+        let is_listed = self
+            .initial_members
+            .iter()
+            .any(|m| m.node_id == self.node_id);
+        if own.is_some() && !self.initial_members.is_empty() && !is_listed {
             let reason = "lists other nodes, but not this one";
-            return Err(origin.missing("cluster.initial_members", reason));
+            check.missing("cluster.initial_members", reason);
         }
-        Ok(members)
+        members
     }
+}
+
+fn has_port(text: &str) -> bool {
+    text.contains(':') && !text.ends_with(']')
+}
+
+/// Like [`parse_address`], but the port may be left out.
+#[doc(hidden)]
+pub fn parse_peer_address(text: &str) -> Result<Address, String> {
+    if has_port(text) || text.parse::<u16>().is_ok() {
+        return parse_address(text);
+    }
+    parse_address(&format!("{text}:{DEFAULT_PEER_PORT}"))
+}
+
+/// Parses `host:port`. The error says which part is wrong. Public for `rivven-node`.
+#[doc(hidden)]
+pub fn parse_address(text: &str) -> Result<Address, String> {
+    let wrong = |reason: &str| format!("{text:?} {reason}");
+    if text.contains("://") {
+        return Err(wrong("is a URL; write only host:port"));
+    }
+    let Some((host, port)) = text.rsplit_once(':').filter(|_| has_port(text)) else {
+        return Err(wrong(match text.parse::<u16>() {
+            Ok(_) => "is only a port; write host:port",
+            Err(_) => "has no port; write host:port",
+        }));
+    };
+    if host.is_empty() {
+        return Err(wrong("has no host; 0.0.0.0 means every interface"));
+    }
+    if host.contains(':') && !host.starts_with('[') {
+        return Err(wrong("needs brackets if it is IPv6, as in \"[::1]:9092\""));
+    }
+    if port.parse::<u16>().is_err() {
+        return Err(wrong("has no port from 1 to 65535"));
+    }
+    let address = text.parse::<Address>().map_err(|e| e.to_string())?;
+    if address.port() == 0 {
+        return Err(wrong(
+            "has port 0, to which peers cannot connect; choose a port",
+        ));
+    }
+    let host = address.host();
+    // The resolver also accepts short forms such as `127.1`.
+    let labels = || host.split('.');
+    let is_numeric = host.bytes().all(|b| b == b'.' || b.is_ascii_digit());
+    let is_bad_label = |label: &str| label.parse::<u8>().is_err();
+    if is_numeric && (labels().count() > 4 || labels().count() == 4 && labels().any(is_bad_label)) {
+        return Err(wrong(
+            "is not an IPv4 address, which has four numbers from 0 to 255",
+        ));
+    }
+    let without_zone = host.split('%').next().unwrap_or(host);
+    if host.contains(':') && without_zone.parse::<Ipv6Addr>().is_err() {
+        return Err(wrong("is not an IPv6 address"));
+    }
+    Ok(address)
+}
+
+/// Whether two listeners cannot both be bound.
+fn overlap(a: &Address, b: &Address) -> bool {
+    let ip = |address: &Address| address.host().parse::<IpAddr>().ok();
+    let covers = |wide: &Address, other: &Address| match ip(wide) {
+        Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED)) => ip(other).is_some_and(|ip| ip.is_ipv4()),
+        Some(IpAddr::V6(Ipv6Addr::UNSPECIFIED)) => true,
+        _ => false,
+    };
+    a.port() == b.port() && (a.host() == b.host() || covers(a, b) || covers(b, a))
 }

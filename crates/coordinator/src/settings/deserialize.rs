@@ -9,9 +9,9 @@ use serde::{Deserialize, Deserializer};
 
 use super::origin::Origin;
 use super::{
-    ClientSettings, ClusterConfig, CompressionKind, GroupSettings, LimitSettings, MemberSettings,
-    PlacementSettings, RaftConfig, ReplicationSettings, SecuritySettings, SessionSettings,
-    SwimSettings, TopicSettings, TransportKind,
+    ClientSettings, ClusterConfig, CompressionKind, GroupSettings, LimitSettings, LogFormatKind,
+    MemberSettings, MetricsSettings, PlacementSettings, RaftConfig, ReplicationSettings,
+    SecuritySettings, SessionSettings, SwimSettings, TopicSettings, TransportKind, lenient,
 };
 use crate::config::ClusterMode;
 
@@ -28,7 +28,7 @@ pub(super) struct File {
 #[serde(remote = "ClusterConfig", deny_unknown_fields)]
 struct Section {
     node_id: String,
-    #[serde(default, deserialize_with = "mode_or_default")]
+    #[serde(default, deserialize_with = "lenient::choice_or_default")]
     mode: ClusterMode,
     rack: Option<String>,
     data_dir: Option<PathBuf>,
@@ -37,40 +37,42 @@ struct Section {
     advertised_client_addr: Option<String>,
     advertised_cluster_addr: Option<String>,
     admin_addr: Option<String>,
+    #[serde(default, deserialize_with = "lenient::optional_choice")]
     transport: Option<TransportKind>,
     quic_addr: Option<String>,
     advertised_quic_addr: Option<String>,
     quic_early_data: Option<bool>,
+    #[serde(default, deserialize_with = "lenient::optional_choice")]
     compression: Option<CompressionKind>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::addresses")]
     seeds: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     initial_members: Vec<MemberSettings>,
     security: Option<SecuritySettings>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     swim: SwimSettings,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     raft: RaftConfig,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     replication: ReplicationSettings,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     session: SessionSettings,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     clients: ClientSettings,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     groups: GroupSettings,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     limits: LimitSettings,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     topic_defaults: TopicSettings,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::or_default")]
     placement: PlacementSettings,
+    #[serde(default, deserialize_with = "lenient::optional_choice")]
+    log_format: Option<LogFormatKind>,
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    metrics: MetricsSettings,
     #[serde(skip)]
     origin: Origin,
-}
-
-fn mode_or_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterMode, D::Error> {
-    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 impl<'de> Deserialize<'de> for ClusterConfig {

@@ -1,7 +1,6 @@
 //! Builds errors that name the file, line and key of a value.
 
 use std::fmt::{self, Display};
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
@@ -23,7 +22,7 @@ pub(super) struct Origin {
 pub(super) struct Scalar {
     /// The full key. The items of a list share the key of the list.
     pub(super) key: String,
-    /// The value, if it is a string or an unsigned integer.
+    /// The value, unless it may be spelled in several ways, as a number or a boolean may.
     pub(super) text: Option<String>,
     /// The line and column.
     pub(super) position: (u64, u64),
@@ -53,7 +52,8 @@ impl Origin {
     ) -> ConfigError {
         let value = value.to_string();
         let is_value = |text: &String| {
-            *text == value || self.resolve_path(Path::new(text)) == Path::new(&value)
+            text.eq_ignore_ascii_case(&value)
+                || self.resolve_path(Path::new(text)) == Path::new(&value)
         };
         let mut scalars = self.scalars.iter();
         let found = scalars.rfind(|s| s.key == key && s.text.as_ref().is_none_or(is_value));
@@ -70,25 +70,6 @@ impl Origin {
             path: self.path.clone(),
             key,
             reason: reason.to_string(),
-        }
-    }
-
-    /// Returns `value` if it is within `range`, or `default` if it is not set.
-    pub(super) fn in_range<T: PartialOrd + Display>(
-        &self,
-        value: Option<T>,
-        key: &'static str,
-        range: RangeInclusive<T>,
-        default: T,
-    ) -> Result<T, ConfigError> {
-        match value {
-            None => Ok(default),
-            Some(value) if range.contains(&value) => Ok(value),
-            Some(value) => {
-                let (start, end) = (range.start(), range.end());
-                let reason = format!("{value} is not within {start}..={end}");
-                Err(self.invalid(value, key, reason))
-            }
         }
     }
 }

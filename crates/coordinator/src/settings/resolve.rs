@@ -6,7 +6,8 @@ use rivven_swim::SwimConfig;
 use rivven_transport::{Compression, Security, TransportLimits};
 
 use super::addresses::Endpoint;
-use super::secret_file::SecretFiles;
+use super::checker::Checker;
+use super::secret_file::{SecretFiles, SecretVariables};
 use super::{ClusterConfig, CompressionKind, ConfigError, security, tuning};
 use crate::config::{ClusterMode, CoordinatorConfig, StateLimits};
 
@@ -30,6 +31,8 @@ pub enum Host<'a> {
         /// A shared secret that the program supplies in place of the `security` section.
         secret: Option<&'a [u8]>,
     },
+    /// `rivven-node`, with secrets that it found in its environment.
+    BrokerWith(&'a SecretVariables),
 }
 
 /// A validated configuration. Public for `rivven-node`.
@@ -80,72 +83,103 @@ impl ClusterConfig {
     /// fit it.
     #[doc(hidden)]
     pub fn resolve(&self, host: Host<'_>, memory: Option<u64>) -> Result<Resolved, ConfigError> {
-        let name = self.name()?;
+        let check = Checker::new(&self.origin);
+        let resolved = self.check_all(&check, host, memory);
+        check.finish(resolved)
+    }
+
+    /// Runs every check, also after one has failed.
+    fn check_all(
+        &self,
+        check: &Checker<'_>,
+        host: Host<'_>,
+        memory: Option<u64>,
+    ) -> Option<Resolved> {
+        let name = check.keep(self.name());
         let is_embedded = matches!(host, Host::Embedded { .. });
-        // Check these independently, so that one error names everything that has to be added.
-        let mut errors = Vec::new();
         let cluster = self.cluster_endpoint(is_embedded);
         let client = match &cluster {
-            _ if !is_embedded => keep(self.client_endpoint(), &mut errors),
-            Ok(cluster) => keep(self.embedded_client_endpoint(cluster), &mut errors),
+            _ if !is_embedded => check.keep(self.client_endpoint()),
+            Ok(cluster) => check.keep(self.embedded_client_endpoint(cluster)),
             Err(_) => None,
         };
-        let cluster = keep(cluster, &mut errors);
+        let cluster = check.keep(cluster);
+        let admin = self.admin_addr.as_deref();
+        let admin = admin.and_then(|text| check.keep(self.address(text, "cluster.admin_addr")));
+        if !is_embedded {
+            self.check_broker(check, client.as_ref(), cluster.as_ref(), admin.as_ref());
+        }
+        // An invalid address is reported already, and is no reason to ask for security.
         let is_local = |endpoint: &Option<Endpoint>| {
             let endpoint = endpoint.as_ref();
-            endpoint.is_some_and(|e| e.listen.is_loopback() && e.advertised.is_loopback())
+            endpoint.is_none_or(|e| e.listen.is_loopback() && e.advertised.is_loopback())
         };
         let is_private =
             self.mode == ClusterMode::Standalone && is_local(&client) && is_local(&cluster);
-        let chosen = keep(security::choose(self, host, is_private, &name), &mut errors);
+        let chosen = check.keep(security::choose(self, host, is_private, name.as_ref()));
         let quic = cluster.as_ref().map(|cluster| self.quic(cluster));
-        let quic = quic.and_then(|quic| keep(quic, &mut errors));
+        let quic = quic.and_then(|quic| check.keep(quic));
         let own_address = cluster.as_ref().map(|cluster| &cluster.advertised);
-        let members = keep(self.members(&name, own_address), &mut errors);
-        let (Some(client), Some(cluster), Some(chosen), Some(quic), Some(members)) =
-            (client, cluster, chosen, quic, members)
-        else {
-            return Err(match <[_; 1]>::try_from(errors) {
-                Ok([error]) => error,
-                Err(errors) => ConfigError::Several(errors),
-            });
-        };
-        let node = NodeInfo::new(name, client.advertised, cluster.advertised);
-        let mut coordinator = self.coordinator_config(node)?;
+        let members = self.members(check, name.as_ref(), own_address);
+        let compression = check.keep(self.transport_compression());
+        let coordinator = self.coordinator_config(check, name);
+        let (memory_bytes, state_limits) = self.state_limits(check, memory);
+
+        let (client, cluster, chosen, mut coordinator) = (client?, cluster?, chosen?, coordinator?);
+        coordinator.node.client_addr = client.advertised;
+        coordinator.node.cluster_addr = cluster.advertised;
         coordinator.members = members;
         coordinator.swim = SwimConfig {
             security: chosen.swim,
             ..coordinator.swim
         };
-        let (memory_bytes, state_limits) = self.state_limits(memory)?;
         let mut transport_limits = TransportLimits::default();
         lower(&mut transport_limits.max_node_bytes, memory_bytes / 8);
         // Each of the two Raft groups has its own cache of recent log entries of this size.
         let cache = &mut coordinator.raft.limits.tail_cache_bytes;
         lower(cache, memory_bytes / 64);
-        let admin = self.admin_addr.as_deref();
-        let admin = admin.map(|text| self.address(text, "cluster.admin_addr"));
-        Ok(Resolved {
+        Some(Resolved {
             coordinator,
             security: chosen.security,
             secrets: chosen.secrets,
             cluster_listen: cluster.listen,
             client_listen: client.listen,
-            admin_listen: admin.transpose()?,
-            quic,
-            compression: self.transport_compression()?,
+            admin_listen: admin,
+            quic: quic?,
+            compression: compression?,
             memory_bytes,
             state_limits,
             transport_limits,
         })
     }
 
+    /// The checks that apply only to `rivven-node`.
+    fn check_broker(
+        &self,
+        check: &Checker<'_>,
+        client: Option<&Endpoint>,
+        cluster: Option<&Endpoint>,
+        admin: Option<&Address>,
+    ) {
+        let [client, cluster] = [client, cluster].map(|endpoint| Some(&endpoint?.listen));
+        self.check_ports_differ(check, client, cluster, admin);
+        let factor = self.topic_defaults.replication_factor;
+        if let (ClusterMode::Standalone, Some(factor @ 2..=15)) = (self.mode, factor) {
+            let reason = format!(
+                "mode: standalone has one node, so a topic cannot have {factor} replicas; remove \
+                 the key or set it to 1"
+            );
+            check.invalid(factor, "cluster.topic_defaults.replication_factor", reason);
+        }
+    }
+
     /// Checks everything but addresses, peers and security, which a program may supply after loading.
     #[cfg(feature = "yaml")]
     pub(super) fn check_values(&self) -> Result<(), ConfigError> {
-        let unused = Address::from(std::net::SocketAddr::from(([0; 4], 0)));
-        self.coordinator_config(NodeInfo::new(self.name()?, unused.clone(), unused))?;
-        self.state_limits(None).map(drop)
+        let check = Checker::new(&self.origin);
+        let config = self.coordinator_config(&check, check.keep(self.name()));
+        self.state_limits(&check, None);
+        check.finish(config).map(drop)
     }
 
     fn name(&self) -> Result<NodeName, ConfigError> {
@@ -153,60 +187,81 @@ impl ClusterConfig {
         NodeName::new(id).map_err(|e| self.origin.invalid(id, "cluster.node_id", e))
     }
 
-    /// The options of the coordinator, without members and SWIM security.
-    fn coordinator_config(&self, mut node: NodeInfo) -> Result<CoordinatorConfig, ConfigError> {
-        let origin = &self.origin;
-        if let Some(rack) = &self.rack {
-            let rack = RackId::new(rack).map_err(|e| origin.invalid(rack, "cluster.rack", e))?;
-            node = node.with_rack(rack);
-        }
-        tuning::check_clients(origin, &self.clients)?;
-        let raft = tuning::raft(origin, &self.raft)?;
+    /// The options of the coordinator, without addresses, members and SWIM security.
+    fn coordinator_config(
+        &self,
+        check: &Checker<'_>,
+        name: Option<NodeName>,
+    ) -> Option<CoordinatorConfig> {
+        let rack = self.rack.as_ref().and_then(|rack| {
+            let id = RackId::new(rack);
+            check.keep(id.map_err(|e| self.origin.invalid(rack, "cluster.rack", e)))
+        });
+        tuning::check_clients(check, &self.clients);
+        let series = self.metrics.max_labelled_series;
+        check.in_range(
+            series,
+            "cluster.metrics.max_labelled_series",
+            0..=1_000_000,
+            0,
+        );
+        let raft = tuning::raft(check, &self.raft);
+        let swim = tuning::swim(check, &self.swim);
+        let max_open_log_files = tuning::open_files(check, self.replication.max_open_log_files);
+        let replication = tuning::replication(check, &self.replication);
+        let groups = tuning::groups(check, &self.groups);
+        let session = tuning::session(check, &self.session, raft.election_timeout_max_ms);
+        let topic_defaults = tuning::topic_defaults(check, &self.topic_defaults, self.mode);
+        let move_limits = tuning::move_limits(check, &self.placement);
+        let placement = tuning::placement(check, &self.placement);
+        let unset = Address::from(std::net::SocketAddr::from(([0; 4], 0)));
+        let mut node = NodeInfo::new(name?, unset.clone(), unset);
+        node.rack = rack;
         let data_dir = self.data_dir.clone();
-        Ok(CoordinatorConfig {
+        Some(CoordinatorConfig {
             node,
             mode: self.mode,
             data_dir: data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
             members: Vec::new(),
-            swim: tuning::swim(origin, &self.swim)?,
-            max_open_log_files: tuning::open_files(origin, self.replication.max_open_log_files)?,
+            swim,
+            max_open_log_files,
             log_journal_bytes: None,
-            replication: tuning::replication(origin, &self.replication)?,
-            groups: tuning::groups(origin, &self.groups)?,
-            session: tuning::session(origin, &self.session, raft.election_timeout_max_ms)?,
+            replication,
+            groups,
+            session,
             raft,
-            topic_defaults: tuning::topic_defaults(origin, &self.topic_defaults, self.mode)?,
-            move_limits: tuning::move_limits(origin, &self.placement)?,
-            placement: tuning::placement(origin, &self.placement)?,
+            topic_defaults,
+            move_limits,
+            placement,
         })
     }
 
     /// The memory to budget for, and the limits on the replicated state that follow from it.
-    fn state_limits(&self, detected: Option<u64>) -> Result<(usize, StateLimits), ConfigError> {
-        let (origin, given) = (&self.origin, &self.limits);
+    fn state_limits(&self, check: &Checker<'_>, detected: Option<u64>) -> (usize, StateLimits) {
+        let given = &self.limits;
         let detected = detected.and_then(|bytes| usize::try_from(bytes).ok());
-        let memory = origin.in_range(
+        let memory = check.in_range(
             given.memory_bytes,
             "cluster.limits.memory_bytes",
             MIN_MEMORY_BYTES..=usize::MAX,
             detected.map_or(usize::MAX, |bytes| bytes.max(MIN_MEMORY_BYTES)),
-        )?;
+        );
         let default = StateLimits::default();
         let limits = StateLimits {
-            max_partitions: origin.in_range(
+            max_partitions: check.in_range(
                 given.max_partitions,
                 "cluster.limits.max_partitions",
                 1..=MAX_PARTITIONS as usize,
                 default.max_partitions.min(memory / BYTES_PER_PARTITION),
-            )?,
-            max_group_state_bytes: origin.in_range(
+            ),
+            max_group_state_bytes: check.in_range(
                 given.max_group_state_bytes,
                 "cluster.limits.max_group_state_bytes",
                 MIB..=usize::MAX,
                 default.max_group_state_bytes.min(memory / 16),
-            )?,
+            ),
         };
-        Ok((memory, limits))
+        (memory, limits)
     }
 
     fn transport_compression(&self) -> Result<Compression, ConfigError> {
@@ -221,10 +276,6 @@ impl ClusterConfig {
             }
         }
     }
-}
-
-fn keep<T>(result: Result<T, ConfigError>, errors: &mut Vec<ConfigError>) -> Option<T> {
-    result.map_err(|error| errors.push(error)).ok()
 }
 
 fn lower(budget: &mut usize, max: usize) {

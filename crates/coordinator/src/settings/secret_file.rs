@@ -31,6 +31,38 @@ pub struct Secrets {
     pub previous: Option<Zeroizing<Vec<u8>>>,
 }
 
+/// Secrets that `rivven-node` found in environment variables. Each replaces a file of the `security`
+/// section. Never printed.
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct SecretVariables(Vec<(&'static str, Zeroizing<Vec<u8>>)>);
+
+impl SecretVariables {
+    /// Adds the secret that replaces the file of `key`, such as `cluster.security.secret_file`. As
+    /// in a file, trailing line breaks are not part of it.
+    pub fn insert(&mut self, key: &'static str, secret: Vec<u8>) {
+        self.0.push((key, without_line_breaks(secret)));
+    }
+
+    /// Like [`Secrets::has_stray_bytes`], for the secret that replaces the file of `key`.
+    pub fn has_stray_bytes(&self, key: &str) -> bool {
+        has_stray_bytes(self.get(key))
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Zeroizing<Vec<u8>>> {
+        self.0
+            .iter()
+            .find(|(k, _)| *k == key)
+            .map(|(_, secret)| secret)
+    }
+}
+
+impl fmt::Debug for SecretVariables {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretVariables(redacted)")
+    }
+}
+
 impl fmt::Debug for Secrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secrets(redacted)")
@@ -53,6 +85,12 @@ impl SecretFiles {
 }
 
 impl Secrets {
+    /// Whether the current secret, and whether the previous one, ends with a space or a tab or
+    /// begins with a byte order mark. Those are part of the secret, which is rarely intended.
+    pub fn has_stray_bytes(&self) -> [bool; 2] {
+        [Some(&self.primary), self.previous.as_ref()].map(has_stray_bytes)
+    }
+
     /// Converts the secrets for the transport.
     pub(crate) fn transport(&self) -> Result<Secret, TransportError> {
         let secret = Secret::new(&self.primary)?;
@@ -72,6 +110,10 @@ impl Secrets {
     }
 }
 
+fn has_stray_bytes(secret: Option<&Zeroizing<Vec<u8>>>) -> bool {
+    secret.is_some_and(|s| matches!(s.as_slice(), [.., b' ' | b'\t'] | [0xef, 0xbb, 0xbf, ..]))
+}
+
 /// Reads a secret file. Trailing line breaks are not part of the secret.
 pub(super) fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     let unreadable = |e: std::io::Error| format!("cannot read {}: {e}", path.display());
@@ -82,9 +124,17 @@ pub(super) fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
             "{path} has more than {MAX_SECRET_FILE_BYTES} bytes"
         ));
     }
-    let mut bytes = Zeroizing::new(std::fs::read(path).map_err(unreadable)?);
+    std::fs::read(path)
+        .map(without_line_breaks)
+        .map_err(unreadable)
+}
+
+/// Other white space stays: removing it would change the secret of a running cluster, and an
+/// upgraded node could no longer talk to the others.
+fn without_line_breaks(bytes: Vec<u8>) -> Zeroizing<Vec<u8>> {
+    let mut bytes = Zeroizing::new(bytes);
     while matches!(bytes.last(), Some(b'\n' | b'\r')) {
         bytes.pop();
     }
-    Ok(bytes)
+    bytes
 }

@@ -26,6 +26,33 @@ pub enum CompressionKind {
     Zstd,
 }
 
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LogFormatKind {
+    /// Plain text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// The `metrics` section, for `rivven-node`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct MetricsSettings {
+    /// The maximum number of series of one metric that are labelled with a topic or a group: 0 to
+    /// 1,000,000. Default: 1,000.
+    pub max_labelled_series: Option<usize>,
+}
+
+impl MetricsSettings {
+    pub(super) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// An entry of `initial_members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -78,6 +105,7 @@ impl SecurityKind {
 #[non_exhaustive]
 pub struct SecuritySettings {
     /// How peers authenticate.
+    #[serde(deserialize_with = "super::lenient::choice")]
     pub mode: SecurityKind,
     /// The shared secret. Required for `shared_secret`.
     pub secret_file: Option<PathBuf>,
@@ -139,17 +167,22 @@ impl SecuritySettings {
         }
     }
 
-    #[cfg(feature = "yaml")]
-    pub(super) const fn files_mut(&mut self) -> [&mut Option<PathBuf>; 8] {
+    pub(super) const fn files_mut(&mut self) -> [(&'static str, &mut Option<PathBuf>); 8] {
         [
-            &mut self.secret_file,
-            &mut self.previous_secret_file,
-            &mut self.ca_file,
-            &mut self.certificate_file,
-            &mut self.key_file,
-            &mut self.denied_file,
-            &mut self.gossip_secret_file,
-            &mut self.previous_gossip_secret_file,
+            ("security.secret_file", &mut self.secret_file),
+            (
+                "security.previous_secret_file",
+                &mut self.previous_secret_file,
+            ),
+            ("security.ca_file", &mut self.ca_file),
+            ("security.certificate_file", &mut self.certificate_file),
+            ("security.key_file", &mut self.key_file),
+            ("security.denied_file", &mut self.denied_file),
+            ("security.gossip_secret_file", &mut self.gossip_secret_file),
+            (
+                "security.previous_gossip_secret_file",
+                &mut self.previous_gossip_secret_file,
+            ),
         ]
     }
 }

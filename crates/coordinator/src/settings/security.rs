@@ -7,8 +7,8 @@ use rivven_swim::SwimSecurity;
 use rivven_transport::Security;
 use zeroize::Zeroizing;
 
-use super::origin::Origin;
-use super::secret_file::{self, SecretFiles, Secrets};
+use super::checker::Checker;
+use super::secret_file::{self, SecretFiles, SecretVariables, Secrets};
 use super::{ClusterConfig, ConfigError, Host, SecurityKind, SecuritySettings};
 
 const SECTION: &str = "cluster.security";
@@ -52,7 +52,7 @@ pub(super) fn choose(
     config: &ClusterConfig,
     host: Host<'_>,
     is_private: bool,
-    node: &NodeName,
+    node: Option<&NodeName>,
 ) -> Result<Chosen, ConfigError> {
     let origin = &config.origin;
     if let Host::Embedded { secret: Some(key) } = host {
@@ -65,17 +65,27 @@ pub(super) fn choose(
         let reason = "choose `mode: mutual_tls` with certificates, `mode: shared_secret` with a \
                       `secret_file`, or, for development alone, `mode: insecure_dev`";
         let hint = match host {
-            Host::Broker => "",
+            Host::Broker | Host::BrokerWith(_) => "; or put a secret into RIVVEN_SECRET",
             Host::Embedded { .. } => "; or call `.secret(..)` on the builder",
         };
         return Err(origin.missing(SECTION, format!("{reason}{hint}")));
     };
-    refuse_unused(origin, security)?;
-    match security.mode {
-        SecurityKind::InsecureDev => Ok(Chosen::INSECURE),
-        SecurityKind::SharedSecret => shared_secret(origin, security),
-        SecurityKind::MutualTls => mutual_tls(origin, security, node),
-    }
+    let none = SecretVariables::default();
+    let sources = Sources {
+        check: Checker::new(origin),
+        security,
+        variables: match host {
+            Host::BrokerWith(variables) => variables,
+            Host::Broker | Host::Embedded { .. } => &none,
+        },
+    };
+    sources.refuse_unused();
+    let chosen = match security.mode {
+        SecurityKind::InsecureDev => Some(Chosen::INSECURE),
+        SecurityKind::SharedSecret => sources.shared_secret(),
+        SecurityKind::MutualTls => sources.mutual_tls(node),
+    };
+    sources.check.finish(chosen)
 }
 
 /// Uses the secret given to the builder. It never silently replaces a configured mode, such as TLS.
@@ -91,114 +101,159 @@ fn supplied_secret(config: &ClusterConfig, secret: &[u8]) -> Result<Chosen, Conf
     Chosen::shared(&secrets).map_err(|reason| config.origin.invalid("", SECTION, reason))
 }
 
-/// Rejects settings that the security mode does not use, because the operator would expect
-/// protection that is not there.
-fn refuse_unused(origin: &Origin, security: &SecuritySettings) -> Result<(), ConfigError> {
-    use SecurityKind::{MutualTls, SharedSecret};
-    for (key, file, of) in [
-        (SECRET, &security.secret_file, SharedSecret),
-        (PREVIOUS, &security.previous_secret_file, SharedSecret),
-        (CA, &security.ca_file, MutualTls),
-        (CERTIFICATE, &security.certificate_file, MutualTls),
-        (KEY, &security.key_file, MutualTls),
-        (DENIED, &security.denied_file, MutualTls),
-        (GOSSIP, &security.gossip_secret_file, MutualTls),
-        (
-            PREVIOUS_GOSSIP,
-            &security.previous_gossip_secret_file,
-            MutualTls,
-        ),
-    ] {
-        if let Some(file) = file.as_ref().filter(|_| of != security.mode) {
-            let name = security.mode.name();
-            let reason = format!("mode: {name} does not use it; remove it, or change the mode");
-            return Err(origin.invalid(file.display(), key, reason));
+/// The places that keys and secrets come from, and the problems found in them.
+struct Sources<'a> {
+    check: Checker<'a>,
+    security: &'a SecuritySettings,
+    variables: &'a SecretVariables,
+}
+
+/// A file of the section, with its key.
+type File<'a> = (&'a Option<PathBuf>, &'static str);
+
+impl Sources<'_> {
+    fn invalid(&self, (file, key): File<'_>, reason: impl std::fmt::Display) {
+        let path = file.clone().unwrap_or_default();
+        self.check.invalid(path.display(), key, reason);
+    }
+
+    /// Rejects settings that the security mode does not use, because the operator would expect
+    /// protection that is not there.
+    fn refuse_unused(&self) {
+        use SecurityKind::{MutualTls, SharedSecret};
+        let security = self.security;
+        for (key, file, of) in [
+            (SECRET, &security.secret_file, SharedSecret),
+            (PREVIOUS, &security.previous_secret_file, SharedSecret),
+            (CA, &security.ca_file, MutualTls),
+            (CERTIFICATE, &security.certificate_file, MutualTls),
+            (KEY, &security.key_file, MutualTls),
+            (DENIED, &security.denied_file, MutualTls),
+            (GOSSIP, &security.gossip_secret_file, MutualTls),
+            (
+                PREVIOUS_GOSSIP,
+                &security.previous_gossip_secret_file,
+                MutualTls,
+            ),
+        ] {
+            if of != security.mode && (file.is_some() || self.variables.get(key).is_some()) {
+                let name = security.mode.name();
+                let reason = format!("mode: {name} does not use it; remove it, or change the mode");
+                self.invalid((file, key), reason);
+            }
         }
     }
-    Ok(())
-}
 
-fn shared_secret(origin: &Origin, security: &SecuritySettings) -> Result<Chosen, ConfigError> {
-    let reason = "mode: shared_secret needs the path of a file with at least 16 bytes";
-    let file = security.secret_file.as_ref();
-    let file = file.ok_or_else(|| origin.missing(SECRET, reason))?;
-    let previous = security.previous_secret_file.as_ref();
-    let secrets = read_secrets(origin, (file, SECRET), (previous, PREVIOUS))?;
-    let chosen = Chosen::shared(&secrets.held);
-    Ok(Chosen {
-        secrets: Some(secrets),
-        ..chosen.map_err(|e| origin.invalid(file.display(), SECRET, e))?
-    })
-}
-
-/// Reads the current and the previous secret. Each path comes with its YAML key, for error
-/// messages.
-fn read_secrets(
-    origin: &Origin,
-    (file, key): (&PathBuf, &'static str),
-    (previous, previous_key): (Option<&PathBuf>, &'static str),
-) -> Result<SecretFiles, ConfigError> {
-    let invalid = |reason: String| origin.invalid(file.display(), key, reason);
-    let mut held = Secrets {
-        primary: secret_file::read(file).map_err(invalid)?,
-        previous: None,
-    };
-    // Check the current secret alone first, so that the error names the right file.
-    held.transport().map_err(|e| invalid(e.to_string()))?;
-    if let Some(file) = previous {
-        let invalid = |reason: String| origin.invalid(file.display(), previous_key, reason);
-        let secret = secret_file::read(file).map_err(invalid)?;
-        held.previous = Some(secret).filter(|secret| !secret.is_empty());
-        held.transport().map_err(|e| invalid(e.to_string()))?;
+    fn shared_secret(&self) -> Option<Chosen> {
+        let primary = (&self.security.secret_file, SECRET);
+        let previous = (&self.security.previous_secret_file, PREVIOUS);
+        let needed = "mode: shared_secret needs the path of a file with at least 16 bytes";
+        let (held, secrets) = self.secrets(primary, previous, needed)?;
+        let chosen = Chosen::shared(&held).map_err(|e| self.invalid(primary, e));
+        Some(Chosen {
+            secrets,
+            ..chosen.ok()?
+        })
     }
-    Ok(SecretFiles {
-        primary: file.clone(),
-        previous: previous.cloned(),
-        held,
-    })
-}
 
-#[cfg(not(feature = "tls"))]
-fn mutual_tls(origin: &Origin, _: &SecuritySettings, _: &NodeName) -> Result<Chosen, ConfigError> {
-    let reason = "this build has no TLS; enable the feature `tls` of rivven-coordinator";
-    Err(origin.invalid(SecurityKind::MutualTls.name(), MODE, reason))
-}
+    /// Reads the current and the previous secret. Also returns their files, unless they come from
+    /// variables.
+    fn secrets(
+        &self,
+        primary: File<'_>,
+        previous: File<'_>,
+        needed: &str,
+    ) -> Option<(Secrets, Option<SecretFiles>)> {
+        // `None` after an error, and an empty secret if there is none.
+        let read = |(file, key): File<'_>| match (self.variables.get(key), file) {
+            (Some(secret), _) => Some(secret.clone()),
+            (None, Some(path)) => {
+                let secret = secret_file::read(path);
+                secret.map_err(|e| self.invalid((file, key), e)).ok()
+            }
+            (None, None) => Some(Zeroizing::default()),
+        };
+        let is_variable = |(_, key): File<'_>| self.variables.get(key).is_some();
+        if primary.0.is_none() && !is_variable(primary) {
+            self.check.missing(primary.1, needed);
+            return None;
+        }
+        // Files are reloaded as a pair, and variables never.
+        let has_previous = previous.0.is_some() || is_variable(previous);
+        if has_previous && is_variable(primary) != is_variable(previous) {
+            let reason =
+                "the current and the previous secret must both be in files, or both in variables";
+            self.invalid(previous, reason);
+            return None;
+        }
+        let (current, former) = (read(primary), read(previous));
+        let mut held = Secrets {
+            primary: current?,
+            previous: None,
+        };
+        // Check the current secret alone first, so that the error names the right key.
+        held.transport()
+            .map_err(|e| self.invalid(primary, e))
+            .ok()?;
+        held.previous = Some(former?).filter(|secret| !secret.is_empty());
+        held.transport()
+            .map_err(|e| self.invalid(previous, e))
+            .ok()?;
+        let file = primary.0.as_ref().filter(|_| !is_variable(primary));
+        let files = file.map(|file| SecretFiles {
+            primary: file.clone(),
+            previous: previous.0.clone(),
+            held: held.clone(),
+        });
+        Some((held, files))
+    }
 
-#[cfg(feature = "tls")]
-fn mutual_tls(
-    origin: &Origin,
-    security: &SecuritySettings,
-    node: &NodeName,
-) -> Result<Chosen, ConfigError> {
-    use rivven_transport::{TlsConfig, TlsFiles};
+    #[cfg(not(feature = "tls"))]
+    fn mutual_tls(&self, _: Option<&NodeName>) -> Option<Chosen> {
+        let reason = "this build has no TLS; enable the feature `tls` of rivven-coordinator";
+        self.check
+            .invalid(SecurityKind::MutualTls.name(), MODE, reason);
+        None
+    }
 
-    let required = |file: &Option<PathBuf>, key, what: &str| {
-        file.clone().ok_or_else(|| origin.missing(key, what))
-    };
-    let ca = "mode: mutual_tls needs the CAs to trust (PEM)";
-    let ca = required(&security.ca_file, CA, ca)?;
-    let certificate = "mode: mutual_tls needs this node's certificate (PEM)";
-    let certificate = required(&security.certificate_file, CERTIFICATE, certificate)?;
-    let key = "mode: mutual_tls needs the certificate's private key (PEM, mode 600)";
-    let key = required(&security.key_file, KEY, key)?;
-    let gossip = "TLS does not cover the failure detector's datagrams: name a file with at least 16 \
-                  bytes, the same on all nodes";
-    let gossip = required(&security.gossip_secret_file, GOSSIP, gossip)?;
-    let tls = TlsConfig::files(TlsFiles {
-        ca,
-        certificate: certificate.clone(),
-        key,
-        denied: security.denied_file.clone(),
-    });
-    tls.check(node)
-        .map_err(|e| origin.invalid(certificate.display(), CERTIFICATE, e))?;
-    let previous = security.previous_gossip_secret_file.as_ref();
-    let secrets = read_secrets(origin, (&gossip, GOSSIP), (previous, PREVIOUS_GOSSIP))?;
-    let swim = secrets.held.swim();
-    let swim = swim.map_err(|e| origin.invalid(gossip.display(), GOSSIP, e))?;
-    Ok(Chosen {
-        security: Security::MutualTls(tls),
-        swim: SwimSecurity::SharedSecret(swim),
-        secrets: Some(secrets),
-    })
+    #[cfg(feature = "tls")]
+    fn mutual_tls(&self, node: Option<&NodeName>) -> Option<Chosen> {
+        use rivven_transport::{TlsConfig, TlsFiles};
+
+        let security = self.security;
+        let required = |file: &Option<PathBuf>, key, what: &str| {
+            if file.is_none() {
+                self.check.missing(key, what);
+            }
+            file.clone()
+        };
+        let ca = "mode: mutual_tls needs the CAs to trust (PEM)";
+        let ca = required(&security.ca_file, CA, ca);
+        let certificate = "mode: mutual_tls needs this node's certificate (PEM)";
+        let certificate = required(&security.certificate_file, CERTIFICATE, certificate);
+        let key = "mode: mutual_tls needs the certificate's private key (PEM, mode 600)";
+        let key = required(&security.key_file, KEY, key);
+        let needed = "TLS does not cover the failure detector's datagrams: name a file with at least \
+                      16 bytes, the same on all nodes";
+        let gossip = (&security.gossip_secret_file, GOSSIP);
+        let previous = (&security.previous_gossip_secret_file, PREVIOUS_GOSSIP);
+        let secrets = self.secrets(gossip, previous, needed);
+        let tls = TlsConfig::files(TlsFiles {
+            ca: ca?,
+            certificate: certificate?,
+            key: key?,
+            denied: security.denied_file.clone(),
+        });
+        let certificate = (&security.certificate_file, CERTIFICATE);
+        tls.check(node?)
+            .map_err(|e| self.invalid(certificate, e))
+            .ok()?;
+        let (held, secrets) = secrets?;
+        let swim = held.swim().map_err(|e| self.invalid(gossip, e)).ok()?;
+        Some(Chosen {
+            security: Security::MutualTls(tls),
+            swim: SwimSecurity::SharedSecret(swim),
+            secrets,
+        })
+    }
 }

@@ -73,11 +73,11 @@ fn an_error_has_a_line_only_if_the_value_came_from_the_text() {
         error.unwrap_err().to_string(),
         "line 26, column 14: cluster.replication.min_isr: 0 is not within 1..=15"
     );
-    let text = "cluster:\n  node_id: a\n  security: { mode: insecure_dev }\n  seeds:\n    - b\n    - c:1\n";
+    let text = "cluster:\n  node_id: a\n  security: { mode: insecure_dev }\n  seeds:\n    - b:x\n    - c:1\n";
     let mut config = ClusterConfig::from_yaml_at(text, "a.yaml").unwrap();
     let text = config.validate().unwrap_err().to_string();
     assert!(text.starts_with("a.yaml:5:7: cluster.seeds: "), "{text}");
-    config.seeds = vec!["d".into()];
+    config.seeds = vec!["d:x".into()];
     let text = config.validate().unwrap_err().to_string();
     assert!(text.starts_with("cluster.seeds: "), "{text}");
 }
@@ -103,6 +103,41 @@ fn serde_takes_the_section_or_the_whole_file_and_writes_no_secret() {
     assert_eq!(direct.seeds, config.seeds);
     let misspelt = serde_json::from_str::<ClusterConfig>(r#"{"nodeid": "a"}"#);
     assert!(misspelt.unwrap_err().to_string().contains("nodeid"));
+}
+
+#[test]
+fn ordinary_spellings_are_accepted() {
+    let text = "\u{feff}---\ncluster:\n  node_id: 12e4567\n  mode: Cluster\n  transport: TCP\n  swim:\n  \
+                  # none\n  initial_members:\n  seeds: 'b, c:1,[::1]'\n  \
+                security: { mode: Insecure-Dev }\n  placement: { strategy: Balanced }\n---\n";
+    let config = ClusterConfig::from_yaml(text).unwrap();
+    let resolved = config.resolve(Host::Embedded { secret: None }, None);
+    let options = resolved.unwrap().coordinator;
+    assert_eq!(options.node.name.as_str(), "12e4567");
+    let seeds = options.members.iter().map(|m| m.address.to_string());
+    assert_eq!(seeds.collect::<Vec<_>>(), ["b:9093", "c:1", "[::1]:9093"]);
+}
+
+#[test]
+fn mistakes_are_explained_in_terms_of_the_file() {
+    for (rest, part) in [
+        ("  node_id: b\n", "line 3, column 3: node_id is set twice"),
+        ("  client_addr: [::1]:9092\n", "put it in quotes"),
+        ("---\ncluster: { node_id: b }\n", "second YAML document"),
+        (
+            "  raft: { heartbeat_interval_ms: 50ms }\n",
+            "cluster.raft.heartbeat_interval_ms: expected a whole number",
+        ),
+        (
+            "  raft: { voters: 2 }\n  rack: a b\n  swim: { indirect_probes: 1_7 }\n",
+            "3 problems",
+        ),
+        ("  swim: { indirect_probes: 1_7 }\n", "line 3, column 28"),
+    ] {
+        let error = ClusterConfig::from_yaml(&format!("cluster:\n  node_id: a\n{rest}"));
+        let text = error.unwrap_err().to_string();
+        assert!(text.contains(part), "{text}");
+    }
 }
 
 #[tokio::test]
