@@ -50,6 +50,15 @@ async fn standalone(dir: &Path, ports: Ports) -> (NodeProcess, String) {
 /// Starts a node that must refuse to run: exit status 1, and each of `words` in its last line. Returns
 /// that line.
 async fn refuses(node: &mut NodeProcess, words: &[&str]) -> String {
+    exits_with(1, node, words).await
+}
+
+/// Like [`refuses`], for an invalid configuration, which has exit status 2.
+async fn refuses_config(node: &mut NodeProcess, words: &[&str]) -> String {
+    exits_with(2, node, words).await
+}
+
+async fn exits_with(code: i32, node: &mut NodeProcess, words: &[&str]) -> String {
     node.spawn(&node_binary().await.unwrap(), false).unwrap();
     let status = node
         .wait_exit(LIMIT)
@@ -58,7 +67,7 @@ async fn refuses(node: &mut NodeProcess, words: &[&str]) -> String {
     let log = node.log();
     let last = log.lines().rfind(|line| line.starts_with("rivven-node: "));
     let last = last.unwrap_or_else(|| panic!("no reason is given:\n{log}"));
-    assert_eq!(status.code(), Some(1), "{log}");
+    assert_eq!(status.code(), Some(code), "{log}");
     assert!(!log.contains("panicked at"), "{log}");
     let reason = log.split(last).last().unwrap_or_default();
     for word in words {
@@ -76,22 +85,22 @@ async fn malformed_yaml_is_refused_with_line_and_key() {
     let (mut node, yaml) = standalone(dir.path(), Ports::free().unwrap()).await;
     let broken = yaml.replace("mode: standalone", "mode: [standalone");
     node.configure(&broken).unwrap();
-    refuses(&mut node, &["node.yaml", "line"]).await;
+    refuses_config(&mut node, &["node.yaml", "line"]).await;
 
     node.configure(&format!("{yaml}  data_dri: data\n"))
         .unwrap();
-    refuses(&mut node, &["node.yaml", "data_dri", "line 8"]).await;
+    refuses_config(&mut node, &["node.yaml", "data_dri", "line 8"]).await;
 
     let wrong = yaml.replace(
         &format!("client_addr: {}", node.ports.client),
         "client_addr: nowhere",
     );
     node.configure(&wrong).unwrap();
-    let line = refuses(&mut node, &["cluster.client_addr"]).await;
+    let line = refuses_config(&mut node, &["cluster.client_addr"]).await;
     assert!(line.contains("node.yaml:5:"), "{line}");
 
     std::fs::remove_file(node.config_path()).unwrap();
-    refuses(&mut node, &["cannot read the configuration", "node.yaml"]).await;
+    refuses_config(&mut node, &["cannot read the configuration", "node.yaml"]).await;
     assert!(
         !node.data_dir().exists(),
         "a refused configuration touches nothing"

@@ -37,10 +37,12 @@ use crate::certs::CertsOptions;
 pub const HELP: &str = "\
 rivven-node - one node of a Rivven cluster; Kafka clients are its clients
 
-Usage: rivven-node --config FILE [--check]
+Usage: rivven-node [--config FILE] [flags for keys] [--check]
        rivven-node COMMAND [options]
 
 Start:
+  dev              Run a node or a small cluster on this machine, without a configuration
+  config           Print the effective configuration; `config --help` lists every key
   certs            Create a CA, node certificates and the gossip secret
   completions      Print a completion script for a shell
 
@@ -65,17 +67,22 @@ Inspect and recover a stopped node:
 
 Options:
   -c, --config FILE  Run a node with this YAML configuration (docs/configuration.md has every key)
+      --node-id ...  Each key has a flag, such as --raft-voters 5; it overrides variables and the file
       --check        Validate the configuration and exit; changes nothing
       --json         Print results and errors as JSON; every command takes it
   -V, --version      Print the version
   -h, --help         Print this; after a command, print its options and examples
 
 Examples:
+  rivven-node dev --nodes 3
   rivven-node --config node.yaml
   rivven-node group list --bootstrap node-1:9092
   rivven-node drain node-3 --wait --admin node-1:9094
 
 Environment:
+  RIVVEN_<KEY>       Sets a key, as in RIVVEN_NODE_ID or RIVVEN_RAFT_VOTERS; overrides the file
+  RIVVEN_SECRET      The shared secret, in place of security.secret_file
+  RIVVEN_CONFIG      The configuration of a node without --config
   RIVVEN_ADMIN       The admin ports for commands without --admin (default: 127.0.0.1:9094)
   RIVVEN_BOOTSTRAP   The Kafka ports for commands without --bootstrap (default: 127.0.0.1:9092)
   RUST_LOG           Log filter, such as `info,rivven_isr=debug` (default: info,openraft=error)

@@ -1,36 +1,126 @@
-//! Loads the configuration file of a node.
+//! Loads the configuration of a node.
 //!
-//! `rivven-coordinator` parses and validates the file. This module adds the settings of the Kafka and
-//! admin ports. Every error names the file, the line and the key, and says what is allowed.
+//! A value comes from a flag, else from the variable `RIVVEN_<KEY>`, else from the file, else from
+//! its default. This module merges those layers and reads units and variables in them.
+//! `rivven-coordinator` validates the result. One error reports all problems, each with its source.
 
+mod effective;
+mod environment;
 mod error;
+mod host;
+pub(crate) mod keys;
+mod layers;
 mod limits;
 mod options;
+mod resolve;
+mod value;
 
 pub use error::ConfigError;
 pub use options::{AdminOptions, NodeOptions, QuicOptions, SecretFiles};
 
+pub(crate) use effective::Effective;
+pub(crate) use environment::{CONFIG_VARIABLE, Environment};
 pub(crate) use limits::{LogFormat, NodeLimits};
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use rivven_cluster::types::Address;
-use rivven_coordinator::settings::{self, ClusterConfig, Host};
+use rivven_coordinator::settings::{self, ClusterConfig, YamlNode};
 
-/// Reads and validates the file at `path`. Opens no socket and does not touch the data directory.
+use layers::Layers;
+
+/// Reads and validates the file at `path`, with the `RIVVEN_*` variables of this process applied.
+/// Binds no socket and changes nothing in the data directory.
 pub fn load(path: &Path) -> Result<NodeOptions, ConfigError> {
-    load_with_limits(path).map(|(options, _)| options)
+    Ok(Input::of_process(Some(path))?.load()?.options)
 }
 
-pub(crate) fn load_with_limits(path: &Path) -> Result<(NodeOptions, NodeLimits), ConfigError> {
-    let memory = settings::detect_memory_limit();
-    ClusterConfig::load(path)
-        .and_then(|config| resolve(&config, memory))
-        .map_err(|error| ConfigError::in_file(error, path))
+/// Validates the text of a configuration file. Errors name `path`, and relative paths are relative
+/// to its directory. It expands `${NAME}` like [`load`], but applies no `RIVVEN_*` variables and does
+/// not lower the default limits to fit the memory of this machine.
+pub fn parse(text: &str, path: &Path) -> Result<NodeOptions, ConfigError> {
+    parse_with_limits(text, path, None).map(|(options, _)| options)
+}
+
+fn parse_with_limits(
+    text: &str,
+    path: &Path,
+    memory: Option<u64>,
+) -> Result<(NodeOptions, NodeLimits), ConfigError> {
+    let input = Input {
+        file: Some((path.to_owned(), text.to_owned())),
+        environment: Environment::of_process(),
+        memory,
+        ..Input::default()
+    };
+    input.load().map(|loaded| (loaded.options, loaded.limits))
+}
+
+pub(crate) fn load_for_start(
+    path: &Path,
+) -> Result<((NodeOptions, NodeLimits), Vec<Notice>), ConfigError> {
+    let loaded = Input::of_process(Some(path))?.load()?;
+    Ok(((loaded.options, loaded.limits), loaded.notices))
+}
+
+/// The addresses at which a command on this machine reaches the node of the file at `path`: its
+/// admin port, if it has one, and its Kafka port. Reads no secret.
+pub(crate) fn addresses(path: &Path) -> Result<(Option<Address>, Address), ConfigError> {
+    resolve::addresses(Layers::read(&Input::of_process(Some(path))?)?)
+}
+
+/// Everything that a configuration is made from.
+#[derive(Default)]
+pub(crate) struct Input {
+    /// The path and the text of the file.
+    pub(crate) file: Option<(PathBuf, String)>,
+    pub(crate) environment: Environment,
+    /// Whether the `RIVVEN_*` variables apply.
+    has_overrides: bool,
+    /// The values of the flags, by the name of their key.
+    pub(crate) flags: BTreeMap<&'static str, String>,
+    /// The memory limit of the process, in bytes.
+    memory: Option<u64>,
+}
+
+impl Input {
+    /// The file at `path`, with the environment and the memory limit of this process.
+    pub(crate) fn of_process(path: Option<&Path>) -> Result<Self, ConfigError> {
+        let read = |path: &Path| match YamlNode::read_text(path) {
+            Ok(text) => Ok((path.to_owned(), text)),
+            Err(error) => Err(ConfigError::in_file(error, path)),
+        };
+        Ok(Self {
+            file: path.map(read).transpose()?,
+            environment: Environment::of_process(),
+            has_overrides: true,
+            flags: BTreeMap::new(),
+            memory: settings::detect_memory_limit(),
+        })
+    }
+
+    pub(crate) fn load(&self) -> Result<Loaded, ConfigError> {
+        resolve::resolve(Layers::read(self)?, self.memory)
+    }
+}
+
+/// A validated configuration, with the sources of its values.
+#[derive(Debug)]
+pub(crate) struct Loaded {
+    pub(crate) options: NodeOptions,
+    pub(crate) limits: NodeLimits,
+    pub(crate) notices: Vec<Notice>,
+    config: ClusterConfig,
+    /// The source of each key that is set.
+    sources: BTreeMap<&'static str, String>,
+    /// The secrets that came from variables.
+    hidden: Vec<&'static keys::Secret>,
 }
 
 /// Something that the operator should know about a valid configuration.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case", tag = "level", content = "message")]
 pub(crate) enum Notice {
     Info(String),
     Warning(String),
@@ -45,65 +135,13 @@ impl Notice {
     }
 }
 
-pub(crate) fn load_for_start(
-    path: &Path,
-) -> Result<((NodeOptions, NodeLimits), Vec<Notice>), ConfigError> {
-    Ok((load_with_limits(path)?, Vec::new()))
-}
-
-/// Validates the text of a configuration file. Errors name `path`, and relative paths are relative
-/// to its directory. Unlike [`load`], it does not lower the default limits to fit the memory of
-/// this machine.
-pub fn parse(text: &str, path: &Path) -> Result<NodeOptions, ConfigError> {
-    parse_with_limits(text, path, None).map(|(options, _)| options)
-}
-
-/// The addresses at which a command on this machine reaches the node of the file at `path`: its
-/// admin port, if it has one, and its Kafka port.
-pub(crate) fn addresses(path: &Path) -> Result<(Option<Address>, Address), ConfigError> {
-    load(path).map(|options| (options.admin.listen, options.client_listen))
-}
-
-fn parse_with_limits(
-    text: &str,
-    path: &Path,
-    memory: Option<u64>,
-) -> Result<(NodeOptions, NodeLimits), ConfigError> {
-    ClusterConfig::from_yaml_at(text, path)
-        .and_then(|config| resolve(&config, memory))
-        .map_err(|error| ConfigError::in_file(error, path))
-}
-
-fn resolve(
-    config: &ClusterConfig,
-    memory: Option<u64>,
-) -> Result<(NodeOptions, NodeLimits), settings::ConfigError> {
-    let resolved = config.resolve(Host::Broker, memory)?;
-    let limits = NodeLimits {
-        memory_bytes: resolved.memory_bytes,
-        state: resolved.state_limits,
-        transport: resolved.transport_limits,
-        log_format: LogFormat::default(),
-        max_labelled_series: limits::DEFAULT_LABELLED_SERIES,
-    };
-    let options = NodeOptions {
-        coordinator: resolved.coordinator,
-        security: resolved.security,
-        secrets: resolved.secrets.map(SecretFiles),
-        cluster_listen: resolved.cluster_listen,
-        client_listen: resolved.client_listen,
-        kafka: limits::kafka(&config.clients, limits.memory_bytes),
-        quic: resolved.quic.map(|quic| QuicOptions {
-            listen: quic.listen,
-            advertised: quic.advertised,
-            early_data: quic.early_data,
-        }),
-        compression: resolved.compression,
-        admin: AdminOptions {
-            listen: resolved.admin_listen,
-        },
-    };
-    Ok((options, limits))
+impl std::fmt::Display for Notice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Info(text) => write!(f, "note: {text}"),
+            Self::Warning(text) => write!(f, "warning: {text}"),
+        }
+    }
 }
 
 #[cfg(test)]

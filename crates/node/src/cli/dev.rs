@@ -1,1 +1,130 @@
-//! `rivven-node dev`.
+//! `dev`: runs one node or a small cluster on loopback, without a configuration.
+
+mod layout;
+mod supervisor;
+
+use std::path::PathBuf;
+
+use serde_json::json;
+
+pub(super) use supervisor::stop_with_parent;
+
+use super::console::{Console, table};
+use super::failure::Failure;
+use layout::{DEFAULT_PORT, Layout, MAX_NODES, Node};
+
+/// Run a node or a small cluster on this machine, without a configuration
+///
+/// The nodes listen on loopback only and create topics on first use. Their data survives a restart.
+/// RIVVEN_* variables tune them, except those for names, addresses, directories and security.
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "Examples:
+  rivven-node dev
+  rivven-node dev --nodes 3
+  rivven-node dev --port 19092 --data-dir ./data")]
+pub(super) struct DevArgs {
+    /// The number of nodes, each a process [default: as many as --data-dir holds, or 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=MAX_NODES))]
+    nodes: Option<u16>,
+    /// Where to keep data and logs [default: ~/.local/share/rivven/dev-N for N nodes]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// The first node's Kafka port. Its peer and admin ports follow; each further node adds 100
+    #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+}
+
+pub(super) fn run(args: DevArgs, console: Console) -> Result<(), Failure> {
+    let layout = Layout::plan(args.nodes, args.data_dir, args.port)?;
+    layout.validate(console)?;
+    layout.check_ports()?;
+    let _lock = layout.create()?;
+    supervisor::run(&layout, console, |pids| announce(&layout, pids, console))
+}
+
+/// Says that the nodes are ready, and what to do next.
+fn announce(layout: &Layout, pids: &[u32], console: Console) {
+    let nodes = || layout.nodes.iter().zip(pids);
+    let list = |address: fn(&Node) -> String| {
+        let all: Vec<String> = layout.nodes.iter().map(address).collect();
+        all.join(",")
+    };
+    let (bootstrap, admin) = (list(|n| n.kafka.to_string()), list(|n| n.admin.to_string()));
+    let page = format!("http://{}/", layout.nodes[0].admin);
+    // Commands find a single node on the default ports by themselves. With several nodes, they get
+    // all addresses, so that they still work after one is killed.
+    let flag = |name: &str, variable: &str, value: &str| {
+        let is_default = layout.nodes.len() == 1 && layout.nodes[0].kafka.port() == DEFAULT_PORT;
+        if is_default && std::env::var_os(variable).is_none() {
+            String::new()
+        } else {
+            format!(" --{name} {value}")
+        }
+    };
+    let to_kafka = flag("bootstrap", "RIVVEN_BOOTSTRAP", &bootstrap);
+    let program = program();
+    let commands = [
+        format!("{program} topic create hello{to_kafka}"),
+        format!("echo 'a first record' | {program} topic produce hello{to_kafka}"),
+        format!("{program} topic consume hello --until-end{to_kafka}"),
+        format!("{program} status{}", flag("admin", "RIVVEN_ADMIN", &admin)),
+        format!("kcat -b {bootstrap} -C -t hello -e"),
+    ];
+    let described = nodes().map(|(node, pid)| {
+        json!({
+            "name": node.name, "pid": pid, "kafka": node.kafka, "admin": node.admin,
+            "config": node.config().to_string_lossy(), "log": node.log().to_string_lossy(),
+        })
+    });
+    let result = json!({
+        "data_dir": layout.root.to_string_lossy(), "bootstrap": bootstrap, "admin": admin,
+        "page": page, "nodes": described.collect::<Vec<_>>(), "commands": commands,
+    });
+    console.print(&result, || {
+        let rows = nodes().map(|(n, pid)| {
+            let log = n.log().display().to_string();
+            vec![
+                n.name.clone(),
+                n.kafka.to_string(),
+                n.admin.to_string(),
+                pid.to_string(),
+                log,
+            ]
+        });
+        let failover = match pids {
+            [first, _, _, ..] => format!("To try a failover: kill -9 {first}\n"),
+            _ => String::new(),
+        };
+        format!(
+            "Ready.\n\n{}\nStatus page: {page}\n\nPaste into another terminal:\n  {}\n\n{failover}\
+             Ctrl-C stops. The data stays in {}; delete that directory to start afresh.",
+            table(&["NODE", "KAFKA", "ADMIN", "PID", "LOG"], rows),
+            commands.join("\n  "),
+            layout.root.display(),
+        )
+    });
+}
+
+/// This program, as a shell in any directory finds it.
+fn program() -> String {
+    let called = std::env::args_os().next().map(PathBuf::from);
+    let on_path = called.filter(|path| path.components().count() == 1);
+    let path = on_path.or_else(|| std::env::current_exe().ok());
+    quote(
+        &path
+            .unwrap_or_else(|| "rivven-node".into())
+            .to_string_lossy(),
+    )
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+fn quote(word: &str) -> String {
+    if word
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}

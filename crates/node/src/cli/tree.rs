@@ -1,13 +1,11 @@
 //! The tree of commands, and the function that runs each.
 
-use std::path::PathBuf;
-
 use clap::{CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::console::Console;
 use super::failure::Failure;
-use super::{HELP, cluster, group, placement, raft, recover, status};
+use super::{HELP, cluster, config, dev, group, placement, raft, recover, status};
 use crate::{certs, logs};
 
 /// The name of the program.
@@ -23,33 +21,13 @@ pub(super) struct Cli {
     #[command(subcommand)]
     pub(super) command: Option<Command>,
     #[command(flatten)]
-    pub(super) node: RunArgs,
-}
-
-#[derive(clap::Args)]
-pub(super) struct RunArgs {
-    /// The YAML configuration
-    #[arg(short, long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
-    /// Validate the configuration and exit
-    #[arg(long)]
-    pub(super) check: bool,
-}
-
-fn run_node(args: RunArgs, console: Console) -> Result<(), Failure> {
-    let missing = || Failure::BadInput("--config FILE is required".to_owned());
-    let path = args.config.ok_or_else(missing)?;
-    if !args.check {
-        return crate::run(&path).map_err(|e| Failure::Failed(e.to_string()));
-    }
-    crate::config::load(&path).map_err(|e| Failure::BadInput(e.to_string()))?;
-    let valid = serde_json::json!({"valid": true});
-    console.print(&valid, || format!("{}: valid", path.display()));
-    Ok(())
+    pub(super) node: config::RunArgs,
 }
 
 #[derive(Subcommand)]
 pub(super) enum Command {
+    Dev(dev::DevArgs),
+    Config(config::ConfigArgs),
     Status(status::StatusArgs),
     /// List the nodes, remove one, or move the controller
     #[command(subcommand, override_help = cluster::HELP, arg_required_else_help = false)]
@@ -83,9 +61,11 @@ impl Cli {
     pub(super) fn run(self) -> Result<(), Failure> {
         let console = Console::new(self.json);
         let Some(command) = self.command else {
-            return run_node(self.node, console);
+            return config::run_node(self.node, console);
         };
         match command {
+            Command::Dev(args) => dev::run(args, console),
+            Command::Config(args) => config::run(args, console),
             Command::Status(args) => status::run(args, console),
             Command::Cluster(args) => cluster::execute(&args, console),
             Command::Group(args) => group::execute(args, console),

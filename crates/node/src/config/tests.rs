@@ -1,7 +1,9 @@
 //! Tests of the configuration file, and their shared fixtures.
 
 mod errors;
+mod layers;
 mod security;
+mod spellings;
 mod values;
 
 use super::*;
@@ -43,7 +45,7 @@ cluster:
     replication_factor: 3
 "#;
 
-/// The keys that the example needs in addition, because it listens on all interfaces.
+/// A security mode, which the example lacks, and keys that make it independent of this host.
 const REQUIRED: &str = "
   data_dir: data
   advertised_client_addr: node-1:9092
@@ -57,4 +59,38 @@ fn parsed(text: &str) -> Result<NodeOptions, ConfigError> {
 
 fn error_text(text: &str) -> String {
     parsed(text).unwrap_err().to_string()
+}
+
+type Pairs<'a> = &'a [(&'a str, &'a str)];
+
+/// Loads a file, if `text` is not empty, with these variables and flags and no others.
+fn layered(text: &str, variables: Pairs<'_>, flags: Pairs<'_>) -> Result<Loaded, String> {
+    layered_at(Path::new("/etc/rivven/node.yaml"), text, variables, flags)
+}
+
+fn layered_at(
+    path: &Path,
+    text: &str,
+    variables: Pairs<'_>,
+    flags: Pairs<'_>,
+) -> Result<Loaded, String> {
+    let input = Input {
+        file: (!text.is_empty()).then(|| (path.to_owned(), text.to_owned())),
+        environment: variables.iter().copied().collect(),
+        has_overrides: true,
+        flags: flags
+            .iter()
+            .map(|(key, value)| (keys::Key::find(key).unwrap().name, (*value).to_owned()))
+            .collect(),
+        memory: None,
+    };
+    input.load().map_err(|error| error.to_string())
+}
+
+fn notices(loaded: &Loaded) -> String {
+    loaded
+        .notices
+        .iter()
+        .map(|notice| format!("{notice}\n"))
+        .collect()
 }

@@ -5,12 +5,7 @@ use std::time::Duration;
 use super::*;
 
 #[test]
-fn a_wildcard_address_needs_an_advertised_one() {
-    let text = error_text(DOCUMENTED);
-    assert!(
-        text.contains("cluster.advertised_client_addr is missing"),
-        "{text}"
-    );
+fn an_advertised_address_is_never_a_wildcard() {
     let wildcard = REQUIRED.replace("node-1:9093", "0.0.0.0:9093");
     let text = error_text(&format!("{DOCUMENTED}{wildcard}"));
     assert!(

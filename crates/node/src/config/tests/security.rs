@@ -86,10 +86,8 @@ fn quic_needs_certificates_and_a_port_of_its_own() {
     let quic = options(wide).unwrap().quic.unwrap();
     assert_eq!(quic.listen.to_string(), "0.0.0.0:7001");
     assert_eq!(quic.advertised.to_string(), "a:7101");
-    let text = options(&format!("{wide}, quic_addr: '0.0.0.0:7001'"))
-        .unwrap_err()
-        .to_string();
-    assert!(text.contains("cluster.advertised_quic_addr"), "{text}");
+    let quic = options(&format!("{wide}, quic_addr: '0.0.0.0:7001'"));
+    assert_eq!(quic.unwrap().quic.unwrap().advertised.to_string(), "a:7001");
     // Only the default QUIC address needs the next higher port.
     let last = "cluster_addr: '127.0.0.1:65535'";
     let text = options(last).unwrap_err().to_string();

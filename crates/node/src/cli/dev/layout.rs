@@ -1,0 +1,256 @@
+//! The directories, ports and configuration files of the nodes of `dev`.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cli::console::Console;
+use crate::cli::failure::Failure;
+use crate::config::keys::{KEYS, Key, Kind, SECRETS};
+use crate::config::{CONFIG_VARIABLE, Environment, Input};
+
+pub(super) const DEFAULT_PORT: u16 = 9092;
+pub(super) const MAX_NODES: i64 = 9;
+/// The distance between the ports of two nodes.
+const PORT_STEP: u16 = 100;
+/// The file that marks a directory as made by `dev`. A running `dev` locks it.
+const MARKER: &str = "dev.json";
+
+#[derive(Serialize, Deserialize)]
+struct Marker {
+    nodes: u16,
+}
+
+pub(super) struct Node {
+    pub(super) name: String,
+    directory: PathBuf,
+    pub(super) kafka: SocketAddr,
+    peers: SocketAddr,
+    pub(super) admin: SocketAddr,
+}
+
+impl Node {
+    pub(super) fn config(&self) -> PathBuf {
+        self.directory.join("node.yaml")
+    }
+
+    pub(super) fn log(&self) -> PathBuf {
+        self.directory.join("node.log")
+    }
+}
+
+pub(super) struct Layout {
+    pub(super) root: PathBuf,
+    pub(super) nodes: Vec<Node>,
+    count: u16,
+}
+
+/// The variables that must not reach the nodes: they describe one particular node, perhaps a
+/// production one, and could lead to its data or off loopback.
+pub(super) fn withheld_variables() -> impl Iterator<Item = String> {
+    let is_withheld = |key: &&Key| {
+        matches!(
+            key.kind,
+            Kind::Address | Kind::Addresses | Kind::Members | Kind::Path
+        ) || [
+            "node_id",
+            "mode",
+            "transport",
+            "quic_early_data",
+            "security.mode",
+        ]
+        .contains(&key.name)
+    };
+    let others = SECRETS
+        .iter()
+        .map(|secret| secret.variable)
+        .chain([CONFIG_VARIABLE]);
+    KEYS.iter()
+        .filter(is_withheld)
+        .map(Key::variable)
+        .chain(others.map(str::to_owned))
+}
+
+impl Layout {
+    /// Chooses the directories and ports. Changes nothing.
+    pub(super) fn plan(
+        nodes: Option<u16>,
+        root: Option<PathBuf>,
+        port: u16,
+    ) -> Result<Self, Failure> {
+        let environment = Environment::of_process();
+        let root = match root {
+            Some(root) => match root.to_str() {
+                Some(text) => environment
+                    .expand_home(text)
+                    .map_err(Failure::BadInput)?
+                    .into(),
+                None => root,
+            },
+            None => default_root(&environment, nodes.unwrap_or(1))?,
+        };
+        let root = std::path::absolute(&root)
+            .map_err(|e| Failure::BadInput(format!("--data-dir: {e}")))?;
+        let count = match (nodes, stored_count(&root)?) {
+            (Some(asked), Some(stored)) if asked != stored => {
+                return Err(Failure::BadInput(format!(
+                    "{} holds the data of --nodes {stored}, not of --nodes {asked}; choose another \
+                     --data-dir, or delete this one",
+                    root.display()
+                )));
+            }
+            (asked, stored) => asked.or(stored).unwrap_or(1),
+        };
+        if port.checked_add((count - 1) * PORT_STEP + 2).is_none() {
+            let reason = format!("--port {port}: the ports that follow it would exceed 65535");
+            return Err(Failure::BadInput(reason));
+        }
+        let node = |index: u16| {
+            let name = format!("node-{}", index + 1);
+            let address =
+                |offset| SocketAddr::from((Ipv4Addr::LOCALHOST, port + index * PORT_STEP + offset));
+            Node {
+                directory: root.join(&name),
+                name,
+                kafka: address(0),
+                peers: address(1),
+                admin: address(2),
+            }
+        };
+        let nodes = (0..count).map(node).collect();
+        Ok(Self { root, nodes, count })
+    }
+
+    fn yaml(&self, node: &Node) -> String {
+        let seeds: Vec<String> = self
+            .nodes
+            .iter()
+            .map(|node| node.peers.to_string())
+            .collect();
+        let peers = match self.count {
+            1 => "mode: standalone".to_owned(),
+            _ => format!("seeds: {seeds:?}\n  security: {{ mode: insecure_dev }}"),
+        };
+        format!(
+            "# `rivven-node dev` rewrites this file at every start.\n\
+             cluster:\n  node_id: {}\n  data_dir: data\n  client_addr: {}\n  cluster_addr: {}\n  \
+             admin_addr: {}\n  {peers}\n  \
+             topic_defaults: {{ replication_factor: {}, auto_create: true }}\n",
+            node.name,
+            node.kafka,
+            node.peers,
+            node.admin,
+            self.count.min(3),
+        )
+    }
+
+    /// Checks the variables that the nodes inherit.
+    pub(super) fn validate(&self, console: Console) -> Result<(), Failure> {
+        let refuse = |error: crate::config::ConfigError| Failure::BadInput(error.to_string());
+        let mut input = Input::of_process(None).map_err(refuse)?;
+        for variable in withheld_variables().filter(|name| input.environment.remove(name)) {
+            console.note(&format!("note: dev ignores {variable}"));
+        }
+        input.file = self
+            .nodes
+            .first()
+            .map(|node| (node.config(), self.yaml(node)));
+        let notices = input.load().map_err(refuse)?.notices;
+        notices
+            .iter()
+            .for_each(|notice| console.note(&notice.to_string()));
+        Ok(())
+    }
+
+    pub(super) fn check_ports(&self) -> Result<(), Failure> {
+        for node in &self.nodes {
+            let tcp = |address| TcpListener::bind(address).map(drop);
+            for (address, purpose, bound) in [
+                (node.kafka, "Kafka", tcp(node.kafka)),
+                (node.peers, "peer", tcp(node.peers)),
+                (node.peers, "peer", UdpSocket::bind(node.peers).map(drop)),
+                (node.admin, "admin", tcp(node.admin)),
+            ] {
+                bound.map_err(|error| {
+                    Failure::Failed(format!(
+                        "cannot listen on {address}, the {purpose} port of {}: {error}; stop the \
+                         program that uses it, or choose other ports with --port",
+                        node.name
+                    ))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the directories and files. Returns the lock on them.
+    pub(super) fn create(&self) -> Result<File, Failure> {
+        let root = self.root.display();
+        let failed = |error: io::Error| Failure::Failed(format!("cannot write to {root}: {error}"));
+        std::fs::create_dir_all(&self.root).map_err(failed)?;
+        let marker = File::options()
+            .create(true)
+            .append(true)
+            .open(self.root.join(MARKER));
+        let mut marker = marker.map_err(failed)?;
+        marker.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Failure::Failed(format!(
+                "another `rivven-node dev` uses {root}; stop it, or choose another --data-dir"
+            )),
+            TryLockError::Error(error) => failed(error),
+        })?;
+        if marker.metadata().map_err(failed)?.len() == 0 {
+            let text =
+                serde_json::to_vec(&Marker { nodes: self.count }).map_err(|e| failed(e.into()))?;
+            io::Write::write_all(&mut marker, &text).map_err(failed)?;
+            marker.sync_all().map_err(failed)?;
+        }
+        for node in &self.nodes {
+            std::fs::create_dir_all(&node.directory).map_err(failed)?;
+            std::fs::write(node.config(), self.yaml(node)).map_err(failed)?;
+        }
+        Ok(marker)
+    }
+}
+
+/// Each size of cluster has its own directory, so that `dev` and `dev --nodes 3` both just work.
+fn default_root(environment: &Environment, nodes: u16) -> Result<PathBuf, Failure> {
+    let home = || Some(Path::new(environment.get("HOME")?).join(".local/share"));
+    let base = environment
+        .get("XDG_DATA_HOME")
+        .map(PathBuf::from)
+        .or_else(home);
+    let base =
+        base.ok_or_else(|| Failure::BadInput("HOME is not set; give --data-dir".to_owned()))?;
+    Ok(base.join(format!("rivven/dev-{nodes}")))
+}
+
+/// The number of nodes whose data is in `root`.
+fn stored_count(root: &Path) -> Result<Option<u16>, Failure> {
+    let path = root.join(MARKER);
+    let refuse = |reason: String| Failure::BadInput(format!("{}: {reason}", path.display()));
+    let bytes = match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(|error| refuse(error.to_string()))?,
+    };
+    if bytes.is_empty() {
+        let mut names = (1..=MAX_NODES).map(|n| root.join(format!("node-{n}")));
+        return match names.find(|path| path.exists()) {
+            Some(found) => Err(Failure::BadInput(format!(
+                "{} was not made by `rivven-node dev`; choose another --data-dir",
+                found.display()
+            ))),
+            None => Ok(None),
+        };
+    }
+    let Marker { nodes } = serde_json::from_slice(&bytes).map_err(|e| refuse(e.to_string()))?;
+    if !(1..=MAX_NODES).contains(&i64::from(nodes)) {
+        return Err(refuse(format!(
+            "{nodes} nodes are not within 1..={MAX_NODES}"
+        )));
+    }
+    Ok(Some(nodes))
+}
