@@ -48,6 +48,7 @@ Start:
 
 Use and watch a running cluster:
   status           Say whether the cluster is healthy, or what is wrong and what to do
+  topic            Create, inspect and change topics; produce and consume
   group            List, describe, reset and delete consumer groups
   cluster          List the nodes, remove one, or move the controller
 
@@ -61,6 +62,7 @@ Move replicas and leaders:
   add-partitions   Add partitions to a topic
 
 Inspect and recover a stopped node:
+  backup           Back up, verify and restore its data directory
   log              Inspect and verify the partition logs
   raft             Inspect and verify the Raft store
   recover-quorum   Recover from the loss of a majority of the voters

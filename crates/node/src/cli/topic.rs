@@ -1,1 +1,55 @@
-//! `rivven-node topic`.
+//! `rivven-node topic`: manages topics, and writes and reads records, over the Kafka protocol.
+
+mod batch;
+mod change;
+mod cluster;
+mod codecs;
+mod configs;
+mod consume;
+mod describe;
+mod input;
+mod output;
+mod produce;
+mod record;
+
+use super::console::Console;
+use super::failure::Failure;
+
+/// Create, inspect and change topics, and produce and consume records
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  rivven-node topic create orders --partitions 3 --set retention.ms=7d
+  rivven-node topic list
+  rivven-node topic describe orders
+  rivven-node topic alter orders --set segment.bytes=1GiB --unset retention.ms
+  rivven-node topic delete orders --yes
+  rivven-node topic produce orders --key-separator :
+  rivven-node topic consume orders --until-end")]
+pub(super) struct TopicArgs {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    Create(change::CreateArgs),
+    #[command(visible_alias = "ls")]
+    List(describe::ListArgs),
+    Describe(describe::DescribeArgs),
+    Alter(change::AlterArgs),
+    Delete(change::DeleteArgs),
+    Produce(produce::ProduceArgs),
+    Consume(consume::ConsumeArgs),
+}
+
+pub(super) fn run(args: TopicArgs, console: Console) -> Result<(), Failure> {
+    match args.action {
+        Action::Create(args) => change::create(&args, console),
+        Action::List(args) => describe::list(&args, console),
+        Action::Describe(args) => describe::describe(&args, console),
+        Action::Alter(args) => change::alter(&args, console),
+        Action::Delete(args) => change::delete(&args, console),
+        Action::Produce(args) => produce::run(args, console),
+        Action::Consume(args) => consume::run(&args, console),
+    }
+}

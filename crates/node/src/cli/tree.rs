@@ -5,7 +5,7 @@ use clap_complete::Shell;
 
 use super::console::Console;
 use super::failure::Failure;
-use super::{HELP, cluster, config, dev, group, placement, raft, recover, status};
+use super::{HELP, backup, cluster, config, dev, group, placement, raft, recover, status, topic};
 use crate::{certs, logs};
 
 /// The name of the program.
@@ -29,6 +29,8 @@ pub(super) enum Command {
     Dev(dev::DevArgs),
     Config(config::ConfigArgs),
     Status(status::StatusArgs),
+    #[command(arg_required_else_help = false)]
+    Topic(topic::TopicArgs),
     /// List the nodes, remove one, or move the controller
     #[command(subcommand, override_help = cluster::HELP, arg_required_else_help = false)]
     Cluster(cluster::ClusterArgs),
@@ -38,6 +40,8 @@ pub(super) enum Command {
     #[command(flatten)]
     Placement(placement::PlacementArgs),
     Certs(certs::CertsArgs),
+    #[command(arg_required_else_help = false)]
+    Backup(backup::BackupArgs),
     /// Inspect and verify the partition logs of a stopped node
     #[command(subcommand, arg_required_else_help = false)]
     Log(logs::LogArgs),
@@ -67,6 +71,8 @@ impl Cli {
             Command::Dev(args) => dev::run(args, console),
             Command::Config(args) => config::run(args, console),
             Command::Status(args) => status::run(args, console),
+            Command::Topic(args) => topic::run(args, console),
+            Command::Backup(args) => backup::run(args, console),
             Command::Cluster(args) => cluster::execute(&args, console),
             Command::Group(args) => group::execute(args, console),
             Command::Placement(args) => placement::execute(&args, console),
