@@ -44,11 +44,23 @@ fn json_of(admin: SocketAddr, line: &str) -> Value {
     serde_json::from_str(&response.body).unwrap()
 }
 
-#[tokio::test]
-async fn the_admin_port_speaks_http_and_refuses_doubtful_changes() {
+/// A running cluster of one node.
+pub(crate) async fn standalone() -> ProcessCluster {
     let mut options = ClusterOptions::with_long_timeouts();
     options.nodes = 1;
-    let cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let mut cluster = ProcessCluster::prepare(options).await.unwrap();
+    let yaml = cluster.yaml(cluster.node(0));
+    let (yaml, _) = yaml.split_once("  initial_members:").unwrap();
+    let yaml = format!("{yaml}  mode: standalone\n");
+    cluster.node(0).configure(&yaml).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(LIMIT).await.unwrap();
+    cluster
+}
+
+#[tokio::test]
+async fn the_admin_port_speaks_http_and_refuses_doubtful_changes() {
+    let cluster = standalone().await;
     let client = KafkaClient::new(cluster.bootstrap());
     client.create_topic("t", 2, 1, 1, LIMIT).await.unwrap();
     let admin = cluster.node(0).ports.admin;

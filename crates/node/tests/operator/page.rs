@@ -8,8 +8,9 @@ mod tools;
 use std::time::Duration;
 
 use rivven_harness::kafka::KafkaClient;
-use rivven_harness::process::{ClusterOptions, ProcessCluster};
 use serde_json::json;
+
+use crate::admin_http::standalone;
 
 pub(crate) use browser::Browser;
 pub(crate) use tools::has_tool;
@@ -27,9 +28,7 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     let Some(browser) = Browser::start() else {
         return;
     };
-    let mut options = ClusterOptions::with_long_timeouts();
-    options.nodes = 1;
-    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let mut cluster = standalone().await;
     let client = KafkaClient::new(cluster.bootstrap());
     let admin = cluster.node(0).ports.admin;
     let empty = ["Healthy", "leader", "No topics yet", "No consumer groups"];
@@ -73,7 +72,6 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
 
     browser.open(&format!("http://{admin}/#/partitions?topic=gone"));
     browser.wait_for_text(&["there is no topic \"gone\""]);
-    let script = json!({"source": include_str!("page/made_up.js")});
     cluster.kill(0).unwrap();
     let text = browser.wait_for_text(&["node-1 is not answering"]);
     assert!(!text.contains("Healthy"), "{text}");
@@ -81,6 +79,7 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     browser.wait_for_text(&["Seen from node-1"]);
     browser.console_errors();
 
+    let script = json!({"source": include_str!("page/made_up.js")});
     browser.devtools("Page.addScriptToEvaluateOnNewDocument", &script);
     browser.page_with(
         admin,
