@@ -37,13 +37,15 @@ pub(super) async fn readiness(State(admin): State<Admin>) -> (StatusCode, String
     }
 }
 
-/// Why this node's metadata may be out of date. The coordinator decides, because the monitor's view
-/// can be one refresh old.
+/// Why this node's metadata may be out of date.
+///
+/// The monitor notices a lost quorum first. Its view can be one refresh old, so the coordinator
+/// decides when the view of a starting node becomes current.
 pub(super) fn staleness(admin: &Admin) -> Option<Staleness> {
-    if admin.coordinator.health().has_controller {
-        return None;
-    }
     let known = admin.monitor.snapshot().overview().stale.clone();
+    if admin.coordinator.health().has_controller {
+        return known.filter(|stale| stale.since_ms.is_some());
+    }
     Some(known.unwrap_or_else(|| Staleness {
         reason: "it has no contact with a quorum".to_owned(),
         since_ms: None,
@@ -82,12 +84,14 @@ pub(super) async fn status(State(admin): State<Admin>) -> Reply {
         let state = coordinator.cluster_state();
         let local = coordinator.session().local;
         let levels = local.map(|local| state.levels_of(local.id));
+        let stale = staleness(&admin);
         json(&Status {
             node: coordinator.config().node.name.to_string(),
             broker: local.map(|local| local.id),
             node_epoch: local.map(|local| local.node_epoch),
             cluster: state.cluster_id().map(|id| id.to_string()),
             health: match health.state {
+                _ if stale.is_some() => Verdict::Unhealthy,
                 HealthState::Healthy => Verdict::Healthy,
                 HealthState::Degraded => Verdict::Degraded,
                 HealthState::Unhealthy => Verdict::Unhealthy,
@@ -106,7 +110,7 @@ pub(super) async fn status(State(admin): State<Admin>) -> Reply {
             fenced: !health.is_active,
             metadata_level: state.level(),
             levels: levels.map(|levels| [levels.min, levels.max]),
-            stale: staleness(&admin),
+            stale,
         })
     })
     .await
