@@ -80,11 +80,11 @@ pub(crate) async fn report_suppressed_lines() {
 
 fn report(lines: &Suppressed) {
     let (suppressed, source) = (lines.count, lines.target);
-    let (line, subjects) = (lines.message.as_str(), lines.subjects.as_str());
+    let (last, subjects) = (lines.last.as_str(), lines.subjects.as_str());
     // At the level of the lines, so that a filter that shows them also shows their count.
     match lines.level {
-        Level::ERROR => tracing::error!(suppressed, source, line, subjects, "{SUPPRESSED}"),
-        Level::WARN => tracing::warn!(suppressed, source, line, subjects, "{SUPPRESSED}"),
-        _ => tracing::info!(suppressed, source, line, subjects, "{SUPPRESSED}"),
+        Level::ERROR => tracing::error!(suppressed, source, last, subjects, "{SUPPRESSED}"),
+        Level::WARN => tracing::warn!(suppressed, source, last, subjects, "{SUPPRESSED}"),
+        _ => tracing::info!(suppressed, source, last, subjects, "{SUPPRESSED}"),
     }
 }

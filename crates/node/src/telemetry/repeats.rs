@@ -29,9 +29,10 @@ const MESSAGE_SUBJECT_BYTES: usize = 64;
 const REPORTED_SUBJECTS: usize = 3;
 
 /// The fields that say what a line is about.
-const SUBJECT_FIELDS: [&str; 17] = [
+const SUBJECT_FIELDS: [&str; 19] = [
     "address",
     "broker",
+    "command",
     "dir",
     "file",
     "group",
@@ -46,6 +47,7 @@ const SUBJECT_FIELDS: [&str; 17] = [
     "raft_group",
     "reason",
     "state",
+    "step",
     "topic",
 ];
 
@@ -68,8 +70,8 @@ pub(super) struct Suppressed {
     pub(super) level: Level,
     pub(super) target: &'static str,
     pub(super) count: u64,
-    /// The message of the last of them.
-    pub(super) message: String,
+    /// The message and subject of the last of them.
+    pub(super) last: String,
     /// The most frequent subjects, with their numbers of lines.
     pub(super) subjects: String,
 }
@@ -136,9 +138,11 @@ impl<S: Subscriber> Layer<S> for Repeats {
         }
         let mut line = Line::default();
         event.record(&mut line);
-        if line.subject.is_empty() {
-            line.subject = cut(line.message.clone(), MESSAGE_SUBJECT_BYTES);
-        }
+        let subject = if line.subject.is_empty() {
+            cut(line.message.clone(), MESSAGE_SUBJECT_BYTES)
+        } else {
+            cut(line.subject.clone(), MAX_TEXT_BYTES)
+        };
         let mut windows = self.windows();
         let window = windows.entry(metadata.callsite());
         let window = window.or_insert_with(|| Window {
@@ -149,15 +153,16 @@ impl<S: Subscriber> Layer<S> for Repeats {
                 level: *metadata.level(),
                 target: metadata.target(),
                 count: 0,
-                message: String::new(),
+                last: String::new(),
                 subjects: String::new(),
             },
         });
-        if window.admit(cut(line.subject, MAX_TEXT_BYTES)) {
+        if window.admit(subject) {
             return true;
         }
         window.suppressed.count += 1;
-        window.suppressed.message = cut(line.message, MAX_TEXT_BYTES);
+        let last = format!("{} {}", line.message, line.subject);
+        window.suppressed.last = cut(last.trim_end().to_owned(), MAX_TEXT_BYTES);
         metrics::counter!("rivven_log_suppressed_lines_total").increment(1);
         false
     }
@@ -236,7 +241,10 @@ mod tests {
         let [report] = &repeats.take_all()[..] else {
             panic!("one call site has lost lines");
         };
-        assert_eq!((report.count, &*report.message), (1395, "cannot connect"));
+        assert_eq!(
+            (report.count, &*report.last),
+            (1395, "cannot connect peer=a")
+        );
         assert!(report.subjects.starts_with("peer=a (1400 lines)"));
         assert_eq!(logged(&repeats, || unreachable("a", 0)), ["peer=a"]);
     }
