@@ -129,7 +129,7 @@ pub struct PeerReport {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ClusterReport {
-    /// Whether a quorum confirmed that this node's metadata is current.
+    /// Whether this node is in contact with a quorum, so that its metadata is current.
     pub is_current: bool,
     /// Why this node is not in a cluster yet. `None` once it is.
     pub joining: Option<Vec<String>>,

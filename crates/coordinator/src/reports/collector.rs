@@ -87,7 +87,7 @@ impl ReportCollector {
             let confirmed = timeout(deadline, self.node.catch_up_metadata());
             joining.is_none() && confirmed.await == Ok(true)
         };
-        let (outcomes, is_current) = tokio::join!(join_all(asks), confirm);
+        let (outcomes, is_confirmed) = tokio::join!(join_all(asks), confirm);
 
         let (mut nodes, mut sent) = (Vec::new(), Vec::new());
         for (Target { name, address, .. }, outcome) in targets.into_iter().zip(outcomes) {
@@ -111,13 +111,24 @@ impl ReportCollector {
         let new_records = merged.await.unwrap_or_default();
         let known = lock(&self.known);
         ClusterReport {
-            is_current,
+            is_current: is_confirmed || self.is_in_session_with_majority(&nodes),
             joining,
             nodes,
             logs: Arc::clone(&known.logs),
             new_records,
             groups: Arc::clone(&known.groups),
         }
+    }
+
+    /// A read barrier fails whenever a voter is slow for one Raft heartbeat. An active session and
+    /// responses from a majority show contact with a quorum as well.
+    fn is_in_session_with_majority(&self, nodes: &[PeerReport]) -> bool {
+        let voters = self.node.raft_status().voters;
+        let responded = nodes.iter().filter(|node| {
+            matches!(node.outcome, Ok(_) | Err(RpcError::UnknownKind { .. }))
+                && voters.iter().any(|v| Some(&v.name) == node.name.as_ref())
+        });
+        self.node.session().is_active() && responded.count() > voters.len() / 2
     }
 
     fn targets(&self, is_joining: bool) -> Vec<Target> {
