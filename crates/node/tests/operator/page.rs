@@ -148,6 +148,9 @@ fn ten_thousand_partitions_are_paged(browser: &Browser) {
     browser.wait_for_text(&["9,951–10,000 of 10,000", "big-9999"]);
     assert_eq!(browser.eval(ROWS), 50);
     assert_eq!(browser.eval(FOCUSED), "Last");
+    let is_warned =
+        "scrollY > 0 && document.getElementById('verdict').getBoundingClientRect().top >= 0";
+    assert_eq!(browser.eval(is_warned), true);
 }
 
 fn every_view_fits_a_phone(browser: &Browser) {

@@ -80,7 +80,7 @@ function render() {
   show(element("pause"), [isPaused ? "Resume" : "Pause"]);
 
   const isOld = !isAnswering || !!known?.overview.stale || (!!known && known.at - known.since > MAX_AGE_MS);
-  element("view").classList.toggle("old", isOld);
+  element("main").classList.toggle("old", isOld);
   const waiting = empty(isAnswering ? "Loading." : "This view needs a response from the node.");
   show(element("view"), known && draw ? draw(known.overview, route) : [waiting]);
 }

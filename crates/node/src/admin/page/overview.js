@@ -56,9 +56,7 @@ function nodeState({ state, draining }) {
 /** @param {ClusterNode} node */
 function disk({ disk_free_bytes: free, disk_total_bytes: total }) {
   if (free === null || !total) return UNKNOWN;
-  const used = 1 - free / total;
-  const label = `${count(100 * used)}% of ${bytes(total)} used`;
-  return [`${bytes(free)} `, h("meter", { value: used.toFixed(2), title: label, "aria-label": label })];
+  return [`${bytes(free)} `, h("small", {}, `(${count((100 * free) / total)}%)`)];
 }
 
 /** @type {Layout<ClusterNode>} */
@@ -196,9 +194,10 @@ export async function overview() {
     findings(overview),
     totals(overview),
     card("Nodes", null, overview.nodes.length ? table(NODES, overview.nodes) : empty("This node knows no members yet.")),
+    overview.moves.count > 0 && moves(overview),
     h("div", { class: "plots" }, PLOTS.map((plot) => figure(plot, samples))),
     top(TOPICS, topics, "topics", noTopics),
     top(GROUPS, groups, "groups", noGroups),
-    moves(overview),
+    overview.moves.count === 0 && moves(overview),
   ];
 }
