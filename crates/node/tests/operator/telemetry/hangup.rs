@@ -48,6 +48,10 @@ fn install(from: &Path, to: &Path) {
 /// Sends SIGHUP to the first node, and waits until it has logged all of `texts`.
 async fn hang_up(cluster: &mut ProcessCluster, texts: &[&str]) {
     let from = cluster.node(0).log().len();
+    hang_up_and_read_from(cluster, from, texts).await;
+}
+
+async fn hang_up_and_read_from(cluster: &mut ProcessCluster, from: usize, texts: &[&str]) {
     let pid = i32::try_from(cluster.node(0).pid().unwrap()).unwrap();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
     let logged = cluster.until("the node logs the reload", LIMIT, async |cluster| {
@@ -108,12 +112,17 @@ async fn sighup_loads_new_certificates_and_secrets_and_keeps_the_old_ones_if_the
     // The second node trusts only the new CA, so the cluster forms only if the first node has
     // loaded its new certificate and kept it.
     cluster.spawn(1).unwrap();
-    let ready = cluster.wait_ready(LIMIT).await;
-    pass(&cluster, ready);
+    let formed = cluster.until("the cluster has formed", LIMIT, async |cluster| {
+        let controller = cluster.node(1).status().await?.controller;
+        controller.ok_or_else(|| Failure::new("no controller"))
+    });
+    let formed = formed.await;
+    pass(&cluster, formed);
     let text = scrape(&cluster).await.remove(0).text.unwrap();
     assert!(values(&text, "rivven_tls_reloads_total{outcome=\"ok\"}").eq([2.0]));
     assert!(values(&text, "rivven_tls_reloads_total{outcome=\"failed\"}").eq([1.0]));
 
     std::fs::rename(next.join("gossip.secret"), live.join("gossip.secret")).unwrap();
-    hang_up(&mut cluster, &["replaced the secrets"]).await;
+    // Read the whole log, because the periodic check may be faster than the signal.
+    hang_up_and_read_from(&mut cluster, 0, &["replaced the secrets"]).await;
 }
