@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// The pause after a check that passed, and after one that failed.
+/// The pause after a check that passed, and after one that failed or could not tell.
 const PASSED_PAUSE: Duration = Duration::from_secs(60);
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
 /// How often a starting node checks whether its Kafka port is open.
@@ -41,6 +41,7 @@ pub(super) async fn keep_checking(
 ) {
     let advertised = &node.config().node.client_addr;
     loop {
+        let mut pause = PASSED_PAUSE;
         let found = match resolve(advertised).await {
             Ok(targets) if targets.iter().any(|target| is_own(*target, listen)) => None,
             _ if !is_serving(node, listen).await => {
@@ -48,12 +49,17 @@ pub(super) async fn keep_checking(
                 continue;
             }
             Ok(targets) => match timeout(CHECK_TIMEOUT, visit(node, &targets)).await {
-                Ok(outcome) => outcome.err(),
+                Ok(Ok(true)) => None,
+                Ok(Ok(false)) => {
+                    pause = FAILED_PAUSE;
+                    None
+                }
+                Ok(Err(reason)) => Some(reason),
                 Err(_) => Some(format!("nothing responds there within {CHECK_TIMEOUT:?}")),
             },
             Err(reason) => Some(reason),
         };
-        let pause = found.as_ref().map_or(PASSED_PAUSE, |_| FAILED_PAUSE);
+        let pause = found.as_ref().map_or(pause, |_| FAILED_PAUSE);
         drop(fault.send_replace(found.map(|why| format!("{why}; the node listens on {listen}"))));
         sleep(pause).await;
     }
@@ -85,8 +91,9 @@ async fn is_serving(node: &ClusterCoordinator, listen: SocketAddr) -> bool {
     node.session().is_active() && matches!(connect.await, Ok(Ok(_)))
 }
 
-/// Connects as a client would, and finds out who responds.
-async fn visit(node: &ClusterCoordinator, targets: &[SocketAddr]) -> Result<(), String> {
+/// Connects as a client would, and finds out who responds. Returns false if that is a node of this
+/// cluster, but there is no telling which.
+async fn visit(node: &ClusterCoordinator, targets: &[SocketAddr]) -> Result<bool, String> {
     let stream = TcpStream::connect(targets).await;
     let mut stream = stream.map_err(|error| format!("connecting fails ({})", error.kind()))?;
     let request = MetadataRequest::default().with_topics(Some(Vec::new()));
@@ -95,10 +102,10 @@ async fn visit(node: &ClusterCoordinator, targets: &[SocketAddr]) -> Result<(), 
     if metadata.ok_or(NOT_KAFKA)?.cluster_id.as_deref() != cluster.as_deref() {
         return Err("a broker of another cluster responds there".to_owned());
     }
-    if leads_elsewhere(node, &mut stream).await == Some(true) {
-        return Err("another node of this cluster responds there".to_owned());
+    match leads_elsewhere(node, &mut stream).await {
+        Some(true) => Err("another node of this cluster responds there".to_owned()),
+        known => Ok(known.is_some()),
     }
-    Ok(())
 }
 
 /// Whether the broker behind `stream` denies leading a partition that this node leads. No Kafka
