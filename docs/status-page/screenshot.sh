@@ -31,5 +31,6 @@ flags=(--headless --disable-gpu --disable-quic --no-first-run --disable-backgrou
   "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*")
 # Chromium does not start as root with its sandbox.
 [ "$(id -u)" != 0 ] || flags+=(--no-sandbox)
-chromium "${flags[@]}" --window-size=1200,1040 --virtual-time-budget=1500 \
+# With a low priority, the start of the browser does not stall the nodes on a small machine.
+nice -n 15 chromium "${flags[@]}" --window-size=1200,1040 --virtual-time-budget=1500 \
   --screenshot="$picture" "$(jq -r .page <<<"$cluster")" 2>/dev/null
