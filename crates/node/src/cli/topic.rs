@@ -12,6 +12,8 @@ mod output;
 mod produce;
 mod record;
 
+use std::path::PathBuf;
+
 use super::console::Console;
 use super::failure::Failure;
 
@@ -32,14 +34,27 @@ pub(super) struct TopicArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
+    #[command(mut_arg("config", |arg| arg.value_parser(node_file)))]
     Create(change::CreateArgs),
     #[command(visible_alias = "ls")]
     List(describe::ListArgs),
     Describe(describe::DescribeArgs),
+    #[command(mut_arg("config", |arg| arg.value_parser(node_file)))]
     Alter(change::AlterArgs),
     Delete(change::DeleteArgs),
     Produce(produce::ProduceArgs),
     Consume(consume::ConsumeArgs),
+}
+
+/// Parses `--config`. Kafka's tools take a topic config there, which must not be dropped silently.
+fn node_file(text: &str) -> Result<PathBuf, String> {
+    let path = PathBuf::from(text);
+    if text.contains('=') && !path.exists() {
+        return Err(format!(
+            "it names a node's file; for a topic config, use --set {text}"
+        ));
+    }
+    Ok(path)
 }
 
 pub(super) fn run(args: TopicArgs, console: Console) -> Result<(), Failure> {

@@ -162,7 +162,7 @@ pub(super) fn create(args: &CreateArgs, console: Console) -> Result<(), Failure>
     let keys: Vec<&String> = args.set.iter().map(|setting| &setting.key).collect();
     configs::check_distinct("the topic", args.topics.iter())?;
     configs::check_distinct("the config", keys.iter().copied())?;
-    let mut client = cluster::connect(&args.kafka)?;
+    let mut client = args.kafka.client()?;
     let checked = send_create(&mut client, args, true)?.into_iter();
     let checked = checked.collect::<Result<Vec<_>, _>>();
     let mut topics = checked.map_err(|refusal| refusal.of_validation(&mut client, &keys))?;
@@ -238,7 +238,7 @@ pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
     let keys = args.set.iter().map(|setting| &setting.key);
     let keys: Vec<&String> = keys.chain(&args.unset).collect();
     configs::check_distinct("the config", keys.iter().copied())?;
-    let mut client = cluster::connect(&args.kafka)?;
+    let mut client = args.kafka.client()?;
     let (name, before) = (&args.topic, Route::open(&mut client, &args.topic)?);
     let before = before.partition_count();
     let total = args.partitions.unwrap_or(before);
@@ -331,7 +331,7 @@ fn send_partitions(
 
 pub(super) fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure> {
     configs::check_distinct("the topic", args.topics.iter())?;
-    let mut client = cluster::connect(&args.kafka)?;
+    let mut client = args.kafka.client()?;
     let metadata = if args.if_exists {
         client.metadata(&args.topics)?
     } else {
@@ -343,7 +343,7 @@ pub(super) fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure>
     if !args.yes && !topics.is_empty() {
         confirm(&topics, console)?;
         // The connection may have been closed while the question was open.
-        client = cluster::connect(&args.kafka)?;
+        client = args.kafka.client()?;
     }
     // By id, so that a topic that was recreated meanwhile stays.
     let by_id = |topic: &&MetadataResponseTopic| {

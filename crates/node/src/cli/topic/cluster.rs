@@ -12,7 +12,7 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_cluster::types::{Address, TopicName};
 
 use crate::cli::failure::Failure;
-use crate::cli::kafka_client::{self, Client, KafkaArgs, text};
+use crate::cli::kafka_client::{self, Client, text};
 
 const METADATA_VERSION: i16 = 12;
 const LIST_OFFSETS_VERSION: i16 = 6;
@@ -33,16 +33,6 @@ pub(super) const NO_LEADER: &str = "it has no leader";
 pub(super) fn topic_name(name: &str) -> Result<String, String> {
     let checked = TopicName::new(name).map_err(|error| error.to_string());
     checked.map(|_| name.to_owned())
-}
-
-pub(super) fn connect(args: &KafkaArgs) -> Result<Client, Failure> {
-    let file = args.config.as_ref().filter(|path| !path.exists());
-    match file.and_then(|path| path.to_str()) {
-        Some(pair) if pair.contains('=') => Err(Failure::BadInput(format!(
-            "--config names a node's file; for a topic config, use --set {pair}"
-        ))),
-        _ => args.client(),
-    }
 }
 
 pub(super) fn pause() {

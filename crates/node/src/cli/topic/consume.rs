@@ -199,7 +199,7 @@ pub(super) fn run(args: &ConsumeArgs, console: Console) -> Result<(), Failure> {
             escapes: io::stdout().is_terminal(),
         },
     };
-    let mut client = cluster::connect(&args.kafka)?;
+    let mut client = args.kafka.client()?;
     let mut consumer = Consumer {
         args,
         console,

@@ -92,7 +92,7 @@ fn summarize(topic: &MetadataResponseTopic) -> Listed<'_> {
 }
 
 pub(super) fn list(args: &ListArgs, console: Console) -> Result<(), Failure> {
-    let metadata = cluster::all_topics(&mut cluster::connect(&args.kafka)?)?;
+    let metadata = cluster::all_topics(&mut args.kafka.client()?)?;
     let mut topics: Vec<Listed<'_>> = metadata.topics.iter().map(summarize).collect();
     topics.retain(|topic| topic.name.contains(args.filter.as_deref().unwrap_or("")));
     topics.sort_by_key(|topic| topic.name);
@@ -119,7 +119,7 @@ pub(super) fn list(args: &ListArgs, console: Console) -> Result<(), Failure> {
 }
 
 pub(super) fn describe(args: &DescribeArgs, console: Console) -> Result<(), Failure> {
-    let mut client = cluster::connect(&args.kafka)?;
+    let mut client = args.kafka.client()?;
     let mut route = Route::open(&mut client, &args.topic)?;
     let partitions = partitions(&mut client, &mut route)?;
     let brokers = route.brokers.iter();

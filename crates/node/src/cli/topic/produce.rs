@@ -159,7 +159,7 @@ fn producer_id(client: &mut Client, timeout: Duration) -> Result<(i64, i16), Fai
 
 impl Producer {
     fn connect(args: &ProduceArgs) -> Result<Self, Failure> {
-        let mut client = cluster::connect(&args.kafka)?;
+        let mut client = args.kafka.client()?;
         let route = Route::open(&mut client, &args.topic)?;
         let count = route.partition_count();
         let checked = cluster::check_partition(&args.topic, count, args.partition.unwrap_or(0));
