@@ -1,1 +1,176 @@
-//! Backup and restore.
+//! The procedures of docs/disaster-recovery.md for backing up and restoring a whole cluster.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use rivven_harness::kafka::KafkaClient;
+use rivven_harness::process::{ClusterOptions, Ports, ProcessCluster};
+
+use crate::topics::{LIMIT, NODE, Topics, assert_fails, run, success};
+
+fn backup(action: &str, backup: &Path, (flag, place): (&str, &Path)) -> Output {
+    let mut command = Command::new(NODE);
+    command.args(["backup", action]).arg(backup);
+    run(command.arg(flag).arg(place), b"")
+}
+
+fn verify(backups: &[PathBuf]) -> Output {
+    run(
+        Command::new(NODE).args(["backup", "verify"]).args(backups),
+        b"",
+    )
+}
+
+fn lines(prefix: &str) -> String {
+    (0..30)
+        .map(|key| format!("{key}:{prefix}-{key}\n"))
+        .collect()
+}
+
+#[tokio::test]
+async fn a_cluster_is_restored_at_new_addresses_from_a_rolling_backup() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let (topics, kafka) = (Topics::of(&cluster), KafkaClient::new(cluster.bootstrap()));
+    let store = tempfile::tempdir().unwrap();
+    let backups = ["1", "2", "3"].map(|name| store.path().join(name));
+    topics.text("create orders -p 3 --set retention.ms=30d");
+    topics.text("create single -p 3 -r 1");
+    topics.feed("produce single -K :", &lines("single"));
+    let running = backup(
+        "create",
+        &backups[0],
+        ("--config", &cluster.node(0).config_path()),
+    );
+    assert_fails(&running, 2, "in use");
+    assert!(!backups[0].exists());
+
+    // The cluster takes writes before each node's turn, so the three backups differ.
+    let mut expected = (Vec::new(), topics.records("single"));
+    for (index, place) in backups.iter().enumerate() {
+        topics.feed("produce orders -K :", &lines(&format!("round-{index}")));
+        let offset = i64::try_from(index).unwrap() + 1;
+        let committed = kafka.commit_offset("billing", ("orders", 0), offset, LIMIT);
+        committed.await.unwrap();
+        expected.0 = topics.records("orders");
+        cluster.stop(index, LIMIT).await.unwrap();
+        success(backup(
+            "create",
+            place,
+            ("--config", &cluster.node(index).config_path()),
+        ));
+        cluster.spawn(index).unwrap();
+        cluster.wait_in_sync(LIMIT).await.unwrap();
+    }
+    assert_eq!((expected.0.len(), expected.1.len()), (90, 30));
+    topics.feed("produce orders", "after the backup\n");
+    assert!(success(verify(&backups)).contains("Every node"));
+    assert_fails(&verify(&backups[..2]), 3, "no intact backup of node-3");
+
+    for index in 0..3 {
+        cluster.kill(index).unwrap();
+    }
+    refuse_what_would_lose_data(&cluster, &backups);
+    let moves = [0, 1, 2].map(|index| (index, Ports::free().unwrap()));
+    cluster.move_nodes(&moves).unwrap();
+    for (index, place) in backups.iter().enumerate() {
+        cluster.wipe(index).unwrap();
+        success(backup(
+            "restore",
+            place,
+            ("--config", &cluster.node(index).config_path()),
+        ));
+        cluster.spawn(index).unwrap();
+    }
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+
+    let (topics, kafka) = (Topics::of(&cluster), KafkaClient::new(cluster.bootstrap()));
+    assert_eq!(
+        (topics.records("orders"), topics.records("single")),
+        expected
+    );
+    topics
+        .expect_config("orders", "retention.ms", "2592000000")
+        .await;
+    let offsets = kafka.committed_offsets("billing", LIMIT).await.unwrap();
+    assert_eq!(offsets["orders-0"].0, 3);
+    topics.text("create later -p 1");
+    for (topic, count) in [("orders", 120), ("single", 60), ("later", 30)] {
+        topics.feed(&format!("produce {topic} -K :"), &lines("restored"));
+        assert_eq!(topics.records(topic).len(), count);
+    }
+    cluster.check_no_panic().unwrap();
+}
+
+/// Tries the commands on the stopped cluster, in directories of its own.
+fn refuse_what_would_lose_data(cluster: &ProcessCluster, backups: &[PathBuf]) {
+    let scratch = tempfile::tempdir().unwrap();
+    let (copy, volume) = (scratch.path().join("copy"), scratch.path().join("volume"));
+    let (data_dir, config) = (cluster.node(0).data_dir(), cluster.node(0).config_path());
+    let (node, into_volume) = (("--config", &*config), ("--data-dir", &*volume));
+    assert_fails(&backup("restore", &backups[0], node), 2, "not empty");
+    assert_fails(&backup("restore", &backups[1], node), 2, "backup of node-2");
+    assert_fails(&backup("create", &backups[0], node), 2, "not empty");
+    assert_fails(
+        &backup("create", &data_dir.join("inner"), node),
+        2,
+        "inside",
+    );
+    assert_fails(&backup("create", &copy, into_volume), 2, "not a node's");
+
+    // The directory of a killed node is what a file system snapshot holds.
+    let boots = data_dir.join("BOOTS");
+    fs::set_permissions(&boots, fs::Permissions::from_mode(0o640)).unwrap();
+    success(backup("create", &copy, node));
+    success(verify(std::slice::from_ref(&copy)));
+    // A transfer loses the time and the mode of a file.
+    let copied = copy.join("data/BOOTS");
+    let mut bytes = fs::read(&copied).unwrap();
+    fs::remove_file(&copied).unwrap();
+    fs::write(&copied, &bytes).unwrap();
+    fs::create_dir_all(volume.join("lost+found")).unwrap();
+    interrupt_a_restore(&copy, &volume);
+    let mut start = Command::new(NODE);
+    start
+        .arg("--config")
+        .arg(&config)
+        .arg("--data-dir")
+        .arg(&volume);
+    assert_fails(&run(&mut start, b""), 1, "IDENTITY");
+    success(backup("restore", &copy, into_volume));
+    let kept = |path: &Path| fs::metadata(path).map(|m| (m.permissions(), m.modified().unwrap()));
+    assert_eq!(kept(&volume.join("BOOTS")).unwrap(), kept(&boots).unwrap());
+
+    let other = scratch.path().join("other");
+    bytes[0] ^= 1;
+    fs::write(&copied, &bytes).unwrap();
+    assert_fails(
+        &verify(std::slice::from_ref(&copy)),
+        3,
+        "BOOTS does not match",
+    );
+    assert_fails(
+        &backup("restore", &copy, ("--data-dir", &other)),
+        2,
+        "BOOTS",
+    );
+    fs::remove_file(copy.join("MANIFEST.json")).unwrap();
+    assert_fails(&verify(std::slice::from_ref(&copy)), 3, "did not finish");
+    assert_fails(
+        &backup("restore", &copy, ("--data-dir", &other)),
+        2,
+        "did not finish",
+    );
+    assert!(!other.exists());
+}
+
+/// A limit on the size of files ends the process with SIGXFSZ in the middle of the copy.
+fn interrupt_a_restore(backup: &Path, data_dir: &Path) {
+    let mut command = Command::new("sh");
+    let script = r#"ulimit -c 0; ulimit -f 16; exec "$0" backup restore "$1" --data-dir "$2""#;
+    command.args(["-c", script, NODE]).arg(backup).arg(data_dir);
+    assert_eq!(run(&mut command, b"").status.code(), None);
+    assert!(data_dir.join("BOOTS").exists());
+}
