@@ -2,6 +2,7 @@
 
 mod configs;
 mod snapshots;
+pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use crate::broker::{
 };
 
 use snapshots::Snapshots;
+use traffic::Traffic;
 
 /// The deadline for allocating a producer id.
 const PRODUCER_ID_DEADLINE: Duration = Duration::from_secs(5);
@@ -44,6 +46,7 @@ const MIN_ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct CoordinatorBroker {
     coordinator: ClusterCoordinator,
     snapshots: Snapshots,
+    traffic: Option<Traffic>,
 }
 
 impl CoordinatorBroker {
@@ -53,7 +56,15 @@ impl CoordinatorBroker {
         Self {
             coordinator,
             snapshots,
+            traffic: None,
         }
+    }
+
+    /// Counts produces and fetches in `traffic`.
+    #[must_use]
+    pub fn with_traffic(mut self, traffic: Traffic) -> Self {
+        self.traffic = Some(traffic);
+        self
     }
 
     fn replication(&self) -> Result<ReplicationManager, BrokerError> {
@@ -113,6 +124,8 @@ impl Broker for CoordinatorBroker {
             Acks::Leader => replication::Acks::Leader,
             Acks::All => replication::Acks::All,
         };
+        let (bytes, records) = (batch.bytes().len(), batch.record_count());
+        let traffic = self.traffic.clone();
         // The manager queues the write before its future is polled, as `Broker` requires.
         let written = manager.produce(Produce {
             partition,
@@ -130,6 +143,9 @@ impl Broker for CoordinatorBroker {
                 }
             };
             let produced = written.map_err(|e| partition_error(&e, partition, &coordinator))?;
+            if let Some(traffic) = traffic {
+                traffic.produced(partition.topic, bytes, records);
+            }
             Ok(Produced {
                 base_offset: produced.base_offset,
                 log_append_time: None,
@@ -160,8 +176,14 @@ impl Broker for CoordinatorBroker {
             rack_brokers: request.rack_brokers,
         };
         let coordinator = self.coordinator.clone();
+        let traffic = self.traffic.clone();
         Box::pin(async move {
             let fetched = replication.fetch(fetch).await;
+            for reply in &fetched {
+                if let (Some(traffic), Ok(records)) = (&traffic, &reply.result) {
+                    traffic.fetched(reply.partition.topic, records.bytes.len());
+                }
+            }
             let results = fetched.into_iter().map(|reply| Fetched {
                 result: match reply.result {
                     Ok(records) => Ok(FetchedRecords {

@@ -1,0 +1,98 @@
+//! The tree of commands, and the function that runs each.
+
+use clap::{CommandFactory as _, Parser, Subcommand};
+use clap_complete::Shell;
+
+use super::console::Console;
+use super::failure::Failure;
+use super::{HELP, backup, cluster, config, dev, group, placement, raft, recover, status, topic};
+use crate::{certs, logs};
+
+/// The name of the program.
+pub(super) const NAME: &str = "rivven-node";
+
+#[derive(Parser)]
+#[command(name = NAME, bin_name = NAME, version, override_help = HELP)]
+#[command(args_conflicts_with_subcommands = true, args_override_self = true)]
+pub(super) struct Cli {
+    /// Print results and errors as JSON
+    #[arg(long, global = true, display_order = 900)]
+    pub(super) json: bool,
+    #[command(subcommand)]
+    pub(super) command: Option<Command>,
+    #[command(flatten)]
+    pub(super) node: config::RunArgs,
+}
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    Dev(dev::DevArgs),
+    Config(config::ConfigArgs),
+    Status(status::StatusArgs),
+    #[command(arg_required_else_help = false)]
+    Topic(topic::TopicArgs),
+    /// List the nodes, remove one, or move the controller
+    #[command(subcommand, override_help = cluster::HELP, arg_required_else_help = false)]
+    Cluster(cluster::ClusterArgs),
+    /// List, describe, reset and delete consumer groups
+    #[command(subcommand, override_help = group::HELP, arg_required_else_help = false)]
+    Group(group::GroupArgs),
+    #[command(flatten)]
+    Placement(placement::PlacementArgs),
+    Certs(certs::CertsArgs),
+    #[command(arg_required_else_help = false)]
+    Backup(backup::BackupArgs),
+    /// Inspect and verify the partition logs of a stopped node
+    #[command(subcommand, arg_required_else_help = false)]
+    Log(logs::LogArgs),
+    /// Inspect and verify the Raft store of a stopped node
+    #[command(subcommand, override_help = raft::HELP, arg_required_else_help = false)]
+    Raft(raft::RaftArgs),
+    /// Recover from the loss of a majority of the voters
+    #[command(override_help = recover::HELP)]
+    RecoverQuorum(recover::RecoverArgs),
+    /// Print a completion script for a shell
+    #[command(after_help = "Examples:
+  rivven-node completions bash > ~/.local/share/bash-completion/completions/rivven-node
+  rivven-node completions fish > ~/.config/fish/completions/rivven-node.fish")]
+    Completions {
+        #[arg(ignore_case = true)]
+        shell: Shell,
+    },
+}
+
+impl Cli {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let console = Console::new(self.json);
+        let Some(command) = self.command else {
+            return config::run_node(self.node, console);
+        };
+        match command {
+            Command::Dev(args) => dev::run(args, console),
+            Command::Config(args) => config::run(args, console),
+            Command::Status(args) => status::run(args, console),
+            Command::Topic(args) => topic::run(args, console),
+            Command::Backup(args) => backup::run(args, console),
+            Command::Cluster(args) => cluster::execute(&args, console),
+            Command::Group(args) => group::execute(args, console),
+            Command::Placement(args) => placement::execute(&args, console),
+            Command::Certs(args) => certs::execute(args, console),
+            Command::Log(args) => logs::execute(args, console),
+            Command::Raft(args) => raft::execute(args, console),
+            Command::RecoverQuorum(args) => recover::execute(args, console),
+            Command::Completions { shell } => {
+                completions(shell, console);
+                Ok(())
+            }
+        }
+    }
+}
+
+fn completions(shell: Shell, console: Console) {
+    // The generator panics if it cannot write, so it gets a buffer and not a pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), NAME, &mut script);
+    let script = String::from_utf8_lossy(&script);
+    let value = serde_json::json!({"shell": shell.to_string(), "script": script});
+    console.print(&value, || script.to_string());
+}
