@@ -17,7 +17,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::recovery::generation::{Direction, Generations};
 use crate::recovery::unclean::UncleanRecovery;
-use crate::reports::{self, messages::NODE_REPORT};
+use crate::reports;
 
 /// The handler of all requests from peers.
 pub(super) struct Router {
@@ -124,7 +124,7 @@ impl RpcHandler for Router {
             RpcKind::CLIENT_GROUP => {
                 self.handle_client(|node| serve::handle_group(node, &peer.name, &request))
             }
-            NODE_REPORT => self.handle_client(|node| reports::handle(node, &request.meta)),
+            RpcKind::NODE_REPORT => self.handle_client(|node| reports::handle(node, &request.meta)),
             kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
         }
     }

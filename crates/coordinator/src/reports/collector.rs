@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, FencedState, HandshakeRefusal, LogIndex, NodeName, PartitionId, RpcError, RpcResponse,
-    TopicId,
+    Address, FencedState, HandshakeRefusal, LogIndex, NodeName, PartitionId, RpcError, RpcKind,
+    RpcResponse, TopicId,
 };
 use rivven_metadata::ClusterState;
 use tokio::time::{Instant, timeout};
 
-use super::messages::{Changes, Cursor, NODE_REPORT, ReportReply, ReportRequest};
+use super::messages::{Changes, Cursor, ReportReply, ReportRequest};
 use super::{ClusterReport, GroupsReport, LogReport, NodeReport, PeerReport, server};
 use crate::messages;
 use crate::node::ClusterCoordinator;
@@ -200,7 +200,7 @@ impl ReportCollector {
         deadline: Duration,
     ) -> Result<(ReportReply, Bytes), RpcError> {
         let context = self.node.context();
-        let encoded = messages::request(NODE_REPORT, &request, deadline)?;
+        let encoded = messages::request(RpcKind::NODE_REPORT, &request, deadline)?;
         let RpcResponse { meta, body } = match target.name.as_ref().filter(|_| target.is_member) {
             Some(name) if name == context.name() => {
                 server::respond(self.node.clone(), request).await?

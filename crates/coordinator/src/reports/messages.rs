@@ -1,13 +1,11 @@
 //! The messages of `NODE_REPORT`.
 
 use bytes::Bytes;
-use rivven_core_types::{PartitionId, RpcError, RpcKind, wire};
+use rivven_core_types::{PartitionId, RpcError, wire};
 use serde::{Deserialize, Serialize};
 
 use super::{GroupsReport, LogReport, NodeReport};
 
-/// Asks a node for its report.
-pub(crate) const NODE_REPORT: RpcKind = RpcKind(0x030A);
 /// Maximum number of logs in one response.
 pub(super) const MAX_LOGS: usize = 5_000;
 /// Maximum size of the groups in one response, in bytes.

@@ -75,6 +75,8 @@ rpc_kinds! {
     /// peer has recorded for it. A higher recorded value reveals that the directory was restored
     /// from a backup.
     GENERATION = 0x0309, "generation";
+    /// A node asks a peer about its build, its disk and the logs that it leads, for monitoring.
+    NODE_REPORT = 0x030A, "node_report";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

@@ -14,8 +14,6 @@ use rivven_cluster::types::{
 };
 use tokio::runtime::Handle;
 
-const NODE_REPORT: RpcKind = RpcKind(0x030A);
-
 /// Starts the node that `config` describes, without its Kafka and admin ports.
 pub(super) async fn start(config: &Path) -> ClusterCoordinator {
     let options = rivven_node::config::load(config).unwrap();
@@ -50,7 +48,7 @@ impl NetworkFactory for Older<SocketNetwork> {
 impl RpcHandler for Older<Arc<dyn RpcHandler>> {
     fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
         match request.kind {
-            kind @ NODE_REPORT => Reply::Now(Err(RpcError::UnknownKind { kind })),
+            kind @ RpcKind::NODE_REPORT => Reply::Now(Err(RpcError::UnknownKind { kind })),
             _ => self.0.handle(peer, request),
         }
     }
