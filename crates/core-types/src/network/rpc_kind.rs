@@ -77,6 +77,8 @@ rpc_kinds! {
     GENERATION = 0x0309, "generation";
     /// A node asks a peer about its build, its disk and the logs that it leads, for monitoring.
     NODE_REPORT = 0x030A, "node_report";
+    /// A node asks the controller how far each member of the metadata Raft group has replicated.
+    QUORUM_STATUS = 0x030B, "quorum_status";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";
