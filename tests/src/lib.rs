@@ -4,6 +4,7 @@
 
 pub mod bench;
 pub mod chaos;
+pub mod compacted;
 pub mod fuzz;
 pub mod sim;
 

@@ -2,7 +2,6 @@
 //! describes them.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,7 +10,8 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{DescribeConfigsRequest, FetchRequest, MetadataRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use rivven_core_types::{Compression, RecordBatch, split_batches};
+use rivven_core_types::{RecordBatch, split_batches};
+use rivven_tests::compacted::decompressed;
 use rivven_tests::flights::InputRecord;
 use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, ReadPartition};
 use rivven_tests::process::{
@@ -74,30 +74,11 @@ async fn verify_files(cluster: &ProcessCluster) {
     }
 }
 
-fn decompress(batch: &RecordBatch) -> (&'static str, Vec<u8>) {
-    let stored = batch.payload();
-    let read = |reader: &mut dyn std::io::Read| {
-        let mut plain = Vec::new();
-        reader.take(1 << 24).read_to_end(&mut plain).unwrap();
-        plain
-    };
-    match batch.header().compression() {
-        Compression::None => ("none", stored.to_vec()),
-        Compression::Gzip => ("gzip", read(&mut flate2::read::GzDecoder::new(stored))),
-        Compression::Snappy => {
-            let plain = snap::raw::Decoder::new().decompress_vec(stored);
-            ("snappy", plain.unwrap())
-        }
-        Compression::Lz4 => ("lz4", read(&mut lz4_flex::frame::FrameDecoder::new(stored))),
-        Compression::Zstd => ("zstd", zstd::decode_all(stored).unwrap()),
-        Compression::Unknown(codec) => panic!("unknown codec {codec}"),
-    }
-}
-
 /// The records of a batch from offset `start` on, as `contents.json` lists them.
 fn records(batch: &RecordBatch, start: i64) -> Vec<Value> {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let (codec, plain) = decompress(batch);
+    let codec = format!("{:?}", batch.header().compression()).to_lowercase();
+    let plain = decompressed(batch).unwrap();
     let records = batch.records_of(&plain).map(Result::unwrap);
     let describe = |record: rivven_core_types::Record<'_>| {
         // One header: the count, the key's length, "row", the value's length, the value.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
-use rivven_core_types::{Offset, split_batches};
+use rivven_core_types::{Offset, split_stored_batches};
 use rivven_segment_log::dump_bytes;
 
 use crate::failure::{Doing, Failure};
@@ -84,7 +84,7 @@ pub fn compare_replicas(data_dirs: &[&Path], read: &[ReadPartition]) -> Result<(
                 }
                 bytes => bytes.doing(what)?,
             };
-            let batches = split_batches(bytes.clone().into()).doing(what)?;
+            let batches = split_stored_batches(bytes.clone().into()).doing(what)?;
             let end = batches.last().and_then(|batch| batch.header().end_offset());
             let end = end.unwrap_or(Offset::ZERO);
             if end != up_to {

@@ -25,6 +25,7 @@ const FIND_COORDINATOR_VERSION: i16 = 3;
 const METADATA_VERSION: i16 = 12;
 const CREATE_TOPICS_VERSION: i16 = 5;
 const INIT_PRODUCER_ID_VERSION: i16 = 4;
+const MIN_ISR: &str = "min.insync.replicas";
 /// The timeout field of requests that need a metadata commit.
 pub(super) const REQUEST_TIMEOUT_MS: i32 = 10_000;
 /// The code of a topic that exists already.
@@ -161,7 +162,21 @@ impl KafkaClient {
         min_isr: i32,
         limit: Duration,
     ) -> Result<TopicInfo, Failure> {
-        let request = create_request(topic, partitions, replicas, min_isr);
+        let min_isr = min_isr.to_string();
+        self.create_topic_with(topic, partitions, replicas, &[(MIN_ISR, &min_isr)], limit)
+            .await
+    }
+
+    /// Like [`Self::create_topic`], with any topic configs.
+    pub async fn create_topic_with(
+        &self,
+        topic: &str,
+        partitions: i32,
+        replicas: i16,
+        configs: &[(&str, &str)],
+        limit: Duration,
+    ) -> Result<TopicInfo, Failure> {
+        let request = create_request(topic, partitions, replicas, configs);
         let what = format!("creating {topic}");
         self.retry(&what, limit, &request, CREATE_TOPICS_VERSION, |response| {
             let result = response.topics.into_iter().next();
@@ -187,7 +202,12 @@ impl KafkaClient {
         replicas: i16,
         min_isr: i32,
     ) -> Result<(), ClientError> {
-        let request = create_request(topic, partitions, replicas, min_isr);
+        let request = create_request(
+            topic,
+            partitions,
+            replicas,
+            &[(MIN_ISR, &min_isr.to_string())],
+        );
         let mut connection = Connection::open(address).await?;
         let response = connection.call(&request, CREATE_TOPICS_VERSION).await?;
         let result = response.topics.into_iter().next();
@@ -240,16 +260,18 @@ fn create_request(
     topic: &str,
     partitions: i32,
     replicas: i16,
-    min_isr: i32,
+    configs: &[(&str, &str)],
 ) -> CreateTopicsRequest {
-    let min_isr = CreatableTopicConfig::default()
-        .with_name(StrBytes::from_static_str("min.insync.replicas"))
-        .with_value(Some(StrBytes::from_string(min_isr.to_string())));
+    let config = |(name, value): &(&str, &str)| {
+        CreatableTopicConfig::default()
+            .with_name(StrBytes::from_string((*name).to_owned()))
+            .with_value(Some(StrBytes::from_string((*value).to_owned())))
+    };
     let wanted = CreatableTopic::default()
         .with_name(topic_name(topic))
         .with_num_partitions(partitions)
         .with_replication_factor(replicas)
-        .with_configs(vec![min_isr]);
+        .with_configs(configs.iter().map(config).collect());
     CreateTopicsRequest::default()
         .with_topics(vec![wanted])
         .with_timeout_ms(REQUEST_TIMEOUT_MS)

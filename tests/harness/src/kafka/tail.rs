@@ -1,6 +1,5 @@
 //! A consumer of one partition that follows its leader.
 
-use bytes::Bytes;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use rivven_core_types::{BatchError, RecordBatch};
@@ -65,6 +64,29 @@ impl Tail {
     /// leader again. Returns the records from the requested offset on. The caller must check them
     /// for gaps.
     pub async fn poll(&mut self) -> Result<Polled, ClientError> {
+        let (batches, high_watermark) = self.poll_batches().await?;
+        let records = self.take(&batches)?;
+        // A new leader's high watermark may be behind its predecessor's. It then serves nothing.
+        if let Some(last) = records.last().filter(|last| last.offset >= high_watermark) {
+            let last = last.offset;
+            let text =
+                format!("offset {last} was served above the high watermark {high_watermark}");
+            return Err(ClientError::Malformed(text));
+        }
+        Ok(Polled {
+            records,
+            high_watermark,
+        })
+    }
+
+    /// Sets the offset that it asks for next.
+    pub const fn seek(&mut self, offset: i64) {
+        self.next = offset;
+    }
+
+    /// Like [`Self::poll`], but returns the batches as they are, with the high watermark, and does
+    /// not advance.
+    pub async fn poll_batches(&mut self) -> Result<(Vec<RecordBatch>, i64), ClientError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect().await?,
@@ -87,7 +109,10 @@ impl Tail {
         Connection::open(address).await
     }
 
-    async fn fetch(&mut self, connection: &mut Connection) -> Result<Polled, ClientError> {
+    async fn fetch(
+        &self,
+        connection: &mut Connection,
+    ) -> Result<(Vec<RecordBatch>, i64), ClientError> {
         let index = i32::try_from(self.index).map_err(ClientError::malformed)?;
         let partition = FetchPartition::default()
             .with_partition(index)
@@ -110,31 +135,22 @@ impl Tail {
         ClientError::check(response.error_code, || {
             format!("fetch of {}-{index}", self.topic)
         })?;
-        let records = self.take(response.records.unwrap_or_default())?;
-        let high_watermark = response.high_watermark;
-        // A new leader's high watermark may be behind its predecessor's. It then serves nothing.
-        if let Some(last) = records.last().filter(|last| last.offset >= high_watermark) {
-            let last = last.offset;
-            let text =
-                format!("offset {last} was served above the high watermark {high_watermark}");
-            return Err(ClientError::Malformed(text));
-        }
-        Ok(Polled {
-            records,
-            high_watermark,
-        })
-    }
-
-    /// The records from the wanted offset on.
-    fn take(&mut self, mut bytes: Bytes) -> Result<Vec<ReadRecord>, ClientError> {
-        let mut records = Vec::new();
+        let (mut bytes, mut batches) = (response.records.unwrap_or_default(), Vec::new());
         while !bytes.is_empty() {
-            let batch = match RecordBatch::split_from(&mut bytes) {
-                Ok(batch) => batch,
+            match RecordBatch::split_stored(&mut bytes) {
+                Ok(batch) => batches.push(batch),
                 // A broker may truncate the last batch at the byte limit.
                 Err(BatchError::Truncated { .. }) => break,
                 Err(error) => return Err(ClientError::malformed(error)),
-            };
+            }
+        }
+        Ok((batches, response.high_watermark))
+    }
+
+    /// The records from the wanted offset on.
+    fn take(&mut self, batches: &[RecordBatch]) -> Result<Vec<ReadRecord>, ClientError> {
+        let mut records = Vec::new();
+        for batch in batches {
             for record in batch.records() {
                 let record = record.map_err(ClientError::malformed)?;
                 if record.offset < self.next {

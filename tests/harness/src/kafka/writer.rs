@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use rivven_core_types::{BatchBuilder, ProducerEpoch, ProducerId};
+use kafka_protocol::messages::{ProduceRequest, ProduceResponse};
+use rivven_core_types::{BatchBuilder, ProducerEpoch, ProducerId, RecordBatch};
 use tokio::sync::mpsc;
 
 use super::client::{KafkaClient, topic_name};
@@ -338,18 +338,8 @@ impl Writer {
         let Some(batch) = self.unacked.get(session.sent.len()) else {
             return Ok(());
         };
-        let index = i32::try_from(self.options.partition).map_err(ClientError::malformed)?;
-        let data = PartitionProduceData::default()
-            .with_index(index)
-            .with_records(Some(batch.bytes.clone()));
-        let topic = TopicProduceData::default()
-            .with_name(topic_name(&self.options.topic))
-            .with_partition_data(vec![data]);
-        let request = ProduceRequest::default()
-            .with_transactional_id(None)
-            .with_acks(-1)
-            .with_timeout_ms(REQUEST_TIMEOUT_MS)
-            .with_topic_data(vec![topic]);
+        let (topic, partition) = (&self.options.topic, self.options.partition);
+        let request = produce_request(topic, partition, batch.bytes.clone())?;
         let correlation = session.writing.send(&request, PRODUCE_VERSION).await?;
         session.sent.push_back(correlation);
         self.count_in_flight(session);
@@ -399,6 +389,59 @@ impl Writer {
         self.progress.lock().acks.extend(acks);
         Ok(())
     }
+}
+
+fn produce_request(
+    topic: &str,
+    partition: u32,
+    batch: Bytes,
+) -> Result<ProduceRequest, ClientError> {
+    let index = i32::try_from(partition).map_err(ClientError::malformed)?;
+    let data = PartitionProduceData::default()
+        .with_index(index)
+        .with_records(Some(batch));
+    let topic = TopicProduceData::default()
+        .with_name(topic_name(topic))
+        .with_partition_data(vec![data]);
+    Ok(ProduceRequest::default()
+        .with_transactional_id(None)
+        .with_acks(-1)
+        .with_timeout_ms(REQUEST_TIMEOUT_MS)
+        .with_topic_data(vec![topic]))
+}
+
+impl KafkaClient {
+    /// Sends a batch to each broker in turn until one acknowledges it with `acks=all`, and returns
+    /// its base offset. The batch must be idempotent.
+    pub async fn produce_batch(
+        &self,
+        topic: &str,
+        partition: u32,
+        batch: &RecordBatch,
+        limit: Duration,
+    ) -> Result<i64, Failure> {
+        let what = format!("producing to {topic}-{partition}");
+        let request = produce_request(topic, partition, batch.bytes().clone());
+        let request = request.doing(|| what.clone())?;
+        let started = Instant::now();
+        // With `retry`, the compiler cannot prove that this future is `Send`.
+        loop {
+            match self.ask(&request, PRODUCE_VERSION, base_offset).await {
+                Err(error) if error.is_retriable() && started.elapsed() < limit => {
+                    wait::pause(LONGEST_PAUSE).await;
+                }
+                outcome => return outcome.doing(|| what),
+            }
+        }
+    }
+}
+
+fn base_offset(response: ProduceResponse) -> Result<i64, ClientError> {
+    let topic = response.responses.into_iter().next();
+    let response = topic.and_then(|topic| topic.partition_responses.into_iter().next());
+    let response = response.ok_or_else(|| ClientError::malformed("no partition"))?;
+    ClientError::check(response.error_code, || "produce".to_owned())?;
+    Ok(response.base_offset)
 }
 
 /// The error code for a partition without a leader.
