@@ -1,5 +1,6 @@
 //! The faults: what a seed draws, the two nemeses that inject it, and membership changes.
 
+pub(crate) mod absences;
 pub(crate) mod backups;
 pub(crate) mod kinds;
 pub(crate) mod lifecycle;

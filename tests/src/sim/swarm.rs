@@ -12,25 +12,27 @@ use rivven_isr::Acks;
 use rivven_segment_log::dump_bytes_from;
 use tokio::task::JoinSet;
 
+use super::checks::compaction;
 use super::checks::groups::settled;
 use super::checks::health::{are_logs_equal, diagnose, is_healthy, replicated};
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
-use super::clients::administrator::{Administrator, create_topic, move_replicas};
+use super::clients::administrator::{Administrator, create_topic_with, move_replicas};
 use super::clients::classic_member::ClassicConsumer;
 use super::clients::consumer_member::Member;
 use super::clients::offset_committer::OffsetCommitter;
 use super::clients::produce_fetch::{Consumer, Producer, records};
-use super::faults::lifecycle;
 use super::faults::membership::{MembershipChanger, is_membership_settled};
 use super::faults::nemesis::{ENOUGH_CRASHES, Nemesis};
 use super::faults::operational::addresses::check_addresses;
 use super::faults::operational::timestamps::RetainedTopic;
 use super::faults::operational::{OperationalFault, OperationalNemesis};
 use super::faults::plan::Plan;
+use super::faults::{absences, lifecycle};
 use super::state::context::{RECOVERY_LIMIT, RunContext, Violation};
 use super::state::history::{FIRST_NON_IDEMPOTENT_ID, check_log};
 use super::state::marks::Mark;
+use super::world::cleaner::{CleanerMetrics, CompactionPlan};
 use super::world::cluster::{LOGS, SimCluster};
 use super::world::network::Weather;
 
@@ -61,6 +63,9 @@ pub struct SwarmOptions {
     pub members: bool,
     /// Whether the partitions that clients write are reassigned too.
     pub moves: bool,
+    /// Whether clients write one compacted topic instead. Such a run has no group members, and is
+    /// not extended for too little activity.
+    pub compaction: bool,
 }
 
 /// The minimum activity for a run to be meaningful.
@@ -79,7 +84,14 @@ impl Default for SwarmOptions {
             power_lost_after_syncs: None,
             members: false,
             moves: false,
+            compaction: false,
         }
+    }
+}
+
+impl SwarmOptions {
+    const fn has_faults(&self) -> bool {
+        self.faults && self.power_lost_after_syncs.is_none()
     }
 }
 
@@ -156,7 +168,14 @@ pub fn run_swarm(seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmRepo
         .start_paused(true)
         .build()?;
     let panics = Collector::start();
-    let mut report = runtime.block_on(play(seed, options));
+    let cleaner = CleanerMetrics::default();
+    let run = || runtime.block_on(play(seed, options));
+    let mut report = if options.compaction {
+        metrics::with_local_recorder(&cleaner, run)
+    } else {
+        run()
+    };
+    report.counters.extend(compaction::counters(&cleaner));
     let (unexpected, count) = panics.read();
     if count > 0 {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
@@ -173,25 +192,32 @@ pub fn run_swarm(seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmRepo
     Ok(report)
 }
 
-async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
+/// Draws the seed's plan and operational faults, and prepares a stopped cluster for them.
+fn prepare(seed: u64, options: &SwarmOptions) -> (Arc<RunContext>, Plan, Vec<OperationalFault>) {
     let mut plan = Plan::draw(seed, usize::from(NODES + 1));
     if options.power_lost_after_syncs.is_some() {
         plan.durability = Durability::Fsync;
     }
     plan.members_change &= options.members && options.power_lost_after_syncs.is_none();
-    let has_faults = options.faults && options.power_lost_after_syncs.is_none();
     let mut operational = OperationalFault::draw(seed, plan.durability);
-    operational.retain(|_| has_faults);
+    operational.retain(|_| options.has_faults());
     let spare = u16::from(plan.members_change);
     let mut cluster = SimCluster::configured(NODES, spare, seed, plan.settings);
     cluster.only_synced_counts = plan.durability == Durability::Fsync;
     for (node, ppm) in cluster.nodes.iter().zip(&plan.drift_ppm) {
         node.scope.set_clock_rate_ppm(*ppm);
     }
-    if operational.contains(&OperationalFault::WrongTimestamps) {
+    if options.compaction || operational.contains(&OperationalFault::WrongTimestamps) {
         cluster.synchronise_wall_clocks();
     }
     let ctx = RunContext::new(cluster, seed, options.story, plan.durability);
+    (ctx, plan, operational)
+}
+
+async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
+    let (ctx, plan, operational) = prepare(seed, options);
+    let has_faults = options.has_faults();
+    let compacted = options.compaction.then(|| CompactionPlan::draw(seed));
     let mut actors = JoinSet::new();
     actors.spawn(observe(Arc::clone(&ctx)));
     actors.spawn(watch_in_sync_sets(Arc::clone(&ctx)));
@@ -205,14 +231,17 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         lifecycle::start(&ctx, n).await;
     }
     let mut recovery_millis = 0;
-    if let Some(partitions) = form(&ctx, &plan).await {
+    if let Some(partitions) = form(&ctx, &plan, compacted.as_ref()).await {
+        if let Some(compacted) = compacted {
+            compaction::start(&ctx, compacted, &partitions, &mut actors);
+        }
         let retained = if operational.contains(&OperationalFault::WrongTimestamps) {
             RetainedTopic::start(&ctx, seed, &mut actors).await
         } else {
             None
         };
         let mut producers = JoinSet::new();
-        start_clients(&ctx, &partitions, &mut producers, &mut actors);
+        start_clients(&ctx, &partitions, options, &mut producers, &mut actors);
         if plan.members_change {
             actors.spawn(MembershipChanger::new(Arc::clone(&ctx)).run());
         }
@@ -225,19 +254,27 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
             nemeses.spawn(Nemesis::new(Arc::clone(&ctx), plan, only).run());
             let nemesis = OperationalNemesis::new(&ctx, seed, operational, &partitions, only);
             nemeses.spawn(nemesis.run());
+            if options.compaction {
+                nemeses.spawn(absences::run(Arc::clone(&ctx), seed, options.only.clone()));
+            }
         }
         wait_out_faults(&ctx, &partitions, options, has_faults).await;
         nemeses.abort_all();
         if ctx.violation().is_none() {
             let ended = ctx.millis();
-            recover(&ctx, &partitions).await;
+            recover(&ctx, &partitions, options).await;
             recovery_millis = ctx.millis() - ended;
         }
         if let Some(retained) = retained {
             retained.wait_until_expired(&ctx, RECOVERY_LIMIT).await;
         }
         if ctx.violation().is_none() {
-            check(&ctx, &partitions);
+            check_addresses(&ctx);
+            if options.compaction {
+                compaction::check_at_end(&ctx, &partitions).await;
+            } else {
+                check_logs(&ctx, &partitions);
+            }
         }
     }
     let report = report(&ctx, seed, recovery_millis);
@@ -258,7 +295,7 @@ async fn wait_out_faults(
 ) {
     let over = |ctx: &RunContext| options.power_lost_after_syncs.is_some() && has_lost_power(ctx);
     ctx.wait(Duration::from_secs(options.seconds), over).await;
-    let enough = |ctx: &RunContext| !has_faults || has_enough(ctx);
+    let enough = |ctx: &RunContext| !has_faults || options.compaction || has_enough(ctx);
     if !enough(ctx) {
         ctx.overtime.store(true, Ordering::Relaxed);
         undo_faults(ctx);
@@ -297,19 +334,25 @@ fn has_lost_power(ctx: &RunContext) -> bool {
 }
 
 /// Waits for the cluster and creates the topics.
-async fn form(ctx: &Arc<RunContext>, plan: &Plan) -> Option<Vec<PartitionId>> {
+async fn form(
+    ctx: &Arc<RunContext>,
+    plan: &Plan,
+    compacted: Option<&CompactionPlan>,
+) -> Option<Vec<PartitionId>> {
     if !ctx.wait(RECOVERY_LIMIT, is_healthy).await {
         ctx.violate("a cluster forms", diagnose(ctx));
         return None;
     }
     let mut rng = ctx.fork_rng();
     let mut partitions = Vec::new();
-    for n in 0..MAX_TOPICS - rng.below(2) {
+    let configs = compacted.map(CompactionPlan::topic_configs);
+    let topics = MAX_TOPICS - rng.below(2);
+    for n in 0..if compacted.is_some() { 1 } else { topics } {
         let count = 1 + u32::try_from(rng.below(2)).unwrap_or(0);
         let mut topic = SimCluster::topic(&format!("topic-{n}"), count).ok()?;
         topic.durability = plan.durability;
         topic.log.segment_ms = plan.segment_ms;
-        let id = create_topic(ctx, &topic).await?;
+        let id = create_topic_with(ctx, &topic, configs.as_ref()).await?;
         partitions.extend((0..count).map(|index| PartitionId::new(id, index)));
     }
     ctx.log(format!("{} partitions", partitions.len()));
@@ -319,6 +362,7 @@ async fn form(ctx: &Arc<RunContext>, plan: &Plan) -> Option<Vec<PartitionId>> {
 fn start_clients(
     ctx: &Arc<RunContext>,
     partitions: &[PartitionId],
+    options: &SwarmOptions,
     producers: &mut JoinSet<()>,
     actors: &mut JoinSet<()>,
 ) {
@@ -345,7 +389,8 @@ fn start_clients(
     for partition in partitions {
         start(*partition, Acks::All, &mut rng);
         start(*partition, Acks::All, &mut rng);
-        if rng.below(2) == 0 {
+        // The checks of a compacted log need an acknowledgement for each of its offsets.
+        if rng.below(2) == 0 && !options.compaction {
             let acks = [Acks::None, Acks::Leader][usize::try_from(rng.below(2)).unwrap_or(0)];
             start(*partition, acks, &mut rng);
         }
@@ -357,7 +402,9 @@ fn start_clients(
             actors.spawn(reader.run());
         }
     }
-    start_members(ctx, actors);
+    if !options.compaction {
+        start_members(ctx, actors);
+    }
     // The producers end by themselves.
     producers.detach_all();
 }
@@ -393,7 +440,7 @@ fn undo_faults(ctx: &RunContext) {
 }
 
 /// Ends all faults and waits until the cluster has recovered by itself.
-async fn recover(ctx: &Arc<RunContext>, partitions: &[PartitionId]) {
+async fn recover(ctx: &Arc<RunContext>, partitions: &[PartitionId], options: &SwarmOptions) {
     ctx.log("the faults end");
     ctx.healing.store(true, Ordering::Relaxed);
     undo_faults(ctx);
@@ -419,17 +466,13 @@ async fn recover(ctx: &Arc<RunContext>, partitions: &[PartitionId]) {
     }
     ctx.log("all writes are acknowledged");
     let read = |s: &RunContext| {
-        partitions.iter().all(|partition| {
-            let mut history = s.history();
-            let seen = history.seen(*partition);
-            let last = seen.acked.values().max();
-            last.is_none_or(|last| seen.read.contains_key(last))
-        })
+        let is_read = |partition: &PartitionId| s.history().seen(*partition).is_read_to_the_end();
+        partitions.iter().all(is_read)
     };
     if !ctx.wait(RECOVERY_LIMIT, read).await {
         ctx.violate("consumers reach the end", diagnose(ctx));
     }
-    if !ctx.wait(RECOVERY_LIMIT, |s| settled(s, partitions)).await {
+    if !options.compaction && !ctx.wait(RECOVERY_LIMIT, |s| settled(s, partitions)).await {
         let groups = format!("{:?}", ctx.history().groups);
         ctx.violate("groups come to rest", groups);
     }
@@ -444,8 +487,7 @@ async fn recover(ctx: &Arc<RunContext>, partitions: &[PartitionId]) {
 }
 
 /// The final checks, which read the disks directly.
-fn check(ctx: &RunContext, partitions: &[PartitionId]) {
-    check_addresses(ctx);
+fn check_logs(ctx: &RunContext, partitions: &[PartitionId]) {
     for partition in partitions {
         if let Err((invariant, detail)) = check_partition(ctx, *partition) {
             ctx.violate(invariant, detail);

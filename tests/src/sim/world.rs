@@ -1,5 +1,6 @@
 //! The simulated machines: their clocks, disks and network, and the trace of their events.
 
+pub(crate) mod cleaner;
 pub(crate) mod clock;
 pub(crate) mod cluster;
 pub(crate) mod disk_threads;

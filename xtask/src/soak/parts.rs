@@ -24,12 +24,12 @@ pub(super) struct Part {
 pub(super) const PARTS: [Part; 15] = [
     Part {
         name: "seeds",
-        about: "500 fresh seeds of the simulated cluster",
+        about: "500 fresh seeds of the simulated cluster, and 500 with a compacted topic",
         run: fresh_seeds,
     },
     Part {
         name: "coverage",
-        about: "50 fixed seeds, which must reach every mark and repeat their traces; 6 with reassignments",
+        about: "50 fixed seeds, which must reach every mark and repeat their traces; 6 with reassignments, 20 with compaction",
         run: coverage,
     },
     Part {
@@ -123,14 +123,22 @@ fn fresh_seeds(options: Options) -> Result<Report, Failure> {
     let sim = Simulator::build()?;
     Budget::start(options.minutes).repeat(500 / BLOCK, |round, report| {
         let seeds = (options.seed + round * BLOCK, BLOCK);
-        play(&sim, seeds, "--secs 120 --dense", report)
+        play(&sim, seeds, "--secs 120 --dense", report)?;
+        let moves = if round % 2 == 0 { "" } else { " --moves" };
+        let mode = format!("--secs 60 --compaction{moves}");
+        play(&sim, seeds, &mode, report)
     })
 }
 
 fn coverage(options: Options) -> Result<Report, Failure> {
     type Step = fn(&Simulator, &mut Report) -> Result<(), Failure>;
-    let steps: [Step; 2] = [
+    let steps: [Step; 3] = [
         |sim, report| play(sim, (1, 6), "--secs 60 --moves", report),
+        |sim, report| {
+            let mode = "--secs 60 --compaction";
+            let output = sim.play_twice(&format!("--seed 1 --seeds 20 {mode} --marks"), report)?;
+            regressions::record(&root()?, mode, &output)
+        },
         |sim, report| {
             let output =
                 sim.play_twice("--seed 1 --seeds 50 --secs 120 --dense --marks", report)?;

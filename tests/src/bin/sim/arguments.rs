@@ -22,6 +22,7 @@ pub(crate) const USAGE: &str = "sim: runs seeds of a simulated cluster of three 
   --bug NAME   with --planted: only this bug; with --replay: replays with this bug
   --members    in a third of the seeds, nodes join the cluster and leave it permanently
   --moves      reassigns the partitions that clients write
+  --compaction clients write a compacted topic; --marks then asks for the marks of compaction
   --calm       no faults
   --boundaries treats a seed as the number of a sync at which the power fails, for one node (an odd
                number) or for all; the cluster must recover (try --secs 20)
@@ -71,6 +72,20 @@ impl Arguments {
             seed,
             ..run_swarm(BOUNDARIES_SEED, &options)?
         })
+    }
+
+    /// The arguments, other than the seed, that repeat a run.
+    pub(crate) fn for_replay(&self) -> String {
+        let modes = [
+            (self.boundaries, " --boundaries"),
+            (self.options.members, " --members"),
+            (self.options.moves, " --moves"),
+            (self.options.compaction, " --compaction"),
+            (!self.options.faults, " --calm"),
+        ];
+        let modes = modes.into_iter().filter(|(is_on, _)| *is_on);
+        let modes: String = modes.map(|(_, flag)| flag).collect();
+        format!("--secs {}{modes}", self.options.seconds)
     }
 
     /// `None` if only help was asked for.
@@ -125,6 +140,7 @@ impl Arguments {
                 "--json" => parsed.json = true,
                 "--members" => parsed.options.members = true,
                 "--moves" => parsed.options.moves = true,
+                "--compaction" => parsed.options.compaction = true,
                 "--boundaries" => parsed.boundaries = true,
                 "--every" => parsed.every = number(value()?)?.max(1),
                 "--help" | "-h" => return Ok(None),

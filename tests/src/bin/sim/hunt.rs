@@ -6,13 +6,16 @@ use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::median;
 use rivven_core_types::{PLANTED_BUGS, PlantedBug, plant};
-use rivven_tests::sim::run_swarm;
+use rivven_tests::sim::{SwarmOptions, run_swarm};
 
 use crate::arguments::Arguments;
 use crate::suites::suite_of;
 
 /// A seed of the SWIM-only simulation takes milliseconds, so more of them are run.
 const SWIM_SEEDS: u64 = 300;
+
+/// The bugs that take effect only in compacted topics.
+const COMPACTION_BUGS: [&str; 1] = ["isr.absent-replica-keeps-its-log"];
 
 fn is_swim(bug: PlantedBug) -> bool {
     bug.name.starts_with("swim.")
@@ -157,6 +160,10 @@ fn play(bug: PlantedBug, seed: u64, arguments: &Arguments) -> Result<Option<Stri
     if is_swim(bug) {
         return Ok(rivven_swim::sim::swarm(seed).broken);
     }
-    let report = run_swarm(seed, &arguments.options).map_err(|e| e.to_string())?;
+    let options = SwarmOptions {
+        compaction: arguments.options.compaction || COMPACTION_BUGS.contains(&bug.name),
+        ..arguments.options.clone()
+    };
+    let report = run_swarm(seed, &options).map_err(|e| e.to_string())?;
     Ok(report.violation.map(|v| v.invariant.to_owned()))
 }

@@ -111,13 +111,8 @@ fn play(arguments: &Arguments) -> Result<bool, String> {
     }
     if let Some(seed) = totals.first_violation() {
         println!(
-            "sim: replay with `cargo xtask sim --replay {seed} --secs {}{}`",
-            arguments.options.seconds,
-            if arguments.boundaries {
-                " --boundaries"
-            } else {
-                ""
-            }
+            "sim: replay with `cargo xtask sim --replay {seed} {}`",
+            arguments.for_replay()
         );
     }
     Ok(totals.is_good(arguments))
@@ -166,9 +161,9 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
         .map(ToString::to_string)
         .collect();
     println!(
-        "sim: `cargo xtask sim --replay {} --secs {} --only {}` replays only these",
+        "sim: `cargo xtask sim --replay {} {} --only {}` replays only these",
         arguments.first,
-        arguments.options.seconds,
+        arguments.for_replay(),
         only.join(",")
     );
     Ok(false)

@@ -3,12 +3,11 @@
 //! loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
-pub(crate) const SUITES: [(&str, &str); 25] = [
+pub(crate) const SUITES: [(&str, &str); 24] = [
     (
         "coordinator.lead-groups-with-old-topics",
         "rivven-coordinator",
     ),
-    ("isr.absent-replica-keeps-its-log", "rivven-isr"),
     ("isr.equal-epoch-settles-a-proposal", "rivven-isr"),
     ("isr.joins-without-the-epochs-records", "rivven-isr"),
     ("isr.leads-an-epoch-twice", "rivven-isr"),

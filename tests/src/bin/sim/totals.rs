@@ -68,8 +68,14 @@ impl Totals {
     fn missed(&self, options: &SwarmOptions) -> Vec<Mark> {
         let missed = |mark: &Mark| !self.counters.contains_key(&mark.counter());
         let of_members = Mark::OF_MEMBERS.into_iter().filter(|_| options.members);
-        Mark::ALL
-            .into_iter()
+        let basic: &[Mark] = if options.compaction {
+            &Mark::OF_COMPACTION
+        } else {
+            &Mark::ALL
+        };
+        basic
+            .iter()
+            .copied()
             .chain(of_members)
             .chain(options.moves.then_some(Mark::RecordsMoved))
             .filter(missed)

@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 
 use rivven_coordinator::RaftState;
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{BrokerId, Durability, Offset, PartitionId, PartitionState, split_batches};
+use rivven_core_types::{
+    BrokerId, Durability, Offset, PartitionId, PartitionState, split_stored_batches,
+};
 use rivven_isr::{PartitionStatus, ReplicaRole};
 use rivven_metadata::ClusterState;
 use rivven_segment_log::{SegmentLogConfig, SegmentLogStore, dump_bytes_from};
@@ -200,7 +202,7 @@ pub(crate) fn check_durable(
     for (partition, end) in durable {
         // A missing log was deleted, or never received a record.
         let bytes = dump_bytes_from(&disk, LOGS.as_ref(), *partition, *end);
-        let Ok(batches) = bytes.map(|bytes| split_batches(bytes.into())) else {
+        let Ok(batches) = bytes.map(|bytes| split_stored_batches(bytes.into())) else {
             continue;
         };
         let last = batches

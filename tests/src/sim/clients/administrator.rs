@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rivven_coordinator::NewTopic;
 use rivven_core_types::{NodeName, PartitionId, Rng, TopicId, TopicName};
+use rivven_metadata::Configs;
 use tokio::time::timeout;
 
 use crate::sim::checks::observer::OBSERVE_INTERVAL;
@@ -182,6 +183,15 @@ impl Administrator {
 /// Creates a topic, with retries. The node that handles the request may crash before or after the
 /// topic is created.
 pub(crate) async fn create_topic(ctx: &RunContext, topic: &NewTopic) -> Option<TopicId> {
+    create_topic_with(ctx, topic, None).await
+}
+
+/// Like [`create_topic`], with config overrides.
+pub(crate) async fn create_topic_with(
+    ctx: &RunContext,
+    topic: &NewTopic,
+    configs: Option<&Configs>,
+) -> Option<TopicId> {
     let until = ctx.millis() + u64::try_from(RECOVERY_LIMIT.as_millis()).unwrap_or(0);
     let mut last = "no node is running".to_owned();
     while ctx.millis() < until && ctx.violation().is_none() {
@@ -191,7 +201,16 @@ pub(crate) async fn create_topic(ctx: &RunContext, topic: &NewTopic) -> Option<T
                 return Some(found.id);
             }
             let time_limit = Duration::from_secs(10);
-            match node.coordinator.create_topic(topic, time_limit).await {
+            let asked = &node.coordinator;
+            let created = match configs.cloned() {
+                Some(configs) => {
+                    asked
+                        .create_topic_with_configs(topic, configs, time_limit)
+                        .await
+                }
+                None => asked.create_topic(topic, time_limit).await,
+            };
+            match created {
                 Ok(id) if ctx.is_alive(&node) => return Some(id),
                 Ok(_) => last = "the node that was asked has died".to_owned(),
                 Err(error) => last = error.to_string(),

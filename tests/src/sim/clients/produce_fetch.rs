@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rivven_core_types::{
-    BatchBuilder, BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
-    RecordBatch, Rng, split_batches,
+    BatchBuilder, BrokerId, Compression, LeaderEpoch, Offset, PartitionId, ProducerEpoch,
+    ProducerId, RecordBatch, Rng, split_batches,
 };
 use rivven_isr::{
     Acks, Fetch, FetchPartition, OffsetSpec, Produce, ReplicationError, ReplicationManager,
 };
 use tokio::time::timeout;
 
+use crate::compacted::{compressed, draw_write};
+use crate::sim::checks::compaction;
 use crate::sim::state::context::{Node, RunContext};
 use crate::sim::state::history::Value;
 use crate::sim::state::marks::Mark;
@@ -160,7 +163,12 @@ impl Producer {
         first: i32,
         records: i32,
     ) -> Option<RecordBatch> {
-        let now = i64::try_from(ctx.millis()).ok()?;
+        let is_compacted = compaction::is_compacted(ctx, self.partition);
+        let now = if is_compacted {
+            ctx.cluster().wall()?.0
+        } else {
+            i64::try_from(ctx.millis()).ok()?
+        };
         let mut batch = BatchBuilder::new(now);
         if self.acks == Acks::All {
             batch = batch.producer(ProducerId::new(self.id), ProducerEpoch::new(0), first);
@@ -170,11 +178,23 @@ impl Producer {
                 producer: self.id,
                 sequence,
             };
-            ctx.history().seen(self.partition).sent.insert(value);
+            let mut history = ctx.history();
+            let sent = &mut history.seen(self.partition).sent;
+            sent.insert(value);
             let padding = usize::try_from(rng.below(self.max_padding)).unwrap_or(0);
-            batch = batch.record(now, None, Some(value.encode(padding).as_bytes()));
+            let value = value.encode(padding);
+            batch = if is_compacted {
+                let (key, value) = draw_write(rng, sent.len(), value.as_bytes());
+                batch.record(now, Some(key.as_bytes()), value)
+            } else {
+                batch.record(now, None, Some(value.as_bytes()))
+            };
         }
-        batch.build().ok()
+        let batch = batch.build().ok()?;
+        if is_compacted && rng.below(4) == 0 {
+            return compressed(&batch, Compression::Snappy);
+        }
+        Some(batch)
     }
 
     /// Sends the window in order; true if all of it was acknowledged.
@@ -254,6 +274,7 @@ impl Producer {
             ctx.mark(Mark::LooseAck);
             return;
         }
+        compaction::on_ack(ctx, self.partition, base, &pending.batch);
         let mut history = ctx.history();
         let seen = history.seen(self.partition);
         for n in 0..pending.records {
@@ -397,11 +418,29 @@ impl Consumer {
         if let Some(broker) = fetched.preferred_read_replica {
             route.read_replica = node_of(&ctx.running(), broker);
         }
-        match records(fetched.bytes) {
+        let before = *position;
+        if compaction::is_compacted(ctx, self.partition) {
+            let status = replication.status(self.partition)?;
+            *position = compaction::on_fetch(ctx, &status, before, &fetched)?;
+        } else {
+            self.take_records(ctx, fetched.bytes, position)?;
+        }
+        if route.read_replica.is_some() && *position > before {
+            ctx.mark(Mark::FollowerRead);
+        }
+        if *position > fetched.high_watermark {
+            let detail = format!(
+                "{}: read up to {position}, {}",
+                self.partition, fetched.high_watermark
+            );
+            ctx.violate("nobody reads above the high watermark", detail);
+        }
+        Some(())
+    }
+
+    fn take_records(&self, ctx: &RunContext, bytes: Bytes, position: &mut Offset) -> Option<()> {
+        match records(bytes) {
             Ok(records) => {
-                if route.read_replica.is_some() && !records.is_empty() {
-                    ctx.mark(Mark::FollowerRead);
-                }
                 for (offset, value) in records {
                     if offset > *position {
                         let detail = format!("{}: {offset} came at {position}", self.partition);
@@ -416,19 +455,12 @@ impl Consumer {
             }
             Err(detail) => ctx.violate("a fetch returns whole batches", detail),
         }
-        if *position > fetched.high_watermark {
-            let detail = format!(
-                "{}: read up to {position}, {}",
-                self.partition, fetched.high_watermark
-            );
-            ctx.violate("nobody reads above the high watermark", detail);
-        }
         Some(())
     }
 }
 
 /// The records of whole batches with their offsets.
-pub(crate) fn records(bytes: bytes::Bytes) -> Result<Vec<(Offset, Value)>, String> {
+pub(crate) fn records(bytes: Bytes) -> Result<Vec<(Offset, Value)>, String> {
     let mut found = Vec::new();
     for batch in split_batches(bytes).map_err(|e| e.to_string())? {
         let base = batch.header().base().ok_or("a batch without base offset")?;

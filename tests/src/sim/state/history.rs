@@ -8,6 +8,7 @@ use rivven_isr::{PartitionStatus, ReplicaRole};
 
 use super::group_history::GroupHistory;
 use super::marks::Mark;
+use crate::compacted::CompactedLog;
 
 /// Producers with ids from this value upwards use acks=0 or acks=1. Their records may be lost, or
 /// be in the log without an acknowledgement.
@@ -47,6 +48,24 @@ pub(crate) struct PartitionHistory {
     pub(crate) read: BTreeMap<Offset, Value>,
     /// The greatest high watermark that any node has had.
     pub(crate) committed: Offset,
+    /// What was written and read, if the partition is compacted. `read` then stays empty.
+    pub(crate) compacted: Option<CompactedLog>,
+}
+
+impl PartitionHistory {
+    /// Whether a consumer has read the last acknowledged record.
+    pub(crate) fn is_read_to_the_end(&self) -> bool {
+        let last = self.acked.values().max();
+        last.is_none_or(|last| match &self.compacted {
+            Some(log) => log.has_consumed(last.get()),
+            None => self.read.contains_key(last),
+        })
+    }
+
+    fn read_count(&self) -> usize {
+        let compacted = self.compacted.as_ref();
+        compacted.map_or(self.read.len(), CompactedLog::consumed)
+    }
 }
 
 /// Everything that was observed in a run.
@@ -91,7 +110,10 @@ impl History {
     }
 
     pub(crate) fn read(&self) -> usize {
-        self.partitions.values().map(|seen| seen.read.len()).sum()
+        self.partitions
+            .values()
+            .map(PartitionHistory::read_count)
+            .sum()
     }
 
     /// A consumer read `value` at `offset`.

@@ -97,6 +97,14 @@ pub enum Mark {
     VoterReplaced,
     /// A partition that clients write was reassigned.
     RecordsMoved,
+    /// A cleaning of a compacted log completed.
+    LogCleaned,
+    /// A cleaning ended early because its key map was full.
+    KeyMapFull,
+    /// A replica dropped the tombstone of a deleted key.
+    TombstoneDropped,
+    /// A replica that had missed a tombstone discarded its log.
+    MissedTombstones,
 }
 
 impl Mark {
@@ -148,6 +156,14 @@ impl Mark {
 
     /// The additional marks that a campaign with membership changes must hit.
     pub const OF_MEMBERS: [Self; 3] = [Self::NodeJoined, Self::NodeLeft, Self::VoterReplaced];
+
+    /// The marks that a campaign with compacted topics must hit, instead of [`Self::ALL`].
+    pub const OF_COMPACTION: [Self; 4] = [
+        Self::LogCleaned,
+        Self::KeyMapFull,
+        Self::TombstoneDropped,
+        Self::MissedTombstones,
+    ];
 
     /// Its name among the counters of a run.
     pub fn counter(self) -> String {
