@@ -2,6 +2,7 @@
 //! processes, partitioned and slow networks, full and failing disks, and clock jumps. Every record
 //! is checked at the end.
 
+mod compaction;
 mod creators;
 mod librdkafka;
 mod nemesis;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
+use super::compaction::{CompactedTopic, Written};
 use super::creators::{Creators, Races};
 use super::librdkafka::Librdkafka;
 use super::nemesis::{Episode, Nemesis, Schedule};
@@ -102,6 +103,7 @@ struct Run {
 /// All clients of the cluster.
 struct Clients {
     own: Workload,
+    compacted: CompactedTopic,
     creators: Creators,
     librdkafka: Option<Librdkafka>,
 }
@@ -172,9 +174,11 @@ impl Run {
             }
         };
         let own = Workload::start(&self.client, &topic, self.options.rate).await?;
+        let compacted = CompactedTopic::start(&self.client, self.report.seed).await?;
         let creators = Creators::start(self.testbed.cluster.bootstrap());
         Ok(Clients {
             own,
+            compacted,
             creators,
             librdkafka,
         })
@@ -202,6 +206,7 @@ impl Run {
         let recovered = self.testbed.cluster.wait_in_sync(LIMIT).await;
         recovered.map_err(during)?;
         clients.own.check().map_err(during)?;
+        clients.compacted.check().map_err(during)?;
         let took = healed.elapsed();
         let wait = clients.own.seen.take_longest_wait();
         let acked = clients.own.seen.lock().acked;
@@ -244,7 +249,35 @@ impl Run {
             }
             read.extend(others);
         }
-        self.compare(&read).await
+        let compacted = clients.compacted.stop().await;
+        self.compare(&read).await?;
+        self.check_compacted(compacted?);
+        Ok(())
+    }
+
+    /// Checks the compacted topic on the disks of the stopped nodes.
+    fn check_compacted(&mut self, written: Written) {
+        let nodes = self.testbed.cluster.nodes();
+        let dirs: Vec<_> = nodes.iter().map(|node| node.data_dir()).collect();
+        match written.check(&dirs) {
+            Ok(summary) => {
+                self.console.line(&format!("compacted topic: {summary}"));
+                self.report.figures.extend([
+                    Figure::count("compacted topic", "acked", summary.acked),
+                    Figure::count("compacted topic", "removed", summary.removed),
+                    Figure::count(
+                        "compacted topic",
+                        "dropped tombstones",
+                        summary.dropped_tombstones,
+                    ),
+                ]);
+            }
+            Err(failure) => {
+                let text = failure.to_string();
+                self.report
+                    .violation(&self.console, "compacted topic", &text);
+            }
+        }
     }
 
     fn check_races(&mut self, races: &Races) {

@@ -5,15 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
+use kafka_protocol::protocol::StrBytes;
+use rivven_core_types::{BatchBuilder, Clock as _, ProducerEpoch, ProducerId, Rng, SystemClock};
 use rivven_tests::check::compare_records;
+use rivven_tests::compacted::{Codecs, CompactedLog, Removable, compressed, draw_write};
 use rivven_tests::flights::{InputRecord, flights};
-use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, Progress, read_all};
+use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, Progress, Tail, read_all};
 use rivven_tests::process::{ClusterOptions, ProcessCluster};
-use rivven_tests::{Failure, wait};
+use rivven_tests::{Doing as _, Failure, http, wait};
 use tokio::task::JoinHandle;
 
 use super::membership::done;
@@ -24,6 +28,120 @@ const TOPICS: [&str; 2] = ["fsync", "replicated"];
 const GROUP: &str = "readers";
 /// Records that each topic must acknowledge between two restarts.
 const RECORDS_PER_STAGE: usize = 1_000;
+/// The topic that the released nodes write, and that is compacted after the upgrade.
+const KEYED: &str = "keyed";
+const KEYED_BATCHES: usize = 20;
+const RECORDS_PER_BATCH: usize = 10;
+const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
+
+/// Sets configs at the first node. Returns the error code and its message.
+async fn alter(
+    cluster: &ProcessCluster,
+    (kind, name): (i8, &'static str),
+    configs: &[(&'static str, &'static str)],
+) -> (i16, String) {
+    let config = |&(name, value): &(&'static str, &'static str)| {
+        AlterableConfig::default()
+            .with_name(StrBytes::from_static_str(name))
+            .with_value(Some(StrBytes::from_static_str(value)))
+    };
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(kind)
+        .with_resource_name(name.into())
+        .with_configs(configs.iter().map(config).collect());
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    let altered = KafkaClient::call(cluster.bootstrap()[0], &request, 1).await;
+    let response = pass(cluster, altered).responses.remove(0);
+    let message = response.error_message.unwrap_or_default();
+    (response.error_code, message.to_string())
+}
+
+/// The first node runs this build, and refuses what the released nodes could not apply.
+async fn refuses_level_4(cluster: &ProcessCluster) {
+    const REASON: &str = "finish the upgrade";
+    let client = KafkaClient::new(vec![cluster.bootstrap()[0]]);
+    let throttle = ("leader.replication.throttled.rate", "1000000");
+    let (created, policy, size, throttle) = tokio::join!(
+        client.create_topic_with("compacted", 1, 3, &[COMPACT], LIMIT),
+        alter(cluster, (TOPIC_RESOURCE, KEYED), &[COMPACT]),
+        alter(
+            cluster,
+            (TOPIC_RESOURCE, KEYED),
+            &[("max.message.bytes", "2000000")]
+        ),
+        async { alter(cluster, (BROKER_RESOURCE, ""), &[throttle]).await },
+    );
+    let failure = created.unwrap_err().to_string();
+    assert!(failure.contains(REASON), "{failure}");
+    for (code, message) in [policy, size, throttle] {
+        assert_eq!(code, ResponseError::UnsupportedVersion.code(), "{message}");
+        assert!(message.contains(REASON), "{message}");
+    }
+}
+
+/// Writes values and tombstones in every codec to a topic that is not compacted.
+async fn write_keys(client: &KafkaClient) -> Result<CompactedLog, Failure> {
+    client.create_topic(KEYED, 1, 3, 2, LIMIT).await?;
+    let (id, epoch) = client.init_producer_id(LIMIT).await?;
+    let (id, epoch) = (ProducerId::new(id), ProducerEpoch::new(epoch));
+    let (mut log, mut rng) = (CompactedLog::default(), Rng::new(1));
+    for (n, codec) in (0..KEYED_BATCHES).zip(Codecs::ALL.into_iter().cycle()) {
+        let (now, first) = (SystemClock::default().wall().0, n * RECORDS_PER_BATCH);
+        let mut batch = BatchBuilder::new(now).producer(id, epoch, first.try_into().unwrap());
+        for sent in first..first + RECORDS_PER_BATCH {
+            let value = sent.to_string();
+            let (key, value) = draw_write(&mut rng, sent, value.as_bytes());
+            batch = batch.record(now, Some(key.as_bytes()), value);
+        }
+        let batch = compressed(&batch.build().unwrap(), codec).unwrap();
+        let base = client.produce_batch(KEYED, 0, &batch, LIMIT).await?;
+        log.on_ack(base, &batch).unwrap();
+    }
+    Ok(log)
+}
+
+/// The level rises by itself. The old topic is then compacted, and keeps each key's latest record.
+async fn compacts_at_level_4(cluster: &mut ProcessCluster, mut log: CompactedLog) {
+    let raised = cluster.until("every node is at level 4", LIMIT, async |cluster| {
+        for node in cluster.nodes() {
+            let status = http::get(node.ports.admin, "/status").await?.body;
+            let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+            if status["metadata_level"] != 4 {
+                return Err(Failure::new(status.to_string()));
+            }
+        }
+        Ok(())
+    });
+    raised.await.unwrap();
+    let client = KafkaClient::new(cluster.bootstrap());
+    let created = client.create_topic_with("compacted", 1, 3, &[COMPACT], LIMIT);
+    pass(cluster, created.await);
+    let configs = [COMPACT, ("segment.ms", "1000")];
+    let (code, message) = alter(cluster, (TOPIC_RESOURCE, KEYED), &configs).await;
+    assert_eq!(code, 0, "{message}");
+    let no_tombstone = Removable {
+        expired_at: i64::MIN,
+        ..Removable::ALL
+    };
+    let cleaned = wait::until("the old topic is cleaned", LIMIT, async || {
+        let mut tail = Tail::new(client.clone(), KEYED, 0, 0);
+        while tail.next() < log.end() {
+            let (batches, _) = tail.poll_batches().await.doing(|| "a fetch".to_owned())?;
+            if batches.is_empty() {
+                return Err(Failure::new(format!("nothing at {}", tail.next())));
+            }
+            let next = log.on_fetch(tail.next(), &batches, no_tombstone).unwrap();
+            assert!(next > tail.next(), "no record from {next} on");
+            tail.seek(next);
+        }
+        let nothing = || Failure::new("no record was removed");
+        log.has_holes().then_some(()).ok_or_else(nothing)
+    });
+    pass(cluster, cleaned.await);
+    println!("{KEYED}: {}", log.check().unwrap());
+}
 
 /// A producer that writes flights to one topic until it is stopped.
 struct Writer {
@@ -35,16 +153,8 @@ impl Writer {
     async fn start(cluster: &ProcessCluster, name: &'static str, stop: Arc<AtomicBool>) -> Self {
         let client = KafkaClient::new(cluster.bootstrap());
         let topic = pass(cluster, client.create_topic(name, 3, 3, 2, LIMIT).await);
-        let durability = AlterableConfig::default()
-            .with_name("durability".into())
-            .with_value(Some(name.into()));
-        let resource = AlterConfigsResource::default()
-            .with_resource_type(2)
-            .with_resource_name(name.into())
-            .with_configs(vec![durability]);
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let altered = KafkaClient::call(cluster.bootstrap()[0], &request, 1).await;
-        assert_eq!(pass(cluster, altered).responses[0].error_code, 0);
+        let (code, message) = alter(cluster, (TOPIC_RESOURCE, name), &[("durability", name)]).await;
+        assert_eq!(code, 0, "{message}");
         let producer = Producer::start(&client, &topic, &ProducerOptions::default()).await;
         let mut producer = pass(cluster, producer);
         let progress = producer.progress();
@@ -111,6 +221,9 @@ async fn upgrade(cluster: &mut ProcessCluster, writers: &[Writer], committed: &A
         cluster.stop(node, LIMIT).await.unwrap();
         cluster.spawn(node).unwrap();
         serves(cluster, writers, committed).await;
+        if node < 2 {
+            refuses_level_4(cluster).await;
+        }
         // While the versions are mixed, a new node must also be able to lead old ones.
         let controller = cluster.controller(LIMIT).await.unwrap();
         if controller > node {
@@ -131,6 +244,7 @@ async fn rolling_upgrade_under_load_loses_nothing() {
     cluster.wait_ready(LIMIT).await.unwrap();
 
     let client = KafkaClient::new(cluster.bootstrap());
+    let keyed = pass(&cluster, write_keys(&client).await);
     let (stop, committed) = (Arc::<AtomicBool>::default(), AtomicUsize::new(0));
     let mut writers = Vec::new();
     for topic in TOPICS {
@@ -142,6 +256,7 @@ async fn rolling_upgrade_under_load_loses_nothing() {
     };
     let ((), commits) = tokio::join!(upgrade, commit_offsets(&client, &stop, &committed));
     pass(&cluster, commits);
+    compacts_at_level_4(&mut cluster, keyed).await;
 
     let mut partitions = Vec::new();
     for (topic, writer) in TOPICS.into_iter().zip(writers) {
