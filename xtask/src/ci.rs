@@ -8,30 +8,30 @@ use crate::process::{cargo, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
 use crate::workspace::root;
-use crate::{Command, Failure, demo, deny, fuzz, lint, sim, test, tidy};
+use crate::{Command, Failure, demo, deny, fuzz, sim, test, tidy};
 
 pub(crate) const COMMAND: Command = Command {
     name: "ci",
     about: "runs the gate: every check that a change must pass",
     help: "Usage: cargo xtask ci [--json]\n\n\
-        Runs fmt, tidy, lint, deny, test, sim (fixed seeds and every regression seed),\n\
+        Runs fmt, tidy, deny, test, sim (fixed seeds and every regression seed),\n\
         fuzz (the stored inputs and a fixed seed) and one demo. Stops at the first failure and prints\n\
-        how long each step took. Clippy and rustdoc run in the background and report last.\n\
+        how long each step took. Clippy, rustdoc and lint run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
-        REQUIRE=kcat,confluent,kafka-python,deny,linters makes a missing tool a failure.",
+        REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,promtool,systemd,unshare\n\
+        makes a missing tool a failure.",
     passes_on: false,
     run,
 };
 
 type Step = (&'static str, fn() -> Result<Report, Failure>);
 
-/// The quickest steps come first. Clippy and rustdoc run beside them, on the CPU time that they leave idle.
-const STEPS: [Step; 8] = [
+/// The quickest steps come first. The linters and rustdoc run beside them, on the CPU time that they leave idle.
+const STEPS: [Step; 7] = [
     ("fmt", || {
         check("fmt", cargo(&root()?).args(["fmt", "--all", "--check"]))
     }),
     ("tidy", || tidy::run(&Args::default())),
-    ("lint", || lint::run(&Args::default())),
     ("deny", || deny::check(deny::Scope::Repeatable)),
     ("test", || test::run(&Args::default())),
     ("sim", sim::fixed_seeds),
@@ -58,7 +58,14 @@ fn run(args: &Args) -> Result<Report, Failure> {
     let clippy = lint("clippy --locked --workspace --all-targets --quiet -- -D warnings");
     let mut doc = lint("doc --workspace --no-deps --quiet");
     doc.env("RUSTDOCFLAGS", "-D warnings");
+    let xtask = std::env::current_exe().map_err(|error| Failure::new(error.to_string()))?;
+    let mut other_languages = Process::new(xtask);
+    other_languages.arg("lint");
     let background = vec![
+        (
+            "lint",
+            Background::start(&other_languages, target.join("lint.log"))?,
+        ),
         (
             "clippy",
             Background::start(&clippy, target.join("clippy.log"))?,
@@ -123,7 +130,7 @@ mod tests {
 
     #[test]
     fn the_order_of_the_steps_is_fixed() {
-        let expected = ["fmt", "tidy", "lint", "deny", "test", "sim", "fuzz", "demo"];
+        let expected = ["fmt", "tidy", "deny", "test", "sim", "fuzz", "demo"];
         assert_eq!(STEPS.map(|(name, _)| name), expected);
     }
 }
