@@ -149,6 +149,18 @@ fn fail_on(errors: &[String]) -> Result<(), Failure> {
     Err(Failure::Failed(errors.join("\n")))
 }
 
+/// Refuses a `min.insync.replicas` above the replication factor. Like Kafka, the broker would store
+/// it and then commit records on fewer replicas.
+fn check_min_isr(topic: &str, settings: &[Setting], replicas: i64) -> Result<(), Failure> {
+    let setting = settings.iter().find(|s| s.key == "min.insync.replicas");
+    match setting.and_then(|setting| setting.value.parse::<i64>().ok()) {
+        Some(min_isr) if min_isr > replicas => Err(Failure::BadInput(format!(
+            "{topic}: min.insync.replicas {min_isr} is above the number of replicas, {replicas}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 #[derive(Debug, Serialize)]
 struct Created {
     name: String,
@@ -166,6 +178,9 @@ pub(super) fn create(args: &CreateArgs, console: Console) -> Result<(), Failure>
     let checked = send_create(&mut client, args, true)?.into_iter();
     let checked = checked.collect::<Result<Vec<_>, _>>();
     let mut topics = checked.map_err(|refusal| refusal.of_validation(&mut client, &keys))?;
+    for topic in topics.iter().filter(|topic| topic.created) {
+        check_min_isr(&topic.name, &args.set, topic.replicas)?;
+    }
     let mut errors = Vec::new();
     if !args.dry_run {
         let results = send_create(&mut client, args, false)?.into_iter();
@@ -240,6 +255,8 @@ pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
     configs::check_distinct("the config", keys.iter().copied())?;
     let mut client = args.kafka.client()?;
     let (name, before) = (&args.topic, Route::open(&mut client, &args.topic)?);
+    let replicas = super::describe::replication_factor(&before.topic);
+    check_min_isr(name, &args.set, i64::try_from(replicas).unwrap_or(i64::MAX))?;
     let before = before.partition_count();
     let total = args.partitions.unwrap_or(before);
     if total < before {
