@@ -26,5 +26,7 @@ mod faults;
 mod page;
 #[path = "operator/telemetry.rs"]
 mod telemetry;
+#[path = "operator/tools.rs"]
+mod tools;
 #[path = "operator/topics.rs"]
 mod topics;

@@ -11,7 +11,7 @@ use rivven_harness::http;
 use rivven_harness::process::{ProcessCluster, workspace_root};
 use serde_json::{Value, json};
 
-use crate::page::has_tool;
+use crate::tools::has_tool;
 
 /// How long [`firing`] holds the scraped state, in minutes. It exceeds every rule's delay.
 const HELD_MINUTES: u32 = 90;

@@ -12,8 +12,8 @@ use rivven_harness::process::{Ports, workspace_root};
 use rivven_harness::{Failure, free_address, http, wait};
 use serde_json::Value;
 
-use crate::page::has_tool;
-use crate::topics::{LIMIT, NODE, Running, run, success, works};
+use crate::tools::has_tool;
+use crate::topics::{LIMIT, NODE, Running, run, success};
 
 const INSTALLED: &str = "/usr/local/bin/rivven-node";
 const SECRET: &str = "a secret for tests on loopback";
@@ -324,7 +324,7 @@ fn the_kubernetes_objects_and_the_image_fit_together() {
 
 #[tokio::test]
 async fn the_pods_form_a_cluster_and_survive_new_addresses() {
-    if !works("unshare", &["-rm", "true"]) {
+    if !has_tool("unshare") {
         return;
     }
     let loopback = |first: u8| [0, 1, 2].map(|index| Ipv4Addr::new(127, 0, 0, first + index));

@@ -19,6 +19,7 @@ use rivven_harness::process::{ClusterOptions, NodeProcess, Ports, ProcessCluster
 use rivven_harness::{Failure, http, wait};
 use serde_json::Value;
 
+use crate::tools::has_tool;
 use witness::{Witness, node_command, status};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -32,23 +33,6 @@ const SMALL_DISK: [&str; 6] = [
     "-c",
     r#"d="${2%/*}/data"; mkdir -p "$d" && mount -t tmpfs -o size=200m disk "$d" && exec "$0" "$@""#,
 ];
-
-/// Whether this machine lets a test mount a file system.
-fn can_mount() -> bool {
-    let dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new(SMALL_DISK[0]);
-    command.args(&SMALL_DISK[1..]).args(["true", "--config"]);
-    let status = command.arg(dir.path().join("node.yaml")).status();
-    let works = status.is_ok_and(|status| status.success());
-    if !works {
-        let required = std::env::var("REQUIRE").unwrap_or_default();
-        assert!(!required.contains("unshare"), "unshare cannot mount");
-        // Bypasses the test harness's capture, so that a passing run shows the skip.
-        let notice = b"SKIPPED the full disk: unshare cannot mount a file system here\n";
-        std::io::stderr().write_all(notice).unwrap();
-    }
-    works
-}
 
 /// Leaves 3 % of the node's small disk free, until the result is dropped.
 fn fill_disk(node: &NodeProcess) -> std::fs::File {
@@ -113,7 +97,7 @@ async fn write_orders(cluster: &mut ProcessCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn outages_are_named_by_status_page_and_alerts() {
-    let has_small_disk = can_mount();
+    let has_small_disk = has_tool("unshare");
     let mut options = ClusterOptions::with_long_timeouts();
     if has_small_disk {
         options.sites = vec![Site {

@@ -2,8 +2,6 @@
 
 #[path = "page/browser.rs"]
 mod browser;
-#[path = "page/tools.rs"]
-mod tools;
 
 use std::time::Duration;
 
@@ -13,7 +11,6 @@ use serde_json::json;
 use crate::admin_http::standalone;
 
 pub(crate) use browser::Browser;
-pub(crate) use tools::has_tool;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const TAB: &str = "\u{e004}";

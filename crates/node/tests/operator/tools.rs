@@ -3,31 +3,34 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// Whether `tool` is installed: `chromium`, `promtool` or `systemd`. Otherwise reports it as
-/// skipped, or fails if the variable `REQUIRE` names it.
+/// Whether `tool` works here. Otherwise reports it as skipped, or fails if the variable `REQUIRE`
+/// names it.
 pub(crate) fn has_tool(tool: &str) -> bool {
-    let programs: &[&str] = match tool {
-        "chromium" => &["chromium", "chromedriver"],
-        "promtool" => &["promtool"],
-        "systemd" => &["systemd-analyze"],
+    let probes: &[&str] = match tool {
+        "chromium" => &["chromium --version", "chromedriver --version"],
+        "kcat" => &["kcat -V"],
+        "promtool" => &["promtool --version"],
+        "systemd" => &["systemd-analyze --version"],
+        "unshare" => &["unshare -rm mount -t tmpfs disk /tmp"],
         _ => panic!("unknown tool {tool}"),
     };
-    let Some(missing) = programs.iter().find(|program| !works(program)) else {
+    let Some(failed) = probes.iter().find(|probe| !succeeds(probe)) else {
         return true;
     };
     let required = std::env::var("REQUIRE").unwrap_or_default();
     assert!(
         !required.split(',').any(|name| name.trim() == tool),
-        "REQUIRE names {tool}, but {missing} is not installed"
+        "REQUIRE names {tool}, but `{failed}` fails"
     );
     // Bypasses the test harness's capture, so that a passing run shows the skip.
-    let text = format!("SKIPPED {tool}: {missing} is not installed\n");
+    let text = format!("SKIPPED {tool}: `{failed}` fails\n");
     std::io::stderr().write_all(text.as_bytes()).unwrap();
     false
 }
 
-fn works(program: &str) -> bool {
+fn succeeds(line: &str) -> bool {
+    let (program, arguments) = line.split_once(' ').unwrap();
     let mut command = Command::new(program);
-    command.arg("--version").stdin(Stdio::null());
+    command.args(arguments.split(' ')).stdin(Stdio::null());
     command.output().is_ok_and(|output| output.status.success())
 }

@@ -10,6 +10,8 @@ use rivven_harness::process::{ClusterOptions, ProcessCluster};
 use rivven_harness::{Failure, wait};
 use serde_json::{Value, json};
 
+use crate::tools::has_tool;
+
 pub(crate) const NODE: &str = env!("CARGO_BIN_EXE_rivven-node");
 pub(crate) const LIMIT: Duration = Duration::from_secs(90);
 
@@ -20,22 +22,6 @@ pub(crate) fn run(command: &mut Command, input: &[u8]) -> Output {
     let (mut stdin, input) = (child.stdin.take().unwrap(), input.to_vec());
     std::thread::spawn(move || stdin.write_all(&input));
     child.wait_with_output().unwrap()
-}
-
-/// Whether `tool` succeeds with these arguments. Otherwise reports it as skipped, or fails if the
-/// variable REQUIRE names it.
-pub(crate) fn works(tool: &str, arguments: &[&str]) -> bool {
-    let output = Command::new(tool).args(arguments).output();
-    if output.is_ok_and(|output| output.status.success()) {
-        return true;
-    }
-    let required = std::env::var("REQUIRE").unwrap_or_default();
-    let is_required = required.split(',').any(|name| name.trim() == tool);
-    assert!(!is_required, "REQUIRE names {tool}, but it does not run");
-    // Bypasses the test harness's capture, so that a passing run shows the skip.
-    let text = format!("SKIPPED {tool}: it does not run\n");
-    std::io::stderr().write_all(text.as_bytes()).unwrap();
-    false
 }
 
 /// The standard output of a command that must have succeeded.
@@ -182,6 +168,7 @@ fn refuse_bad_input(topics: &Topics) {
         ("create fresh -s retension.ms=1d", "", "mean retention.ms?"),
         ("create fresh -c retention.ms=1d", "", "--set"),
         ("create a/b", "", "a/b"),
+        ("create thin -r 1 -s min.insync.replicas=2", "", "replicas"),
         ("alter orders -p 9 -s min.insync.replicas=7", "", "replicas"),
         ("alter orders -p 1", "", "has 3 partitions"),
         ("describe ordres", "", "did you mean \"orders\"?"),
@@ -239,7 +226,7 @@ fn write_and_read(topics: &Topics) {
 }
 
 fn agree_with_kcat(topics: &Topics) {
-    if !works("kcat", &["-V"]) {
+    if !has_tool("kcat") {
         return;
     }
     let kcat = |line: &str, input: &str| {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::has_tool;
+use crate::tools::has_tool;
 
 /// How long one command, or one wait for the page, may take.
 const LIMIT: Duration = Duration::from_secs(90);

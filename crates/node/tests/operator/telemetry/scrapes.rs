@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{LIMIT, pass, values};
 use crate::alerts::{firing, promtool, scrape};
-use crate::page::has_tool;
+use crate::tools::has_tool;
 
 /// The released gauges whose suffix promtool reserves for histograms.
 const RELEASED_NAMES: [&str; 4] = [
