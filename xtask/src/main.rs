@@ -13,6 +13,7 @@ mod build;
 mod certs;
 mod chaos;
 mod ci;
+mod compat;
 mod consumers;
 mod demo;
 mod deny;
@@ -69,7 +70,7 @@ pub(crate) struct Command {
 }
 
 /// Every command, in the order in which the help lists them.
-pub(crate) const COMMANDS: [Command; 16] = [
+pub(crate) const COMMANDS: [Command; 17] = [
     ci::COMMAND,
     soak::COMMAND,
     tidy::COMMAND,
@@ -82,6 +83,7 @@ pub(crate) const COMMANDS: [Command; 16] = [
     sim::COMMAND,
     demo::COMMAND,
     chaos::COMMAND,
+    compat::COMMAND,
     fuzz::COMMAND,
     mutants::COMMAND,
     certs::COMMAND,

@@ -13,7 +13,7 @@ use crate::report::Report;
 use crate::sim::Simulator;
 use crate::test::{PROPERTY_SEED, run_counted};
 use crate::workspace::root;
-use crate::{Failure, chaos, consumers, demo, deny, features, regressions, semver};
+use crate::{Failure, chaos, compat, consumers, demo, deny, features, regressions, semver};
 
 pub(super) struct Part {
     pub(super) name: &'static str,
@@ -21,7 +21,7 @@ pub(super) struct Part {
     pub(super) run: fn(Options) -> Result<Report, Failure>,
 }
 
-pub(super) const PARTS: [Part; 15] = [
+pub(super) const PARTS: [Part; 16] = [
     Part {
         name: "seeds",
         about: "500 fresh seeds of the simulated cluster",
@@ -66,6 +66,11 @@ pub(super) const PARTS: [Part; 15] = [
         name: "clients",
         about: "all tests with real clients, the long ones included",
         run: clients,
+    },
+    Part {
+        name: "compat",
+        about: "Kafka's clients, tools and frameworks, compared with a running Apache Kafka",
+        run: |_| compat::run(&Args::default()),
     },
     Part {
         name: "upgrade",

@@ -1,0 +1,54 @@
+package clients;
+
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
+
+/** The scenarios of the Java client. Arguments: BOOTSTRAP SCENARIO..., or --list. */
+public final class Main {
+    private Main() {}
+
+    interface Scenario {
+        void run(Run run) throws Exception;
+    }
+
+    private static final Map<String, Scenario> SCENARIOS = new TreeMap<>(Map.ofEntries(
+        Map.entry("admin", run -> new AdminMethods(run).all()),
+        Map.entry("broker-configs", Configs::brokers),
+        Map.entry("classic-group", run -> Groups.protocol(run, "classic")),
+        Map.entry("compaction", Compaction::run),
+        Map.entry("consumer-group", run -> Groups.protocol(run, "consumer")),
+        Map.entry("decommission", OneDown::decommission),
+        Map.entry("fetch", Requests::fetch),
+        Map.entry("group-offsets", Groups::offsets),
+        Map.entry("mixed-group", Groups::mixed),
+        Map.entry("one-down", OneDown::run),
+        Map.entry("producer", Producing::run),
+        Map.entry("refusals", Refusals::run),
+        Map.entry("requests", Requests::others),
+        Map.entry("tools", run -> new Tools(run).all()),
+        Map.entry("topic-configs", Configs::topics),
+        Map.entry("topics", Topics::run)));
+
+    /** These change or clear settings of the whole cluster, so each runs alone after the others. */
+    private static final List<String> EXCLUSIVE = List.of("broker-configs", "tools");
+
+    public static void main(String[] args) throws InterruptedException {
+        if (args[0].equals("--list")) {
+            SCENARIOS.keySet().forEach(System.out::println);
+            return;
+        }
+        Tools.captureOutput();
+        List<String> names = List.of(args).subList(1, args.length);
+        List<Thread> threads = names.stream()
+            .filter(name -> !EXCLUSIVE.contains(name))
+            .map(name -> new Thread(() -> Run.play(args[0], name, SCENARIOS.get(name)), name))
+            .toList();
+        threads.forEach(Thread::start);
+        for (Thread thread : threads) {
+            thread.join();
+        }
+        EXCLUSIVE.stream().filter(names::contains).forEach(name -> Run.play(args[0], name, SCENARIOS.get(name)));
+        System.exit(0);
+    }
+}

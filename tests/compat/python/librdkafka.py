@@ -1,0 +1,444 @@
+"""The scenarios of librdkafka, through confluent-kafka and kcat.
+
+Arguments: BOOTSTRAP SCENARIO..., or --list.
+"""
+
+import json
+import os
+import socket
+import struct
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import confluent_kafka as ck
+from confluent_kafka import admin as adm
+
+TIMEOUT = 30
+# The wait for a cleaning, a rebalance or a failover.
+PATIENCE = 90
+# The timestamp from which the scenarios count. It is recent, so that retention spares the records.
+EPOCH = int(time.time() * 1000) - 600_000
+CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
+PROTOCOLS = ("classic", "consumer")
+# Its methods have no types.
+SPEC: Any = adm.OffsetSpec
+
+Call = Callable[[], object]
+Record = dict[str, Any]
+Settings = dict[str, Any]
+
+
+def eventually(wanted: object, call: Call) -> object:
+    """Repeats a call until it gives the wanted result, and returns the last result."""
+    deadline, pause = time.monotonic() + PATIENCE, 0.1
+    while time.monotonic() < deadline:
+        try:
+            if call() == wanted:
+                return wanted
+        except ck.KafkaException:
+            pass
+        time.sleep(pause)
+        pause = min(2 * pause, 2)
+    return call()
+
+
+def only(futures: dict[Any, Any]) -> Any:
+    [future] = futures.values()
+    return future.result(PATIENCE)
+
+
+def numbered(partitions: int, count: int) -> list[Record]:
+    """`count` records for each partition, one second apart."""
+    return [
+        {
+            "partition": partition,
+            "key": f"k{i}",
+            "value": f"{'v' * 30}{i}",
+            "headers": {"h": f"é{i}"},
+            "timestamp": EPOCH + 1000 * i,
+        }
+        for partition in range(partitions)
+        for i in range(count)
+    ]
+
+
+def show(records: list[Any]) -> list[object]:
+    return [
+        (r.offset(), r.key(), r.value(), r.headers(), r.timestamp()[1] - EPOCH) for r in records
+    ]
+
+
+def send(producer: ck.Producer, topic: str, records: list[Record]) -> list[int]:
+    """Returns the offsets of the records."""
+    reports: list[Any] = []
+    for record in records:
+        producer.produce(topic, on_delivery=lambda *report: reports.append(report), **record)
+    if producer.flush(PATIENCE):
+        raise TimeoutError("the records were not delivered")
+    for error, _ in reports:
+        if error:
+            raise ck.KafkaException(error)
+    return sorted(message.offset() for _, message in reports)
+
+
+class Run:
+    """One running scenario."""
+
+    def __init__(self, bootstrap: str, scenario: str) -> None:
+        self.bootstrap, self.scenario = bootstrap, scenario
+        self.config: Settings = {"bootstrap.servers": bootstrap, "log_level": 3}
+        self.admin: Any = adm.AdminClient(self.config)
+
+    def report(self, **event: object) -> None:
+        os.write(1, json.dumps({"scenario": self.scenario, **event}).encode() + b"\n")
+
+    def step(self, step: str, call: Call, refused: bool = False) -> None:
+        """Reports the result of a call. `refused` says that Kafka refuses it."""
+        try:
+            value, detail = repr(call()), ""
+        except ck.KafkaException as failure:
+            error = failure.args[0]
+            value, detail = f"error {error.name()}{', fatal' * error.fatal()}", error.str()
+        except (OSError, subprocess.SubprocessError) as failure:
+            value, detail = f"error {type(failure).__name__}", str(failure)
+        self.report(step=step, value=value, detail=detail, refused=refused)
+
+    def name(self, suffix: str) -> str:
+        return f"librdkafka-{self.scenario}-{suffix}"
+
+    def topic(self, suffix: str, partitions: int, configs: Settings | None = None) -> str:
+        """Creates a topic, and waits until its first leader answers."""
+        topic = self.name(suffix)
+        only(self.admin.create_topics([adm.NewTopic(topic, partitions, 3, config=configs or {})]))
+        eventually(0, lambda: self.offset(topic, SPEC.latest()))
+        return topic
+
+    def offset(self, topic: str, spec: object) -> int:
+        return int(only(self.admin.list_offsets({ck.TopicPartition(topic, 0): spec})).offset)
+
+    def producer(self, settings: Settings | None = None) -> ck.Producer:
+        defaults = {"enable.idempotence": True, "linger.ms": 200}
+        return ck.Producer(self.config | defaults | (settings or {}))
+
+    def send(self, topic: str, records: list[Record], codec: str = "none") -> list[int]:
+        """Sends with a new producer."""
+        producer = self.producer({"compression.type": codec})
+        producer.list_topics(topic, TIMEOUT)
+        return send(producer, topic, records)
+
+    def consumer(self, group: str, settings: Settings) -> ck.Consumer:
+        defaults = {"group.id": group, "auto.offset.reset": "earliest", "fetch.wait.max.ms": 200}
+        return ck.Consumer(self.config | defaults | settings)
+
+    def read(self, topic: str, settings: Settings | None = None) -> list[Any]:
+        """Reads partition 0 until the client reports its end."""
+        own = {"enable.partition.eof": True, "enable.auto.commit": False, "check.crcs": True}
+        consumer = self.consumer(self.name("reader"), own | (settings or {}))
+        consumer.assign([ck.TopicPartition(topic, 0, ck.OFFSET_BEGINNING)])
+        records = []
+        try:
+            while (record := consumer.poll(TIMEOUT)) is not None:
+                if (error := record.error()) is None:
+                    records.append(record)
+                elif error.name() == "_PARTITION_EOF":
+                    return records
+                else:
+                    raise ck.KafkaException(error)
+            raise TimeoutError(f"stuck after {len(records)} records")
+        finally:
+            consumer.close()
+
+    def stored_codec(self, topic: str) -> str:
+        """The codec of the first batch, from a Fetch of version 4."""
+        metadata = self.admin.list_topics(topic, TIMEOUT)
+        leader = metadata.brokers[metadata.topics[topic].partitions[0].leader]
+        name = topic.encode()
+        request = struct.pack(">hhihiiiibih", 1, 4, 0, -1, -1, 0, 0, 1 << 20, 0, 1, len(name))
+        request += name + struct.pack(">iiqi", 1, 0, 0, 1 << 20)
+        with socket.create_connection((leader.host, leader.port), TIMEOUT) as connection:
+            connection.sendall(struct.pack(">i", len(request)) + request)
+            with connection.makefile("rb") as stream:
+                response = stream.read(struct.unpack(">i", stream.read(4))[0])
+        batch = response[48 + len(name) :]
+        return CODECS[batch[22] & 7]
+
+    def committed(self, group: str) -> list[int]:
+        request = [ck.ConsumerGroupTopicPartitions(group)]
+        found = only(self.admin.list_consumer_group_offsets(request))
+        return [partition.offset for partition in found.topic_partitions]
+
+    def state(self, group: str) -> object:
+        listed = self.admin.list_consumer_groups(request_timeout=TIMEOUT).result()
+        is_listed = not listed.errors and group in [found.group_id for found in listed.valid]
+        found = only(self.admin.describe_consumer_groups([group]))
+        return is_listed, found.type.name.lower(), found.state.name, len(found.members)
+
+    def count_brokers(self) -> int:
+        return len(self.admin.describe_cluster(request_timeout=TIMEOUT).result().nodes)
+
+
+class Member:
+    """A group member that polls on a thread of its own, and commits what it reads."""
+
+    def __init__(self, run: Run, group: str, protocol: str, *topics: str) -> None:
+        settings = {"group.protocol": protocol, "auto.commit.interval.ms": 500}
+        if protocol == "classic":
+            settings["heartbeat.interval.ms"] = 500
+        self._consumer = run.consumer(group, settings)
+        self._consumer.subscribe(list(topics))
+        self._read: set[object] = set()
+        self._leaving = False
+        self.owned = 0
+        self._thread = threading.Thread(target=self._poll, daemon=True)
+        self._thread.start()
+
+    def _poll(self) -> None:
+        while not self._leaving:
+            record = self._consumer.poll(0.25)
+            if record is not None and not record.error():
+                self._read.add((record.partition(), record.offset()))
+            self.owned = len(self._consumer.assignment())
+        self._consumer.close()
+
+    def count_read(self) -> int:
+        return len(self._read)
+
+    def leave(self) -> None:
+        self._leaving = True
+        self._thread.join()
+
+
+def round_trip(run: Run, codec: str) -> None:
+    topic = run.topic(codec, 1)
+    run.step(f"{codec} produce", lambda: run.send(topic, numbered(1, 8), codec))
+    run.step(f"{codec} consume", lambda: show(run.read(topic)))
+    run.step(f"{codec} stored", lambda: run.stored_codec(topic))
+    by_time = SPEC.for_timestamp(EPOCH + 4500)
+    run.step(f"{codec} offset by time", lambda: run.offset(topic, by_time))
+    run.step(f"{codec} newest", lambda: run.offset(topic, SPEC.max_timestamp()))
+
+
+def producing(run: Run) -> None:
+    for codec in CODECS:
+        round_trip(run, codec)
+    one = numbered(1, 1)
+    configs = {"compression.type": "lz4", "message.timestamp.type": "LogAppendTime"}
+    recoded = run.topic("recoded", 1, configs)
+    run.send(recoded, one)
+    run.step("recompressed", lambda: run.stored_codec(recoded))
+    run.step("LogAppendTime", lambda: [(r.value(), r.timestamp()[0]) for r in run.read(recoded)])
+
+    topic = run.topic("t", 1)
+    producer = run.producer({"message.max.bytes": 50_000_000})
+    for size in (2_000_000, 20_000_000):
+        records = [{"value": bytes(size)}]
+        run.step(f"{size} bytes", partial(send, producer, topic, records), refused=True)
+
+    # librdkafka may be set to accept no response above fetch.max.bytes + 512.
+    wide = run.topic("wide", 1)
+    for _ in range(3):
+        run.send(wide, [{"value": bytes(90_000)}])
+    limits = {"message.max.bytes": 100_000, "fetch.max.bytes": 100_000}
+    limits["receive.message.max.bytes"] = 100_512
+    run.step("small fetches", lambda: len(run.read(wide, limits)))
+
+    producer = run.producer()
+    again = run.topic("again", 1)
+    send(producer, again, numbered(1, 3))
+    only(run.admin.delete_topics([again]))
+    run.topic("again", 1)
+    run.step("idempotent after re-creation", lambda: send(producer, again, one))
+    run.step("idempotent to another topic", lambda: send(producer, topic, one))
+
+
+def compaction(run: Run) -> None:
+    """Leaves a batch without records, a thinned batch and a tombstone, as in the Java scenario."""
+    configs = {"cleanup.policy": "compact", "segment.ms": "60000", "min.cleanable.dirty.ratio": "0"}
+    keys = numbered(1, 4)
+    end = keys[0] | {"key": "end", "timestamp": EPOCH + 540_000}
+    topics = {codec: run.topic(codec, 1, configs) for codec in ("none", "zstd")}
+    for codec, topic in topics.items():
+        for batch in (keys, keys, [keys[0] | {"value": None}, keys[2]], [end]):
+            run.send(topic, batch, codec)
+
+    def read(codec: str, topic: str) -> None:
+        run.step(f"{codec} is cleaned", lambda: eventually(5, lambda: len(run.read(topic))))
+        run.step(f"{codec} records", lambda: show(run.read(topic)))
+        tiny = {"max.partition.fetch.bytes": 1}
+        run.step(f"{codec} one batch per fetch", lambda: show(run.read(topic, tiny)))
+        run.step(f"{codec} kcat", lambda: kcat(run, "-C", "-t", topic, "-eZ", "-f", "%o:%k=%s "))
+
+    for codec, topic in topics.items():
+        read(codec, topic)
+
+
+def kcat(run: Run, *arguments: str, text: str = "") -> str:
+    command = ["kcat", "-q", "-b", run.bootstrap, *arguments]
+    return subprocess.check_output(command, input=text, text=True, timeout=TIMEOUT)
+
+
+def old_library(run: Run) -> None:
+    """Before 2.11.1, librdkafka compresses only if the broker advertises Produce from version 0."""
+
+    def stored(codec: str) -> object:
+        topic = run.topic(codec, 1)
+        kcat(run, "-P", "-t", topic, "-z", codec, text="v" * 200)
+        return run.stored_codec(topic), len(kcat(run, "-C", "-t", topic, "-e"))
+
+    for codec in CODECS:
+        run.step(codec, partial(stored, codec))
+
+
+def group(run: Run, protocol: str) -> None:
+    topic, name = run.topic("t", 4), run.name("g")
+    run.send(topic, numbered(4, 3))
+    first = Member(run, name, protocol, topic)
+    run.step("reads", lambda: eventually(12, first.count_read))
+    run.step("commits", lambda: eventually([3] * 4, lambda: run.committed(name)))
+    second = Member(run, name, protocol, topic)
+    run.step("two members", lambda: eventually((2, 2), lambda: (first.owned, second.owned)))
+    run.step("state", lambda: eventually((True, protocol, "STABLE", 2), lambda: run.state(name)))
+    run.send(topic, numbered(4, 1))
+    run.step("the second continues", lambda: eventually(2, second.count_read))
+    delete = partial(run.admin.delete_consumer_groups, [name])
+    run.step("delete while active", lambda: only(delete()), refused=True)
+    second.leave()
+    run.step("the second leaves", lambda: eventually(4, lambda: first.owned))
+    first.leave()
+    run.step("empty", lambda: eventually((True, protocol, "EMPTY", 0), lambda: run.state(name)))
+    run.step("delete", lambda: only(delete()))
+    tolerant = Member(run, run.name("illegal"), protocol, topic, "not a topic!")
+    run.step("an illegal name in the subscription", lambda: eventually(16, tolerant.count_read))
+    tolerant.leave()
+
+
+def mixed_group(run: Run) -> None:
+    topic, name = run.topic("t", 4), run.name("g")
+    old = Member(run, name, "classic", topic)
+    run.step("classic alone", lambda: eventually(4, lambda: old.owned))
+    young = Member(run, name, "consumer", topic)
+    run.step("both own", lambda: eventually((2, 2), lambda: (old.owned, young.owned)))
+    run.send(topic, numbered(4, 1))
+    run.step("both read", lambda: [eventually(2, m.count_read) for m in (old, young)])
+    run.step("both commit", lambda: eventually([1] * 4, lambda: run.committed(name)))
+    young.leave()
+    run.step("classic again", lambda: eventually(4, lambda: old.owned))
+    old.leave()
+
+
+def administration(run: Run) -> None:
+    admin, topic = run.admin, run.topic("t", 1, {"retention.ms": "86400000"})
+    run.send(topic, numbered(1, 10))
+    offsets = ck.ConsumerGroupTopicPartitions(run.name("g"), [ck.TopicPartition(topic, 0, 5)])
+    only(admin.alter_consumer_group_offsets([offsets]))
+    asked = {"include_authorized_operations": True, "request_timeout": TIMEOUT}
+
+    def operations(description: Any) -> list[str]:
+        return sorted(operation.name for operation in description.authorized_operations or ())
+
+    def overrides() -> list[str]:
+        entries = only(admin.describe_configs([adm.ConfigResource("topic", topic)])).values()
+        source = adm.ConfigSource.DYNAMIC_TOPIC_CONFIG.value
+        return sorted(f"{e.name}={e.value}" for e in entries if e.source == source)
+
+    def create_without_waiting() -> object:
+        names = [run.name(f"hasty{i}") for i in range(10)]
+        futures = admin.create_topics([adm.NewTopic(n, 1, 1) for n in names], operation_timeout=0)
+        for future in futures.values():
+            future.result(PATIENCE)
+        return eventually(True, lambda: set(names) <= set(admin.list_topics(None, TIMEOUT).topics))
+
+    topics, groups = ck.TopicCollection([topic]), [run.name("g")]
+    run.step("brokers", run.count_brokers)
+    run.step("cluster operations", lambda: operations(admin.describe_cluster(**asked).result()))
+    run.step("topic operations", lambda: operations(only(admin.describe_topics(topics, **asked))))
+    describe_group = partial(admin.describe_consumer_groups, groups, **asked)
+    run.step("group operations", lambda: operations(only(describe_group())))
+    run.step("create with a timeout of 0", create_without_waiting)
+    nowhere = [adm.NewTopic(run.name("nowhere"), 1, replica_assignment=[[99]])]
+    validate = partial(admin.create_topics, nowhere, validate_only=True)
+    run.step("validate an unknown broker", lambda: only(validate()), refused=True)
+    entry = adm.ConfigEntry("segment.ms", "5000", incremental_operation=adm.AlterConfigOpType.SET)
+    change = [adm.ConfigResource("topic", topic, incremental_configs=[entry])]
+    run.step("alter configs", lambda: only(admin.incremental_alter_configs(change)))
+    wanted = ["retention.ms=86400000", "segment.ms=5000"]
+    run.step("describe configs", lambda: eventually(wanted, overrides))
+    before = [ck.TopicPartition(topic, 0, 4)]
+    run.step("delete records", lambda: only(admin.delete_records(before)).low_watermark)
+    more = [adm.NewPartitions(topic, 2)]
+    run.step("create partitions", lambda: only(admin.create_partitions(more)))
+    run.step("delete", lambda: only(admin.delete_topics([topic])))
+
+
+def refusals(run: Run) -> None:
+    topic = run.topic("t", 1)
+
+    def transact() -> None:
+        producer = run.producer({"transactional.id": run.name("id")})
+        producer.init_transactions(TIMEOUT)
+        producer.begin_transaction()
+        send(producer, topic, numbered(1, 1))
+        producer.commit_transaction(TIMEOUT)
+
+    run.step("transaction", transact)
+
+
+def one_down(run: Run) -> None:
+    topic, producer = run.topic("t", 3), run.producer()
+    send(producer, topic, numbered(3, 2))
+    members = {protocol: Member(run, run.name(protocol), protocol, topic) for protocol in PROTOCOLS}
+    run.step("read", lambda: [eventually(6, member.count_read) for member in members.values()])
+    run.report(kill=True)
+    sys.stdin.readline()
+    run.step("produce", lambda: send(producer, topic, numbered(3, 1)))
+    run.step("brokers", lambda: eventually(2, run.count_brokers))
+    for protocol, member in members.items():
+        name, stable = run.name(protocol), (True, protocol, "STABLE", 1)
+        run.step(f"{protocol} reads on", partial(eventually, 9, member.count_read))
+        run.step(f"{protocol} commits", partial(eventually, [3] * 3, partial(run.committed, name)))
+        run.step(f"{protocol} state", partial(eventually, stable, partial(run.state, name)))
+    run.step("create and produce", lambda: send(producer, run.topic("new", 3), numbered(3, 1)))
+
+
+SCENARIOS: dict[str, Callable[[Run], None]] = {
+    "admin": administration,
+    "classic-group": partial(group, protocol="classic"),
+    "compaction": compaction,
+    "consumer-group": partial(group, protocol="consumer"),
+    "kcat": old_library,
+    "mixed-group": mixed_group,
+    "one-down": one_down,
+    "producer": producing,
+    "refusals": refusals,
+}
+
+
+def play(bootstrap: str, name: str) -> None:
+    run = Run(bootstrap, name)
+    try:
+        SCENARIOS[name](run)
+        run.report(end="")
+    except Exception as error:
+        run.report(end=repr(error))
+
+
+def main(bootstrap: str, *names: str) -> None:
+    if bootstrap == "--list":
+        print("\n".join(SCENARIOS))
+        return
+    threads = [threading.Thread(target=play, args=(bootstrap, name)) for name in names]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    # Destroying clients that still wait for a dead broker would take long.
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
