@@ -104,9 +104,20 @@ impl SegmentLog {
     }
 
     /// Closes the active segment if its records have waited too long for a cleaning.
+    ///
+    /// `segment.ms` counts only if the log is dirty enough to be cleaned then. Otherwise a trickle
+    /// of records with old timestamps would leave one more segment at every check.
     fn roll_if_old(&mut self, request: &CleaningRequest) {
         let max_lag = request.config.max_compaction_lag_ms;
-        let max_age = max_lag.min(self.retention.segment_ms());
+        let cleaned_to = self.cleaned_to();
+        let dirty = self.segments.iter().filter(|s| s.end > cleaned_to);
+        let dirty_bytes: u64 = dirty.map(|s| s.length).sum();
+        let min_bytes = request.config.min_dirty_ratio() * self.segments.size() as f64;
+        let max_age = if dirty_bytes as f64 >= min_bytes {
+            max_lag.min(self.retention.segment_ms())
+        } else {
+            max_lag
+        };
         if let Some(active) = self.segments.last_mut().filter(|s| s.length > 0)
             && is_older(times(active, request.now).0, max_age, request.now)
             && let Err(error) = self.begin_segment()
@@ -155,12 +166,13 @@ impl SegmentLog {
             .iter()
             .filter(|s| s.length > 0 && s.end > start);
         for segment in stored.take_while(|s| s.end <= end) {
-            // The batches below the log start are left out. They do not have to be valid.
+            // The batches below the log start are left out. They do not have to be valid. If their
+            // end cannot be found they stay, and so does the base offset, which recovery checks.
             let first = segment.first()?;
             let kept = (first.offset < start).then(|| self.reader().boundary_of(segment, start));
             inputs.push(Input {
                 path: segment.file.path().to_owned(),
-                base: segment.base.max(start),
+                base: kept.flatten().map_or(segment.base, |_| start),
                 from: kept.flatten().unwrap_or(first),
                 length: segment.length,
                 end: segment.end,

@@ -189,3 +189,39 @@ fn a_cleaning_continues_after_retention_has_deleted_its_first_segment() {
     {}
     assert_eq!((offsets(&log), log.cleaned_to()), (vec![11, 12], o(12)));
 }
+
+#[test]
+fn a_read_error_at_the_log_start_leaves_no_segment_that_recovery_rejects() {
+    let vfs = MemVfs::new();
+    let mut log = log_of(&vfs, &[1, 2, 3, 3, 4]);
+    log.trim_start(o(2)).unwrap();
+    vfs.inject("0.log", DiskFault::FailRead);
+    let mut job = log.begin_cleaning(&request(&log, 200)).unwrap();
+    vfs.heal();
+    while job.step(100).is_some()
+        || log.install_cleaned(&mut *job, UnixMillis(0)).unwrap() == CleaningProgress::Running
+    {}
+    // An index is never synced, so recovery may have to scan the segment.
+    let index = segment_files(&vfs)[0].with_extension("index");
+    vfs.remove_file(&index).unwrap();
+    assert_eq!(offsets(&open(&vfs.restart_process()).0), [3, 4]);
+}
+
+#[test]
+fn old_timestamps_close_a_segment_only_for_a_cleaning() {
+    let vfs = MemVfs::new();
+    let mut log = log_of(&vfs, &[1, 2, 3, 4, 5, 6, 7, 8]);
+    let mut request = request(&log, i64::MAX / 2);
+    request.config = request.config.with_min_dirty_ratio(0.25);
+    log.compact(&request).unwrap();
+    assert_eq!((log.cleaned_to(), segment_files(&vfs).len()), (o(8), 3));
+    for (cleaned_to, files) in [(8, 3), (8, 3), (11, 4)] {
+        log.append_batch(&keyed(0, &[(9, Some(1))])).unwrap();
+        request.committed = log.flush().unwrap();
+        log.compact(&request).unwrap();
+        assert_eq!(
+            (log.cleaned_to(), segment_files(&vfs).len()),
+            (o(cleaned_to), files)
+        );
+    }
+}
