@@ -53,7 +53,8 @@ const MAX_PARTITIONS_PER_CALL: usize = 2_000;
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(2);
 /// How long to wait for replicas outside the last known ISR, once all its members are back.
 const OTHERS_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a recovery may take before a topic that allows an unclean election gets one.
+/// How long a recovery, or the return of a running broker with a complete log, may take before a
+/// topic that allows an unclean election gets one.
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(15);
 /// Maximum number of concurrent proposals.
 const MAX_PROPOSALS: usize = 500;
@@ -103,6 +104,7 @@ impl UncleanRecovery {
     pub(crate) async fn run(&self, is_controller: impl Fn() -> bool) {
         let mut stuck = BTreeSet::new();
         let mut ready_since = BTreeMap::new();
+        let mut due_since = BTreeMap::new();
         loop {
             if is_controller() {
                 let state = self.state.current();
@@ -143,8 +145,8 @@ impl UncleanRecovery {
                     .for_each_concurrent(MAX_PROPOSALS, |(p, claims)| self.recover(p, claims))
                     .await;
                 let is_recent = |since: &Instant| now - *since < RECOVERY_DEADLINE;
-                self.elect_where_enabled(|id| ready_since.get(id).is_some_and(is_recent))
-                    .await;
+                let may_recover = |id: &_| ready_since.get(id).is_some_and(is_recent);
+                self.elect_where_enabled(may_recover, &mut due_since).await;
             }
             tokio::time::sleep(INTERVAL).await;
         }
