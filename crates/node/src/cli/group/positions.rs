@@ -8,7 +8,7 @@ use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
     FetchRequest, ListOffsetsRequest, MetadataResponse, OffsetFetchRequest,
 };
-use rivven_cluster::types::{Address, RecordBatch};
+use rivven_cluster::types::{Address, Bytes, RecordBatch};
 
 use crate::cli::kafka_client::{Client, ClientError, Result, address, check, text};
 
@@ -182,10 +182,8 @@ impl Leaders {
                 for topic in found.responses {
                     for partition in topic.partitions {
                         let at = (topic.topic.to_string(), partition.partition_index);
-                        let batch = partition
-                            .records
-                            .and_then(|mut records| RecordBatch::split_from(&mut records).ok());
-                        times.extend(batch.map(|batch| (at, batch.header().base_timestamp)));
+                        let time = partition.records.and_then(first_time);
+                        times.extend(time.map(|time| (at, time)));
                     }
                 }
                 waiting.retain(|at| *at != first && !times.contains_key(*at));
@@ -193,6 +191,13 @@ impl Leaders {
         }
         Ok(times)
     }
+}
+
+/// The base timestamp of the first batch that has a record. Compaction may have emptied others.
+fn first_time(mut bytes: Bytes) -> Option<i64> {
+    std::iter::from_fn(|| RecordBatch::split_stored(&mut bytes).ok())
+        .find(|batch| batch.record_count() > 0)
+        .map(|batch| batch.header().base_timestamp)
 }
 
 /// Builds a fetch of up to `SHORT_BATCH_BYTES` from each partition, at its offset in `offsets`.
@@ -217,4 +222,36 @@ fn first_batches(
         .with_min_bytes(0)
         .with_max_bytes(i32::MAX)
         .with_topics(topics.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::types::{
+        BatchBuilder, Cleaning, CleaningRequest, CleanupConfig, CompactionState, LeaderEpoch,
+        Offset, UnixMillis,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_compacted_partition_has_a_time() {
+        let at = |offset| Offset::new(offset).unwrap();
+        let batch = |base, time, keys: &[u8]| {
+            let add = |b: BatchBuilder, key| b.record(0, Some(key), Some(b"v"));
+            let batch = keys.chunks(1).fold(BatchBuilder::new(time), add).build();
+            batch.unwrap().restamped(at(base), LeaderEpoch::new(0))
+        };
+        let batches = [batch(0, 10, b"a"), batch(1, 20, b"aa")];
+        let request = CleaningRequest::new(CleanupConfig::compacted(), UnixMillis(0), at(3));
+        let mut cleaning = Cleaning::new(&CompactionState::default(), &request, at(0), at(3));
+        assert!(batches.iter().all(|batch| cleaning.map(batch)));
+        let mut kept = Vec::new();
+        assert!(
+            batches
+                .iter()
+                .all(|batch| cleaning.filter(batch, &mut kept))
+        );
+        let bytes = kept.iter().flat_map(|batch| batch.bytes().to_vec());
+        assert_eq!(first_time(bytes.collect()), Some(20));
+    }
 }
