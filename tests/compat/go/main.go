@@ -93,14 +93,17 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// eventually repeats a call until its result prints as wanted, and returns the last result.
+// eventually repeats a call until its result prints as wanted, and fails with the last result if it never does.
 func eventually(wanted any, c call) call {
 	return func() (any, error) {
 		deadline := time.Now().Add(patience)
 		for pause := 100 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
 			value, err := c()
-			if (err == nil && fmt.Sprint(value) == fmt.Sprint(wanted)) || time.Now().After(deadline) {
-				return value, err
+			if err == nil && fmt.Sprint(value) == fmt.Sprint(wanted) {
+				return value, nil
+			}
+			if time.Now().After(deadline) {
+				return nil, fmt.Errorf("timed out at %v (%v)", value, err)
 			}
 			time.Sleep(pause)
 		}

@@ -64,11 +64,8 @@ func (s saramaClient) shape(topic string) (replicas []int, err error) {
 }
 
 func (s saramaClient) countBrokers() (any, error) {
-	if _, err := s.client.RefreshController(); err != nil {
-		return nil, err
-	}
-	brokers, _, err := s.admin.DescribeCluster()
-	return len(brokers), err
+	err := s.client.RefreshMetadata()
+	return len(s.client.Brokers()), err
 }
 
 func (s saramaClient) adminSteps(topic string) {
@@ -248,7 +245,6 @@ func (s saramaClient) transaction(topic string) error {
 	config := saramaConfig()
 	config.Producer.Transaction.ID = s.name("id")
 	config.Producer.Transaction.Retry.Max = 200
-	config.Metadata.Retry.Max = 3
 	producer, err := sarama.NewSyncProducer(s.brokers, config)
 	if err != nil {
 		return err

@@ -12,7 +12,7 @@ const PATIENCE_MS = 90_000;
 // The timestamp from which the scenarios count. It is recent, so that retention spares the records.
 const EPOCH = Date.now() - 600_000;
 
-/** Repeats a call until it gives the wanted result, and returns the last result. */
+/** Repeats a call until it gives the wanted result, and fails with the last result if it never does. */
 async function eventually(wanted, call) {
   const deadline = Date.now() + PATIENCE_MS;
   for (let pause = 100; Date.now() < deadline; pause = Math.min(2 * pause, 2000)) {
@@ -20,18 +20,18 @@ async function eventually(wanted, call) {
     if (JSON.stringify(value) === JSON.stringify(wanted)) return value;
     await sleep(pause);
   }
-  return call();
+  throw new Error(`timed out at ${JSON.stringify(await call())}`);
 }
 
 async function within(limit, promise) {
-  const late = sleep(limit).then(() => Promise.reject(new Error(`no result within ${limit} ms`)));
+  const late = sleep(limit).then(() => Promise.reject(new Error(`timed out after ${limit} ms`)));
   return Promise.race([promise, late]);
 }
 
 /** The name of the protocol's error code, or else that of the innermost error. */
 function errorName(error) {
   const inner = error.errors?.[0] ?? error.groups?.[0]?.error ?? error.cause;
-  return error.type ?? (inner ? errorName(inner) : error.name);
+  return error.type ?? (inner ? errorName(inner) : error.message);
 }
 
 /** `count` records for each partition, one second apart. */
@@ -131,9 +131,7 @@ class Run {
   /** Reads partition 0 up to the offset `last`. */
   async read(topic, last, options) {
     const member = await this.join(this.name(`reader${this.#readers++}`), topic, options);
-    const complete = await eventually(true, () => member.read.has(`0:${last}`));
-    await member.leave();
-    if (!complete) throw new Error(`stuck after ${member.read.size} records`);
+    await eventually(true, () => member.read.has(`0:${last}`)).finally(member.leave);
     return [...member.read.values()];
   }
 

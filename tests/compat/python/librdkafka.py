@@ -3,6 +3,7 @@
 Arguments: BOOTSTRAP SCENARIO..., or --list.
 """
 
+import contextlib
 import json
 import os
 import socket
@@ -34,7 +35,7 @@ Settings = dict[str, Any]
 
 
 def eventually(wanted: object, call: Call) -> object:
-    """Repeats a call until it gives the wanted result, and returns the last result."""
+    """Repeats a call until it gives the wanted result, and fails with the last one otherwise."""
     deadline, pause = time.monotonic() + PATIENCE, 0.1
     while time.monotonic() < deadline:
         try:
@@ -44,7 +45,7 @@ def eventually(wanted: object, call: Call) -> object:
             pass
         time.sleep(pause)
         pause = min(2 * pause, 2)
-    return call()
+    raise TimeoutError(f"still at {call()!r}")
 
 
 def only(futures: dict[Any, Any]) -> Any:
@@ -86,6 +87,13 @@ def send(producer: ck.Producer, topic: str, records: list[Record]) -> list[int]:
     return sorted(message.offset() for _, message in reports)
 
 
+def exchange(host: str, port: int, request: bytes) -> bytes:
+    with socket.create_connection((host, port), TIMEOUT) as connection:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        with connection.makefile("rb") as stream:
+            return stream.read(struct.unpack(">i", stream.read(4))[0])
+
+
 class Run:
     """One running scenario."""
 
@@ -112,11 +120,24 @@ class Run:
         return f"librdkafka-{self.scenario}-{suffix}"
 
     def topic(self, suffix: str, partitions: int, configs: Settings | None = None) -> str:
-        """Creates a topic, and waits until its first leader answers."""
+        """Creates a topic, and waits until its first leader answers and every broker knows it."""
         topic = self.name(suffix)
         only(self.admin.create_topics([adm.NewTopic(topic, partitions, 3, config=configs or {})]))
         eventually(0, lambda: self.offset(topic, SPEC.latest()))
+        eventually(True, lambda: self._all_brokers_know(topic))
         return topic
+
+    def _all_brokers_know(self, topic: str) -> bool:
+        name = topic.encode()
+        # Metadata of version 4, without automatic creation.
+        request = struct.pack(">hhihih", 3, 4, 0, -1, 1, len(name)) + name + b"\0"
+        for address in self.bootstrap.split(","):
+            host, port = address.split(":")
+            with contextlib.suppress(ConnectionRefusedError):
+                response = exchange(host, int(port), request)
+                if response[: response.rindex(name) - 2][-2:] != b"\0\0":
+                    return False
+        return True
 
     def offset(self, topic: str, spec: object) -> int:
         return int(only(self.admin.list_offsets({ck.TopicPartition(topic, 0): spec})).offset)
@@ -160,11 +181,7 @@ class Run:
         name = topic.encode()
         request = struct.pack(">hhihiiiibih", 1, 4, 0, -1, -1, 0, 0, 1 << 20, 0, 1, len(name))
         request += name + struct.pack(">iiqi", 1, 0, 0, 1 << 20)
-        with socket.create_connection((leader.host, leader.port), TIMEOUT) as connection:
-            connection.sendall(struct.pack(">i", len(request)) + request)
-            with connection.makefile("rb") as stream:
-                response = stream.read(struct.unpack(">i", stream.read(4))[0])
-        batch = response[48 + len(name) :]
+        batch = exchange(leader.host, leader.port, request)[48 + len(name) :]
         return CODECS[batch[22] & 7]
 
     def committed(self, group: str) -> list[int]:
@@ -312,9 +329,10 @@ def group(run: Run, protocol: str) -> None:
     first.leave()
     run.step("empty", lambda: eventually((True, protocol, "EMPTY", 0), lambda: run.state(name)))
     run.step("delete", lambda: only(delete()))
-    tolerant = Member(run, run.name("illegal"), protocol, topic, "not a topic!")
-    run.step("an illegal name in the subscription", lambda: eventually(16, tolerant.count_read))
-    tolerant.leave()
+    if protocol == "consumer":
+        tolerant = Member(run, run.name("illegal"), protocol, topic, "not a topic!")
+        run.step("an illegal topic name", lambda: eventually(16, tolerant.count_read))
+        tolerant.leave()
 
 
 def mixed_group(run: Run) -> None:
@@ -349,9 +367,17 @@ def administration(run: Run) -> None:
     def create_without_waiting() -> object:
         names = [run.name(f"hasty{i}") for i in range(10)]
         futures = admin.create_topics([adm.NewTopic(n, 1, 1) for n in names], operation_timeout=0)
-        for future in futures.values():
-            future.result(PATIENCE)
-        return eventually(True, lambda: set(names) <= set(admin.list_topics(None, TIMEOUT).topics))
+        reported = sum(future.exception(PATIENCE) is None for future in futures.values())
+        # A broker that knows this later topic knows the others too.
+        later = run.topic("later", 1)
+        listed: set[str] = set()
+
+        def lists_later() -> bool:
+            listed.update(admin.list_topics(None, TIMEOUT).topics)
+            return later in listed
+
+        eventually(True, lists_later)
+        return reported, len(listed.intersection(names))
 
     topics, groups = ck.TopicCollection([topic]), [run.name("g")]
     run.step("brokers", run.count_brokers)

@@ -9,6 +9,8 @@ from .processes import Failure
 
 PAGE = "docs/kafka-compatibility.md"
 HEADING = "## Intended differences"
+# A call that ran out of time was not refused.
+TIMED_OUT = re.compile(r"time(d.)?out|deadline", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -53,7 +55,8 @@ def mistakes(kafka: Outcome) -> list[str]:
     """Where Kafka did not do what the scenario expects. Failing twice is not being equal."""
     found = incomplete("Kafka", kafka)
     for step, result in kafka.steps.items():
-        if result.value.startswith("error ") != result.refused:
+        failed = result.value.startswith("error ")
+        if failed != result.refused or (failed and TIMED_OUT.search(result.value)):
             expected = "a refusal" if result.refused else "success"
             found.append(f"{step}: the scenario expects {expected}, but Kafka gave {show(result)}")
     return found

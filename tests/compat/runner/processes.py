@@ -44,6 +44,8 @@ class Processes:
                 stderr=output,
                 encoding="utf-8",
                 errors="replace",
+                # Linux shares the CPU by session, so busy clients cannot starve a broker.
+                start_new_session=True,
             )
         self._started.append(process)
         return process

@@ -32,6 +32,8 @@ class Comparison(unittest.TestCase):
     def test_equal_failures_do_not_pass(self):
         self.check(outcome(a="error X"), outcome(a="error X"), [], "expects success")
         self.check(outcome(True, a="ok"), outcome(True, a="ok"), [], "expects a refusal")
+        late = outcome(True, a="error TimeoutException")
+        self.check(late, late, [], "expects a refusal")
         self.assertEqual(len(problems(outcome(), outcome(), [])), 2)
 
     def test_missing_results_fail(self):

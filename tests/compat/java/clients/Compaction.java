@@ -35,13 +35,13 @@ final class Compaction {
                 last.get();
             }
         }
-        closeSegment(run, topic);
+        closeSegment(run, topic, "end", 0);
         return topic;
     }
 
-    private static void closeSegment(Run run, String topic) throws Exception {
+    private static void closeSegment(Run run, String topic, String key, long aheadMs) throws Exception {
         try (var producer = run.producer()) {
-            producer.send(new ProducerRecord<>(topic, 0, "end", "end")).get();
+            producer.send(new ProducerRecord<>(topic, 0, System.currentTimeMillis() + aheadMs, key, key)).get();
         }
     }
 
@@ -63,7 +63,12 @@ final class Compaction {
             run.step(codec + " one batch per fetch", () -> Run.show(run.read(topic, "max.partition.fetch.bytes=1")));
         });
         run.step("compact,delete", () -> cleaned(run, both, KEYS + 1));
-        run.step("tombstones expire", () -> cleaned(run, forgetful, KEYS));
+        run.step("tombstones expire", () -> {
+            cleaned(run, forgetful, KEYS + 1);
+            // Kafka removes a tombstone in a later cleaning, which needs another closed segment.
+            closeSegment(run, forgetful, "later", 120_000);
+            return cleaned(run, forgetful, KEYS + 1);
+        });
         run.step("min.compaction.lag.ms", () -> run.read(lagging).size());
 
         String topic = topics.get("lz4");

@@ -167,12 +167,8 @@ final class Requests {
                 var request = new CreateTopicsRequestData().setTimeoutMs(0);
                 request.topics().add(new CreateTopicsRequestData.CreatableTopic().setName(run.name("hasty")).setNumPartitions(1).setReplicationFactor((short) 3));
                 Errors error = Errors.forCode(((CreateTopicsResponseData) c.call(request, 4)).topics().iterator().next().errorCode());
-                // librdkafka reports both as success, so the topic must come to exist.
-                if (error != Errors.REQUEST_TIMED_OUT) {
-                    Connection.check(error.code(), "");
-                }
-                run.awaitTopic(run.name("hasty"));
-                return null;
+                run.settle();
+                return error.name() + ", exists: " + run.admin.listTopics().names().get().contains(run.name("hasty"));
             });
         }
         run.step("client id that is not UTF-8", () -> countBrokers(run.brokers().get(0), new byte[] {(byte) 0xff, (byte) 0xfe}, new byte[0]));

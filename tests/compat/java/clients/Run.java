@@ -112,11 +112,14 @@ final class Run {
         return new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8)).readLine();
     }
 
-    /** The first value that satisfies the condition, or else the last one before the deadline. */
+    /** The first value that satisfies the condition. If there is none in time, the failure shows the last one. */
     static <T> T poll(Duration limit, Callable<T> call, Predicate<T> condition) throws Exception {
         long deadline = System.nanoTime() + limit.toNanos();
         T value = call.call();
-        for (long pause = 50; !condition.test(value) && System.nanoTime() < deadline; pause = Math.min(2 * pause, 1000)) {
+        for (long pause = 50; !condition.test(value); pause = Math.min(2 * pause, 1000)) {
+            if (System.nanoTime() > deadline) {
+                throw new TimeoutException("still at " + value);
+            }
             Thread.sleep(pause);
             value = call.call();
         }
@@ -128,9 +131,7 @@ final class Run {
     }
 
     static void await(String what, Callable<Boolean> condition) throws Exception {
-        if (!poll(condition, holds -> holds)) {
-            throw new TimeoutException("waited in vain until " + what);
-        }
+        poll(() -> what + ": " + condition.call(), result -> result.endsWith("true"));
     }
 
     /** Parses settings of the form key=value. A later one replaces an earlier one. */

@@ -47,10 +47,12 @@ final class Tools {
 
     /** Runs a tool and returns its output. In the arguments, $T stands for the scenario's topic. */
     private String tool(String name, String arguments) throws Exception {
-        List<Integer> codes = new ArrayList<>();
+        record Ending(int code, String output) {}
+        // A tool may catch Exited, print it and exit again, so only the first ending counts.
+        List<Ending> endings = new ArrayList<>();
         List<Runnable> hooks = new ArrayList<>();
         Exit.setExitProcedure((code, message) -> {
-            codes.add(code);
+            endings.add(new Ending(code, OUTPUT.toString(StandardCharsets.UTF_8)));
             throw new Exited();
         });
         Exit.setShutdownHookAdder((hook, action) -> hooks.add(action));
@@ -60,21 +62,18 @@ final class Tools {
         try {
             Class.forName(name.startsWith("kafka.") ? name : PACKAGE + name).getMethod("main", String[].class).invoke(null, (Object) words);
         } catch (InvocationTargetException e) {
-            if (codes.isEmpty()) {
-                codes.add(1);
-                System.out.println(e.getCause());
-            }
+            endings.add(new Ending(1, OUTPUT.toString(StandardCharsets.UTF_8) + e.getCause()));
         }
         // Only the console producer needs its hook, which sends the last records.
         if (name.equals("ConsoleProducer")) {
             hooks.forEach(Runnable::run);
         }
-        String output = OUTPUT.toString(StandardCharsets.UTF_8);
+        Ending ending = endings.isEmpty() ? new Ending(0, OUTPUT.toString(StandardCharsets.UTF_8)) : endings.get(0);
         // Several tools print an exception and exit with 0.
-        if ((!codes.isEmpty() && codes.get(0) != 0) || output.matches("(?s).*(Exception|Error:).*")) {
-            throw new Run.Refusal("exit " + (codes.isEmpty() ? 0 : codes.get(0)), output);
+        if (ending.code() != 0 || ending.output().matches("(?s).*(Exception|Error:).*")) {
+            throw new Run.Refusal("exit " + ending.code(), ending.output());
         }
-        return output;
+        return ending.output();
     }
 
     /** Compares the whole output, apart from white space and topic ids. */

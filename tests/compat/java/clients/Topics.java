@@ -58,9 +58,9 @@ final class Topics {
             run.fill(single, 1, 1);
             return Run.show(run.read(single));
         });
-        run.step("create 10,001 topics", () -> sorted(new HashSet<>(sorted(admin.createTopics(
+        run.refused("create 10,001 topics", () -> admin.createTopics(
             IntStream.range(0, 10_001).mapToObj(i -> new NewTopic("many" + i, 1, (short) 1)).toList(),
-            new CreateTopicsOptions().validateOnly(true)).values().values(), Topics::outcome))));
+            new CreateTopicsOptions().validateOnly(true)).values().get("many0"));
         run.step("create automatically", () -> {
             try (var producer = run.producer()) {
                 producer.send(new ProducerRecord<>(run.name("auto"), "v")).get();
@@ -86,10 +86,6 @@ final class Topics {
         });
         run.refused("delete unknown", () -> admin.deleteTopics(List.of(topic)).all());
         run.refused("delete unknown id", () -> admin.deleteTopics(TopicCollection.ofTopicIds(List.of(Uuid.randomUuid()))).all());
-    }
-
-    private static String outcome(KafkaFuture<Void> future) {
-        return future.toCompletionStage().handle((ok, e) -> e == null ? "created" : e.getClass().getSimpleName()).toCompletableFuture().join();
     }
 
     /** Each must get the same refusal with and without validate_only. */
