@@ -1,5 +1,7 @@
 //! The commands that Raft replicates, and their results.
 
+mod migration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,9 @@ use crate::ids::{GroupId, InstanceId, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
 
+pub(crate) use migration::{ClassicDetails, UpgradedMember};
+pub use migration::{ClassicJoin, Downgrade, Upgrade};
+
 /// Version of the encoding of commands and results. Appending a field or variant keeps the version;
 /// any other change raises it.
 const VERSION: u8 = 1;
@@ -19,6 +24,16 @@ const VERSION: u8 = 1;
 pub const MAX_OPS: usize = 4_096;
 /// Maximum size of an encoded list of results, in bytes.
 const MAX_RESULTS_BYTES: usize = 8 * 1024 * 1024;
+
+/// Upper bound on the encoded size of a record's numbers and tags, in bytes.
+const SMALL: usize = 64;
+/// Upper bound on the encoded size of a partition, in bytes.
+const PARTITION: usize = 24;
+
+/// Returns the encoded size of an id or name: its text and its length.
+const fn text(text: &str) -> usize {
+    text.len() + 2
+}
 
 /// One Raft command: a list of operations, in the order in which the coordinator accepted them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +84,21 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
+    /// Returns an upper bound on the encoded size of the texts and lists, except the group id.
+    fn estimated_bytes(&self) -> usize {
+        let topics = self.topics.iter().flatten().map(|t| text(t.as_str()));
+        let owned = self.owned.as_ref().map_or(0, |o| o.len() * PARTITION);
+        text(self.member.as_str())
+            + self.instance.as_ref().map_or(0, |i| text(i.as_str()))
+            + self.rack.as_ref().map_or(0, |r| text(r.as_str()))
+            + text(&self.client.id)
+            + text(&self.client.host)
+            + self.pattern.as_ref().map_or(0, |p| text(p))
+            + self.assignor.as_ref().map_or(0, |a| text(a))
+            + topics.sum::<usize>()
+            + owned
+    }
+
     /// Returns whether the heartbeat reports no changes: all the fields that clients omit when
     /// unchanged are `None`.
     pub(crate) const fn has_no_optional_fields(&self) -> bool {
@@ -255,8 +285,8 @@ pub enum Op {
         offsets: Vec<OffsetToCommit>,
     },
     /// Deletes offsets, even if a member has subscribed to their topic since the operation was
-    /// proposed. Coordinators use [`Op::Expire`] instead; this variant exists because stored logs
-    /// may contain it.
+    /// proposed. Coordinators use [`Op::RemoveOffsets`] instead; this variant exists because stored
+    /// logs may contain it.
     DeleteOffsets {
         /// The group.
         group: GroupId,
@@ -269,8 +299,7 @@ pub enum Op {
         topics: Vec<TopicId>,
     },
     /// Deletes the offsets of `partitions` that were committed at or before `before`. Also deletes
-    /// the group if it then has no members and no offsets. Used for offset expiry (KIP-211) and for
-    /// deletion by a client.
+    /// the group if it then has no members and no offsets. Used for offset expiry (KIP-211).
     Expire {
         /// The group.
         group: GroupId,
@@ -286,6 +315,21 @@ pub enum Op {
         /// The group.
         group: GroupId,
     },
+    /// Deletes offsets at a client's request. The group stays, even if it has nothing left.
+    RemoveOffsets {
+        /// The group.
+        group: GroupId,
+        /// The group epoch at which no member subscribed to the partitions' topics.
+        epoch: Epoch,
+        /// The partitions whose offsets to delete.
+        partitions: Vec<PartitionId>,
+    },
+    /// A member of the consumer protocol joins a classic group, which converts the group.
+    Upgrade(Box<Upgrade>),
+    /// A classic member joins or rejoins a group of the consumer protocol.
+    ClassicJoin(Box<ClassicJoin>),
+    /// Converts a group that has only classic members left to a classic group.
+    Downgrade(Box<Downgrade>),
 }
 
 /// The outcome of an operation.
@@ -340,7 +384,11 @@ impl Op {
             Self::Heartbeat(heartbeat) => Some(&heartbeat.group),
             Self::SetTarget(target) => Some(&target.group),
             Self::ClassicRound(round) => Some(&round.group),
+            Self::Upgrade(upgrade) => Some(&upgrade.join.group),
+            Self::ClassicJoin(join) => Some(&join.heartbeat.group),
+            Self::Downgrade(downgrade) => Some(&downgrade.group),
             Self::TopicsChanged { group, .. }
+            | Self::RemoveOffsets { group, .. }
             | Self::Fence { group, .. }
             | Self::ClassicSync { group, .. }
             | Self::ClassicReplace { group, .. }
@@ -355,10 +403,6 @@ impl Op {
 
     /// Returns an upper bound on the operation's encoded size, in bytes.
     pub(crate) fn estimated_bytes(&self) -> usize {
-        // An encoded id takes its text plus at most two bytes. A number takes at most five.
-        const SMALL: usize = 64;
-        const PARTITION: usize = 24;
-        let text = |s: &str| s.len() + 2;
         let group = self.group().map_or(0, |group| text(group.as_str()));
         let member = |m: &ClassicMember| {
             let protocols = m.protocols.iter().map(|(n, b)| text(n) + b.len() + 5);
@@ -370,20 +414,14 @@ impl Op {
                 + protocols.sum::<usize>()
                 + m.assignment.len()
         };
+        let assigned = |assignments: &[(MemberId, Bytes)]| -> usize {
+            let sizes = assignments
+                .iter()
+                .map(|(id, b)| text(id.as_str()) + b.len() + 5);
+            sizes.sum()
+        };
         let rest = match self {
-            Self::Heartbeat(h) => {
-                let topics = h.topics.iter().flatten().map(|t| text(t.as_str()));
-                let owned = h.owned.as_ref().map_or(0, |o| o.len() * PARTITION);
-                text(h.member.as_str())
-                    + h.instance.as_ref().map_or(0, |i| text(i.as_str()))
-                    + h.rack.as_ref().map_or(0, |r| text(r.as_str()))
-                    + text(&h.client.id)
-                    + text(&h.client.host)
-                    + h.pattern.as_ref().map_or(0, |p| text(p))
-                    + h.assignor.as_ref().map_or(0, |a| text(a))
-                    + topics.sum::<usize>()
-                    + owned
-            }
+            Self::Heartbeat(h) => h.estimated_bytes(),
             Self::SetTarget(t) => {
                 let members = t.members.iter().map(|(id, runs)| {
                     let runs = runs.iter().map(|(_, indexes)| 10 + indexes.len() * 3);
@@ -397,10 +435,10 @@ impl Op {
                     + text(r.leader.as_str())
                     + r.members.iter().map(member).sum::<usize>()
             }
-            Self::ClassicSync { assignments, .. } => assignments
-                .iter()
-                .map(|(id, bytes)| text(id.as_str()) + bytes.len() + 5)
-                .sum(),
+            Self::ClassicSync { assignments, .. } => assigned(assignments),
+            Self::Upgrade(upgrade) => upgrade.estimated_bytes(),
+            Self::ClassicJoin(j) => j.heartbeat.estimated_bytes() + j.details.estimated_bytes(),
+            Self::Downgrade(d) => text(&d.protocol) + assigned(&d.assignments),
             Self::ClassicReplace {
                 old, member: new, ..
             } => text(old.as_str()) + member(new),
@@ -412,9 +450,9 @@ impl Op {
                     + by.instance.as_ref().map_or(0, |i| text(i.as_str()))
                     + offsets.sum::<usize>()
             }
-            Self::DeleteOffsets { partitions, .. } | Self::Expire { partitions, .. } => {
-                partitions.len() * PARTITION
-            }
+            Self::DeleteOffsets { partitions, .. }
+            | Self::RemoveOffsets { partitions, .. }
+            | Self::Expire { partitions, .. } => partitions.len() * PARTITION,
             Self::DeleteTopics { topics } => topics.len() * 16,
             Self::TopicsChanged { .. } | Self::DeleteGroup { .. } => 0,
         };

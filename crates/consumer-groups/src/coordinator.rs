@@ -13,9 +13,11 @@ mod config;
 mod consumer;
 mod flapping;
 mod maintenance;
+mod migration;
 mod plan;
 mod requests;
 mod sessions;
+mod standalone;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,7 +27,7 @@ use rivven_core_types::{MonoTime, UnixMillis};
 
 use crate::command::{Heartbeat, Op, OpResult};
 use crate::error::GroupError;
-use crate::ids::{GroupId, MemberId};
+use crate::ids::{GroupId, MAX_SHORT_GROUP_ID_BYTES, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
 use crate::state::{ConsumerMember, Group, GroupPhase, GroupsState};
@@ -36,7 +38,9 @@ use timers::{Timer, Timers};
 
 pub use budget::DEFAULT_MAX_STATE_BYTES;
 pub use catalog::{SubscribedTopics, TopicCatalog, TopicShape};
-pub use config::GroupConfig;
+#[cfg(test)]
+pub(crate) use classic::embedded;
+pub use config::{GroupConfig, GroupOverrides};
 pub use plan::chosen_assignor;
 pub use requests::{
     ClassicHeartbeat, HeartbeatAnswer, JoinRequest, Joined, LeaveRequest, Leaving, Request,
@@ -85,6 +89,8 @@ pub(crate) enum Waiter {
     Sync(GroupId),
     /// Responds to a classic static member that has returned. Holds its old and new member ids.
     Replace(Ticket, Box<JoinRequest>, MemberId, MemberId),
+    /// Responds to a classic member that joins a group of the consumer protocol under this id.
+    ClassicJoin(Ticket, Box<JoinRequest>, MemberId),
     /// Rebalances a classic group after members were removed.
     Removed(GroupId, Option<(Ticket, Response)>),
     /// Records that a member of the consumer protocol was removed for exceeding a timeout, in order
@@ -107,6 +113,11 @@ pub struct Proposal {
 #[derive(Debug)]
 struct Session {
     deadline: MonoTime,
+    /// When the session's timer fires.
+    timer: MonoTime,
+    /// When the JoinGroup or SyncGroup is due that a classic member owes a group of the consumer
+    /// protocol.
+    step_deadline: Option<MonoTime>,
     /// The assignment that the member last confirmed. A flag would not do: a proposal with an unknown
     /// outcome can change the assignment without any response.
     confirmed: Option<Partitions>,
@@ -136,6 +147,11 @@ struct LocalGroup {
     parked: BTreeMap<MemberId, (Ticket, Shared<Heartbeat>)>,
     plan: plan::Plan,
     flapping: flapping::Flapping,
+    /// Whether the group's conversion to a classic group is being committed.
+    is_downgrading: bool,
+    /// Counts a long group id against the state size limit, because the group may not be in the
+    /// state.
+    long_id: Option<Reservation>,
 }
 
 /// The group coordinator's logic, without I/O or a runtime.
@@ -209,6 +225,12 @@ impl GroupCoordinator {
     /// Starts the timers that the group's replicated state requires and that are not running yet:
     /// for sessions, a new target assignment, revocations and an unfinished classic rebalance.
     fn adopt(&mut self, view: View<'_>, group: &Group) {
+        // The group may have changed its protocol.
+        self.abandon_round(view, group.id());
+        if let Some(local) = self.groups.get_mut(group.id()) {
+            let sessions = local.sessions.values_mut();
+            sessions.for_each(|session| session.step_deadline = None);
+        }
         if let Some(consumer) = group.consumer() {
             for member in consumer.members() {
                 self.adopt_member(view, group, &member.id);
@@ -261,7 +283,9 @@ impl GroupCoordinator {
         let reply = match proposal.waiter {
             Waiter::Done(ticket) => (ticket, Response::Done(Err(error.clone()))),
             Waiter::Heartbeat(ticket, _) => (ticket, Response::Heartbeat(Err(error.clone()))),
-            Waiter::Replace(ticket, ..) => (ticket, Response::Joined(Err(error.clone()))),
+            Waiter::Replace(ticket, ..) | Waiter::ClassicJoin(ticket, ..) => {
+                (ticket, Response::Joined(Err(error.clone())))
+            }
             Waiter::Removed(_, Some((ticket, _))) => (ticket, Response::Left(Err(error.clone()))),
             Waiter::Nobody
             | Waiter::Target(_)
@@ -286,7 +310,8 @@ impl GroupCoordinator {
             request,
             Request::ClassicHeartbeat(_) | Request::Heartbeat(_)
         );
-        let mut admitted = self.budget.admit(view.state, &request);
+        let mut admitted = self.admit_id(view, &request);
+        admitted = admitted.and_then(|()| self.budget.admit(view.state, &request));
         if self.is_full() && !is_heartbeat {
             admitted = admitted.and(Err(GroupError::LoadInProgress));
         }
@@ -308,39 +333,22 @@ impl GroupCoordinator {
         }
     }
 
-    fn propose_checked(&mut self, view: View<'_>, ticket: Ticket, op: Op) {
-        if let Op::Commit { group, by, .. } = &op {
-            // Reject an invalid offset commit here, based on the applied state, to save a log
-            // entry.
-            let checked = match view.state.group(group) {
-                Some(found) => found.check_committer(by),
-                None if by.epoch.get() < 0 => Ok(()),
-                None => Err(GroupError::GroupNotFound(group.clone())),
-            };
-            if let Err(error) = checked {
-                self.replies.push((ticket, Response::Done(Err(error))));
-                return;
+    /// Rejects a long group id that a replica could not decode, or that finds no memory.
+    fn admit_id(&self, view: View<'_>, request: &Request) -> Result<(), GroupError> {
+        let is_long = |id: &&GroupId| id.as_str().len() > MAX_SHORT_GROUP_ID_BYTES;
+        match request.group().filter(is_long) {
+            Some(id) if !view.topics.allows_extensions() => {
+                Err(GroupError::InvalidGroupId(format!(
+                    "it is {} bytes long; at most {MAX_SHORT_GROUP_ID_BYTES} are allowed until all \
+                     nodes are upgraded",
+                    id.as_str().len()
+                )))
             }
-            if let Some(member) = &by.member {
-                self.touch(view, group, member);
+            Some(id) if view.state.group(id).is_none() && self.budget.is_backlogged() => {
+                Err(GroupError::LoadInProgress)
             }
+            _ => Ok(()),
         }
-        // Do not delete offsets during a classic rebalance. Joining members are not in the state
-        // yet, but will fetch the offsets as soon as they have joined.
-        let refusal = match &op {
-            Op::DeleteGroup { group } if self.is_preparing(group) => {
-                Some(GroupError::NonEmptyGroup(group.clone()))
-            }
-            Op::Expire { group, .. } if self.is_preparing(group) => {
-                Some(GroupError::LoadInProgress)
-            }
-            _ => None,
-        };
-        if let Some(error) = refusal {
-            self.replies.push((ticket, Response::Done(Err(error))));
-            return;
-        }
-        self.push(op, Waiter::Done(ticket));
     }
 
     fn push(&mut self, op: Op, waiter: Waiter) {
@@ -359,7 +367,12 @@ impl GroupCoordinator {
     }
 
     fn local(&mut self, group: &GroupId) -> &mut LocalGroup {
-        self.groups.entry(group.clone()).or_default()
+        let local = self.groups.entry(group.clone()).or_default();
+        let length = group.as_str().len();
+        if length > MAX_SHORT_GROUP_ID_BYTES && local.long_id.is_none() {
+            local.long_id = Some(self.budget.reserve(length));
+        }
+        local
     }
 
     #[cfg(test)]
@@ -418,6 +431,7 @@ impl GroupCoordinator {
                 self.maintenance.topic_change_finished(false);
             }
             if current && !matches!(proposal.op, Op::Commit { .. }) {
+                self.downgrade_finished(&proposal.op);
                 self.unknown_outcomes.extend(proposal.op.group().cloned());
             }
             self.refuse(proposal, error);
@@ -438,6 +452,7 @@ impl GroupCoordinator {
         local.sessions = std::mem::take(&mut gone.sessions);
         local.plan = std::mem::take(&mut gone.plan);
         local.plan.lost();
+        local.long_id = gone.long_id.take();
         gone.refuse_all(error, &mut self.replies);
     }
 
@@ -459,8 +474,13 @@ impl GroupCoordinator {
                 self.maintenance.topic_change_finished(result.is_ok());
             }
             let group = proposal.op.group().cloned();
+            let converts = matches!(proposal.op, Op::Upgrade(_) | Op::Downgrade(_));
+            self.downgrade_finished(&proposal.op);
             self.settle(view, proposal.waiter, result);
             if let Some(found) = group.and_then(|group| view.state.group(&group)) {
+                if converts {
+                    self.adopt(view, found);
+                }
                 self.want_plan(view, found);
             }
         }
@@ -488,6 +508,9 @@ impl GroupCoordinator {
             Waiter::Sync(group) => self.sync_applied(view, &group, &result),
             Waiter::Replace(ticket, join, old, id) => {
                 self.replaced(view, ticket, &join, &old, &id, result);
+            }
+            Waiter::ClassicJoin(ticket, join, id) => {
+                self.classic_join_applied(view, ticket, &join, id, result);
             }
             Waiter::Removed(group, reply) => {
                 self.replies.extend(reply);
@@ -533,8 +556,11 @@ impl GroupCoordinator {
 
     /// Returns the group's phase as its members see it.
     pub fn phase(&self, group: &Group) -> GroupPhase {
+        let local = self.groups.get(group.id());
         if self.is_preparing(group.id()) {
             GroupPhase::PreparingRebalance
+        } else if local.is_some_and(|local| local.is_downgrading) {
+            GroupPhase::Reconciling
         } else {
             group.phase()
         }

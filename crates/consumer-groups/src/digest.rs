@@ -14,6 +14,7 @@ pub(crate) enum Kind {
     ConsumerMember = 2,
     ClassicMember = 3,
     Offset = 4,
+    ClassicDetails = 5,
 }
 
 /// Estimated memory of a record beyond its encoded bytes: tree node, fixed fields and allocations.

@@ -166,8 +166,8 @@ pub enum GroupError {
     /// The group has run out of epochs, after 2^31 changes.
     #[error("the epochs of the group are exhausted")]
     EpochsExhausted,
-    /// The group has members that use the other group protocol. Retriable: the client joins once
-    /// they have left, so a rolling restart can switch protocols.
+    /// The group has members that use the other group protocol, and the coordinator may not convert
+    /// it yet. Retriable: the client joins once they have left or the group can be converted.
     #[error("group {0} has members of the other group protocol; they must leave first")]
     OtherProtocol(GroupId),
     /// The request would grow the state of all groups beyond its limit, given in bytes.
@@ -176,6 +176,9 @@ pub enum GroupError {
          raise the limit"
     )]
     StateFull(usize),
+    /// A member of the consumer protocol cannot join this classic group; the text says why.
+    #[error("the classic group cannot be converted to the consumer protocol: {0}")]
+    NotConvertible(String),
 }
 
 impl GroupError {
@@ -188,7 +191,7 @@ impl GroupError {
             // permanently.
             Self::LoadInProgress | Self::Superseded | Self::OtherProtocol(_) => 14,
             Self::InvalidGroupId(_) => 24,
-            Self::GroupNotFound(_) => 69,
+            Self::GroupNotFound(_) | Self::NotConvertible(_) => 69,
             Self::NonEmptyGroup(_) => 68,
             Self::UnknownMember => 25,
             Self::MemberIdRequired(_) => 79,

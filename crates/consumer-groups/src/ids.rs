@@ -11,8 +11,11 @@ use crate::error::AssignError;
 pub const MAX_ID_BYTES: usize = 1_024;
 /// Maximum number of members in one group.
 pub const MAX_GROUP_MEMBERS: usize = 10_000;
-/// Maximum length of a [`GroupId`], in bytes.
-pub const MAX_GROUP_ID_BYTES: usize = 249;
+/// Maximum length of a [`GroupId`], in bytes, as in Kafka. A coordinator accepts more than 249 only
+/// with [`TopicCatalog::allows_extensions`](crate::TopicCatalog::allows_extensions).
+pub const MAX_GROUP_ID_BYTES: usize = 32_767;
+/// Maximum length of a group id that every release can decode, in bytes.
+pub(crate) const MAX_SHORT_GROUP_ID_BYTES: usize = 249;
 
 macro_rules! id_type {
     ($(#[$doc:meta])* $name:ident, $what:literal, $max:expr) => {

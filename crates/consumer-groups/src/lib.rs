@@ -34,9 +34,9 @@ pub use command::{
     decode_results,
 };
 pub use coordinator::{
-    ClassicHeartbeat, DEFAULT_MAX_STATE_BYTES, GroupConfig, GroupCoordinator, HeartbeatAnswer,
-    JoinRequest, Joined, LeaveRequest, Leaving, MAX_QUEUED_OPS, Proposal, Request, Response,
-    SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View,
+    ClassicHeartbeat, DEFAULT_MAX_STATE_BYTES, GroupConfig, GroupCoordinator, GroupOverrides,
+    HeartbeatAnswer, JoinRequest, Joined, LeaveRequest, Leaving, MAX_QUEUED_OPS, Proposal, Request,
+    Response, SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View,
 };
 #[cfg(feature = "tokio")]
 pub use driver::{ConsumerCoordinator, ConsumerCoordinatorBuilder, GroupPorts};
@@ -64,6 +64,6 @@ pub use static_catalog::StaticCatalog;
 
 // Internals that the other crates of this workspace use.
 #[doc(hidden)]
-pub use command::{ClassicRound, SetTarget, TopicRuns};
+pub use command::{ClassicJoin, ClassicRound, Downgrade, SetTarget, TopicRuns, Upgrade};
 #[doc(hidden)]
 pub use coordinator::{SubscribedTopics, chosen_assignor};

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use rivven_core_types::wire;
 use rivven_core_types::{FrozenState, LogIndex, PartitionId, RestoreError, UnixMillis};
 
-use crate::command::ClassicMember;
+use crate::command::{ClassicDetails, ClassicMember};
 use crate::epoch::Epoch;
+use crate::ids::MemberId;
 use crate::state::{CommittedOffset, ConsumerMember, Group, GroupsState, Head, Kind};
 
 /// Version of the snapshot format.
@@ -37,6 +38,8 @@ enum ImageRecord {
         groups: u64,
         hash: u64,
     },
+    /// Marks a preceding `Consumer` as a classic member.
+    ClassicDetails(MemberId, ClassicDetails),
 }
 
 /// An immutable snapshot of the groups.
@@ -73,6 +76,10 @@ impl FrozenState for FrozenGroups {
                     for member in consumer.members() {
                         let member = ConsumerMember::clone(member);
                         write_record(sink, &ImageRecord::Consumer(member))?;
+                    }
+                    for (id, details) in consumer.classic_members() {
+                        let record = ImageRecord::ClassicDetails(id.clone(), details.clone());
+                        write_record(sink, &record)?;
                     }
                 }
             }
@@ -157,6 +164,12 @@ pub(crate) fn read(image: &mut dyn Read) -> Result<GroupsState, RestoreError> {
             ImageRecord::Classic(member) => {
                 let group = current.as_mut().ok_or_else(stray)?;
                 if !group.restore_classic(member) {
+                    return Err(stray());
+                }
+            }
+            ImageRecord::ClassicDetails(id, details) => {
+                let group = current.as_mut().ok_or_else(stray)?;
+                if !group.put_classic_details(id, details) {
                     return Err(stray());
                 }
             }

@@ -20,6 +20,8 @@ pub use consumer::{ConsumerGroup, ConsumerMember, MemberState};
 pub use group::{CommittedOffset, Group, GroupPhase};
 pub(crate) use group::{Head, Kind};
 
+/// The protocol type of classic groups whose members are consumers.
+pub(crate) const CONSUMERS: &str = "consumer";
 /// Maximum number of groups in a cluster.
 pub const MAX_GROUPS: usize = 1_000_000;
 /// Maximum length of a committed offset's metadata, in bytes (Kafka's default).

@@ -16,6 +16,8 @@ mod leadership;
 mod limits;
 #[cfg(feature = "tokio")]
 mod member;
+mod migration;
+mod migration_model;
 mod model;
 mod rules;
 mod sizes;

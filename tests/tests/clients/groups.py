@@ -2,7 +2,8 @@
 every record was processed at least once and that nothing was skipped below a committed offset.
 
 Usage: groups.py BROKERS TOPIC COUNT PROTOCOL [STRATEGY]; the records' values are 0 to COUNT - 1.
-PROTOCOL is "classic" (with a STRATEGY such as range) or "consumer" (KIP-848).
+PROTOCOL is "classic" (with a STRATEGY such as range) or "consumer" (KIP-848). With "mixed", the
+second member uses KIP-848 and the others the classic protocol.
 """
 
 import sys
@@ -18,7 +19,7 @@ brokers, topic, count, protocol = sys.argv[1], sys.argv[2], int(sys.argv[3]), sy
 strategy = sys.argv[5] if len(sys.argv) > 5 else None
 group = f"{topic}-{protocol}-{strategy}"
 deadline = time.monotonic() + LIMIT_SECONDS
-seen, lock, joined = {}, threading.Lock(), threading.Event()
+seen, assigned, lock, joined = {}, set(), threading.Lock(), threading.Event()
 
 
 def consumer(name):
@@ -30,7 +31,7 @@ def consumer(name):
         "enable.auto.commit": False,
         "enable.auto.offset.store": False,
     }
-    if protocol == "consumer":
+    if protocol == "consumer" or (protocol, name) == ("mixed", "second"):
         config["group.protocol"] = "consumer"
     else:
         config["heartbeat.interval.ms"] = 300
@@ -58,6 +59,7 @@ def read(name, until):
         message = member.poll(0.1)
         if member.assignment():
             known = True
+            assigned.add(name)
             joined.set()
         if message is None or message.error():
             continue
@@ -84,6 +86,9 @@ threads.append(threading.Thread(target=read, args=("second", lambda: total() >= 
 threads[1].start()
 # The first leaves in the middle, and another takes its place.
 time.sleep(1.0)
+while protocol == "mixed" and "second" not in assigned:
+    assert time.monotonic() < deadline, "the group was not converted"
+    time.sleep(0.1)  # sleep-ok: a poll with a deadline
 first_done.set()
 threads.append(threading.Thread(target=read, args=("third", lambda: total() >= count)))
 threads[2].start()

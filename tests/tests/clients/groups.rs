@@ -39,7 +39,8 @@ async fn consumer_groups_of_both_protocols_process_every_record_while_members_co
     }
     let mut fixture = Fixture::new().await;
     let script = script("groups.py");
-    for arguments in PROTOCOLS {
+    let mixed: &[&str] = &["mixed", "cooperative-sticky"];
+    for arguments in PROTOCOLS.into_iter().chain([mixed]) {
         let topic = format!("groups-{}", arguments.join("-"));
         fixture.topic(&topic, 6).await;
         let records = fill(&fixture, &topic).await;

@@ -166,8 +166,15 @@ fn join_growth(group: Option<&Group>, join: &JoinRequest) -> usize {
         let by_id = join.member.as_ref().and_then(|id| classic.member(id));
         by_id.or_else(|| classic.member_of(join.instance.as_ref()?))
     });
-    match old {
-        Some(old) => size(&join.protocols).saturating_sub(size(&old.protocols)),
+    let mixed = group.and_then(Group::consumer).and_then(|consumer| {
+        let by_instance = || Some(&consumer.member_of(join.instance.as_ref()?)?.id);
+        consumer.classic_details(join.member.as_ref().or_else(by_instance)?)
+    });
+    match old
+        .map(|m| &m.protocols)
+        .or_else(|| Some(&mixed?.protocols))
+    {
+        Some(old) => size(&join.protocols).saturating_sub(size(old)),
         None => member_bytes(&join.group, &join.client) + size(&join.protocols),
     }
 }

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use rivven_core_types::{RackId, TopicId, TopicName};
 
 use super::classic::embedded::consumer_topics;
+use super::config::GroupOverrides;
 use super::consumer::compile;
-use crate::state::Group;
-
-/// The protocol type of classic groups whose members are consumers.
-pub(super) const CONSUMERS: &str = "consumer";
+use crate::ids::GroupId;
+use crate::state::{CONSUMERS, Group};
 
 /// A topic's id, name and partition count.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +43,17 @@ pub trait TopicCatalog: Send + Sync {
     /// Reports a configuration error in the catalog. A `GroupMember` that joins fails with this text.
     fn validate(&self) -> Result<(), String> {
         Ok(())
+    }
+    /// Returns whether every replica of the groups runs a release that knows the extensions: groups
+    /// with members of both protocols, [`Op::RemoveOffsets`](crate::Op::RemoveOffsets), and group
+    /// ids above 249 bytes. An older replica stops at such a command. The default is `false`. Once
+    /// it is `true`, it must stay so.
+    fn allows_extensions(&self) -> bool {
+        false
+    }
+    /// Returns the settings in which a group differs from the coordinator's configuration.
+    fn overrides(&self, _group: &GroupId) -> GroupOverrides {
+        GroupOverrides::default()
     }
 }
 

@@ -59,3 +59,15 @@ impl Default for GroupConfig {
         }
     }
 }
+
+/// One group's own settings for the consumer protocol. `None` means that [`GroupConfig`] applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct GroupOverrides {
+    /// The session timeout.
+    pub session_timeout: Option<Duration>,
+    /// The heartbeat interval while the group is stable.
+    pub heartbeat_interval: Option<Duration>,
+    /// The minimum time between two target assignments.
+    pub assignment_interval: Option<Duration>,
+}

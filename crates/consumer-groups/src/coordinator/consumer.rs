@@ -26,6 +26,8 @@ const MAX_COMPILED_PATTERN_BYTES: usize = 128 * 1024;
 /// Each time the number of members in all groups grows by this much, the heartbeat interval grows
 /// by its configured base value.
 const MEMBERS_AT_SHORTEST_INTERVAL: usize = 5_000;
+/// The number of heartbeats that must fit into a session if a group overrides only one of the two.
+const MIN_HEARTBEATS_PER_SESSION: u32 = 3;
 
 impl GroupCoordinator {
     pub(super) fn heartbeat(
@@ -58,6 +60,9 @@ impl GroupCoordinator {
                 self.push(Op::Heartbeat(beat.clone()), Waiter::Heartbeat(ticket, beat));
             }
             Err(GroupError::UnreleasedInstance) => self.defer(ticket),
+            Err(GroupError::OtherProtocol(_)) if view.topics.allows_extensions() => {
+                self.upgrade(view, ticket, beat);
+            }
             Err(error) => self.replies.push((ticket, Response::Heartbeat(Err(error)))),
             Ok(true) if self.is_full() => {
                 self.touch(view, &beat.group, &beat.member);
@@ -96,7 +101,7 @@ impl GroupCoordinator {
     }
 
     /// Asks the client to retry later, because too many operations wait to be committed.
-    fn defer(&mut self, ticket: Ticket) {
+    pub(super) fn defer(&mut self, ticket: Ticket) {
         let refused = Response::Heartbeat(Err(GroupError::LoadInProgress));
         self.replies.push((ticket, refused));
     }
@@ -247,7 +252,7 @@ impl GroupCoordinator {
         let consumer = group.consumer().ok_or(GroupError::UnknownMember)?;
         let member = consumer.member(&beat.member);
         let member = member.ok_or(GroupError::UnknownMember)?;
-        let interval_ms = self.interval_ms(group);
+        let interval_ms = self.interval_ms(view, group);
         let session = self.local(&beat.group).sessions.get_mut(&beat.member);
         let mut send_assignment = true;
         if let Some(session) = session {
@@ -268,11 +273,22 @@ impl GroupCoordinator {
         })
     }
 
-    fn interval_ms(&self, group: &Group) -> u32 {
+    fn interval_ms(&self, view: View<'_>, group: &Group) -> u32 {
         let members = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let config = &self.config;
         let busy = members(self.members / MEMBERS_AT_SHORTEST_INTERVAL).saturating_add(1);
-        let settled = (config.heartbeat_interval * busy).min(config.max_heartbeat_interval);
+        let usual = (config.heartbeat_interval * busy).min(config.max_heartbeat_interval);
+        let own = view.topics.overrides(group.id());
+        let settled = match (own.heartbeat_interval, own.session_timeout) {
+            (None, None) => usual,
+            (Some(interval), Some(_)) => interval,
+            // One setting alone must not let the sessions of live members expire.
+            (interval, session) => {
+                let session = session.unwrap_or(config.consumer_session_timeout);
+                let interval = interval.unwrap_or(usual);
+                interval.min(session / MIN_HEARTBEATS_PER_SESSION)
+            }
+        };
         let settling = (config.unsettled_heartbeat_interval * busy).min(settled);
         let interval = if group.phase() == crate::state::GroupPhase::Stable {
             settled

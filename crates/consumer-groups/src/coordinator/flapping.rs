@@ -203,12 +203,12 @@ impl Flapping {
         }
     }
 
-    /// Returns whether a client that joins a classic group must retry later.
-    pub(super) fn refuses<'m>(
+    /// Returns whether a joining classic client must retry later.
+    pub(super) fn refuses<'m, M: Into<ClientIdentity<'m>>>(
         &mut self,
         now: MonoTime,
         who: ClientIdentity<'_>,
-        mut members: impl Iterator<Item = &'m ClassicMember>,
+        mut members: impl Iterator<Item = M>,
         max_delay: Duration,
     ) -> bool {
         let Some(leaves) = self.leaves.get_mut(&who.key()) else {

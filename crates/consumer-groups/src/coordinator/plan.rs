@@ -53,12 +53,13 @@ impl Plan {
 
 impl GroupCoordinator {
     /// Schedules a new target assignment if the group's members or topics have changed since the
-    /// last one.
+    /// last one. Otherwise the group may be ready for a downgrade.
     pub(super) fn want_plan(&mut self, view: View<'_>, group: &Group) {
         let Some(consumer) = group.consumer() else {
             return;
         };
         if group.epoch <= consumer.target_epoch || consumer.member_count() == 0 {
+            self.want_downgrade(view, group);
             return;
         }
         let (window, longest) = (self.config.plan_window, self.config.max_plan_delay);
@@ -77,7 +78,9 @@ impl GroupCoordinator {
         } else {
             plan.last.map_or(view.now, |last| last + window)
         };
-        let due = due.max(view.now);
+        let interval = view.topics.overrides(group.id()).assignment_interval;
+        let earliest = plan.last.zip(interval).map(|(last, pause)| last + pause);
+        let due = due.max(earliest.unwrap_or(due)).max(view.now);
         (plan.due, plan.noted) = (Some(due), group.epoch);
         self.timers.at(due, Timer::Group(group.id().clone()));
         self.plan_due(view, group.id());

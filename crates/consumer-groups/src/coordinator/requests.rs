@@ -198,6 +198,18 @@ impl Request {
         }
     }
 
+    /// Returns the group that the request names.
+    pub(super) fn group(&self) -> Option<&GroupId> {
+        match self {
+            Self::Join(join) => Some(&join.group),
+            Self::Sync(sync) => Some(&sync.group),
+            Self::ClassicHeartbeat(beat) => Some(&beat.group),
+            Self::Leave(leave) => Some(&leave.group),
+            Self::Heartbeat(beat) => Some(&beat.group),
+            Self::Propose(op) => op.group(),
+        }
+    }
+
     /// Returns the group and member that sent the request, if a member sent it.
     pub(super) fn sender(&self) -> Option<(&GroupId, &MemberId)> {
         match self {

@@ -1,6 +1,7 @@
 //! Member sessions. The coordinator removes a member that sends nothing for its session timeout.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::timers::Timer;
 use super::{GroupCoordinator, Session, View, Waiter};
@@ -13,10 +14,13 @@ impl GroupCoordinator {
         let length = match (group.classic(), group.consumer()) {
             (Some(classic), _) => classic
                 .member(member)
-                .map(|m| std::time::Duration::from_millis(m.session_timeout_ms.into())),
-            (None, Some(consumer)) => consumer
-                .member(member)
-                .map(|_| self.config.consumer_session_timeout),
+                .map(|m| Duration::from_millis(m.session_timeout_ms.into())),
+            (None, Some(consumer)) => consumer.member(member).map(|_| {
+                let classic = consumer.classic_details(member);
+                let classic = classic.map(|c| Duration::from_millis(c.session_timeout_ms.into()));
+                let own = classic.or_else(|| view.topics.overrides(group.id()).session_timeout);
+                own.unwrap_or(self.config.consumer_session_timeout)
+            }),
             (None, None) => None,
         };
         let Some(length) = length else {
@@ -27,12 +31,16 @@ impl GroupCoordinator {
         let armed = local.sessions.contains_key(member);
         let session = local.sessions.entry(member.clone()).or_insert(Session {
             deadline,
+            timer: deadline,
+            step_deadline: None,
             confirmed: None,
             may_lack_a_grant: false,
         });
         session.deadline = deadline;
-        if !armed {
-            self.members += 1;
+        // A shortened timeout needs an earlier timer.
+        if !armed || deadline < session.timer {
+            session.timer = deadline;
+            self.members += usize::from(!armed);
             let timer = Timer::Session(group.id().clone(), member.clone());
             self.timers.at(deadline, timer);
         }
@@ -45,11 +53,22 @@ impl GroupCoordinator {
         }
     }
 
+    fn restart_timer(&mut self, group: &GroupId, member: &MemberId) {
+        let local = self.groups.get_mut(group);
+        if let Some(session) = local.and_then(|local| local.sessions.get_mut(member)) {
+            session.timer = session.deadline;
+            let timer = Timer::Session(group.clone(), member.clone());
+            self.timers.at(session.deadline, timer);
+        }
+    }
+
     pub(super) fn session_due(&mut self, view: View<'_>, group: &GroupId, member: &MemberId) {
         let Some(local) = self.groups.get_mut(group) else {
             return;
         };
-        let Some(deadline) = local.sessions.get(member).map(|session| session.deadline) else {
+        // Ignore a timer that an earlier one has replaced.
+        let session = local.sessions.get(member).filter(|s| s.timer <= view.now);
+        let Some(deadline) = session.map(|session| session.deadline) else {
             return;
         };
         // A member that waits for the coordinator's response does not time out.
@@ -68,17 +87,14 @@ impl GroupCoordinator {
             }
             return;
         };
-        let timer = Timer::Session(group.clone(), member.clone());
         if deadline > view.now {
-            self.timers.at(deadline, timer);
+            self.restart_timer(group, member);
             return;
         }
         // Restart the timer before proposing the removal. If the removal is rejected as outdated,
         // the member gets one more session timeout.
         self.arm_session(view, found, member);
-        let next = self.groups.get(group).and_then(|l| l.sessions.get(member));
-        let next = next.map_or(view.now, |session| session.deadline);
-        self.timers.at(next, timer);
+        self.restart_timer(group, member);
         if waits {
             return;
         }

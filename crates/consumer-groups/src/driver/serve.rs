@@ -87,11 +87,12 @@ impl ConsumerCoordinator {
             name: catalog.by_id(id).map(|topic| topic.name),
             partitions,
         });
-        let session_timeout_ms = self.inner.session_timeout.as_millis();
+        let session_timeout = catalog.overrides(group).session_timeout;
+        let session_timeout = session_timeout.unwrap_or(self.inner.session_timeout);
         Ok(Reply::Heartbeat(HeartbeatReply {
             epoch: answer.epoch,
             interval_ms: answer.interval_ms,
-            session_timeout_ms: u32::try_from(session_timeout_ms).unwrap_or(u32::MAX),
+            session_timeout_ms: u32::try_from(session_timeout.as_millis()).unwrap_or(u32::MAX),
             applied: state.applied(),
             topics: topics.collect(),
         }))

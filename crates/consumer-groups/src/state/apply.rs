@@ -98,6 +98,33 @@ impl GroupsState {
                 self.remove(&group);
                 Ok(())
             }
+            Op::RemoveOffsets {
+                group,
+                epoch,
+                partitions,
+            } => self.edit(&group, |group| {
+                if group.epoch != epoch {
+                    return Err(GroupError::Superseded);
+                }
+                partitions.iter().for_each(|p| group.remove_offset(p));
+                Ok(())
+            }),
+            Op::Upgrade(upgrade) => {
+                let mut group = self.group_or_new(&upgrade.join.group)?;
+                group.upgrade(*upgrade)?;
+                self.put(group);
+                Ok(())
+            }
+            Op::ClassicJoin(join) => {
+                let mut group = self.existing(&join.heartbeat.group, GroupError::Superseded)?;
+                group.classic_join(*join)?;
+                self.put(group);
+                Ok(())
+            }
+            Op::Downgrade(downgrade) => {
+                let id = downgrade.group.clone();
+                self.edit(&id, |group| group.downgrade(*downgrade))
+            }
         }
     }
 
@@ -214,6 +241,10 @@ impl Group {
                     return Err(GroupError::RebalanceInProgress);
                 }
                 Ok(())
+            }
+            Kind::Consumer(consumer) if consumer.is_classic(member) => {
+                let (member, _) = consumer.check_classic(member, by.instance.as_ref())?;
+                member.check_generation(by.epoch)
             }
             Kind::Consumer(consumer) => {
                 let member = consumer.member(member).ok_or(GroupError::UnknownMember)?;

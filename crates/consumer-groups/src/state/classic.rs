@@ -138,7 +138,7 @@ impl ClassicGroup {
 }
 
 impl Group {
-    /// Restores a member from a snapshot.
+    /// Restores a member from a snapshot, or from a group of the consumer protocol.
     pub(crate) fn restore_classic(&mut self, member: ClassicMember) -> bool {
         let Kind::Classic(classic) = &mut self.kind else {
             return false;
@@ -155,6 +155,17 @@ impl Group {
         }
     }
 
+    /// Removes all members of a classic group, without starting a new generation.
+    pub(super) fn clear_classic(&mut self) {
+        if let Kind::Classic(classic) = &mut self.kind {
+            let gone: Vec<MemberId> = classic.members.keys().cloned().collect();
+            for id in gone {
+                let tally = classic.take(&self.id, &id);
+                self.tally = self.tally.minus(tally);
+            }
+        }
+    }
+
     pub(crate) fn classic_round(
         &mut self,
         round: ClassicRound,
@@ -167,13 +178,7 @@ impl Group {
             return Err(GroupError::OtherProtocol(self.id.clone()));
         }
         self.bump_epoch()?;
-        if let Kind::Classic(classic) = &mut self.kind {
-            let gone: Vec<MemberId> = classic.members.keys().cloned().collect();
-            for id in gone {
-                let tally = classic.take(&self.id, &id);
-                self.tally = self.tally.minus(tally);
-            }
-        }
+        self.clear_classic();
         let empty = round.members.is_empty();
         let leader = (!empty).then_some(round.leader);
         let mut classic = ClassicGroup::new(round.protocol_type, round.protocol, leader, empty);

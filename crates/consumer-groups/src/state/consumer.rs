@@ -8,6 +8,7 @@
 //! A member receives a partition only when the partition has no owner. A member owns a partition
 //! until it acknowledges the revocation, leaves, or is fenced.
 
+mod migration;
 mod operations;
 
 use std::sync::Arc;
@@ -19,9 +20,10 @@ use rivven_core_types::limits::MAX_PARTITIONS_PER_TOPIC;
 use rivven_core_types::{PartitionId, RackId, TopicId, TopicName};
 
 use super::subscriptions::Subscriptions;
-use crate::command::{ClientInfo, Heartbeat};
+use crate::command::{ClassicDetails, ClientInfo, Heartbeat};
 use crate::digest::{self, Tally};
 use crate::epoch::Epoch;
+use crate::error::GroupError;
 use crate::ids::{GroupId, InstanceId, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
@@ -37,7 +39,8 @@ pub enum MemberState {
     Unreleased,
 }
 
-/// A member of the consumer protocol.
+/// A member of a group of the consumer protocol. It may itself use the classic protocol; see
+/// [`ConsumerGroup::is_classic`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerMember {
     /// The member's id, which the client chose.
@@ -98,6 +101,8 @@ pub struct ConsumerGroup {
     settled: usize,
     members: RedBlackTreeMapSync<MemberId, Arc<ConsumerMember>>,
     instances: RedBlackTreeMapSync<InstanceId, MemberId>,
+    /// The members that use the classic protocol.
+    classic: RedBlackTreeMapSync<MemberId, ClassicDetails>,
     /// For each topic and partition index: the owner's `ConsumerMember::slot`, or 0 if it has no
     /// owner.
     owners: RedBlackTreeMapSync<TopicId, Arc<Vec<u32>>>,
@@ -113,6 +118,7 @@ impl ConsumerGroup {
             settled: 0,
             members: RedBlackTreeMapSync::new_sync(),
             instances: RedBlackTreeMapSync::new_sync(),
+            classic: RedBlackTreeMapSync::new_sync(),
             owners: RedBlackTreeMapSync::new_sync(),
             subscriptions: Subscriptions::default(),
         }
@@ -163,6 +169,13 @@ impl ConsumerGroup {
         self.target_epoch = epoch;
         let settled = self.members.values().filter(|m| self.counts_as_settled(m));
         self.settled = settled.count();
+    }
+
+    /// Returns the slot for a new member.
+    fn take_slot(&mut self) -> Result<u32, GroupError> {
+        let slot = self.next_slot;
+        self.next_slot = slot.checked_add(1).ok_or(GroupError::EpochsExhausted)?;
+        Ok(slot)
     }
 
     pub(crate) fn owner(&self, partition: &PartitionId) -> u32 {
@@ -230,7 +243,7 @@ impl ConsumerGroup {
             self.instances.remove_mut(instance);
         }
         self.members.remove_mut(id);
-        Some(old.tally(group))
+        Some(old.tally(group).plus(self.take_classic(group, id)))
     }
 
     /// Moves a member one step towards its target (KIP-848, "Member epoch and reconciliation").
@@ -313,6 +326,15 @@ impl ConsumerMember {
     fn was_at(&self, epoch: Epoch) -> bool {
         let since = self.previous_epoch > Epoch::JOIN && epoch > self.previous_epoch;
         epoch != self.epoch && (epoch == self.previous_epoch || since && epoch < self.epoch)
+    }
+
+    /// Takes over the subscription and target of the member that this one replaces.
+    fn inherit(&mut self, old: &Self) {
+        self.topics = old.topics.clone();
+        self.pattern.clone_from(&old.pattern);
+        self.assignor.clone_from(&old.assignor);
+        self.rack.clone_from(&old.rack);
+        self.target = old.target.clone();
     }
 
     fn set_epoch(&mut self, epoch: Epoch) {

@@ -14,6 +14,7 @@ use rivven_core_types::{
 };
 
 use super::world::{group, member};
+use crate::command::{ClassicDetails, ClassicJoin, Downgrade, Upgrade, UpgradedMember};
 use crate::{
     Batch, ClassicMember, ClassicRound, ClientInfo, Committer, Epoch, GroupsStateMachine,
     Heartbeat, InstanceId, OffsetToCommit, Op, Partitions, SetTarget, Shared,
@@ -21,6 +22,11 @@ use crate::{
 
 const GOLDEN: &str = include_str!("golden.txt");
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/golden.txt");
+const EXTENSIONS: &str = include_str!("golden_extensions.txt");
+const EXTENSIONS_PATH: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/src/tests/golden_extensions.txt"
+);
 
 /// Exhaustive on purpose: a new operation needs its bytes here.
 const fn name(op: &Op) -> &'static str {
@@ -38,10 +44,14 @@ const fn name(op: &Op) -> &'static str {
         Op::DeleteTopics { .. } => "DeleteTopics",
         Op::Expire { .. } => "Expire",
         Op::DeleteGroup { .. } => "DeleteGroup",
+        Op::RemoveOffsets { .. } => "RemoveOffsets",
+        Op::Upgrade(_) => "Upgrade",
+        Op::ClassicJoin(_) => "ClassicJoin",
+        Op::Downgrade(_) => "Downgrade",
     }
 }
 
-const OPERATIONS: usize = 13;
+const OPERATIONS: usize = 17;
 
 pub(super) fn topic(n: u8) -> TopicId {
     TopicId::from_bytes([n; 16])
@@ -110,7 +120,7 @@ fn commit(name: &str, by: Option<&str>, epoch: i32) -> Op {
     }
 }
 
-/// A history in which every operation occurs, accepted or refused.
+/// A history in which every operation except the extensions occurs, accepted or refused.
 fn history() -> Vec<Op> {
     let modern = || group("modern");
     let beat = |id, epoch| Op::Heartbeat(Shared::new(heartbeat(id, epoch)));
@@ -188,6 +198,60 @@ fn history() -> Vec<Op> {
     ]
 }
 
+/// A history with the extensions: a group is upgraded, downgraded and upgraded again.
+fn extended_history() -> Vec<Op> {
+    let partitions = |n| Partitions::new(vec![PartitionId::new(topic(1), n)]);
+    let upgrade = |generation, settled| {
+        Op::Upgrade(Box::new(Upgrade {
+            join: heartbeat("a", 0),
+            generation: Epoch::new(generation),
+            settled,
+            members: vec![UpgradedMember {
+                id: member("x"),
+                topics: vec![TopicName::new("t").unwrap()],
+                rack: Some("rack-1".parse().unwrap()),
+                assigned: partitions(0),
+                revoking: partitions(1),
+            }],
+        }))
+    };
+    let rejoin = Op::ClassicJoin(Box::new(ClassicJoin {
+        heartbeat: heartbeat("x", 1),
+        is_new: false,
+        details: ClassicDetails {
+            session_timeout_ms: 10_000,
+            protocols: classic("x", None).protocols,
+        },
+    }));
+    vec![
+        Op::ClassicRound(Box::new(ClassicRound {
+            group: group("modern"),
+            after: Epoch::new(0),
+            protocol_type: "consumer".to_owned(),
+            protocol: "range".to_owned(),
+            leader: member("x"),
+            members: vec![classic("x", None)],
+        })),
+        upgrade(1, false),
+        commit("modern", Some("x"), 1),
+        Op::Heartbeat(Shared::new(heartbeat("a", -1))),
+        target(4, "x", vec![0, 1]),
+        rejoin,
+        Op::Downgrade(Box::new(Downgrade {
+            group: group("modern"),
+            epoch: Epoch::new(4),
+            protocol: "range".to_owned(),
+            assignments: vec![(member("x"), Bytes::from_static(b"X"))],
+        })),
+        Op::RemoveOffsets {
+            group: group("modern"),
+            epoch: Epoch::new(4),
+            partitions: vec![PartitionId::new(topic(1), 2)],
+        },
+        upgrade(4, true),
+    ]
+}
+
 pub(super) fn blank() -> GroupsStateMachine {
     GroupsStateMachine::new(Arc::new(|_| {}))
 }
@@ -203,32 +267,41 @@ fn apply(machine: &mut GroupsStateMachine, index: u64, command: Bytes) -> Bytes 
 
 #[test]
 fn golden_bytes_of_operations_results_and_images_never_change() {
+    let all = [history(), extended_history()];
+    let names: BTreeSet<_> = all.iter().flatten().map(name).collect();
+    assert_eq!(names.len(), OPERATIONS, "{names:?}");
+    golden::hold(&encoded(history()), GOLDEN, PATH).unwrap();
+    golden::hold(&encoded(extended_history()), EXTENSIONS, EXTENSIONS_PATH).unwrap();
+}
+
+fn encoded(history: Vec<Op>) -> String {
     let mut machine = blank();
     let mut lines = Vec::new();
-    let mut names = BTreeSet::new();
-    for (index, op) in (1..).zip(history()) {
+    for (index, op) in (1..).zip(history) {
         let name = name(&op);
-        names.insert(name);
         let at = UnixMillis(1_700_000_000_000 + i64::try_from(index).unwrap());
         let command = Batch { at, ops: vec![op] }.encode().unwrap();
         let result = apply(&mut machine, index, command.clone());
         lines.push(format!("{name} {} {}", hex(&command), hex(&result)));
     }
-    assert_eq!(names.len(), OPERATIONS, "{names:?}");
     let mut image = Vec::new();
     machine.freeze().write_to(&mut image).unwrap();
     lines.push(format!("Image {}", hex(&image)));
     lines.push(format!("Hash {:016x}", machine.hash()));
-    let text = lines.join("\n") + "\n";
-    golden::hold(&text, GOLDEN, PATH).unwrap();
+    lines.join("\n") + "\n"
 }
 
 /// Reading is the other half: the golden bytes, applied and restored, give the golden state.
 #[test]
 fn golden_bytes_are_understood() {
+    understand(GOLDEN);
+    understand(EXTENSIONS);
+}
+
+fn understand(golden: &str) {
     let mut machine = blank();
     let mut restored = None;
-    for (index, line) in (1..).zip(GOLDEN.lines()) {
+    for (index, line) in (1..).zip(golden.lines()) {
         let words: Vec<&str> = line.split(' ').collect();
         let bytes = |word: &str| unhex(word).unwrap();
         match words.as_slice() {

@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{
-    CommittedEntry, LogIndex, MonoTime, RackId, Rng, StateMachine, Term, TopicId, TopicName,
-    UnixMillis,
+    CommittedEntry, LogIndex, MonoTime, PartitionId, RackId, Rng, StateMachine, Term, TopicId,
+    TopicName, UnixMillis,
 };
 
 use crate::{
-    Batch, ConsumerMember, Group, GroupConfig, GroupCoordinator, GroupError, GroupId, GroupsState,
-    GroupsStateMachine, GroupsWatch, MAX_OPS, MemberId, Op, Proposal, Request, Response, Ticket,
-    TopicCatalog, TopicShape, View, decode_results,
+    Batch, ConsumerMember, Group, GroupConfig, GroupCoordinator, GroupError, GroupId,
+    GroupOverrides, GroupsState, GroupsStateMachine, GroupsWatch, MAX_OPS, MemberId, Op, Proposal,
+    Request, Response, Ticket, TopicCatalog, TopicShape, View, decode_results,
 };
 
 /// Maximum number of proposals in flight.
@@ -27,6 +27,8 @@ struct Inner {
     version: u64,
     topics: BTreeMap<TopicName, TopicShape>,
     racks: BTreeMap<TopicId, Vec<Vec<RackId>>>,
+    allows_extensions: bool,
+    overrides: GroupOverrides,
 }
 
 impl Topics {
@@ -54,6 +56,21 @@ impl Topics {
         inner.topics.remove(&TopicName::new(name).unwrap());
     }
 
+    pub(super) fn partitions(&self, name: &str) -> Vec<PartitionId> {
+        let topic = self.by_name(&TopicName::new(name).unwrap()).unwrap();
+        let indexes = 0..topic.partitions;
+        indexes.map(|n| PartitionId::new(topic.id, n)).collect()
+    }
+
+    pub(super) fn allow_extensions(&self) {
+        self.0.lock().unwrap().allows_extensions = true;
+    }
+
+    /// Sets the overrides of all groups.
+    pub(super) fn set_overrides(&self, overrides: GroupOverrides) {
+        self.0.lock().unwrap().overrides = overrides;
+    }
+
     /// Puts the replica of each partition into a rack.
     pub(super) fn put_racks(&self, topic: TopicId, racks: &[&str]) {
         let mut inner = self.0.lock().unwrap();
@@ -76,6 +93,12 @@ impl TopicCatalog for Topics {
     }
     fn all(&self) -> Vec<TopicShape> {
         self.0.lock().unwrap().topics.values().cloned().collect()
+    }
+    fn allows_extensions(&self) -> bool {
+        self.0.lock().unwrap().allows_extensions
+    }
+    fn overrides(&self, _: &GroupId) -> GroupOverrides {
+        self.0.lock().unwrap().overrides
     }
     fn racks_version(&self) -> u64 {
         self.version()

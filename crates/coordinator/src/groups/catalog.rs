@@ -1,11 +1,11 @@
-//! Shows the topics and racks of the cluster metadata to the group coordinator.
+//! Shows the topics, racks, level and group configs of the cluster metadata to the group coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use rivven_consumer_groups::{TopicCatalog, TopicShape};
+use rivven_consumer_groups::{GroupId, GroupOverrides, TopicCatalog, TopicShape};
 use rivven_core_types::{RackId, TopicId, TopicName};
-use rivven_metadata::TopicRecord;
+use rivven_metadata::{MetadataLevel, TopicRecord};
 
 use crate::raft::state_watch::StateWatch;
 
@@ -36,6 +36,19 @@ impl TopicCatalog for Catalog {
 
     fn all(&self) -> Vec<TopicShape> {
         self.0.current().topics().map(shape).collect()
+    }
+
+    fn allows_extensions(&self) -> bool {
+        self.0.current().level() >= MetadataLevel::FOURTH
+    }
+
+    fn overrides(&self, group: &GroupId) -> GroupOverrides {
+        let options = self.0.current().configs().group_options(group.as_str());
+        let mut overrides = GroupOverrides::default();
+        overrides.session_timeout = options.session_timeout;
+        overrides.heartbeat_interval = options.heartbeat_interval;
+        overrides.assignment_interval = options.assignment_interval;
+        overrides
     }
 
     fn racks_version(&self) -> u64 {

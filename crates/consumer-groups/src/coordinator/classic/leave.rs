@@ -108,6 +108,14 @@ impl GroupCoordinator {
                 flapping.left(view.now, ClientIdentity::from(gone), stay);
             }
         }
+        if let Some(mixed) = view.mixed(group).filter(|_| members.len() <= MAX_FLAPPING) {
+            let classic = members.iter().filter(|id| mixed.is_classic(id));
+            for gone in classic.filter_map(|id| mixed.member(id)) {
+                let stay = mixed.members().filter(|m| !members.contains(&m.id));
+                let flapping = &mut self.local(group).flapping;
+                flapping.left(view.now, ClientIdentity::from(gone), stay);
+            }
+        }
         if let Some(barrier) = &mut self.local(group).barrier {
             members.iter().for_each(|id| barrier.forget(id));
         }

@@ -16,6 +16,11 @@ impl GroupCoordinator {
         ticket: Ticket,
         request: SyncRequest,
     ) {
+        if let Some(mixed) = view.mixed(&request.group) {
+            let synced = self.sync_mixed(view, &request, mixed);
+            self.replies.push((ticket, Response::Synced(synced)));
+            return;
+        }
         match self.check_sync(view, &request) {
             Err(error) => self.replies.push((ticket, Response::Synced(Err(error)))),
             Ok(Some(synced)) => {
@@ -150,6 +155,11 @@ impl GroupCoordinator {
         ticket: Ticket,
         request: &ClassicHeartbeat,
     ) {
+        if let Some(mixed) = view.mixed(&request.group) {
+            let outcome = self.heartbeat_mixed(view, request, mixed);
+            self.replies.push((ticket, Response::Done(outcome)));
+            return;
+        }
         let mut outcome = self.check_heartbeat(view, request);
         if outcome.is_ok() && self.needs_rebalance(view, &request.group) {
             self.start_barrier(view, &request.group, false);

@@ -35,20 +35,20 @@ fn check_epoch(member: &ConsumerMember, heartbeat: &Heartbeat) -> Result<(), Gro
 }
 
 /// Separate mutable borrows of the fields of a consumer-protocol group.
-struct Parts<'a> {
+pub(super) struct Parts<'a> {
     id: &'a GroupId,
-    epoch: &'a mut Epoch,
-    consumer: &'a mut ConsumerGroup,
+    pub(super) epoch: &'a mut Epoch,
+    pub(super) consumer: &'a mut ConsumerGroup,
     tally: &'a mut Tally,
 }
 
 impl Parts<'_> {
-    fn put(&mut self, member: ConsumerMember) {
+    pub(super) fn put(&mut self, member: ConsumerMember) {
         *self.tally = self.tally.plus(self.consumer.put(self.id, member));
     }
 
     /// Removes a member. Returns whether it existed.
-    fn take(&mut self, member: &MemberId) -> bool {
+    pub(super) fn take(&mut self, member: &MemberId) -> bool {
         match self.consumer.take(self.id, member) {
             Some(tally) => {
                 *self.tally = self.tally.minus(tally);
@@ -58,14 +58,14 @@ impl Parts<'_> {
         }
     }
 
-    fn bump_epoch(&mut self) -> Result<(), GroupError> {
+    pub(super) fn bump_epoch(&mut self) -> Result<(), GroupError> {
         *self.epoch = self.epoch.next().ok_or(GroupError::EpochsExhausted)?;
         Ok(())
     }
 }
 
 impl Group {
-    fn consumer_mut(&mut self) -> Result<Parts<'_>, GroupError> {
+    pub(super) fn consumer_mut(&mut self) -> Result<Parts<'_>, GroupError> {
         match &mut self.kind {
             Kind::Consumer(consumer) => Ok(Parts {
                 id: &self.id,
@@ -111,6 +111,7 @@ impl Group {
             }
         }
         let member = parts.consumer.member(&heartbeat.member);
+        let member = member.filter(|member| !parts.consumer.is_classic(&member.id));
         let member = Arc::clone(member.ok_or(GroupError::UnknownMember)?);
         if heartbeat.epoch == Epoch::LEAVE {
             return self.remove_consumers(std::slice::from_ref(&heartbeat.member), at);
@@ -154,7 +155,7 @@ impl Group {
         Ok(true)
     }
 
-    fn join(&mut self, heartbeat: &Heartbeat) -> Result<bool, GroupError> {
+    pub(super) fn join(&mut self, heartbeat: &Heartbeat) -> Result<bool, GroupError> {
         match &self.kind {
             Kind::Consumer(_) => {}
             Kind::Classic(classic) if classic.member_count() > 0 => {
@@ -171,7 +172,8 @@ impl Group {
             && let Some(old) = consumer.member_of(instance)
             && old.id != heartbeat.member
         {
-            if !old.is_away() {
+            // A classic static member sends no leave when it stops.
+            if !old.is_away() && !consumer.is_classic(&old.id) {
                 return Err(GroupError::UnreleasedInstance);
             }
             before = before.or_else(|| Some(Arc::clone(old)));
@@ -181,11 +183,7 @@ impl Group {
         }
         let slot = match &before {
             Some(old) => old.slot,
-            None => {
-                let slot = consumer.next_slot;
-                consumer.next_slot = slot.checked_add(1).ok_or(GroupError::EpochsExhausted)?;
-                slot
-            }
+            None => consumer.take_slot()?,
         };
         let mut next = fresh_member(heartbeat, slot);
         let is_new = before.is_none();
@@ -198,11 +196,7 @@ impl Group {
         if let Some(old) = &before {
             // A joining client owns nothing. The partitions of its previous membership are free
             // until they are granted again.
-            next.topics = old.topics.clone();
-            next.pattern.clone_from(&old.pattern);
-            next.assignor.clone_from(&old.assignor);
-            next.rack.clone_from(&old.rack);
-            next.target = old.target.clone();
+            next.inherit(old);
             parts.take(&old.id);
         }
         let changed = next.update(heartbeat, &mut parts.consumer.subscriptions);
@@ -301,7 +295,7 @@ impl Group {
     }
 }
 
-fn fresh_member(heartbeat: &Heartbeat, slot: u32) -> ConsumerMember {
+pub(super) fn fresh_member(heartbeat: &Heartbeat, slot: u32) -> ConsumerMember {
     ConsumerMember {
         id: heartbeat.member.clone(),
         slot,
