@@ -517,6 +517,11 @@ fn group_requests() -> Samples {
             .with_topics(Some(vec![of]));
         samples.push(frame(&request, version)?);
     }
+    // OffsetCommit and OffsetFetch with topic ids, which the library cannot encode.
+    let header = |key: u8| [0, key, 0, 10, 0, 0, 0, 5, 0xff, 0xff, 0];
+    let (commit, fetch) = (b"\x02g\0\0\0\x01\x01\0\x02", b"\x02\x02g\0\0\0\0\x01\x02");
+    samples.push([&header(8)[..], commit, &[7; 16], &[2], &[0; 20]].concat());
+    samples.push([&header(9)[..], fetch, &[7; 16], &[2], &[0; 8]].concat());
     let request = kp::FindCoordinatorRequest::default().with_key(text("readers"));
     samples.push(frame(&request, 0)?);
     let request = kp::FindCoordinatorRequest::default().with_coordinator_keys(vec![text("a")]);
@@ -577,7 +582,8 @@ pub(super) fn snapshot_files() -> Samples {
 /// The golden bytes of the consumer groups whose names `chooses` accepts.
 fn golden_of_groups(chooses: fn(&str) -> bool) -> Samples {
     let golden = include_str!("../../data/groups-golden.txt");
-    let chosen = golden.lines().filter_map(|line| {
+    let extensions = include_str!("../../data/groups-golden-extensions.txt");
+    let chosen = golden.lines().chain(extensions.lines()).filter_map(|line| {
         let mut words = line.split(' ');
         let (name, hex) = (words.next()?, words.next()?);
         chooses(name).then_some(hex)

@@ -63,8 +63,8 @@ apis! {
     Fetch = 1, "fetch", 4..=16, 12;
     ListOffsets = 2, "list_offsets", 1..=10, 6;
     Metadata = 3, "metadata", 0..=13, 9;
-    OffsetCommit = 8, "offset_commit", 2..=9, 8;
-    OffsetFetch = 9, "offset_fetch", 1..=9, 6;
+    OffsetCommit = 8, "offset_commit", 2..=10, 8;
+    OffsetFetch = 9, "offset_fetch", 1..=10, 6;
     FindCoordinator = 10, "find_coordinator", 0..=6, 3;
     JoinGroup = 11, "join_group", 0..=9, 6;
     Heartbeat = 12, "heartbeat", 0..=4, 4;

@@ -30,7 +30,7 @@ pub(crate) use fetch::{FetchRequest, FetchTopicRequest};
 pub(crate) use groups::{
     CommitPartition, ConsumerHeartbeatRequest, FindCoordinatorRequest, GroupIdsRequest,
     HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest, NamedPartitions,
-    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, SyncGroupRequest,
+    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetTopic, SyncGroupRequest,
 };
 pub(crate) use init_producer_id::InitProducerIdRequest;
 pub(crate) use list_offsets::{ListOffsetsPartitionRequest, ListOffsetsRequest};

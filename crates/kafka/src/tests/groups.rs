@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use kafka_protocol::messages as kp;
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::consumer_groups::{
@@ -12,13 +12,13 @@ use rivven_coordinator::consumer_groups::{
 };
 use rivven_core_types::{BoxFuture, BrokerId};
 
-use super::fake::{FakeBroker, call, encode, open};
+use super::fake::{FakeBroker, TOPIC_ID, call, encode, open};
 use crate::broker::groups::GroupBroker;
 use crate::protocol::api::ApiKey;
 use crate::protocol::reader::Reader;
 use crate::protocol::requests::{
     ConsumerHeartbeatRequest, FindCoordinatorRequest, JoinGroupRequest, LeaveGroupRequest,
-    OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
+    OffsetCommitRequest, OffsetFetchRequest, OffsetTopic, SyncGroupRequest,
 };
 
 /// Rejects the group `bad`, reports the group `loading` as loading, and accepts all others.
@@ -195,7 +195,8 @@ async fn staying_and_leaving() {
                 .with_member_id(text("m"))
                 .with_member_epoch(4)
                 .with_rebalance_timeout_ms(-1)
-                // An invalid rack name matches no broker, and must not terminate the client.
+                // Invalid rack and topic names match nothing, and must not terminate the client.
+                .with_subscribed_topic_names(Some(vec![text("not a topic!").into()]))
                 .with_rack_id(Some(text("/dc1/r2")))
                 .with_topic_partitions(Some(vec![owned]));
             let got =
@@ -209,9 +210,92 @@ async fn staying_and_leaving() {
     }
 }
 
+/// The versions that name their topics.
+fn by_name(api: ApiKey) -> impl Iterator<Item = i16> {
+    api.versions().filter(|v| *v < OffsetTopic::FIRST_WITH_IDS)
+}
+
+/// Sends version 10, which the client library cannot encode, given the body that precedes the
+/// topics, each topic's partitions, and the rest. The first topic exists, the second does not.
+async fn call_by_id<M: kafka_protocol::protocol::Request>(parts: [&[u8]; 3]) -> M::Response {
+    let [before, partitions, after] = parts;
+    let header = [
+        &M::KEY.to_be_bytes()[..],
+        &[0, 10, 0, 0, 0, 42, 0xff, 0xff, 0],
+    ]
+    .concat();
+    let topics = [&[3][..], &TOPIC_ID, partitions, &[9; 16], partitions].concat();
+    let (call, rest) = open(&[&header, before, &topics, after].concat().into());
+    let mut reader = call.open(rest).unwrap();
+    let context = super::fake::context(&FakeBroker::new());
+    let pending = crate::handlers::start(&context, call, &mut reader).await;
+    let mut frame = pending.unwrap().await.unwrap().frame.unwrap();
+    frame.advance(4);
+    super::fake::decode::<M>(10, 42, frame.copy_to_bytes(frame.remaining()))
+}
+
+#[tokio::test]
+async fn offsets_by_topic_id() {
+    assert_eq!(ApiKey::OffsetCommit.versions().last(), Some(10));
+    let partition = [&[2][..], &[0; 16], &[0, 0, 0]].concat();
+    let parts: [&[u8]; 3] = [b"\x02g\xff\xff\xff\xff\x01\x00", &partition, &[0]];
+    let reply = call_by_id::<kp::OffsetCommitRequest>(parts).await;
+    let topics = reply.topics.iter();
+    let found = topics.map(|t| (*t.topic_id.as_bytes(), t.partitions[0].error_code));
+    assert_eq!(found.collect::<Vec<_>>(), [(TOPIC_ID, 0), ([9; 16], 100)]);
+
+    assert_eq!(ApiKey::OffsetFetch.versions().last(), Some(10));
+    let parts: [&[u8]; 3] = [
+        b"\x02\x02g\x00\xff\xff\xff\xff",
+        &[2, 0, 0, 0, 0, 0],
+        &[0; 3],
+    ];
+    let reply = call_by_id::<kp::OffsetFetchRequest>(parts).await;
+    let topics = reply.groups[0].topics.iter();
+    let found = topics.map(|t| (*t.topic_id.as_bytes(), t.partitions[0].error_code));
+    assert_eq!(found.collect::<Vec<_>>(), [(TOPIC_ID, 0), ([9; 16], 100)]);
+}
+
+#[tokio::test]
+async fn coordinators_that_do_not_exist_are_refused_with_the_reason() {
+    for (key_type, version, code, reason) in [
+        (1, 2, 53, "transactions are not supported"),
+        (1, 3, 0, ""),
+        (1, 6, 35, "transactions are not supported"),
+        (2, 6, 35, "share groups are not supported"),
+        (7, 6, 42, "unknown coordinator key type 7"),
+    ] {
+        let sent = kp::FindCoordinatorRequest::default().with_key_type(key_type);
+        let (found, message) = if version < 4 {
+            let reply = call(&FakeBroker::new(), version, &sent.with_key(text("k"))).await;
+            (reply.error_code, reply.error_message)
+        } else {
+            let sent = sent.with_coordinator_keys(vec![text("k")]);
+            let reply = call(&FakeBroker::new(), version, &sent)
+                .await
+                .coordinators
+                .remove(0);
+            (reply.error_code, reply.error_message)
+        };
+        assert_eq!(found, code);
+        assert!(message.unwrap_or_default().starts_with(reason));
+    }
+}
+
+#[tokio::test]
+async fn authorized_operations_are_listed_on_request() {
+    for (asked, operations) in [(true, 3400), (false, i32::MIN)] {
+        let sent = kp::DescribeGroupsRequest::default()
+            .with_groups(vec![text("g").into()])
+            .with_include_authorized_operations(asked);
+        let reply = call(&FakeBroker::new(), 5, &sent).await;
+        assert_eq!(reply.groups[0].authorized_operations, operations);
+    }
+}
+
 #[tokio::test]
 async fn offsets() {
-    for version in ApiKey::OffsetCommit.versions() {
+    for version in by_name(ApiKey::OffsetCommit) {
         let partition = |index| {
             kp::offset_commit_request::OffsetCommitRequestPartition::default()
                 .with_partition_index(index)
@@ -243,7 +327,7 @@ async fn offsets() {
         let reply = call(&FakeBroker::new(), version, &sent).await;
         assert_eq!(reply.topics[0].partitions[0].error_code, 3);
     }
-    for version in ApiKey::OffsetFetch.versions() {
+    for version in by_name(ApiKey::OffsetFetch) {
         let sent = offset_fetch(version);
         let got = OffsetFetchRequest::decode(&mut reader(version, &sent), version).unwrap();
         assert_eq!(got.groups.len(), 1);
@@ -283,7 +367,7 @@ async fn offsets_that_cannot_be_read_do_not_look_like_none() {
     let broker = FakeBroker::new();
     broker.without_groups(GroupError::LoadInProgress);
     let loading = GroupError::LoadInProgress.code();
-    for version in ApiKey::OffsetFetch.versions() {
+    for version in by_name(ApiKey::OffsetFetch) {
         let reply = call(&broker, version, &offset_fetch(version)).await;
         let code = match version {
             ..2 => reply.topics[0].partitions[0].error_code,
@@ -293,7 +377,7 @@ async fn offsets_that_cannot_be_read_do_not_look_like_none() {
         assert_eq!(code, loading, "version {version}");
     }
     broker.without_groups(GroupError::NotCoordinator);
-    for version in ApiKey::OffsetFetch.versions() {
+    for version in by_name(ApiKey::OffsetFetch) {
         let reply = super::fake::reply(&broker, version, &offset_fetch(version)).await;
         assert!(reply.frame.is_none() && reply.close);
     }

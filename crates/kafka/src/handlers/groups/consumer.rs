@@ -42,10 +42,10 @@ fn heartbeat_request(
     client: ClientInfo,
     random: [u8; 16],
 ) -> Result<Heartbeat, GroupError> {
-    let invalid = |e: String| GroupError::InvalidRequest(e);
+    // A name that no topic can have is a topic that does not exist.
     let topics = request.topics.map(|names| {
         let names = names.iter().map(|name| TopicName::new(name.as_str()));
-        names.collect::<Result<Vec<_>, _>>()
+        names.filter_map(Result::ok).collect()
     });
     let owned = request.owned.map(|topics| {
         let partitions = topics.into_iter().flat_map(|(id, indexes)| {
@@ -72,7 +72,7 @@ fn heartbeat_request(
         rack: rack.and_then(|rack| rack.as_str().parse().ok()),
         client,
         rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms).ok(),
-        topics: topics.transpose().map_err(|e| invalid(e.to_string()))?,
+        topics,
         pattern: request.pattern.map(|p| p.to_string()),
         assignor: request.assignor.map(|a| a.to_string()),
         owned,

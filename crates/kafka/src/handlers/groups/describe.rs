@@ -27,8 +27,14 @@ use crate::quote::{Quoted, shorten};
 
 /// The state reported for a group that does not exist.
 const DEAD: &str = "Dead";
-/// Approximate size of one group in a ListGroups response, in bytes.
+/// Approximate size of one group in a ListGroups response without its id, in bytes.
 const LISTED_BYTES: usize = 64;
+
+/// The operations on a group that a client is authorized for, if it `asked`: all of them.
+const fn operations(asked: bool) -> i32 {
+    const ALL: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
+    if asked { ALL } else { i32::MIN }
+}
 
 fn is_consumer(group: &Group) -> bool {
     group.consumer().is_some()
@@ -44,9 +50,8 @@ pub(in crate::handlers) fn list(
     let context = context.clone();
     Ok(Box::pin(async move {
         let read = groups.read().await;
-        let bytes = read
-            .as_ref()
-            .map_or(0, |state| state.group_count() * LISTED_BYTES);
+        let all = read.iter().flat_map(|state| state.groups());
+        let bytes = all.map(|g| LISTED_BYTES + g.id().as_str().len()).sum();
         let build = move || {
             let response = ListGroupsResponse::default();
             let response = match read {
@@ -117,7 +122,12 @@ pub(in crate::handlers) fn describe(
                 let group = DescribedGroup::default().with_group_id(name.clone().into());
                 match &read {
                     Err(error) => group.with_error_code(error.code()),
-                    Ok(state) => describe_one(call.version, group, &name, state, groups.as_ref()),
+                    Ok(state) => {
+                        let group =
+                            describe_one(call.version, group, &name, state, groups.as_ref());
+                        let asked = request.include_operations && group.error_code == 0;
+                        group.with_authorized_operations(operations(asked))
+                    }
                 }
             });
             let response = DescribeGroupsResponse::default().with_groups(described.collect());
@@ -142,12 +152,11 @@ fn describe_one(
         if version < 6 {
             return described;
         }
+        let why = found.map_or("does not exist", |_| "is not a classic group");
+        let message = format!("group {} {why}", Quoted(name));
         return described
             .with_error_code(69)
-            .with_error_message(Some(text(&format!(
-                "{} is not a classic group",
-                Quoted(name)
-            ))));
+            .with_error_message(Some(text(&message)));
     };
     let described = described.with_group_state(text(groups.phase(group).name()));
     let Some(classic) = group.classic() else {
@@ -170,9 +179,10 @@ fn describe_one(
             member
         }
     };
+    let protocol = classic.members().next().map_or("", |_| classic.protocol());
     described
         .with_protocol_type(text(classic.protocol_type()))
-        .with_protocol_data(text(classic.protocol()))
+        .with_protocol_data(text(protocol))
         .with_members(classic.members().map(member).collect())
 }
 
@@ -206,6 +216,8 @@ pub(in crate::handlers) fn consumer_describe(
                         .with_error_message(Some(text(shorten(&error.to_string())))),
                     Ok(group) => {
                         let phase = groups.phase(group).name();
+                        let operations = operations(request.include_operations);
+                        let described = described.with_authorized_operations(operations);
                         consumer_one(call.version, described, group, phase, &cluster)
                     }
                 }
@@ -242,9 +254,9 @@ fn consumer_one(
             .with_subscribed_topic_regex((!m.pattern.is_empty()).then(|| text(&m.pattern)))
             .with_assignment(assignment(&owned_by(m), cluster))
             .with_target_assignment(assignment(&m.target, cluster));
-        // Member type 1 is a member that uses the consumer protocol.
+        // Member type 0 stands for the classic protocol, and 1 for the consumer protocol.
         if version >= 1 {
-            own.with_member_type(1)
+            own.with_member_type(i8::from(!consumer.is_classic(&m.id)))
         } else {
             own
         }

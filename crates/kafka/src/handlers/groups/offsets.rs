@@ -19,17 +19,47 @@ use rivven_coordinator::consumer_groups::{
     CommittedOffset, Committer, Epoch, GroupError, GroupsState, MAX_OFFSET_METADATA_BYTES,
     OffsetToCommit, Op, Request, SubscribedTopics,
 };
-use rivven_core_types::{PartitionId, UnixMillis};
+use rivven_core_types::{PartitionId, TopicId};
+use uuid::Uuid;
 
 use super::{done, group_id, instance_id, member_id, size_of_groups, text};
-use crate::broker::snapshot::ClusterSnapshot;
-use crate::handlers::list_offsets::partition_id;
+use crate::broker::snapshot::{ClusterSnapshot, TopicInfo};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{
     CommitPartition, NamedPartitions, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest,
+    OffsetTopic,
 };
+
+impl OffsetTopic {
+    fn find<'a>(&self, cluster: &'a ClusterSnapshot) -> Option<&'a Arc<TopicInfo>> {
+        match self {
+            Self::Name(name) => cluster.topic(name),
+            Self::Id(id) => cluster.topic_by_id(&TopicId::from_bytes(*id)),
+        }
+    }
+
+    /// Returns one of the topic's partitions, or the error code that says why there is none.
+    fn partition(&self, cluster: &ClusterSnapshot, index: i32) -> Result<PartitionId, i16> {
+        let unknown = GroupError::UnknownPartition.code();
+        let topic = self.find(cluster).ok_or(match self {
+            Self::Name(_) => unknown,
+            Self::Id(_) => ResponseError::UnknownTopicId.code(),
+        })?;
+        let exists = usize::try_from(index).is_ok_and(|index| index < topic.partitions.len());
+        let id = exists.then(|| PartitionId::new(topic.id, index.unsigned_abs()));
+        id.ok_or(unknown)
+    }
+
+    /// The name and id for a response. Each version encodes only one of them.
+    fn into_fields(self) -> (StrBytes, Uuid) {
+        match self {
+            Self::Name(name) => (name, Uuid::nil()),
+            Self::Id(id) => (StrBytes::default(), Uuid::from_bytes(id)),
+        }
+    }
+}
 
 pub(in crate::handlers) fn commit(
     context: &Context,
@@ -37,35 +67,36 @@ pub(in crate::handlers) fn commit(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = OffsetCommitRequest::decode(reader, call.version)?;
-    let cluster = context.broker.cluster();
+    // Older metadata could store the offset of a re-created topic under the deleted topic's id.
+    let cluster = context.broker.latest_cluster();
     // Validate each partition here. The valid offsets go to the coordinator in one request.
     let mut offsets = Vec::new();
-    let check = |name: &str, partition: &CommitPartition| -> Result<OffsetToCommit, GroupError> {
-        let id = partition_id(&cluster, name, partition.index);
+    let check = |topic: &OffsetTopic, partition: &CommitPartition| -> Result<OffsetToCommit, i16> {
+        let id = topic.partition(&cluster, partition.index)?;
         let metadata = partition.metadata.as_ref().map_or("", |m| m.as_str());
         if metadata.len() > MAX_OFFSET_METADATA_BYTES {
-            return Err(GroupError::MetadataTooLarge(MAX_OFFSET_METADATA_BYTES));
+            return Err(GroupError::MetadataTooLarge(MAX_OFFSET_METADATA_BYTES).code());
         }
         Ok(OffsetToCommit {
-            partition: id.ok_or(GroupError::UnknownPartition)?,
+            partition: id,
             offset: partition.offset,
             leader_epoch: partition.leader_epoch,
             metadata: metadata.into(),
         })
     };
-    let mut checked: Vec<(StrBytes, Vec<(i32, i16)>)> = Vec::new();
-    for (name, partitions) in &request.topics {
+    let mut checked: Vec<(OffsetTopic, Vec<(i32, i16)>)> = Vec::new();
+    for (topic, partitions) in &request.topics {
         let mut codes = Vec::with_capacity(partitions.len());
         for partition in partitions {
-            match check(name, partition) {
+            match check(topic, partition) {
                 Ok(offset) => {
                     offsets.push(offset);
                     codes.push((partition.index, 0));
                 }
-                Err(error) => codes.push((partition.index, error.code())),
+                Err(code) => codes.push((partition.index, code)),
             }
         }
-        checked.push((name.clone(), codes));
+        checked.push((topic.clone(), codes));
     }
     // If no partition is valid, nothing is written and no group is created.
     let is_empty = offsets.is_empty();
@@ -95,7 +126,8 @@ pub(in crate::handlers) fn commit(
             Err(GroupError::StateFull(_)) => ResponseError::InvalidCommitOffsetSize.code(),
             Err(error) => error.code(),
         };
-        let topics = checked.into_iter().map(|(name, codes)| {
+        let topics = checked.into_iter().map(|(topic, codes)| {
+            let (name, id) = topic.into_fields();
             let partitions = codes.into_iter().map(|(index, own)| {
                 let code = if own == 0 { code } else { own };
                 OffsetCommitResponsePartition::default()
@@ -103,6 +135,7 @@ pub(in crate::handlers) fn commit(
                     .with_error_code(code)
             });
             OffsetCommitResponseTopic::default()
+                .with_topic_id(id)
                 .with_name(name.into())
                 .with_partitions(partitions.collect())
         });
@@ -114,8 +147,8 @@ pub(in crate::handlers) fn commit(
 /// The first version of OffsetFetch with a top-level error code.
 const FIRST_WITH_ERROR: i16 = 2;
 
-/// Each topic's partitions, with their committed offsets if they have any.
-type Found = Vec<(StrBytes, Vec<(i32, Option<CommittedOffset>)>)>;
+/// Each topic's error code, and its partitions with their committed offsets if they have any.
+type Found = Vec<(OffsetTopic, i16, Vec<(i32, Option<CommittedOffset>)>)>;
 
 pub(in crate::handlers) fn fetch(
     context: &Context,
@@ -130,7 +163,8 @@ pub(in crate::handlers) fn fetch(
         if matches!(state, Err(GroupError::NotCoordinator)) {
             // There is no error code on which all clients look up the coordinator again, and
             // clients outside a group have no heartbeat that would trigger a lookup. They would
-            // retry here forever. Closing the connection makes all of them look it up.
+            // retry here forever. Closing the connection makes consumers look it up. librdkafka's
+            // admin client still keeps the coordinator that it has cached.
             return Ok(Reply::close_connection());
         }
         let cluster = context.broker.latest_cluster();
@@ -148,7 +182,7 @@ pub(in crate::handlers) fn fetch(
         let build = move || {
             let found = request.groups.into_iter().map(|(group, asked)| {
                 let found = match &state {
-                    Ok(state) => find(state, &cluster, &group, asked),
+                    Ok(state) => find(call.version, state, &cluster, &group, asked),
                     Err(_) => unknown(call.version, asked),
                 };
                 (group, found)
@@ -167,10 +201,13 @@ fn unknown(version: i16, asked: Option<NamedPartitions>) -> Found {
     let asked = asked.filter(|_| version < FIRST_WITH_ERROR);
     let topics = asked.into_iter().flatten();
     let topics = topics.map(|(name, indexes)| (name, indexes.into_iter().map(|i| (i, None))));
-    topics.map(|(name, none)| (name, none.collect())).collect()
+    topics
+        .map(|(name, none)| (name, 0, none.collect()))
+        .collect()
 }
 
 fn find(
+    version: i16,
     state: &Arc<GroupsState>,
     cluster: &ClusterSnapshot,
     group: &str,
@@ -178,27 +215,40 @@ fn find(
 ) -> Found {
     let group = group_id(group).ok().and_then(|id| state.group(&id));
     if let Some(asked) = asked {
-        let offset = |name: &str, index: i32| {
-            let id = partition_id(cluster, name, index)?;
+        let offset = |topic: &OffsetTopic, index: i32| {
+            let id = topic.partition(cluster, index).ok()?;
             group?.offset(&id).cloned()
         };
-        let topics = asked.into_iter().map(|(name, indexes)| {
-            let offsets = indexes.into_iter().map(|i| (i, offset(&name, i))).collect();
-            (name, offsets)
+        let topics = asked.into_iter().map(|(topic, indexes)| {
+            let offsets = indexes
+                .into_iter()
+                .map(|i| (i, offset(&topic, i)))
+                .collect();
+            // An unknown name merely has no offsets.
+            let code = match (&topic, topic.find(cluster)) {
+                (OffsetTopic::Id(_), None) => ResponseError::UnknownTopicId.code(),
+                _ => 0,
+            };
+            (topic, code, offsets)
         });
         return topics.collect();
     }
     let mut found: Found = Vec::new();
-    let mut last: Option<rivven_core_types::TopicId> = None;
+    let mut last: Option<TopicId> = None;
     for (partition, offset) in group.into_iter().flat_map(|g| g.offsets()) {
         let Some(topic) = cluster.topic_by_id(&partition.topic) else {
             continue;
         };
         if last != Some(partition.topic) {
             last = Some(partition.topic);
-            found.push((text(topic.name.as_str()), Vec::new()));
+            let topic = if version >= OffsetTopic::FIRST_WITH_IDS {
+                OffsetTopic::Id(*topic.id.as_bytes())
+            } else {
+                OffsetTopic::Name(text(topic.name.as_str()))
+            };
+            found.push((topic, 0, Vec::new()));
         }
-        if let Some((_, offsets)) = found.last_mut() {
+        if let Some((.., offsets)) = found.last_mut() {
             let index = i32::try_from(partition.index.get()).unwrap_or(i32::MAX);
             offsets.push((index, Some(offset.clone())));
         }
@@ -210,17 +260,20 @@ fn fetch_response(version: i16, found: Vec<(StrBytes, Found)>, code: i16) -> Off
     let response = OffsetFetchResponse::default();
     if version >= 8 {
         let groups = found.into_iter().map(|(group, topics)| {
-            let topics = topics.into_iter().map(|(name, partitions)| {
+            let topics = topics.into_iter().map(|(topic, own, partitions)| {
+                let (name, id) = topic.into_fields();
                 let partitions = partitions.into_iter().map(|(index, offset)| {
                     let partition =
                         OffsetFetchResponsePartitions::default().with_partition_index(index);
                     let offset = offset.as_ref();
                     partition
+                        .with_error_code(own)
                         .with_committed_offset(offset.map_or(-1, |o| o.offset))
                         .with_committed_leader_epoch(offset.map_or(-1, |o| o.leader_epoch))
                         .with_metadata(Some(text(offset.map_or("", |o| &o.metadata))))
                 });
                 OffsetFetchResponseTopics::default()
+                    .with_topic_id(id)
                     .with_name(name.into())
                     .with_partitions(partitions.collect())
             });
@@ -232,7 +285,8 @@ fn fetch_response(version: i16, found: Vec<(StrBytes, Found)>, code: i16) -> Off
         return response.with_groups(groups.collect());
     }
     let topics = found.into_iter().flat_map(|(_, topics)| topics);
-    let topics = topics.map(|(name, partitions)| {
+    let topics = topics.map(|(topic, _, partitions)| {
+        let (name, _) = topic.into_fields();
         let partitions = partitions.into_iter().map(|(index, offset)| {
             let partition = OffsetFetchResponsePartition::default().with_partition_index(index);
             let offset = offset.as_ref();
@@ -266,7 +320,7 @@ pub(in crate::handlers) fn delete(
     let context = context.clone();
     let groups = context.broker.groups();
     Ok(Box::pin(async move {
-        let cluster = context.broker.cluster();
+        let cluster = context.broker.latest_cluster();
         let read = groups.read().await;
         let checked = read.and_then(|state| {
             let id = group_id(&request.group)?;
@@ -282,15 +336,16 @@ pub(in crate::handlers) fn delete(
         let mut code = checked.as_ref().err().map_or(0, GroupError::code);
         let mut wanted: Vec<PartitionId> = Vec::new();
         let mut topics = Vec::new();
-        for (name, indexes) in request.topics {
+        for (topic, indexes) in request.topics {
+            let (name, _) = topic.clone().into_fields();
             let subscribed = checked
                 .as_ref()
                 .is_ok_and(|(_, _, s)| s.contains(name.as_str()));
             let partitions = indexes.into_iter().map(|index| {
-                let own = match partition_id(&cluster, &name, index) {
-                    None => GroupError::UnknownPartition.code(),
-                    Some(_) if subscribed => GroupError::SubscribedToTopic.code(),
-                    Some(id) => {
+                let own = match topic.partition(&cluster, index) {
+                    Err(code) => code,
+                    Ok(_) if subscribed => GroupError::SubscribedToTopic.code(),
+                    Ok(id) => {
                         wanted.push(id);
                         0
                     }
@@ -308,10 +363,9 @@ pub(in crate::handlers) fn delete(
         }
         if let (Ok((group, epoch, _)), false) = (checked, wanted.is_empty()) {
             // A concurrent subscription changes the group's epoch, and the client is told to retry.
-            let op = Op::Expire {
+            let op = Op::RemoveOffsets {
                 group,
                 epoch,
-                before: UnixMillis(i64::MAX),
                 partitions: wanted,
             };
             let outcome = done(groups.call(Request::Propose(op)).await);

@@ -186,6 +186,26 @@ impl LeaveGroupRequest {
     }
 }
 
+/// A topic in a request about offsets. From version 10, OffsetCommit and OffsetFetch use ids.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OffsetTopic {
+    Name(StrBytes),
+    Id([u8; 16]),
+}
+
+impl OffsetTopic {
+    /// The first version of OffsetCommit and OffsetFetch with topic ids.
+    pub(crate) const FIRST_WITH_IDS: i16 = 10;
+
+    fn decode(reader: &mut Reader, version: i16) -> Decoded<Self> {
+        if version >= Self::FIRST_WITH_IDS {
+            reader.uuid("topic id").map(Self::Id)
+        } else {
+            reader.string("topic name").map(Self::Name)
+        }
+    }
+}
+
 /// An offset to be committed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CommitPartition {
@@ -202,7 +222,7 @@ pub(crate) struct OffsetCommitRequest {
     pub(crate) generation: i32,
     pub(crate) member: StrBytes,
     pub(crate) instance: Option<StrBytes>,
-    pub(crate) topics: Vec<(StrBytes, Vec<CommitPartition>)>,
+    pub(crate) topics: Vec<(OffsetTopic, Vec<CommitPartition>)>,
 }
 
 impl OffsetCommitRequest {
@@ -215,7 +235,7 @@ impl OffsetCommitRequest {
         }
         let instance = since(reader, version >= 7, "group instance id")?;
         let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {
-            let name = reader.string("topic name")?;
+            let topic = OffsetTopic::decode(reader, version)?;
             let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
                 let partition = CommitPartition {
                     index: reader.i32("partition")?,
@@ -231,7 +251,7 @@ impl OffsetCommitRequest {
                 Ok(partition)
             })?;
             reader.skip_tags()?;
-            Ok((name, partitions))
+            Ok((topic, partitions))
         })?;
         end(reader)?;
         Ok(Self {
@@ -244,15 +264,15 @@ impl OffsetCommitRequest {
     }
 }
 
-/// Topics by name with their partitions.
-pub(crate) type NamedPartitions = Vec<(StrBytes, Vec<i32>)>;
+/// Topics with their partitions.
+pub(crate) type NamedPartitions = Vec<(OffsetTopic, Vec<i32>)>;
 
-fn named_partitions(reader: &mut Reader) -> Decoded<Option<NamedPartitions>> {
+fn named_partitions(reader: &mut Reader, version: i16) -> Decoded<Option<NamedPartitions>> {
     reader.nullable_array("topics", MAX_TOPICS, 2, |reader| {
-        let name = reader.string("topic name")?;
+        let topic = OffsetTopic::decode(reader, version)?;
         let partitions = reader.array("partitions", MAX_PARTITIONS, 4, |r| r.i32("partition"))?;
         reader.skip_tags()?;
-        Ok((name, partitions))
+        Ok((topic, partitions))
     })
 }
 
@@ -266,7 +286,7 @@ impl OffsetFetchRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Decoded<Self> {
         let mut groups = if version <= 7 {
             let group = reader.string("group id")?;
-            vec![(group, named_partitions(reader)?)]
+            vec![(group, named_partitions(reader, version)?)]
         } else {
             reader.array("groups", MAX_GROUPS, 2, |reader| {
                 let group = reader.string("group id")?;
@@ -274,7 +294,7 @@ impl OffsetFetchRequest {
                     reader.nullable_string("member id")?;
                     reader.i32("member epoch")?;
                 }
-                let topics = named_partitions(reader)?;
+                let topics = named_partitions(reader, version)?;
                 reader.skip_tags()?;
                 Ok((group, topics))
             })?
@@ -307,7 +327,7 @@ pub(crate) struct OffsetDeleteRequest {
 impl OffsetDeleteRequest {
     pub(crate) fn decode(reader: &mut Reader) -> Decoded<Self> {
         let group = reader.string("group id")?;
-        let topics = named_partitions(reader)?.unwrap_or_default();
+        let topics = named_partitions(reader, 0)?.unwrap_or_default();
         end(reader)?;
         Ok(Self { group, topics })
     }
@@ -340,6 +360,7 @@ impl ListGroupsRequest {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct GroupIdsRequest {
     pub(crate) groups: Vec<StrBytes>,
+    pub(crate) include_operations: bool,
 }
 
 impl GroupIdsRequest {
@@ -350,11 +371,12 @@ impl GroupIdsRequest {
         // Deduplicate the groups, because one group's description may take megabytes.
         let mut named = BTreeSet::new();
         groups.retain(|group| named.insert(group.clone()));
-        if authorized {
-            reader.bool("include authorized operations")?;
-        }
+        let include_operations = authorized && reader.bool("include authorized operations")?;
         end(reader)?;
-        Ok(Self { groups })
+        Ok(Self {
+            groups,
+            include_operations,
+        })
     }
 }
 
