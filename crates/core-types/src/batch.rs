@@ -14,6 +14,7 @@ use crate::limits::{MAX_LARGE_BATCH_BYTES, MAX_RECORD_BATCH_BYTES, MAX_RECORDS_P
 mod builder;
 mod compacted;
 mod records;
+mod rewritten;
 
 pub use builder::BatchBuilder;
 pub use compacted::split_stored_batches;
@@ -28,6 +29,8 @@ pub const LENGTH_PREFIX_BYTES: usize = 12;
 const CRC_COVERS_FROM: usize = 21;
 /// Position of the maximum timestamp in the header.
 const MAX_TIMESTAMP_AT: usize = 35;
+/// Attribute bit of a batch whose timestamp type is `LogAppendTime` (KIP-32).
+const LOG_APPEND_TIME: u16 = 0x08;
 /// Minimum size of a record: one byte each for its length, attributes, two deltas, key and value
 /// lengths, and header count.
 const MIN_RECORD_BYTES: usize = 7;

@@ -10,9 +10,6 @@ use super::{BatchError, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch}
 use crate::cluster::epochs::Offset;
 use crate::limits::MAX_LARGE_BATCH_BYTES;
 
-/// Attribute bit of a batch whose timestamp type is `LogAppendTime` (KIP-32).
-const LOG_APPEND_TIME: u16 = 0x08;
-
 impl BatchHeader {
     /// Whether the batch has a record at each of its offsets, as a producer's batch must.
     pub const fn is_dense(&self) -> bool {
@@ -73,7 +70,7 @@ impl RecordBatch {
     pub(crate) fn sparse(&self, payload: &[u8], count: i32, max_timestamp: i64) -> Option<Self> {
         let mut header = self.header;
         header.record_count = count;
-        if header.attributes & LOG_APPEND_TIME == 0 {
+        if header.append_time().is_none() {
             header.max_timestamp = max_timestamp;
         }
         let fits = HEADER_BYTES + payload.len() <= MAX_LARGE_BATCH_BYTES;
@@ -81,7 +78,7 @@ impl RecordBatch {
     }
 
     /// Encodes a batch, and computes its length and CRC.
-    fn assemble(mut header: BatchHeader, payload: &[u8]) -> Self {
+    pub(super) fn assemble(mut header: BatchHeader, payload: &[u8]) -> Self {
         header.total_bytes = HEADER_BYTES + payload.len();
         let mut bytes = BytesMut::with_capacity(header.total_bytes);
         bytes.put_i64(header.base_offset);

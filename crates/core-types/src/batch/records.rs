@@ -7,7 +7,7 @@ use super::{BatchError, Compression, RecordBatch};
 pub struct Record<'a> {
     /// The record's offset.
     pub offset: i64,
-    /// The record's timestamp, in Unix milliseconds.
+    /// The record's timestamp, in Unix milliseconds. With `LogAppendTime` it is that of the batch.
     pub timestamp: i64,
     /// The key, if the record has one.
     pub key: Option<&'a [u8]>,
@@ -92,9 +92,10 @@ impl<'a> RecordIter<'a> {
         let value = nullable(&mut body)?;
         let encoded_headers = body;
         check_headers(body)?;
+        let created = header.base_timestamp.wrapping_add(timestamp_delta);
         Ok(Record {
             offset: header.base_offset.wrapping_add(i64::from(offset_delta)),
-            timestamp: header.base_timestamp.wrapping_add(timestamp_delta),
+            timestamp: header.append_time().unwrap_or(created),
             key,
             value,
             encoded_headers,

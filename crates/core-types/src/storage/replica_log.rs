@@ -312,6 +312,12 @@ pub trait ReplicaLog: Debug + Send {
     /// checked for contiguity and against the epoch table.
     fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Result<LogSlice, LogError>;
 
+    /// The size in bytes of the batch that contains `offset`, if the log can tell without reading
+    /// the batch. It only saves reads whose result would be too large to use.
+    fn batch_bytes(&self, _offset: Offset) -> Option<usize> {
+        None
+    }
+
     /// Returns a job that loads into memory the data for a read of up to `max_bytes` at `from`, or
     /// `None` if that read would not wait for the disk.
     ///

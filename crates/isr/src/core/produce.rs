@@ -5,7 +5,7 @@ use rivven_core_types::{LogError, MonoTime, Offset, ProducerId, RecordBatch, Rep
 use super::leader::ack;
 use super::partition::{PartitionReplica, Role};
 use super::producers::SequenceCheck;
-use super::purgatory::Waiting;
+use super::purgatory::{AckId, Waiting};
 use super::types::{Acks, ClusterView, Output, ProduceIn};
 use crate::error::ReplicationError;
 
@@ -23,7 +23,20 @@ impl PartitionReplica {
     pub fn produce(
         &mut self,
         now: MonoTime,
-        mut writes: &[ProduceIn<'_>],
+        writes: &[ProduceIn<'_>],
+        view: &ClusterView,
+        log: &mut dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) {
+        self.produce_resuming(now, (writes, &[]), view, log, out);
+    }
+
+    /// Like [`Self::produce`]. For the writes listed in `resuming`, a producer that this replica
+    /// does not know may start at any sequence number.
+    pub(crate) fn produce_resuming(
+        &mut self,
+        now: MonoTime,
+        (mut writes, resuming): (&[ProduceIn<'_>], &[AckId]),
         view: &ClusterView,
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
@@ -31,7 +44,7 @@ impl PartitionReplica {
         while !writes.is_empty() {
             let (group, rest) = writes.split_at(group_length(writes));
             writes = rest;
-            if let Some(error) = self.append_group(now, group, log, out) {
+            if let Some(error) = self.append_group(now, group, resuming, log, out) {
                 // A producer's later write must not overtake one that has to be retried.
                 out.extend(writes.iter().map(|write| Output::Ack {
                     id: write.id,
@@ -49,6 +62,7 @@ impl PartitionReplica {
         &mut self,
         now: MonoTime,
         writes: &[ProduceIn<'_>],
+        resuming: &[AckId],
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> Option<LogError> {
@@ -56,7 +70,13 @@ impl PartitionReplica {
         let mut batches: Vec<RecordBatch> = Vec::with_capacity(writes.len());
         let mut end = log.log_end();
         for write in writes {
-            match self.admit(write, admitted.len(), end, log) {
+            match self.admit(
+                write,
+                resuming.contains(&write.id),
+                admitted.len(),
+                end,
+                log,
+            ) {
                 Ok(one) => {
                     if one.is_fresh {
                         end = one.end;
@@ -110,6 +130,7 @@ impl PartitionReplica {
     fn admit<'a>(
         &self,
         write: &'a ProduceIn<'a>,
+        may_resume: bool,
         ahead: usize,
         log_end: Offset,
         log: &dyn ReplicaLog,
@@ -135,8 +156,8 @@ impl PartitionReplica {
                 queue: "pending acknowledgements",
             });
         }
-        let log_complete = log.log_start() == Offset::ZERO;
-        let check = self.producers.check(write.batch.header(), log_complete)?;
+        let knows_all = !may_resume && log.log_start() == Offset::ZERO;
+        let check = self.producers.check(write.batch.header(), knows_all)?;
         let (base, end, is_fresh) = match check {
             SequenceCheck::Duplicate { base, end } => (base, end, false),
             SequenceCheck::Fresh => {

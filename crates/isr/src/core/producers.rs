@@ -74,6 +74,20 @@ impl PartitionReplica {
         };
         newest.into_iter().enumerate().map(describe).collect()
     }
+
+    /// The `LogAppendTime` of the stored batch with the producer and sequence numbers of `header`.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn stored_append_time(
+        &self,
+        header: &BatchHeader,
+        log: &dyn ReplicaLog,
+    ) -> Option<i64> {
+        let Ok(SequenceCheck::Duplicate { base, end }) = self.producers.check(header, false) else {
+            return None;
+        };
+        let stored = log.read(base, end, 1).ok()?;
+        BatchHeader::parse(&stored.bytes).ok()?.append_time()
+    }
 }
 
 /// How a batch relates to its producer's earlier batches.
@@ -265,14 +279,14 @@ impl ProducerTable {
 
     /// Checks a client's batch against its producer's earlier batches.
     ///
-    /// `log_complete` is whether the log still has all records from offset 0. An unknown producer
-    /// may start at any sequence number only if its state may have been deleted. Otherwise a
-    /// sequence number above 0 means that an earlier batch is still in flight, and accepting this
+    /// `knows_all` is whether every earlier batch of the producer would be in this log: no records
+    /// were deleted, and the write does not resume from another log. A sequence number above 0 from
+    /// an unknown producer then means that an earlier batch is still in flight, and accepting this
     /// one would reorder the two.
     pub(crate) fn check(
         &self,
         header: &BatchHeader,
-        log_complete: bool,
+        knows_all: bool,
     ) -> Result<SequenceCheck, ReplicationError> {
         let Some((id, epoch, first)) = header.producer() else {
             return Ok(SequenceCheck::Fresh);
@@ -294,7 +308,7 @@ impl ProducerTable {
         };
         let known = self.known();
         let Some(producer) = known.producers.get(&id) else {
-            if log_complete && known.forgot.is_none_or(|forgot| id > forgot) {
+            if knows_all && known.forgot.is_none_or(|forgot| id > forgot) {
                 return fresh_if(0);
             }
             return Ok(SequenceCheck::Fresh);

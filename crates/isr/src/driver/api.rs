@@ -144,7 +144,8 @@ pub struct Fetch {
     pub max_wait: Duration,
     /// The wait ends once this many record bytes are available.
     pub min_bytes: usize,
-    /// Maximum record bytes in total. The first batch is returned even if it is larger.
+    /// Maximum record bytes in total. Only the first batch of the first partition with records may
+    /// exceed this limit or the partition's (KIP-74).
     pub max_bytes: usize,
     /// The brokers in the consumer's rack, if it may read from followers there (KIP-392).
     pub rack_brokers: Arc<[BrokerId]>,

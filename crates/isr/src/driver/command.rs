@@ -1,7 +1,7 @@
 //! The commands that a shard executes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rivven_core_types::{
@@ -131,12 +131,23 @@ impl ReplicaResponse {
     }
 }
 
+/// What a write asks for beyond [`super::api::Produce`].
+#[derive(Debug, Default)]
+pub(crate) struct WriteOptions {
+    /// Whether a producer that the partition does not know may start at any sequence number.
+    pub(crate) may_resume: bool,
+    /// Receives the `LogAppendTime` of the original batch if this one is a duplicate.
+    pub(crate) original_time: Option<Arc<OnceLock<i64>>>,
+}
+
 /// One shard's part of a consumer's fetch.
 #[derive(Debug)]
 pub(super) struct ConsumerFetch {
     /// Each partition to read, with its index in the request.
     pub(super) partitions: Vec<(usize, FetchPartition)>,
     pub(super) max_bytes: usize,
+    /// Whether the first batch may exceed the byte limits, because the response is empty so far.
+    pub(super) may_exceed: bool,
     /// Whether a read-ahead thread has already loaded this fetch's records into the page cache.
     pub(super) is_read_ahead: bool,
     pub(super) rack_brokers: Arc<[BrokerId]>,
@@ -201,6 +212,7 @@ pub(super) enum Command {
         batch: RecordBatch,
         acks: Acks,
         deadline: MonoTime,
+        options: WriteOptions,
         reply: Responder<Produced>,
     },
     /// `waiter` is dropped when the partition's earlier writes have been appended or refused.

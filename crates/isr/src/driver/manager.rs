@@ -18,7 +18,7 @@ use super::api::events::ReplicaEvents;
 use super::api::{
     Fetch, FetchedPartition, LocalLog, MetadataUpdate, Produce, Produced, ReplicationPorts,
 };
-use super::command::{Command, ShardUpdate, shard_of};
+use super::command::{Command, ShardUpdate, WriteOptions, shard_of};
 use super::disk::flusher::FlushWork;
 use super::fetcher::{BrokerTable, signal};
 use crate::config::ReplicationConfig;
@@ -236,13 +236,32 @@ impl ReplicationManager {
         produce: Produce,
     ) -> BoxFuture<'static, Result<Produced, ReplicationError>> {
         let timeout = produce.timeout;
-        let queued = self.queue_produce(produce);
+        let queued = self.queue_produce(produce, WriteOptions::default());
+        Box::pin(async move { acknowledged(queued?, timeout).await })
+    }
+
+    /// Like [`ReplicationManager::produce`], and also returns the `LogAppendTime` of a batch that
+    /// has one. For a duplicate it is that of the original.
+    ///
+    /// With `may_resume`, an idempotent producer that the partition does not know may start at any
+    /// sequence number, as it does after its topic was re-created. Set it only if the producer has
+    /// no earlier batch to retry, because this one would overtake it.
+    pub fn produce_with_resume(
+        &self,
+        produce: Produce,
+        may_resume: bool,
+    ) -> BoxFuture<'static, Result<(Produced, Option<i64>), ReplicationError>> {
+        let (timeout, time) = (produce.timeout, produce.batch.header().append_time());
+        let original = time.map(|_| Arc::default());
+        let options = WriteOptions {
+            may_resume,
+            original_time: original.clone(),
+        };
+        let queued = self.queue_produce(produce, options);
         Box::pin(async move {
-            match tokio::time::timeout(timeout.saturating_add(SHARD_GRACE), queued?).await {
-                Ok(Ok(result)) => result,
-                Ok(Err(_closed)) => Err(ReplicationError::Shutdown),
-                Err(_elapsed) => Err(ReplicationError::RequestTimedOut { waited: timeout }),
-            }
+            let produced = acknowledged(queued?, timeout).await?;
+            let original = original.and_then(|original| original.get().copied());
+            Ok((produced, original.or(time)))
         })
     }
 
@@ -280,6 +299,7 @@ impl ReplicationManager {
     fn queue_produce(
         &self,
         produce: Produce,
+        options: WriteOptions,
     ) -> Result<oneshot::Receiver<Result<Produced, ReplicationError>>, ReplicationError> {
         let Produce {
             partition,
@@ -312,6 +332,7 @@ impl ReplicationManager {
             batch,
             acks,
             deadline,
+            options,
             reply,
         };
         if let Err(error) = self.try_send(partition, command) {
@@ -325,10 +346,17 @@ impl ReplicationManager {
     /// order. A partition error or a redirect to a follower ends the wait. A partition whose high
     /// watermark is still below the requested offset keeps waiting.
     pub async fn fetch(&self, fetch: Fetch) -> Vec<FetchedPartition> {
-        long_poll::consumer_fetch(&self.inner, fetch).await
+        long_poll::consumer_fetch(&self.inner, fetch, true).await
     }
 
-    /// Looks up an offset. Returns `None` if no record has such a timestamp.
+    /// Waits like [`ReplicationManager::fetch`] until there is any record, but reads none. The caller
+    /// can then reserve memory before it reads.
+    pub async fn wait_for_records(&self, fetch: Fetch) {
+        drop(long_poll::consumer_fetch(&self.inner, fetch, false).await);
+    }
+
+    /// Looks up an offset. Returns `None` if no record has such a timestamp. A lookup by timestamp
+    /// that ends in a compressed batch returns that batch's first offset.
     ///
     /// # Errors
     /// [`ReplicationError::OffsetNotAvailable`] while a new leader does not know its high
@@ -404,11 +432,7 @@ impl ReplicationManager {
             reply,
         };
         self.try_send(partition, command)?;
-        match tokio::time::timeout(timeout.saturating_add(SHARD_GRACE), response).await {
-            Ok(Ok(result)) => result.map(|deleted| deleted.log_start),
-            Ok(Err(_closed)) => Err(ReplicationError::Shutdown),
-            Err(_elapsed) => Err(ReplicationError::RequestTimedOut { waited: timeout }),
-        }
+        Ok(acknowledged(response, timeout).await?.log_start)
     }
 
     /// Handles a follower's `REPLICA_FETCH` request and, if the manager has no controller, its
@@ -543,6 +567,18 @@ impl ReplicationManager {
             mpsc::error::TrySendError::Full(_) => ReplicationError::Overloaded { queue: "shard" },
             mpsc::error::TrySendError::Closed(_) => ReplicationError::Shutdown,
         })
+    }
+}
+
+/// Waits for the result of a write or a deletion that has this timeout.
+async fn acknowledged(
+    response: oneshot::Receiver<Result<Produced, ReplicationError>>,
+    timeout: Duration,
+) -> Result<Produced, ReplicationError> {
+    match tokio::time::timeout(timeout.saturating_add(SHARD_GRACE), response).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(_closed)) => Err(ReplicationError::Shutdown),
+        Err(_elapsed) => Err(ReplicationError::RequestTimedOut { waited: timeout }),
     }
 }
 

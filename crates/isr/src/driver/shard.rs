@@ -13,7 +13,7 @@ use maintenance::{Retention, ScrubCursor};
 use produce::Writes;
 use read::deferred::DeferredReads;
 use read::read_ahead::ReadAhead;
-use replicas::Replicas;
+use replicas::{Replicas, Write};
 
 mod cleaning;
 pub(super) mod context;
@@ -85,10 +85,19 @@ impl Shard {
                 batch,
                 acks,
                 deadline,
+                options,
                 reply,
-            } => self
-                .writes
-                .queue(replicas, partition, batch, acks, deadline, reply),
+            } => {
+                let write = Write {
+                    id: replicas.acks().register(reply),
+                    partition,
+                    batch,
+                    acks,
+                    deadline,
+                    options,
+                };
+                self.writes.queue(replicas, write);
+            }
             Command::AwaitAppend { partition, waiter } => {
                 self.writes.held().wait(partition, waiter)
             }

@@ -6,6 +6,7 @@ mod corruption;
 mod disk_full;
 mod events;
 mod failures;
+mod fetch_limits;
 mod follower_reads;
 mod large_batches;
 mod over_tcp;

@@ -264,6 +264,10 @@ impl ReplicaLog for SegmentLog {
         read.map_err(|error| read_error(error, from))
     }
 
+    fn batch_bytes(&self, offset: Offset) -> Option<usize> {
+        self.reader().batch_bytes(offset)
+    }
+
     fn read_ahead(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
         read_ahead::job(
             self.dir.files(),

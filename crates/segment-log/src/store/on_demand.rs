@@ -359,6 +359,13 @@ impl ReplicaLog for LogOnDemand {
         self.load_for_reading()?.read(from, limit, max_bytes)
     }
 
+    fn batch_bytes(&self, offset: Offset) -> Option<usize> {
+        if self.has_nothing_at(offset) {
+            return None;
+        }
+        self.load_for_reading().ok()?.batch_bytes(offset)
+    }
+
     fn read_ahead(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
         if self.has_nothing_at(from) {
             return None;

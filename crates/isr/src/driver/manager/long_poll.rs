@@ -301,41 +301,28 @@ fn group<T>(
     groups
 }
 
-pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<FetchedPartition> {
+/// Runs a consumer's long poll. Without `reads_records` it only finds out where there are records.
+pub(super) async fn consumer_fetch(
+    inner: &Arc<Inner>,
+    fetch: Fetch,
+    reads_records: bool,
+) -> Vec<FetchedPartition> {
     let deadline = Instant::now() + fetch.max_wait.min(MAX_WAIT);
     let wake = Arc::new(Notify::new());
-    let rack_brokers = fetch.rack_brokers;
-    let wanted: Vec<FetchPartition> = fetch.partitions.clone();
-    let groups = group(
-        fetch.partitions.into_iter().enumerate(),
-        inner.shards.len(),
-        |p| p.partition,
-    );
     loop {
-        let mut left = fetch.max_bytes;
-        let mut responses = BTreeMap::new();
-        for (shard, partitions) in &groups {
-            let read = read_shard(inner, *shard, partitions, left, &rack_brokers, &wake);
-            for (index, response) in read.await {
-                if let Ok(fetched) = &response.result {
-                    left = left.saturating_sub(fetched.bytes.len());
-                }
-                let _previous = responses.insert(index, response);
-            }
-        }
-        let complete = responses.len() == wanted.len();
+        let mut responses = read_shards(inner, &fetch, reads_records, &wake).await;
+        let bytes: usize = responses.values().map(record_bytes).sum();
+        let complete = responses.len() == fetch.partitions.len();
         let waits = complete
             && responses
                 .values()
                 .all(|response| may_wait(&response.result));
         // A response is limited to `max_bytes`, so waiting for more is pointless.
-        let least = fetch.min_bytes.min(fetch.max_bytes.max(1));
-        let enough = fetch.max_bytes.saturating_sub(left) >= least;
+        let enough = bytes >= fetch.min_bytes.min(fetch.max_bytes.max(1));
         if !waits || enough || Instant::now() >= deadline {
             // A stopped shard returns no result.
+            let wanted = fetch.partitions.iter().enumerate();
             return wanted
-                .iter()
-                .enumerate()
                 .map(|(index, wanted)| {
                     responses.remove(&index).unwrap_or(FetchedPartition {
                         partition: wanted.partition,
@@ -347,7 +334,7 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
         // Free the records before waiting: they may be large, and thousands of consumers may be
         // waiting.
         drop(responses);
-        if left < fetch.max_bytes {
+        if bytes > 0 {
             // Without this pause, each new record would cause all available records to be read
             // again.
             tokio::time::sleep_until(deadline.min(Instant::now() + READ_AGAIN)).await;
@@ -355,6 +342,46 @@ pub(super) async fn consumer_fetch(inner: &Arc<Inner>, fetch: Fetch) -> Vec<Fetc
         // Whether woken or timed out, the next iteration reads and responds as needed.
         let _elapsed = tokio::time::timeout_at(deadline, wake.notified()).await;
     }
+}
+
+fn record_bytes(response: &FetchedPartition) -> usize {
+    let fetched = response.result.as_ref();
+    fetched.map_or(0, |fetched| fetched.bytes.len())
+}
+
+/// Reads each partition once, and returns the results by their index in the request.
+///
+/// Only the request's first partition with records may exceed the byte limits (KIP-74), so its
+/// shard must be read first. If there are several shards, a pass that reads no records finds it.
+async fn read_shards(
+    inner: &Arc<Inner>,
+    fetch: &Fetch,
+    reads_records: bool,
+    wake: &Arc<Notify>,
+) -> BTreeMap<usize, FetchedPartition> {
+    let wanted = || fetch.partitions.iter().copied().enumerate();
+    let mut groups = group(wanted(), inner.shards.len(), |p| p.partition);
+    let mut responses = BTreeMap::new();
+    if groups.len() > 1 || !reads_records {
+        for shard in groups {
+            responses.extend(read_shard(inner, shard, (0, false), fetch, wake).await);
+        }
+        let has_records = |(index, _): &(usize, FetchPartition)| {
+            let probed = responses.get(index).map(|response| &response.result);
+            reads_records && matches!(probed, Some(Ok(fetched)) if fetched.has_more)
+        };
+        let unread = wanted().filter(has_records);
+        groups = group(unread, inner.shards.len(), |p| p.partition);
+    }
+    let mut bytes = 0;
+    for shard in groups {
+        let limit = (fetch.max_bytes.saturating_sub(bytes), bytes == 0);
+        for (index, response) in read_shard(inner, shard, limit, fetch, wake).await {
+            bytes += record_bytes(&response);
+            let _probed = responses.insert(index, response);
+        }
+    }
+    responses
 }
 
 /// Whether a consumer's fetch may keep waiting after this result for one partition. It may after
@@ -369,18 +396,19 @@ const fn may_wait(result: &Result<Fetched, ReplicationError>) -> bool {
 
 async fn read_shard(
     inner: &Arc<Inner>,
-    shard: usize,
-    partitions: &[(usize, FetchPartition)],
-    max_bytes: usize,
-    rack_brokers: &Arc<[BrokerId]>,
+    (shard, partitions): (usize, Vec<(usize, FetchPartition)>),
+    (max_bytes, may_exceed): (usize, bool),
+    fetch: &Fetch,
     wake: &Arc<Notify>,
 ) -> Vec<(usize, FetchedPartition)> {
     let (reply, response) = oneshot::channel();
     let command = Command::Read(ConsumerFetch {
-        partitions: partitions.to_vec(),
+        partitions,
         max_bytes,
-        is_read_ahead: false,
-        rack_brokers: Arc::clone(rack_brokers),
+        may_exceed,
+        // A pass that reads no records needs no read-ahead.
+        is_read_ahead: max_bytes == 0 && !may_exceed,
+        rack_brokers: Arc::clone(&fetch.rack_brokers),
         wake: Arc::clone(wake),
         reply,
     });

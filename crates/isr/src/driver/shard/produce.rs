@@ -4,12 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use rivven_core_types::{MonoTime, Offset, PartitionId, RecordBatch};
+use rivven_core_types::{Offset, PartitionId};
 
 use super::replicas::{Replicas, Write};
-use crate::core::Acks;
-use crate::driver::api::Produced;
-use crate::driver::command::Responder;
 use held::HeldWrites;
 
 mod held;
@@ -29,24 +26,10 @@ impl Writes {
 
     /// Queues a write. It is appended, or held back by flow control, before the shard runs any
     /// other kind of command.
-    pub(super) fn queue(
-        &mut self,
-        replicas: &mut Replicas,
-        partition: PartitionId,
-        batch: RecordBatch,
-        acks: Acks,
-        deadline: MonoTime,
-        reply: Responder<Produced>,
-    ) {
+    pub(super) fn queue(&mut self, replicas: &Replicas, write: Write) {
         let queued_bytes = &replicas.context().mailbox.queued_bytes;
-        let _before = queued_bytes.fetch_sub(batch.bytes().len(), Ordering::Relaxed);
-        self.queued.push(Write {
-            id: replicas.acks().register(reply),
-            partition,
-            batch,
-            acks,
-            deadline,
-        });
+        let _before = queued_bytes.fetch_sub(write.batch.bytes().len(), Ordering::Relaxed);
+        self.queued.push(write);
     }
 
     /// Appends the queued writes, and holds back those that exceed the followers' flow-control

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::context::ShardContext;
 use crate::core::{AckId, Acks, ClusterView, Flushed, Output, PartitionReplica, ProduceIn};
 use crate::driver::api::LocalLog;
-use crate::driver::command::{FlushDone, Positions, Wanted};
+use crate::driver::command::{FlushDone, Positions, Wanted, WriteOptions};
 use crate::driver::fetch::session::notify;
 use crate::driver::fetcher::signal;
 use crate::error::ReplicationError;
@@ -51,11 +51,21 @@ pub(crate) struct Write {
     pub(crate) batch: RecordBatch,
     pub(crate) acks: Acks,
     pub(crate) deadline: MonoTime,
+    pub(crate) options: WriteOptions,
 }
 
 impl Write {
     pub(crate) fn bytes(&self) -> u64 {
         self.batch.bytes().len() as u64
+    }
+
+    /// Tells the caller the `LogAppendTime` with which the log holds this batch.
+    fn report_time(&self, core: &PartitionReplica, log: &dyn ReplicaLog) {
+        if let Some(original) = &self.options.original_time
+            && let Some(time) = core.stored_append_time(self.batch.header(), log)
+        {
+            let _first = original.set(time);
+        }
     }
 }
 
@@ -301,11 +311,16 @@ impl Replicas {
             });
             let inputs: Vec<_> = inputs.collect();
             let (base, size) = (log.log_end(), log.size_bytes());
-            core.produce(now, &inputs, view, log, out);
+            let resuming = writes.iter().filter(|write| write.options.may_resume);
+            let resuming: Vec<AckId> = resuming.map(|write| write.id).collect();
+            core.produce_resuming(now, (&inputs, &resuming), view, log, out);
             // If a write was rejected or was a duplicate, only the log knows the offsets of the
             // others.
             let records = writes.iter().map(|write| write.batch.record_count()).sum();
             let is_whole = base.checked_add(records) == Some(log.log_end()) && !core.is_offline();
+            if !is_whole {
+                writes.iter().for_each(|write| write.report_time(core, log));
+            }
             let is_awaited = core.high_watermark() < log.log_end();
             let cache_at = (is_whole && is_awaited).then(|| (base, core.record().leader_epoch));
             (now, cache_at, log.size_bytes().saturating_sub(size))

@@ -21,8 +21,6 @@ use crate::state_files::epoch_table::EpochTable;
 
 /// Upper bound on the `max_bytes` of one read.
 const MAX_READ_BYTES: usize = 16 << 20;
-/// Attribute bit of a batch whose timestamp type is `LogAppendTime` (KIP-32).
-const LOG_APPEND_TIME: u16 = 0x08;
 
 /// A view of the parts of a log that a read needs.
 pub(crate) struct LogReader<'a> {
@@ -188,6 +186,17 @@ impl<'a> LogReader<'a> {
             bytes: Bytes::from(bytes),
             next,
         })
+    }
+
+    /// See [`rivven_core_types::ReplicaLog::batch_bytes`].
+    pub(crate) fn batch_bytes(&self, offset: Offset) -> Option<usize> {
+        if offset >= self.readable_from(offset).ok()? {
+            return None;
+        }
+        let (_, segment) = self.segments.find(offset)?;
+        let nearest = self.hints.scan_start(self.files, segment, offset);
+        let (_, header) = self.locate(segment, nearest, offset).ok()?;
+        Some(header.total_bytes)
     }
 
     /// Returns the length of the prefix of `bytes` that consists of complete, valid batches below
@@ -360,8 +369,8 @@ impl<'a> LogReader<'a> {
             epoch,
         };
         let start = base.max(self.log_start);
-        if header.attributes & LOG_APPEND_TIME != 0 {
-            return Ok(Some(at(start, header.max_timestamp)));
+        if let Some(time) = header.append_time() {
+            return Ok(Some(at(start, time)));
         }
         if header.compression() != Compression::None {
             let known = if base == start && header.base_timestamp >= timestamp {

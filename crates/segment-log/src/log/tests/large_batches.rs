@@ -22,6 +22,10 @@ fn the_largest_batch_is_stored_recovered_scrubbed_and_cut_when_torn() {
     let (mut log, cut) = open();
     let read = log.read(o(0), o(1), 1).unwrap().bytes;
     assert!(cut == 0 && read[21..] == large.bytes()[21..]);
+    assert_eq!(
+        (log.batch_bytes(o(0)), log.batch_bytes(o(1))),
+        (Some(read.len()), None)
+    );
     assert_eq!((log.begin_scrub(1).unwrap().job)().unwrap().next, o(1));
 
     // A torn write of more than the default limit, whose record is itself a batch.

@@ -1,5 +1,6 @@
 //! Consumer requests: fetches and offset lookups.
 
+use bytes::Bytes;
 use rivven_core_types::{EpochEnd, LeaderEpoch, PartitionId, TimestampedOffset};
 
 use crate::core::{ActiveProducer, OffsetSpec, ReadIn};
@@ -11,29 +12,47 @@ use crate::error::ReplicationError;
 /// Reads each partition of a fetch, and registers the fetch to be woken by the next commit.
 pub(crate) fn fetch(replicas: &mut Replicas, fetch: ConsumerFetch) {
     let mut responses = Vec::with_capacity(fetch.partitions.len());
-    let mut left = fetch.max_bytes;
+    let (mut left, mut may_exceed) = (fetch.max_bytes, fetch.may_exceed);
+    // A log returns its first batch whatever the limit. Once that was too large, ask for its size.
+    let mut checks_size = false;
     let contact = replicas.context().has_contact();
     for (index, wanted) in fetch.partitions {
-        let partition = wanted.partition;
-        let read = ReadIn {
+        let (partition, allowed) = (wanted.partition, wanted.max_bytes.min(left));
+        let mut read = ReadIn {
             offset: wanted.offset,
             epoch: wanted.current_leader_epoch,
-            max_bytes: wanted.max_bytes.min(left),
+            max_bytes: allowed.max(usize::from(may_exceed)),
             rack_brokers: &fetch.rack_brokers,
             contact,
         };
         let read = replicas.drive(partition, |core, log, view, _now, out| {
+            if checks_size && allowed > 0 && log.batch_bytes(read.offset) > Some(allowed) {
+                read.max_bytes = 0;
+            }
             core.consumer_read(&read, view, log, out)
         });
-        let result = read.flatten().map(|read| Fetched {
+        let mut result = read.flatten().map(|read| Fetched {
             high_watermark: read.high_watermark,
             log_start: read.log_start,
             preferred_read_replica: read.preferred_read_replica,
             bytes: read.bytes,
             has_more: read.has_more,
         });
-        if let Ok(fetched) = &result {
+        if let Ok(fetched) = &mut result {
+            if fetched.bytes.len() > allowed && !may_exceed {
+                fetched.bytes = Bytes::new();
+                checks_size = true;
+            }
+            if fetched.bytes.is_empty() {
+                fetched.has_more = fetched.preferred_read_replica.is_none()
+                    && wanted.offset < fetched.high_watermark;
+                if fetched.has_more && allowed == left {
+                    // The response is nearly full, so do not search the other logs for a small batch.
+                    left = 0;
+                }
+            }
             left = left.saturating_sub(fetched.bytes.len());
+            may_exceed &= fetched.bytes.is_empty();
             if !fetch.rack_brokers.is_empty() {
                 record_rack_read(replicas, partition, fetched);
             }
