@@ -4,8 +4,9 @@
 //! that is this node, the client calls the handler in `serve` directly. Otherwise it sends the same
 //! request over the cluster transport. A retriable failure is retried until the call's deadline.
 
+pub mod batch_rules;
 #[cfg(any(test, feature = "record-codecs"))]
-pub(crate) mod codecs;
+pub mod codecs;
 mod consumer;
 mod error;
 mod fetch;

@@ -52,8 +52,11 @@ pub use admin::placement::PlacementStatus;
 pub use admin::queries::{PartitionInfo, TopicState};
 pub use admin::reassignments::ReassignTo;
 pub use broker::session::SessionStatus;
+#[cfg(any(test, feature = "record-codecs"))]
+#[doc(hidden)]
+pub use client::codecs;
 pub use client::{
-    Client, ClientError, Consumer, FetchedRecords, NewRecord, Record, RecordPosition,
+    Client, ClientError, Consumer, FetchedRecords, NewRecord, Record, RecordPosition, batch_rules,
 };
 pub use config::{
     ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, StateLimits,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rivven_core_types::{
     LogIndex, NodeName, Offset, PartitionId, RecordBatch, RpcKind, TopicId, TopicName,
 };
@@ -24,7 +24,8 @@ pub(super) const MIN_EMPTY_FETCH_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FetchedRecords {
-    /// The records from the requested offset on, in order. Empty if none arrived in time.
+    /// The records from the requested offset on, in order. Empty if none arrived in time, or if
+    /// compaction has removed all up to `next_offset`.
     pub records: Vec<Record>,
     /// The offset to fetch next.
     pub next_offset: i64,
@@ -70,10 +71,10 @@ impl Client {
             match attempt.map_err(|_| deadline.expired(operation()))? {
                 Ok((slice, bytes)) => {
                     let mut budget = MAX_DECODED_BYTES;
-                    let records = decode(&name, partition, from, bytes, &mut budget)?;
-                    if !records.is_empty() || Instant::now() >= wait_until {
+                    let (records, next) = decode(&name, partition, from, bytes, &mut budget)?;
+                    if next > from || Instant::now() >= wait_until {
                         return Ok(FetchedRecords {
-                            next_offset: records.last().map_or(offset, |last| last.offset + 1),
+                            next_offset: next.get(),
                             records,
                             log_start: slice.log_start.get(),
                             high_watermark: slice.high_watermark.get(),
@@ -137,6 +138,7 @@ pub(super) async fn fetch_from(
         let request = (&request, Bytes::new());
         let response = routing::call(node, leader, RpcKind::CLIENT_FETCH, request, wait);
         let (reply, body) = response.await?;
+        let body = with_remaining_pieces(node, leader, partitions, &reply, body).await?;
         split(reply, body, partitions.len())
             .ok_or_else(|| format!("{leader}: the fetch response does not match the request"))
     };
@@ -148,6 +150,36 @@ pub(super) async fn fetch_from(
     };
     let outcome = routing::while_leader(node, (first.partition, &watched), attempt).await;
     outcome.unwrap_or_else(|cause| vec![Err(Refusal::Retry(cause)); partitions.len()])
+}
+
+/// Completes the body of a response that holds only the start of one partition's batch.
+async fn with_remaining_pieces(
+    node: &ClusterCoordinator,
+    leader: &NodeName,
+    partitions: &[FetchFrom],
+    reply: &FetchReply,
+    body: Bytes,
+) -> Result<Bytes, String> {
+    let lengths = reply.iter().map(|r| r.as_ref().map_or(0, |s| s.length));
+    let mut lengths = partitions.iter().copied().zip(lengths);
+    let Some((from, length)) = lengths.find(|(_, length)| *length as usize > body.len()) else {
+        return Ok(body);
+    };
+    let mut whole = BytesMut::from(body);
+    while let Some(position) = u32::try_from(whole.len()).ok().filter(|at| *at < length) {
+        let request = (&FetchRequest::Piece { from, position }, Bytes::new());
+        let kind = RpcKind::CLIENT_FETCH;
+        let response = routing::call::<FetchReply>(node, leader, kind, request, serve::MAX_WAIT);
+        let (reply, piece) = response.await?;
+        // The leader reads the batch again for each piece, and compaction may have shortened it.
+        if piece.is_empty() || !matches!(reply.as_slice(), [Ok(slice)] if slice.length == length) {
+            return Err(format!(
+                "{leader}: a large batch changed while it was fetched"
+            ));
+        }
+        whole.extend_from_slice(&piece);
+    }
+    Ok(whole.freeze())
 }
 
 /// Splits a response body among the partitions. Returns `None` if counts or lengths do not match.
@@ -166,44 +198,45 @@ pub(super) fn split(
 
 /// Decodes the records from offset `from` on, and subtracts the bytes of memory that they take from
 /// `budget`. Stops when the budget is used up, or before an unreadable batch. That batch is an
-/// error only if no record precedes it, so the caller first receives everything that is readable.
+/// error only if it is the first, so the caller first receives everything that is readable.
+///
+/// Also returns the offset to fetch next, which is past the offsets that compaction has removed.
 pub(super) fn decode(
     topic: &TopicName,
     partition: u32,
     from: Offset,
     mut bytes: Bytes,
     budget: &mut usize,
-) -> Result<Vec<Record>, ClientError> {
-    let mut records: Vec<Record> = Vec::new();
-    let first = from.get();
+) -> Result<(Vec<Record>, Offset), ClientError> {
+    let (mut records, mut next) = (Vec::new(), from);
     while !bytes.is_empty() && *budget > 0 {
-        let mut next_offset = first.saturating_add(1);
+        let mut end = from.checked_add(1).unwrap_or(from);
         let batch = RecordBatch::split_stored(&mut bytes).map_err(|e| e.to_string());
         let decoded = batch.and_then(|batch| {
-            let end = batch.header().end_offset();
-            next_offset = end.ok_or("the batch has invalid offsets")?.get();
+            let header = batch.header();
+            end = header.end_offset().ok_or("the batch has invalid offsets")?;
             record::decode(topic, partition, &batch)
         });
         match decoded {
             Ok((decoded, memory)) => {
                 *budget = budget.saturating_sub(memory);
                 // The first batch may start before the requested offset.
-                let next = records.last().map_or(first, |last| last.offset + 1);
-                records.extend(decoded.into_iter().filter(|r| r.offset >= next));
+                records.extend(decoded.into_iter().filter(|r| r.offset >= next.get()));
+                next = next.max(end);
             }
-            Err(reason) if records.is_empty() => {
+            Err(reason) if next == from => {
                 return Err(ClientError::UnreadableBatch {
                     topic: topic.clone(),
                     partition,
-                    offset: first,
-                    next_offset,
+                    offset: from.get(),
+                    next_offset: end.get(),
                     reason,
                 });
             }
             Err(_) => break,
         }
     }
-    Ok(records)
+    Ok((records, next))
 }
 
 /// Waits up to `wait` until `peer` has opened its replicas of `topic` as of the metadata log index

@@ -35,6 +35,9 @@ pub(crate) enum FetchRequest {
         index: LogIndex,
         max_wait_ms: u32,
     },
+    /// Read one partition again, for a batch that exceeds a frame. The response is a [`FetchReply`]
+    /// with one entry, and its body is the part of the records from byte `position` on.
+    Piece { from: FetchFrom, position: u32 },
 }
 
 /// Where to read one partition.
@@ -47,7 +50,7 @@ pub(crate) struct FetchFrom {
 }
 
 /// One entry for each requested partition, in the order of the request. The body holds their
-/// record batches in the same order.
+/// record batches in the same order. If one batch exceeds a frame, the body has only its start.
 pub(crate) type FetchReply = Vec<Result<FetchedSlice, Refusal>>;
 
 /// The result of reading one partition.

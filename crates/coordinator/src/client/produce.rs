@@ -19,9 +19,11 @@ use rivven_core_types::{
     BatchBuilder, HEADER_BYTES, Offset, PartitionId, ProducerEpoch, ProducerId, RecordBatch,
     RpcKind, TopicName,
 };
+use rivven_metadata::TopicOptions;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout_at;
 
+use super::batch_rules::Violation;
 use super::messages::{ProduceReply, ProduceRequest, Refusal, millis};
 use super::record::{NewRecord, RecordPosition};
 use super::routing::{self, Deadline, Leader, NO_LEADER, NO_RESPONSE};
@@ -30,14 +32,24 @@ use super::{Client, ClientError, serve, topic_name};
 use crate::node::ClusterCoordinator;
 use crate::topics::partitioner::partition_for_key;
 
-/// Maximum size of the records of one batch, in bytes.
-const MAX_PAYLOAD_BYTES: usize = MAX_RECORD_BATCH_BYTES - HEADER_BYTES;
+/// Maximum size of a batch with one record, in bytes. It must fit into a frame between nodes.
+const MAX_BATCH_BYTES: usize = 15 << 20;
 /// Upper bound of what the encoding adds to a record's key and value, in bytes.
 const RECORD_OVERHEAD_BYTES: usize = 32;
-/// Maximum size of a record's key and value together, in bytes.
-pub(super) const MAX_RECORD_BYTES: usize = MAX_PAYLOAD_BYTES - RECORD_OVERHEAD_BYTES;
 /// Maximum size of a node's unacknowledged records, in bytes. Further callers wait.
 const BUFFER_BYTES: usize = 32 << 20;
+
+/// The size in bytes up to which records are merged into one batch of a topic.
+fn merged_payload_bytes(options: &TopicOptions) -> usize {
+    let batch = MAX_RECORD_BATCH_BYTES.min(options.max_message_bytes as usize);
+    batch.saturating_sub(HEADER_BYTES)
+}
+
+/// Maximum size of a record's key and value together in a topic, in bytes.
+pub(super) fn max_record_bytes(options: &TopicOptions) -> usize {
+    let batch = MAX_BATCH_BYTES.min(options.max_message_bytes as usize);
+    batch.saturating_sub(HEADER_BYTES + RECORD_OVERHEAD_BYTES)
+}
 
 /// The producer of one node. All its clients share it.
 pub(super) struct Producer {
@@ -158,7 +170,7 @@ impl Client {
     /// The records of a partition are appended in the given order.
     ///
     /// # Errors
-    /// The call is not atomic. Sizes and partitions are checked before anything is written, but
+    /// The call is not atomic. Sizes, keys and partitions are checked before anything is written, but
     /// after a later failure some of the records may have been written.
     pub async fn produce_batch(
         &self,
@@ -167,15 +179,22 @@ impl Client {
     ) -> Result<Vec<RecordPosition>, ClientError> {
         let records: Vec<NewRecord> = records.into_iter().collect();
         let (name, deadline) = (topic_name(topic)?, self.deadline());
-        let max = MAX_RECORD_BYTES;
+        let highest = records.iter().filter_map(|record| record.partition).max();
+        let topic = self.topic(&name, highest.unwrap_or(0), &deadline).await?;
+        let options = self.node.cluster_state().topic_options(&topic.id);
+        let max = max_record_bytes(&options);
         if let Some(bytes) = records.iter().map(NewRecord::size).find(|size| *size > max) {
             return Err(ClientError::RecordTooLarge { bytes, max });
         }
-        let highest = records.iter().filter_map(|record| record.partition).max();
-        let topic = self.topic(&name, highest.unwrap_or(0), &deadline).await?;
+        // The leader would refuse the whole batch, which may hold the records of other calls too.
+        if options.cleanup.compact && records.iter().any(|record| record.key.is_none()) {
+            let keyless = Violation::MissingKey { records: vec![] };
+            return Err(ClientError::rejected(format!("produce to {name}"), keyless));
+        }
         let mut positions = Vec::with_capacity(records.len());
         let mut queued = Vec::new();
-        for (index, draft) in self.split(records, topic.partitions) {
+        for (index, draft) in self.split(records, topic.partitions, merged_payload_bytes(&options))
+        {
             let partition = PartitionId::new(topic.id, index);
             let done = self.enqueue(&name, partition, (draft.records, draft.bytes), &deadline);
             queued.push((partition, draft.places, done.await?));
@@ -192,7 +211,12 @@ impl Client {
     }
 
     /// Groups records by partition, into parts that fit into a batch.
-    fn split(&self, records: Vec<NewRecord>, partitions: u32) -> Vec<(u32, Draft)> {
+    fn split(
+        &self,
+        records: Vec<NewRecord>,
+        partitions: u32,
+        max_bytes: usize,
+    ) -> Vec<(u32, Draft)> {
         let turn = &self.node.client_state().producer.round_robin;
         let mut keyless = None;
         let (mut open, mut full) = (BTreeMap::<u32, Draft>::new(), Vec::new());
@@ -205,7 +229,7 @@ impl Client {
             };
             let bytes = record.size() + RECORD_OVERHEAD_BYTES;
             let draft = open.entry(index).or_default();
-            if draft.bytes + bytes > MAX_PAYLOAD_BYTES {
+            if draft.bytes > 0 && draft.bytes + bytes > max_bytes {
                 full.push((index, std::mem::take(draft)));
             }
             draft.bytes += bytes;
@@ -336,6 +360,10 @@ impl Drain {
     /// Takes as many queued chunks as fit into a batch. If there are none, it marks the queue as
     /// having no drain task, and this task must end.
     fn next_batch(&self) -> Vec<Chunk> {
+        let options = self
+            .node
+            .cluster_state()
+            .topic_options(&self.partition.topic);
         self.producer().with_queue(self.partition, |queue| {
             let (mut chunks, mut bytes) = (Vec::new(), 0);
             while let Some(chunk) = queue.waiting.pop_front() {
@@ -343,7 +371,7 @@ impl Drain {
                     continue;
                 }
                 bytes += chunk.buffered.num_permits();
-                if bytes > MAX_PAYLOAD_BYTES {
+                if !chunks.is_empty() && bytes > merged_payload_bytes(&options) {
                     queue.waiting.push_front(chunk);
                     break;
                 }
@@ -475,6 +503,6 @@ fn build(chunks: &[Chunk], sequence: Sequence) -> Result<RecordBatch, ClientErro
             batch = batch.record(chunk.timestamp, key.as_deref(), value.as_deref());
         }
     }
-    let built = batch.build();
+    let built = batch.build_within(MAX_BATCH_BYTES);
     built.map_err(|error| ClientError::InvalidArgument(error.to_string()))
 }

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use rivven_core_types::{Compression, RecordBatch, TopicName};
 
+use super::batch_rules::MAX_PLAIN_BYTES;
+
 /// A record to produce with [`crate::Client::send`] or [`crate::Client::produce_batch`].
 ///
 /// A record with a key goes to the partition that Kafka's Java client would choose (murmur2).
@@ -75,7 +77,8 @@ pub struct Record {
     pub partition: u32,
     /// The offset in that partition.
     pub offset: i64,
-    /// The producer's timestamp, in Unix milliseconds.
+    /// The producer's timestamp, or the leader's in a topic with `LogAppendTime`, in Unix
+    /// milliseconds.
     pub timestamp: i64,
     /// The key, if the record has one.
     pub key: Option<Bytes>,
@@ -105,7 +108,7 @@ pub(super) fn decode(
 ) -> Result<(Vec<Record>, usize), String> {
     let plain = match batch.header().compression() {
         Compression::None => batch.bytes().slice_ref(batch.payload()),
-        codec => decompress(codec, batch.payload())?.into(),
+        codec => decompress(codec, batch.payload(), MAX_PLAIN_BYTES)?.into(),
     };
     let mut records = Vec::new();
     for record in batch.records_of(&plain) {
@@ -126,10 +129,16 @@ pub(super) fn decode(
 }
 
 #[cfg(any(test, feature = "record-codecs"))]
-use super::codecs::decompress;
+fn decompress(codec: Compression, compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>, String> {
+    super::codecs::decompress(codec, compressed, max_bytes).map_err(|error| error.to_string())
+}
 
 #[cfg(not(any(test, feature = "record-codecs")))]
-fn decompress(codec: Compression, _compressed: &[u8]) -> Result<Vec<u8>, String> {
+fn decompress(
+    codec: Compression,
+    _compressed: &[u8],
+    _max_bytes: usize,
+) -> Result<Vec<u8>, String> {
     Err(format!(
         "the batch is compressed ({codec:?}); enable the feature `record-codecs` of \
          rivven-coordinator to read it"

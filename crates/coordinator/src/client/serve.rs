@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_consumer_groups::MemberRequest;
 use rivven_core_types::{
-    BatchError, NodeName, PartitionId, RecordBatch, Reply, RpcError, RpcRequest, RpcResponse,
+    Compression, NodeName, PartitionId, RecordBatch, Reply, RpcError, RpcRequest, RpcResponse,
 };
 use rivven_isr::{Acks, Fetch, FetchPartition, Produce};
 
+use super::batch_rules;
 use super::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, MAX_FETCH_PARTITIONS, ProduceReply,
     ProduceRequest, Refusal,
@@ -25,6 +26,10 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(10);
 /// returned even if it is larger.
 const MAX_FETCH_BYTES: usize = 4 << 20;
 const MAX_PARTITION_FETCH_BYTES: usize = 1 << 20;
+/// Maximum record bytes in one message to a peer. A larger batch is fetched in pieces of this size.
+const PIECE_BYTES: usize = 12 << 20;
+/// A larger batch is compressed on another thread.
+const MAX_INLINE_COMPRESSED_BYTES: usize = 8 << 10;
 
 const NOT_REGISTERED: &str = "the broker is not registered yet";
 const ISOLATED: &str = "the leader has lost the controller and its followers";
@@ -50,7 +55,7 @@ pub(super) async fn produce(
     batch: RecordBatch,
     timeout: Duration,
 ) -> ProduceReply {
-    let batch = check_batch(node, partition, batch)?;
+    let batch = stored_form(node, partition, batch).await?;
     if node.is_isolated_leader(partition) {
         return Err(Refusal::retry(ISOLATED));
     }
@@ -72,9 +77,9 @@ pub(super) async fn produce(
     }
 }
 
-/// Applies the checks of the Kafka port: the records must match the header and the topic's
-/// timestamp limits (KIP-937). In-process clients send only uncompressed, idempotent batches.
-fn check_batch(
+/// Validates a batch and applies its topic's configs, as the Kafka port does. In-process clients send
+/// only uncompressed, idempotent batches.
+async fn stored_form(
     node: &ClusterCoordinator,
     partition: PartitionId,
     batch: RecordBatch,
@@ -91,31 +96,18 @@ fn check_batch(
             "the batch lacks a producer id, epoch or sequence",
         ));
     }
-    let range = (i64::MAX, i64::MIN);
-    let range = batch.records().try_fold(range, |(min, max), record| {
-        let timestamp = record?.timestamp;
-        Ok::<_, BatchError>((min.min(timestamp), max.max(timestamp)))
-    });
-    let (min, max) = range.map_err(Refusal::invalid)?;
     let options = node.cluster_state().topic_options(&partition.topic);
-    let now = node.ports().clock.wall().0;
-    let exceeds = |timestamp: i64, side: &str, limit: u64| {
-        Refusal::invalid(format_args!(
-            "timestamp {timestamp} is more than {limit} ms {side} the broker's time {now} \
-             (message.timestamp.{side}.max.ms)"
-        ))
+    let is_slow = batch_rules::stored_codec(header, &options) != Compression::None
+        && header.total_bytes > MAX_INLINE_COMPRESSED_BYTES;
+    let now = node.ports().clock.wall();
+    let apply = move || batch_rules::apply(&batch, batch.payload(), &options, now);
+    let stored = if is_slow {
+        let task = node.ports().data.spawn_blocking(apply);
+        task.await.map_err(Refusal::retry)?
+    } else {
+        apply()
     };
-    let (before, after) = (
-        options.timestamp_before_max_ms,
-        options.timestamp_after_max_ms,
-    );
-    if let Some(limit) = before.filter(|ms| min < now.saturating_sub_unsigned(*ms)) {
-        return Err(exceeds(min, "before", limit));
-    }
-    if let Some(limit) = after.filter(|ms| max > now.saturating_add_unsigned(*ms)) {
-        return Err(exceeds(max, "after", limit));
-    }
-    Ok(batch.with_max_timestamp(max))
+    stored.map_err(Refusal::invalid)
 }
 
 /// Reads committed records, and waits up to `max_wait` if there are none. Returns one result for
@@ -166,7 +158,8 @@ pub(crate) fn handle_produce(
 ) -> Result<Reply, RpcError> {
     let asked: ProduceRequest = messages::decode(&request.meta)?;
     let mut body = request.body;
-    let batch = RecordBatch::split_from(&mut body).map_err(|e| malformed(e.to_string()))?;
+    let batch = RecordBatch::split_within(&mut body, usize::MAX);
+    let batch = batch.map_err(|e| malformed(e.to_string()))?;
     if !body.is_empty() {
         return Err(malformed("the body must hold exactly one record batch"));
     }
@@ -205,11 +198,16 @@ pub(crate) fn handle_fetch(
             Some(_) => Duration::from_millis(ms.into()).min(MAX_WAIT),
             None => Duration::ZERO,
         };
+        let mut skipped = 0;
         let results = match asked {
             FetchRequest::Records {
                 partitions,
                 max_wait_ms,
             } => fetch(&node, &partitions, wait(max_wait_ms)).await,
+            FetchRequest::Piece { from, position } => {
+                skipped = position as usize;
+                fetch(&node, &[from], Duration::ZERO).await
+            }
             FetchRequest::AwaitReplicas {
                 topic,
                 index,
@@ -223,7 +221,11 @@ pub(crate) fn handle_fetch(
             }
         };
         drop(slot);
-        let records = results.iter().flatten().map(|(_, bytes)| bytes.as_ref());
+        // Only the first batch may exceed the limits of a fetch, so at most one partition is cut.
+        let records = results.iter().flatten().map(|(_, bytes)| {
+            let rest = bytes.get(skipped..).unwrap_or_default();
+            rest.get(..PIECE_BYTES).unwrap_or(rest)
+        });
         let body = records.collect::<Vec<&[u8]>>().concat().into();
         let reply: FetchReply = results.into_iter().map(|r| Ok(r?.0)).collect();
         let meta = messages::encode(&reply)?;

@@ -3,6 +3,7 @@ mod consuming;
 mod decoding;
 mod producing;
 mod reporting;
+mod topic_configs;
 
 use rivven_core_types::{BatchBuilder, PartitionId, RecordBatch, TopicName};
 use rivven_isr::{Acks, Produce, Produced, ReplicationError};

@@ -308,9 +308,8 @@ impl Reader {
             Ok((_, bytes)) => {
                 cursor.failing_since = None;
                 let (topic, index) = (&partition.topic, partition.partition);
-                let records = fetch::decode(topic, index, from, bytes, budget)?;
-                let next = records.last().map(|last| Offset::new(last.offset + 1));
-                cursor.next = next.and_then(Result::ok).unwrap_or(from);
+                let (records, next) = fetch::decode(topic, index, from, bytes, budget)?;
+                cursor.next = next;
                 self.buffered.extend(records);
                 Ok(())
             }

@@ -9,7 +9,8 @@ use crate::client::messages::{FetchReply, FetchedSlice, MAX_FETCH_PARTITIONS, Re
 use crate::{ClientError, Record, messages};
 
 fn decode(batch: &RecordBatch) -> Result<Vec<Record>, ClientError> {
-    fetch::decode(&orders(), 0, Offset::ZERO, batch.bytes().clone(), &mut 1)
+    let decoded = fetch::decode(&orders(), 0, Offset::ZERO, batch.bytes().clone(), &mut 1);
+    Ok(decoded?.0)
 }
 
 #[test]
@@ -41,7 +42,7 @@ fn every_codec_of_kafka_clients_is_read_and_corruption_is_an_error() {
     }
     // A Snappy block that claims to hold 256 MiB.
     let huge = decode(&rewritten(&batch, 2, &[0x80, 0x80, 0x80, 0x80, 0x01]));
-    assert!(huge.unwrap_err().to_string().contains("exceed"));
+    assert!(huge.unwrap_err().to_string().contains("not valid snappy"));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster::{Cluster, DEADLINE, address};
 use super::{append, numbers, orders, plain_batch, read, rewritten, values};
 use crate::client::messages::{FetchFrom, FetchRequest, ProduceRequest, Refusal};
-use crate::client::produce::MAX_RECORD_BYTES;
+use crate::client::produce::max_record_bytes;
 use crate::client::{routing, serve};
 use crate::{ClientError, NewRecord, NewTopic, messages, partition_for_key};
 
@@ -138,10 +138,11 @@ async fn batches_are_split_by_partition_and_size_and_bad_arguments_are_named() {
     assert_eq!(client.partition_count("orders").await, Ok(3));
     let keyed = partition_for_key(b"key", 3);
     let other = (keyed + 1) % 3;
+    let max_bytes = max_record_bytes(&Default::default());
     let records = [
         NewRecord::new("small").key("key"),
         NewRecord::tombstone("key").partition(other),
-        NewRecord::new(vec![7; MAX_RECORD_BYTES]).partition(keyed),
+        NewRecord::new(vec![7; max_bytes]).partition(keyed),
     ];
     let written = client.produce_batch("orders", records).await.unwrap();
     let written: Vec<_> = written.iter().map(|at| (at.partition, at.offset)).collect();
@@ -153,7 +154,7 @@ async fn batches_are_split_by_partition_and_size_and_bad_arguments_are_named() {
     assert_eq!(nothing.await.unwrap().records, []);
 
     let record = NewRecord::new("x");
-    let huge = NewRecord::new(vec![0; MAX_RECORD_BYTES + 1]);
+    let huge = NewRecord::new(vec![0; max_bytes + 1]);
     let fetch = async |offset| client.fetch("orders", other, offset, DEADLINE).await.err();
     let errors = [
         (client.create_topic("orders", 1).await.err(), "exists"),
