@@ -57,7 +57,8 @@ pub trait Broker: Send + Sync + 'static {
     /// the ISR to grow. A deferred batch could be reordered with the batches after it.
     ///
     /// A duplicate of an idempotent producer's earlier batch gets the same response as the
-    /// original.
+    /// original. A producer that the partition does not know, and that does not start at sequence
+    /// number 0, may get [`BrokerError::UnknownProducerId`].
     fn produce(
         &self,
         partition: PartitionId,
@@ -65,6 +66,19 @@ pub trait Broker: Send + Sync + 'static {
         acks: Acks,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>>;
+
+    /// Like [`Broker::produce`], for an idempotent batch that no earlier batch of its producer is
+    /// waiting to precede. A producer that the partition does not know may start at any sequence
+    /// number, as it does after its topic was re-created.
+    fn produce_resuming(
+        &self,
+        partition: PartitionId,
+        batch: RecordBatch,
+        acks: Acks,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
+        self.produce(partition, batch, acks, timeout)
+    }
 
     /// Called after [`Broker::produce`]. If it returns a future, the server reads no further
     /// request from the connection until that future completes, which it must do within `timeout`.
@@ -85,6 +99,13 @@ pub trait Broker: Send + Sync + 'static {
     /// Apart from that, the response holds at most [`FetchRequest::max_bytes`]. It contains only
     /// complete batches.
     fn fetch(&self, request: FetchRequest) -> BoxFuture<'static, Vec<Fetched>>;
+
+    /// Waits no longer than [`Broker::fetch`] would, but should read no records. The server calls it
+    /// for topics with large batches, and then reserves memory for the read.
+    fn wait_for_records(&self, request: FetchRequest) -> BoxFuture<'static, ()> {
+        let fetched = self.fetch(request);
+        Box::pin(async move { drop(fetched.await) })
+    }
 
     /// Looks up an offset. Returns `None` if no record matches.
     fn list_offset(

@@ -19,15 +19,17 @@ pub struct KafkaConfig {
     pub max_connections: usize,
     /// Maximum number of open connections from one IP address. Default 100,000.
     pub max_connections_per_source: usize,
-    /// Maximum size of a request frame, in bytes. It must hold a batch of the maximum size. Default
-    /// 16 MiB.
+    /// Maximum size of a request frame, in bytes. It must hold a batch of the default maximum size.
+    /// A Produce request may be larger; the server then keeps only the batches whose size their
+    /// topics allow. Default 16 MiB.
     pub max_frame_bytes: usize,
     /// Maximum number of record bytes in one Fetch response, regardless of the client's limit.
-    /// Default 16 MiB.
+    /// The first batch is returned even if it is larger. Default 16 MiB.
     pub max_fetch_bytes: usize,
     /// Memory budget for all requests that are being received or handled, in bytes. The server
     /// stops reading from a connection that holds more of the budget than is still free. Unsent
-    /// responses have a separate budget, four times as large. Default 256 MiB.
+    /// responses have a separate budget, four times as large. A batch that exceeds this budget is
+    /// refused, whatever its topic allows. Default 256 MiB.
     pub request_memory_bytes: usize,
     /// Maximum number of requests per connection that have been read and whose response has not
     /// been sent. At the limit, the server stops reading from the connection. A large request

@@ -1,6 +1,8 @@
 //! The [`Broker`] implementation for a [`ClusterCoordinator`].
 
 mod configs;
+mod offset_lookup;
+mod records;
 mod snapshots;
 pub(crate) mod traffic;
 
@@ -14,11 +16,8 @@ use rivven_coordinator::consumer_groups::{
 use rivven_coordinator::metadata::{
     ConfigChange, ConfigResource, Configs, TopicChange, TopicOption, TopicOptions,
 };
-use rivven_coordinator::replication::{
-    Fetch, FetchPartition as IsrFetchPartition, OffsetSpec, Produce, ReplicationError,
-    ReplicationManager,
-};
-use rivven_coordinator::{ClusterCoordinator, CoordinatorError, NewTopic, ReassignTo, replication};
+use rivven_coordinator::replication::{ReplicationError, ReplicationManager};
+use rivven_coordinator::{ClusterCoordinator, CoordinatorError, NewTopic, ReassignTo};
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
     RecordBatch, TopicId, TopicName,
@@ -29,8 +28,8 @@ use crate::broker::error_mapping::{Operation, admin_failure, replication_error};
 use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{
-    Acks, Broker, CreateTopics, CreatedTopic, FetchRequest, Fetched, FetchedRecords, ListedOffset,
-    MorePartitions, OffsetQuery, Produced, Reassigning, ReplicaChange, TopicFailure, compat,
+    Acks, Broker, CreateTopics, CreatedTopic, FetchRequest, Fetched, ListedOffset, MorePartitions,
+    OffsetQuery, Produced, Reassigning, ReplicaChange, TopicFailure, compat,
 };
 
 use snapshots::Snapshots;
@@ -47,6 +46,7 @@ pub struct CoordinatorBroker {
     coordinator: ClusterCoordinator,
     snapshots: Snapshots,
     traffic: Option<Traffic>,
+    lookups: offset_lookup::Lookups,
 }
 
 impl CoordinatorBroker {
@@ -57,6 +57,7 @@ impl CoordinatorBroker {
             coordinator,
             snapshots,
             traffic: None,
+            lookups: offset_lookup::Lookups::default(),
         }
     }
 
@@ -112,90 +113,31 @@ impl Broker for CoordinatorBroker {
         acks: Acks,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
-        if self.is_isolated_leader(partition) {
-            return Box::pin(async { Err(BrokerError::NotLeader { leader: None }) });
-        }
-        let manager = match self.replication() {
-            Ok(manager) => manager,
-            Err(error) => return Box::pin(async move { Err(error) }),
-        };
-        let acks = match acks {
-            Acks::None => replication::Acks::None,
-            Acks::Leader => replication::Acks::Leader,
-            Acks::All => replication::Acks::All,
-        };
-        let (bytes, records) = (batch.bytes().len(), batch.record_count());
-        let traffic = self.traffic.clone();
-        // The manager queues the write before its future is polled, as `Broker` requires.
-        let written = manager.produce(Produce {
-            partition,
-            batch,
-            acks,
-            timeout,
-        });
-        let coordinator = self.coordinator.clone();
-        Box::pin(async move {
-            let written = tokio::select! {
-                biased;
-                written = written => written,
-                () = coordinator.wait_until_isolated_leader(partition) => {
-                    return Err(BrokerError::NotLeader { leader: None });
-                }
-            };
-            let produced = written.map_err(|e| partition_error(&e, partition, &coordinator))?;
-            if let Some(traffic) = traffic {
-                traffic.produced(partition.topic, bytes, records);
-            }
-            Ok(Produced {
-                base_offset: produced.base_offset,
-                log_append_time: None,
-                log_start: produced.log_start,
-            })
-        })
+        self.append(partition, batch, (acks, timeout), false)
+    }
+
+    fn produce_resuming(
+        &self,
+        partition: PartitionId,
+        batch: RecordBatch,
+        acks: Acks,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
+        self.append(partition, batch, (acks, timeout), true)
     }
 
     fn fetch(&self, request: FetchRequest) -> BoxFuture<'static, Vec<Fetched>> {
-        let replication = match self.replication() {
-            Ok(replication) => replication,
-            Err(error) => {
-                let refused = vec![Fetched { result: Err(error) }; request.partitions.len()];
-                return Box::pin(async move { refused });
-            }
-        };
-        let partitions = request.partitions.iter().map(|p| IsrFetchPartition {
-            partition: p.partition,
-            offset: p.offset,
-            current_leader_epoch: p.current_leader_epoch,
-            max_bytes: p.max_bytes,
-        });
-        let fetch = Fetch {
-            partitions: partitions.collect(),
-            max_wait: request.max_wait,
-            min_bytes: request.min_bytes,
-            max_bytes: request.max_bytes,
-            rack_brokers: request.rack_brokers,
-        };
-        let coordinator = self.coordinator.clone();
-        let traffic = self.traffic.clone();
+        self.read(request)
+    }
+
+    fn wait_for_records(&self, request: FetchRequest) -> BoxFuture<'static, ()> {
+        let replication = self.replication();
         Box::pin(async move {
-            let fetched = replication.fetch(fetch).await;
-            for reply in &fetched {
-                if let (Some(traffic), Ok(records)) = (&traffic, &reply.result) {
-                    traffic.fetched(reply.partition.topic, records.bytes.len());
-                }
+            if let Ok(replication) = replication {
+                replication
+                    .wait_for_records(records::to_fetch(request))
+                    .await;
             }
-            let results = fetched.into_iter().map(|reply| Fetched {
-                result: match reply.result {
-                    Ok(records) => Ok(FetchedRecords {
-                        high_watermark: records.high_watermark,
-                        log_start: records.log_start,
-                        preferred_read_replica: records.preferred_read_replica,
-                        records: records.bytes,
-                    }),
-                    Err(e) => Err(partition_error(&e, reply.partition, &coordinator)),
-                },
-            });
-            results.collect()
         })
     }
 
@@ -205,26 +147,7 @@ impl Broker for CoordinatorBroker {
         current_leader_epoch: Option<LeaderEpoch>,
         query: OffsetQuery,
     ) -> BoxFuture<'static, Result<Option<ListedOffset>, BrokerError>> {
-        let replication = self.replication();
-        let coordinator = self.coordinator.clone();
-        let spec = match query {
-            OffsetQuery::Earliest => OffsetSpec::Earliest,
-            OffsetQuery::Latest => OffsetSpec::Latest,
-            OffsetQuery::MaxTimestamp => OffsetSpec::MaxTimestamp,
-            OffsetQuery::AtOrAfter(timestamp) => OffsetSpec::Timestamp(timestamp),
-        };
-        let has_timestamp = matches!(query, OffsetQuery::MaxTimestamp | OffsetQuery::AtOrAfter(_));
-        Box::pin(async move {
-            let found = replication?
-                .list_offset(partition, spec, current_leader_epoch)
-                .await;
-            let found = found.map_err(|e| partition_error(&e, partition, &coordinator))?;
-            Ok(found.map(|found| ListedOffset {
-                offset: found.offset,
-                timestamp: has_timestamp.then_some(found.timestamp),
-                leader_epoch: Some(found.epoch),
-            }))
-        })
+        self.look_up(partition, current_leader_epoch, query)
     }
 
     fn epoch_end(

@@ -12,12 +12,14 @@ use crate::protocol::requests::{
     JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest, ListGroupsRequest,
     ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest, OffsetCommitRequest,
     OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
-    SyncGroupRequest,
+    SaslRequest, SyncGroupRequest,
 };
 
 /// Whether a request frame, without its length prefix, has an advertised version and can be
 /// decoded.
 pub fn decodes(mut frame: Bytes) -> bool {
+    // A Produce request above the frame limit has a decoder of its own.
+    drop(crate::server::frame_reader::large_produce::decode(&frame));
     let Ok(header) = FixedHeader::split_from(&mut frame) else {
         return false;
     };
@@ -39,7 +41,9 @@ fn decode(call: Call, rest: Bytes) -> Result<(), DecodeError> {
     let mut reader = call.open(rest)?;
     let (reader, version) = (&mut reader, call.version);
     match call.api {
-        ApiKey::Produce => ProduceRequest::decode(reader).map(drop),
+        ApiKey::Produce => ProduceRequest::decode(reader, version).map(drop),
+        ApiKey::SaslHandshake => SaslRequest::decode_handshake(reader).map(drop),
+        ApiKey::SaslAuthenticate => SaslRequest::decode_authenticate(reader).map(drop),
         ApiKey::Fetch => FetchRequest::decode(reader, version).map(drop),
         ApiKey::ListOffsets => ListOffsetsRequest::decode(reader, version).map(drop),
         ApiKey::Metadata => MetadataRequest::decode(reader, version).map(drop),

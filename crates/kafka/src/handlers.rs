@@ -13,6 +13,7 @@ mod list_offsets;
 mod metadata;
 mod offset_for_leader_epoch;
 pub(crate) mod produce;
+mod sasl;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -155,6 +156,8 @@ pub(crate) async fn start(
     match call.api {
         ApiKey::Produce => produce::start(context, call, reader).await,
         ApiKey::Fetch => fetch::start(context, call, reader),
+        ApiKey::SaslHandshake => sasl::handshake(call, reader),
+        ApiKey::SaslAuthenticate => sasl::authenticate(call, reader),
         ApiKey::ListOffsets => list_offsets::start(context, call, reader),
         ApiKey::Metadata => metadata::start(context, call, reader),
         ApiKey::ApiVersions => api_versions::start(call, reader),

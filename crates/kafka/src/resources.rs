@@ -1,6 +1,8 @@
-//! The resources that all connections share: connection limits, memory budgets, and each client's
-//! use of them.
+//! The resources that all connections share: connection limits, memory budgets, fetch sessions, and
+//! each client's use of them.
 
 pub(crate) mod admission;
 pub(crate) mod client;
+pub(crate) mod fetch_sessions;
 pub(crate) mod memory;
+pub(crate) mod sequences;

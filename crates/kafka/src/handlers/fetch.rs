@@ -1,12 +1,17 @@
+//! Fetch: resolves the partitions, reads them, and assembles the response.
+
+mod reading;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError as Kafka;
+use rivven_coordinator::metadata::TopicCompression;
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
-use super::{Context, Outcome, Pending, Reply, SMALL_RESPONSE_BYTES, within};
+use super::{Context, Outcome, Pending, Reply};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
 use crate::broker::{FetchPartition, FetchRequest as BrokerFetch, Fetched};
@@ -15,9 +20,12 @@ use crate::protocol::api::Call;
 use crate::protocol::fetch_response::{FetchResponse, PartitionResponse, TopicResponse};
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{FetchRequest, FetchTopicRequest};
+use crate::resources::memory::ITEM_BYTES;
 
 /// The first version that names topics by id (KIP-516).
 const FIRST_WITH_IDS: i16 = 13;
+/// The first version whose clients can read zstd (KIP-110).
+const FIRST_WITH_ZSTD: i16 = 10;
 /// The isolation level `read_committed`.
 const READ_COMMITTED: i8 = 1;
 
@@ -31,112 +39,65 @@ pub(super) fn start(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = FetchRequest::decode(reader, call.version)?;
-    tracing::trace!(
-        replica = ?request.replica,
-        forgotten = request.forgotten.len(),
-        rack = %request.rack,
-        "Fetch"
-    );
+    tracing::trace!(replica = ?request.replica, rack = %request.rack, "Fetch");
     let context = context.clone();
     Ok(Box::pin(async move {
-        if request.session_epoch > 0 {
-            // This server never creates fetch sessions, so the session is unknown (KIP-227). The
-            // client then sends a full request.
-            let response = FetchResponse {
-                error: Kafka::FetchSessionIdNotFound.code(),
-                ..FetchResponse::default()
-            };
-            return Ok(Reply::write(response.write(call)?, Outcome::Error));
-        }
-        let (slots, mut fetch_request) =
-            plan(&context.broker.cluster(), &context.config, call, &request);
-        let share = context
-            .admission
-            .fetch_share(context.config.max_fetch_bytes);
-        fetch_request.max_bytes = fetch_request.max_bytes.min(share);
-        let fetched = read(&context, fetch_request).await;
-        let cluster = context.broker.cluster();
-        let response = assemble(&cluster, call, request, slots, fetched);
-        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-        let outcome = Outcome::of(partitions.clone().any(|partition| partition.error != 0));
+        let response = serve(&context, call, request).await;
+        let response = response.unwrap_or_else(|error| FetchResponse {
+            error: error.code(),
+            ..FetchResponse::default()
+        });
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let outcome = Outcome::of(response.error != 0 || partitions.any(|p| p.error != 0));
         Ok(Reply::write(response.write(call)?, outcome))
     }))
 }
 
-fn record_bytes(fetched: &Fetched) -> usize {
-    fetched.result.as_ref().map_or(0, |read| read.records.len())
-}
-
-/// Reads the records that are already available, with memory reserved for the response. Returns
-/// `None` if there are fewer than `min_bytes` and the fetch has to wait.
-///
-/// Without the reservation, records count against the response memory budget only when they are
-/// written to the socket. Many lagging consumers could then all read before any of them is counted.
-async fn read_backlog(context: &Context, fetch_request: &BrokerFetch) -> Option<Vec<Fetched>> {
-    let memory = &context.client.responses;
-    memory.pool().wait_for_space().await;
-    let _reserved = memory.charge(fetch_request.max_bytes.max(MAX_RECORD_BATCH_BYTES));
-    let at_once = BrokerFetch {
-        max_wait: Duration::ZERO,
-        ..fetch_request.clone()
+/// Reads the partitions of the request and its session. `Err` is an error of the session.
+async fn serve(
+    context: &Context,
+    call: Call,
+    mut request: FetchRequest,
+) -> Result<FetchResponse, Kafka> {
+    let count = |request: &FetchRequest| -> usize {
+        request.topics.iter().map(|t| t.partitions.len()).sum()
     };
-    let fetched = within(fetch_request.max_wait, context.broker.fetch(at_once)).await;
-    let fetched = fetched.unwrap_or_default();
-    let is_enough = fetched.iter().map(record_bytes).sum::<usize>() >= fetch_request.min_bytes;
-    (is_enough || fetch_request.max_wait.is_zero()).then_some(fetched)
-}
-
-async fn read(context: &Context, fetch_request: BrokerFetch) -> Vec<Fetched> {
-    if fetch_request.partitions.is_empty() {
-        return Vec::new();
-    }
-    let partitions: Vec<PartitionId> = fetch_request
-        .partitions
-        .iter()
-        .map(|p| p.partition)
-        .collect();
-    let mut fetched = None;
-    if !context.client.is_caught_up() {
-        fetched = read_backlog(context, &fetch_request).await;
-    }
-    // A long poll reserves no memory, because it returns as soon as a few records are available.
-    if fetched.is_none() {
-        fetched = within(fetch_request.max_wait, context.broker.fetch(fetch_request)).await;
-    }
-    let fetched = fetched.unwrap_or_default();
-    if fetched.len() != partitions.len() {
-        let (requested, received) = (partitions.len(), fetched.len());
-        tracing::warn!(
-            requested,
-            received,
-            "the broker returned too few fetch results"
-        );
-    }
-    let bytes: usize = fetched.iter().map(record_bytes).sum();
-    context.client.set_caught_up(bytes <= SMALL_RESPONSE_BYTES);
-    // A leader that has lost the controller and cannot commit still serves its committed records.
-    // Once the client has read them all, redirect it, because newer records can only be on another
-    // broker.
-    let at_end = partitions
-        .into_iter()
-        .zip(&fetched)
-        .filter(|(_, fetched)| record_bytes(fetched) == 0);
-    context.redirect_if_isolated(at_end.map(|(partition, _)| partition));
-    fetched
+    let (sessions, decoded) = (&context.admission.fetch_sessions, count(&request));
+    let kind = sessions.begin(&mut request, call.version >= FIRST_WITH_IDS)?;
+    let from_session = count(&request).saturating_sub(decoded);
+    let _memory = context.client.requests.charge(from_session * ITEM_BYTES);
+    let (slots, mut fetch, max_batch_bytes) =
+        plan(&context.broker.cluster(), &context.config, call, &request);
+    let share = context
+        .admission
+        .fetch_share(context.config.max_fetch_bytes);
+    fetch.max_bytes = fetch.max_bytes.min(share);
+    let fetched = reading::read(context, fetch, max_batch_bytes).await;
+    let mut response = assemble(&context.broker.cluster(), call, &request, slots, fetched);
+    sessions.finish(kind, &request, &mut response)?;
+    Ok(response)
 }
 
 /// Resolves the requested partitions. If any of them is invalid, the fetch does not wait, so that
-/// the client gets the error immediately.
+/// the client gets the error immediately. Also returns the size of the largest batch to expect.
 fn plan(
     cluster: &ClusterSnapshot,
     config: &KafkaConfig,
     call: Call,
     request: &FetchRequest,
-) -> (Vec<Slot>, BrokerFetch) {
+) -> (Vec<Slot>, BrokerFetch, usize) {
+    let mut max_batch_bytes = MAX_RECORD_BATCH_BYTES;
     let mut slots = Vec::new();
     let mut partitions = Vec::new();
     for topic in &request.topics {
-        let found = find(cluster, call.version, topic);
+        let found = find(cluster, call.version, topic).and_then(|info| {
+            let options = cluster.topic_options(&info.id);
+            if options.compression == TopicCompression::Zstd && call.version < FIRST_WITH_ZSTD {
+                return Err(Kafka::UnsupportedCompressionType.code());
+            }
+            max_batch_bytes = max_batch_bytes.max(options.max_message_bytes as usize);
+            Ok(info)
+        });
         for asked in &topic.partitions {
             let slot = found.and_then(|info| {
                 let index = u32::try_from(asked.index).ok();
@@ -171,7 +132,7 @@ fn plan(
         max_bytes: size(request.max_bytes).min(config.max_fetch_bytes),
         rack_brokers: rack_brokers(cluster, &request.rack),
     };
-    (slots, fetch)
+    (slots, fetch, max_batch_bytes)
 }
 
 /// The brokers in a client's rack. Empty if the client has not named a rack.
@@ -203,7 +164,7 @@ fn size(bytes: i32) -> usize {
 fn assemble(
     cluster: &ClusterSnapshot,
     call: Call,
-    request: FetchRequest,
+    request: &FetchRequest,
     slots: Vec<Slot>,
     fetched: Vec<Fetched>,
 ) -> FetchResponse {
@@ -211,7 +172,7 @@ fn assemble(
     let mut fetched = fetched.into_iter();
     let mut leaders: BTreeMap<BrokerId, BrokerInfo> = BTreeMap::new();
     let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
+    for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for (asked, slot) in topic.partitions.iter().zip(&mut slots) {
             let reply = match slot {
@@ -231,13 +192,14 @@ fn assemble(
             partitions.push(reply);
         }
         topics.push(TopicResponse {
-            name: topic.name,
+            name: topic.name.clone(),
             id: topic.id,
             partitions,
         });
     }
     FetchResponse {
         error: 0,
+        session_id: 0,
         read_committed: request.isolation_level == READ_COMMITTED,
         topics,
         endpoints: leaders.into_values().collect(),

@@ -18,10 +18,10 @@ pub(super) fn start(
     let request = InitProducerIdRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
-        // Transactions are not supported. Clients treat this error code as fatal, and would retry
-        // most other codes forever.
+        // Transactions are not supported. FindCoordinator refuses them first, except to the clients
+        // that would retry that refusal. For those this code is fatal.
         let result = if request.transactional_id.is_some() {
-            Err(ResponseError::TransactionalIdAuthorizationFailed.code())
+            Err(ResponseError::UnsupportedVersion.code())
         } else {
             // Never reuse the client's previous id. A new id has the same effect as an epoch bump,
             // and KIP-360 leaves the choice to the broker.

@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ListOffsetsResponse;
 use kafka_protocol::messages::list_offsets_response::{
@@ -12,6 +14,9 @@ use crate::broker::{Broker, ListedOffset, OffsetQuery};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{ListOffsetsPartitionRequest, ListOffsetsRequest};
+
+/// The newest version that `kafka-protocol` encodes. Version 11 has the same response.
+const LAST_ENCODED_VERSION: i16 = 10;
 
 type Listed = Result<Option<ListedOffset>, i16>;
 
@@ -34,9 +39,16 @@ pub(super) fn start(
             DEFAULT_TIMEOUT
         };
         let cluster = context.broker.cluster();
-        let mut asked = Vec::new();
+        let repeats = repeats(&request);
+        let mut asked: Vec<BoxFuture<'static, Listed>> = Vec::new();
         for topic in &request.topics {
             for partition in &topic.partitions {
+                if repeats.get(&(topic.name.as_str(), partition.index)) == Some(&true) {
+                    asked.push(Box::pin(async {
+                        Err(ResponseError::InvalidRequest.code())
+                    }));
+                    continue;
+                }
                 let id = partition_id(&cluster, &topic.name, partition.index);
                 context.redirect_if_isolated(id.into_iter());
                 asked.push(look_up(
@@ -47,7 +59,7 @@ pub(super) fn start(
                 ));
             }
         }
-        drop(cluster);
+        drop((cluster, repeats));
         let late = BrokerError::TimedOut.list_offsets_code(call.version);
         let mut replies = all_within(limit, asked, Err(late)).await.into_iter();
         let mut failed = false;
@@ -65,8 +77,21 @@ pub(super) fn start(
             );
         }
         let response = ListOffsetsResponse::default().with_topics(topics);
-        Reply::encode(call, &response, Outcome::of(failed))
+        let version = call.version.min(LAST_ENCODED_VERSION);
+        Reply::encode(Call { version, ..call }, &response, Outcome::of(failed))
     }))
+}
+
+/// Whether the request names each of its partitions more than once, which Kafka refuses.
+fn repeats(request: &ListOffsetsRequest) -> BTreeMap<(&str, i32), bool> {
+    let mut repeats = BTreeMap::new();
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let entry = repeats.entry((topic.name.as_str(), partition.index));
+            entry.and_modify(|again| *again = true).or_default();
+        }
+    }
+    repeats
 }
 
 /// The partition `index` of the topic `name`, if both exist.
@@ -109,9 +134,9 @@ enum Query {
     Unsupported,
 }
 
-/// Interprets a request's timestamp. The negative special values are from KIP-79, KIP-734, KIP-405
-/// and KIP-1005. Without tiered storage, the earliest local offset is the earliest offset, and
-/// there is no latest tiered offset.
+/// Interprets a request's timestamp. The negative special values are from KIP-79, KIP-734, KIP-405,
+/// KIP-1005 and KIP-1023. Without tiered storage, the earliest local offset is the earliest offset,
+/// and there is no latest tiered offset and no pending upload.
 const fn query(version: i16, timestamp: i64) -> Query {
     match timestamp {
         0.. => Query::Lookup(OffsetQuery::AtOrAfter(timestamp)),
@@ -120,6 +145,7 @@ const fn query(version: i16, timestamp: i64) -> Query {
         -3 if version >= 7 => Query::Lookup(OffsetQuery::MaxTimestamp),
         -4 if version >= 8 => Query::Lookup(OffsetQuery::Earliest),
         -5 if version >= 9 => Query::Nothing,
+        -6 if version >= 11 => Query::Nothing,
         _ => Query::Unsupported,
     }
 }

@@ -1,176 +1,107 @@
 //! Produce: validates each batch, and queues its append.
 
-pub(crate) mod compression;
-mod timestamps;
+mod refusal;
+pub(crate) mod validation;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
 use kafka_protocol::ResponseError as Kafka;
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,
+    TopicProduceResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use rivven_core_types::{BatchError, BoxFuture, BrokerId, Compression, RecordBatch};
+use rivven_core_types::{BatchHeader, BoxFuture, BrokerId, PartitionId, RecordBatch, TopicId};
+use uuid::Uuid;
 
-use self::compression::{
-    CompressionError, MAX_DECOMPRESSED_BYTES, MAX_DECOMPRESSED_REQUEST_BYTES, decompress,
-};
-use self::timestamps::Timestamps;
-use super::list_offsets::partition_id;
+use self::refusal::Refusal;
+use self::validation::Validator;
 use super::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
-use crate::broker::error::{BrokerError, CurrentLeader};
-use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot};
+use crate::broker::error::BrokerError;
+use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
 use crate::broker::{Acks, Produced};
 use crate::protocol::api::Call;
 use crate::protocol::frame::{EncodeError, Frame};
 use crate::protocol::reader::{DecodeError, Reader};
-use crate::protocol::requests::ProduceRequest;
-use crate::resources::admission::Admission;
+use crate::protocol::requests::{FIRST_PRODUCE_WITH_IDS, ProduceRequest, ProduceTopic};
+use crate::resources::sequences::{Place, Sent};
 
 /// The first version that carries leader hints (KIP-951).
 const FIRST_WITH_LEADER: i16 = 10;
-/// The first version that supports zstd (KIP-110).
-const FIRST_WITH_ZSTD: i16 = 7;
-/// Position of the magic byte, in a batch and in the older message sets.
-const MAGIC_AT: usize = 16;
-/// The attribute bit for the timestamp type `LogAppendTime`.
-const LOG_APPEND_TIME: u16 = 0x08;
-/// Maximum number of bytes decompressed inline, on the threads that also serve the partitions and
-/// the other connections.
-const MAX_INLINE_DECOMPRESSED_BYTES: usize = 1024 * 1024;
-/// Decompressing this many bytes consumes one of the 128 units of tokio's cooperative scheduling
-/// budget.
-const DECOMPRESSED_BYTES_PER_BUDGET_UNIT: usize = MAX_INLINE_DECOMPRESSED_BYTES / 128;
-
-/// Why one partition's records were rejected.
-#[derive(Debug, Clone)]
-struct Refusal {
-    code: i16,
-    message: StrBytes,
-    leader: Option<CurrentLeader>,
-}
-
-impl Refusal {
-    fn new(kind: Kafka, message: &'static str) -> Self {
-        Self {
-            code: kind.code(),
-            message: StrBytes::from_static_str(message),
-            leader: None,
-        }
-    }
-
-    fn invalid_timestamp(message: String) -> Self {
-        Self {
-            code: Kafka::InvalidTimestamp.code(),
-            message: StrBytes::from_string(message),
-            leader: None,
-        }
-    }
-}
-
-impl From<BrokerError> for Refusal {
-    fn from(error: BrokerError) -> Self {
-        Self {
-            code: error.produce_code(),
-            message: StrBytes::from_string(error.to_string()),
-            leader: error.current_leader(),
-        }
-    }
-}
-
-impl From<BatchError> for Refusal {
-    fn from(error: BatchError) -> Self {
-        let kind = if matches!(error, BatchError::Crc { .. }) {
-            Kafka::CorruptMessage
-        } else if matches!(error, BatchError::Magic(_)) {
-            Kafka::UnsupportedForMessageFormat
-        } else if let BatchError::BadLength { length, max, .. } = &error
-            && usize::try_from(*length).is_ok_and(|length| length > *max)
-        {
-            Kafka::MessageTooLarge
-        } else {
-            Kafka::InvalidRecord
-        };
-        Self {
-            code: kind.code(),
-            message: StrBytes::from_string(error.to_string()),
-            leader: None,
-        }
-    }
-}
-
-impl From<CompressionError> for Refusal {
-    fn from(error: CompressionError) -> Self {
-        let kind = match error {
-            CompressionError::UnknownCodec(_) => Kafka::UnsupportedCompressionType,
-            CompressionError::Corrupt(_) => Kafka::InvalidRecord,
-            // Producers react to this code by splitting the batch (KIP-126).
-            CompressionError::TooLong(_) => Kafka::MessageTooLarge,
-        };
-        Self {
-            code: kind.code(),
-            message: StrBytes::from_string(error.to_string()),
-            leader: None,
-        }
-    }
-}
+/// Minimum timeout with `acks=0` and `acks=1`. In Kafka the timeout limits only the wait for the
+/// followers, so such a client may send 0.
+const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of invalid records that one response names.
+const MAX_RECORD_ERRORS: usize = 1_000;
 
 type AppendResult = Result<Produced, Refusal>;
 
-/// Starts a Produce request. The appends are queued before this returns, which keeps a connection's
-/// records in order.
 pub(super) async fn start(
     context: &Context,
     call: Call,
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
-    let request = ProduceRequest::decode(reader)?;
-    let timeout = bounded_timeout(request.timeout_ms);
-    let cluster = context.broker.cluster();
+    let request = ProduceRequest::decode(reader, call.version)?;
+    Ok(queue(context, call, request).await)
+}
+
+/// Starts a Produce request. The appends are queued before this returns, which keeps a connection's
+/// records in order.
+pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest) -> Pending {
     let acks = check_request(&request);
-    let mut decompress_budget = MAX_DECOMPRESSED_REQUEST_BYTES;
+    let mut timeout = bounded_timeout(request.timeout_ms);
+    if !matches!(acks, Ok(Acks::All)) {
+        timeout = timeout.max(MIN_LEADER_TIMEOUT);
+    }
+    let cluster = context.broker.cluster();
+    let mut validator = Validator::new(context, call.version);
+    let mut record_errors = MAX_RECORD_ERRORS;
     let mut queued: Vec<BoxFuture<'static, AppendResult>> = Vec::new();
-    let mut written = Vec::new();
-    let mut pauses = Vec::new();
+    let (mut written, mut pauses) = (Vec::new(), Vec::new());
     let mut shape = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
+        let found = find_topic(&cluster, call.version, &topic);
         let mut indexes = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
             indexes.push(partition.index);
+            let header = BatchHeader::parse(partition.records.as_deref().unwrap_or_default());
+            let sent = header.ok().and_then(|header| {
+                let target = (&topic.name, topic.id, partition.index);
+                context.client.sequences.sent(target, &header)
+            });
             let checked = async {
                 let acks = acks.clone()?;
-                let id = partition_id(&cluster, &topic.name, partition.index);
-                let id = id.ok_or(BrokerError::UnknownPartition)?;
-                let batch = check_batch(partition.records.unwrap_or_default(), call.version)?;
-                let timestamps =
-                    check_records(&batch, &mut decompress_budget, &context.admission).await?;
-                timestamps
-                    .check(&cluster.topic_options(&id.topic))
-                    .map_err(Refusal::invalid_timestamp)?;
-                // Retention and timestamp lookups use the header's maximum timestamp, which some
-                // clients omit.
-                Ok((id, batch.with_max_timestamp(timestamps.max()), acks))
+                let (id, may_resume) = resolve(found, call, partition.index, sent)?;
+                let options = cluster.topic_options(&id.topic);
+                let batch = validator.check(partition, &options).await?;
+                Ok::<_, Refusal>((id, batch, acks, may_resume))
             };
             queued.push(match checked.await {
-                Ok((id, batch, acks)) => {
-                    let appended = context.broker.produce(id, batch, acks, timeout);
+                Ok((id, batch, acks, may_resume)) => {
+                    let appended = append(context, (id, batch, acks, timeout), sent, may_resume);
                     written.push(id);
                     pauses.extend(context.broker.produce_backpressure(id, timeout));
-                    Box::pin(async move { appended.await.map_err(Refusal::from) })
+                    appended
                 }
-                Err(refusal) => Box::pin(async move { Err(refusal) }),
+                Err(mut refusal) => {
+                    refusal.records.truncate(record_errors);
+                    record_errors -= refusal.records.len();
+                    Box::pin(async move { Err(refusal) })
+                }
             });
         }
-        shape.push((topic.name, indexes));
+        let response = TopicProduceResponse::default().with_name(topic.name.into());
+        shape.push((response.with_topic_id(Uuid::from_bytes(topic.id)), indexes));
     }
     for pause in pauses {
         pause.await;
     }
     let silent = request.acks == 0;
     let context = context.clone();
-    Ok(Box::pin(async move {
+    Box::pin(async move {
         let late = Err(Refusal::from(BrokerError::TimedOut));
         let results = all_within(timeout, queued, late).await;
         let outcome = Outcome::of(results.iter().any(Result::is_err));
@@ -191,7 +122,74 @@ pub(super) async fn start(
         };
         let frame = respond(call, &cluster, shape, results)?;
         Ok(Reply::write(frame, outcome))
-    }))
+    })
+}
+
+pub(crate) fn find_topic<'a>(
+    cluster: &'a ClusterSnapshot,
+    version: i16,
+    topic: &ProduceTopic,
+) -> Option<&'a TopicInfo> {
+    let found = if version >= FIRST_PRODUCE_WITH_IDS {
+        cluster.topic_by_id(&TopicId::from_bytes(topic.id))
+    } else {
+        cluster.topic(&topic.name)
+    };
+    found.map(Arc::as_ref)
+}
+
+/// Returns the partition, and whether it may take the batch as the first of its producer whatever
+/// its sequence number. The rule is explained in [`crate::resources::sequences`].
+fn resolve(
+    topic: Option<&TopicInfo>,
+    call: Call,
+    index: i32,
+    sent: Option<Sent>,
+) -> Result<(PartitionId, bool), Refusal> {
+    if topic.is_none() && call.version >= FIRST_PRODUCE_WITH_IDS {
+        return Err(Refusal::new(Kafka::UnknownTopicId, "unknown topic id"));
+    }
+    let found = topic
+        .zip(u32::try_from(index).ok())
+        .and_then(|(topic, index)| {
+            let partition = topic.partitions.get(index as usize)?;
+            Some((PartitionId::new(topic.id, index), partition.leader_epoch))
+        });
+    let (id, leader_epoch) = found.ok_or(BrokerError::UnknownPartition)?;
+    let may_resume = sent.is_some_and(|sent| match sent.place {
+        Place::First => leader_epoch.get() == 0,
+        Place::FirstAgain => true,
+        Place::Later => false,
+    });
+    Ok((id, may_resume))
+}
+
+fn append(
+    context: &Context,
+    (id, batch, acks, timeout): (PartitionId, RecordBatch, Acks, Duration),
+    sent: Option<Sent>,
+    may_resume: bool,
+) -> BoxFuture<'static, AppendResult> {
+    let appended = if may_resume {
+        context.broker.produce_resuming(id, batch, acks, timeout)
+    } else {
+        context.broker.produce(id, batch, acks, timeout)
+    };
+    let client = Arc::clone(&context.client);
+    Box::pin(async move {
+        match (appended.await, sent) {
+            (Ok(produced), Some(sent)) => {
+                client.sequences.stored(sent);
+                Ok(produced)
+            }
+            // Every client retries after this code, and sends its earliest batch first.
+            (Err(BrokerError::UnknownProducerId), Some(_)) if !may_resume => Err(Refusal::new(
+                Kafka::NotLeaderOrFollower,
+                "an earlier batch of this producer may be missing; send the batches again in order",
+            )),
+            (result, _) => result.map_err(Refusal::from),
+        }
+    })
 }
 
 /// Validates the fields that apply to all partitions of a request.
@@ -213,103 +211,16 @@ fn check_request(request: &ProduceRequest) -> Result<Acks, Refusal> {
     }
 }
 
-/// Validates a partition's batch and its header, so that no invalid batch reaches a log. From
-/// version 3, a partition's records must be exactly one batch with magic 2.
-fn check_batch(mut records: Bytes, version: i16) -> Result<RecordBatch, Refusal> {
-    let invalid = |message| Refusal::new(Kafka::InvalidRecord, message);
-    if records.is_empty() {
-        return Err(invalid("no record batch"));
-    }
-    // Check the magic byte before parsing the header, because an old-format message set may be
-    // shorter than a batch header.
-    if records.get(MAGIC_AT).is_some_and(|magic| *magic != 2) {
-        return Err(Refusal::new(
-            Kafka::UnsupportedForMessageFormat,
-            "only record batches of magic 2 are supported",
-        ));
-    }
-    let batch = RecordBatch::split_from(&mut records)?;
-    if !records.is_empty() {
-        return Err(invalid("more than one record batch in a partition"));
-    }
-    let header = batch.header();
-    if header.compression() == Compression::Zstd && version < FIRST_WITH_ZSTD {
-        return Err(Refusal::new(
-            Kafka::UnsupportedCompressionType,
-            "zstd needs version 7 of produce requests",
-        ));
-    }
-    if header.is_control() {
-        return Err(invalid("clients must not write control batches"));
-    }
-    if header.is_transactional() {
-        return Err(Refusal::new(
-            Kafka::InvalidTxnState,
-            "transactions are not supported",
-        ));
-    }
-    if header.attributes & LOG_APPEND_TIME != 0 {
-        return Err(Refusal::new(
-            Kafka::InvalidTimestamp,
-            "clients must not set the timestamp type to LogAppendTime",
-        ));
-    }
-    if header.producer_id >= 0 && (header.producer_epoch < 0 || header.base_sequence < 0) {
-        return Err(invalid("an idempotent batch without epoch or sequence"));
-    }
-    Ok(batch)
-}
-
-/// Checks the records against their batch's header and returns the range of their timestamps. Decompressed
-/// bytes are charged to `decompress_budget`. Large batches are decompressed on another thread, so that other
-/// connections do not wait.
-async fn check_records(
-    batch: &RecordBatch,
-    decompress_budget: &mut usize,
-    admission: &Admission,
-) -> Result<Timestamps, Refusal> {
-    if batch.header().compression() == Compression::None {
-        return Ok(Timestamps::of(batch.records())?);
-    }
-    let max_bytes = MAX_DECOMPRESSED_BYTES.min(*decompress_budget);
-    let mut checked = check_decompressed(batch, max_bytes.min(MAX_INLINE_DECOMPRESSED_BYTES));
-    if matches!(checked, Err(CompressionError::TooLong(tried)) if tried < max_bytes) {
-        let (batch, permit) = (batch.clone(), admission.decompressor().await);
-        let task = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            check_decompressed(&batch, max_bytes)
-        });
-        checked = task.await.map_err(|_| BrokerError::Unavailable)?;
-    }
-    let plain_bytes = checked.as_ref().map_or(max_bytes, |(length, _)| *length);
-    *decompress_budget -= plain_bytes;
-    for _ in 0..=plain_bytes.min(MAX_INLINE_DECOMPRESSED_BYTES) / DECOMPRESSED_BYTES_PER_BUDGET_UNIT
-    {
-        tokio::task::coop::consume_budget().await;
-    }
-    let (_, timestamps) = checked?;
-    Ok(timestamps?)
-}
-
-/// Returns the decompressed size of the records, and their timestamps if they are valid.
-fn check_decompressed(
-    batch: &RecordBatch,
-    max_bytes: usize,
-) -> Result<(usize, Result<Timestamps, BatchError>), CompressionError> {
-    let plain = decompress(batch, max_bytes)?;
-    Ok((plain.len(), Timestamps::of(batch.records_of(&plain))))
-}
-
 fn respond(
     call: Call,
     cluster: &ClusterSnapshot,
-    shape: Vec<(StrBytes, Vec<i32>)>,
+    shape: Vec<(TopicProduceResponse, Vec<i32>)>,
     results: Vec<AppendResult>,
 ) -> Result<Frame, EncodeError> {
     let mut results = results.into_iter();
     let mut leaders: BTreeMap<BrokerId, &BrokerInfo> = BTreeMap::new();
     let mut topics = Vec::with_capacity(shape.len());
-    for (name, indexes) in shape {
+    for (topic, indexes) in shape {
         let mut partitions = Vec::with_capacity(indexes.len());
         for (index, result) in indexes.into_iter().zip(&mut results) {
             let mut response = partition_response(index, &result);
@@ -325,11 +236,7 @@ fn respond(
             }
             partitions.push(response);
         }
-        topics.push(
-            TopicProduceResponse::default()
-                .with_name(name.into())
-                .with_partition_responses(partitions),
-        );
+        topics.push(topic.with_partition_responses(partitions));
     }
     let response = ProduceResponse::default()
         .with_responses(topics)
@@ -347,6 +254,17 @@ fn partition_response(index: i32, result: &AppendResult) -> PartitionProduceResp
         Err(refusal) => response
             .with_error_code(refusal.code)
             .with_base_offset(-1)
+            .with_record_errors(
+                refusal
+                    .records
+                    .iter()
+                    .map(|index| {
+                        BatchIndexAndErrorMessage::default()
+                            .with_batch_index(*index)
+                            .with_batch_index_error_message(Some(refusal.message.clone()))
+                    })
+                    .collect(),
+            )
             .with_error_message(Some(refusal.message.clone())),
     }
 }

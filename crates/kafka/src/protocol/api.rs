@@ -59,9 +59,9 @@ macro_rules! apis {
 // Columns: key, metric label, advertised versions, first flexible version. Each range starts at the
 // lowest version that Kafka 4 advertises, and ends at the highest that the tests encode and decode.
 apis! {
-    Produce = 0, "produce", 3..=10, 9;
-    Fetch = 1, "fetch", 4..=16, 12;
-    ListOffsets = 2, "list_offsets", 1..=10, 6;
+    Produce = 0, "produce", 3..=13, 9;
+    Fetch = 1, "fetch", 4..=18, 12;
+    ListOffsets = 2, "list_offsets", 1..=11, 6;
     Metadata = 3, "metadata", 0..=13, 9;
     OffsetCommit = 8, "offset_commit", 2..=10, 8;
     OffsetFetch = 9, "offset_fetch", 1..=10, 6;
@@ -72,6 +72,7 @@ apis! {
     SyncGroup = 14, "sync_group", 0..=5, 4;
     DescribeGroups = 15, "describe_groups", 0..=6, 5;
     ListGroups = 16, "list_groups", 0..=5, 3;
+    SaslHandshake = 17, "sasl_handshake", 0..=1, NEVER;
     ApiVersions = 18, "api_versions", 0..=4, 3;
     CreateTopics = 19, "create_topics", 2..=7, 5;
     DeleteTopics = 20, "delete_topics", 1..=6, 4;
@@ -80,6 +81,7 @@ apis! {
     OffsetForLeaderEpoch = 23, "offset_for_leader_epoch", 2..=4, 4;
     DescribeConfigs = 32, "describe_configs", 1..=4, 4;
     AlterConfigs = 33, "alter_configs", 0..=2, 2;
+    SaslAuthenticate = 36, "sasl_authenticate", 0..=2, 2;
     CreatePartitions = 37, "create_partitions", 0..=3, 2;
     DeleteGroups = 42, "delete_groups", 0..=2, 2;
     ElectLeaders = 43, "elect_leaders", 0..=2, 2;
@@ -144,8 +146,7 @@ impl Call {
     pub(crate) fn open(self, rest: Bytes) -> Result<Reader, DecodeError> {
         // The client id keeps its two-byte length in header version 2, so that old brokers can read it.
         let mut reader = Reader::new(rest, false);
-        let client_id = reader.nullable_string("client id")?;
-        reader.set_client_id(client_id);
+        reader.read_client_id()?;
         reader.set_flexible(self.api.is_flexible(self.version));
         reader.skip_tags()?;
         Ok(reader)

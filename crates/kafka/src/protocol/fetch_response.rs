@@ -55,11 +55,12 @@ pub(crate) struct TopicResponse {
     pub(crate) partitions: Vec<PartitionResponse>,
 }
 
-/// A Fetch response. The session id is always 0, because the server keeps no fetch sessions.
-/// KIP-227 allows that.
+/// A Fetch response.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FetchResponse {
     pub(crate) error: i16,
+    /// The client's fetch session (KIP-227), or 0 if it has none.
+    pub(crate) session_id: i32,
     pub(crate) read_committed: bool,
     pub(crate) topics: Vec<TopicResponse>,
     /// The addresses of the leaders named in `topics` (KIP-951).
@@ -97,7 +98,7 @@ impl Writer {
         self.head.put_i32(0); // throttle time
         if self.version >= 7 {
             self.head.put_i16(response.error);
-            self.head.put_i32(0); // session id
+            self.head.put_i32(response.session_id);
         }
         self.array_length(response.topics.len())?;
         for topic in response.topics {

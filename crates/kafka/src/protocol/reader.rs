@@ -42,8 +42,6 @@ pub(crate) enum DecodeError {
         size: usize,
         unread: usize,
     },
-    #[error("{0} bytes are left over after the request")]
-    Trailing(usize),
 }
 
 type Result<T> = std::result::Result<T, DecodeError>;
@@ -73,8 +71,22 @@ impl Reader {
         MAX_ITEMS_PER_REQUEST - self.items_left
     }
 
-    pub(crate) fn set_client_id(&mut self, client_id: Option<StrBytes>) {
-        self.client_id = client_id;
+    /// Reads the header's client id. As in Kafka, bytes that are not UTF-8 become U+FFFD.
+    pub(crate) fn read_client_id(&mut self) -> Result<()> {
+        let what = "client id";
+        let Some(length) = self.length(what, false)? else {
+            return Ok(());
+        };
+        let bytes = self.take(what, length)?;
+        self.client_id = Some(StrBytes::from_utf8(bytes.clone()).unwrap_or_else(|_| {
+            let mut text = String::from_utf8_lossy(&bytes).into_owned();
+            // The replacements are longer, and the id must still fit into a response.
+            while i16::try_from(text.len()).is_err() {
+                text.pop();
+            }
+            StrBytes::from_string(text)
+        }));
+        Ok(())
     }
 
     /// The client id of the request's header.
@@ -269,11 +281,11 @@ impl Reader {
         Ok(())
     }
 
-    /// Rejects trailing bytes, which show that the request was misread.
+    /// Ends a request. Trailing bytes are ignored, as in Kafka.
     pub(crate) fn finish(&self) -> Result<()> {
-        if self.bytes.is_empty() {
-            return Ok(());
+        if !self.bytes.is_empty() {
+            tracing::trace!(bytes = self.bytes.len(), "ignored the rest of a request");
         }
-        Err(DecodeError::Trailing(self.bytes.len()))
+        Ok(())
     }
 }

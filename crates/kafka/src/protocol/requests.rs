@@ -15,6 +15,7 @@ mod metadata;
 mod offset_for_leader_epoch;
 mod produce;
 mod reassignments;
+mod sasl;
 
 pub(crate) use api_versions::ApiVersionsRequest;
 pub(crate) use configs::{
@@ -26,7 +27,7 @@ pub(crate) use create_topics::{CreateTopicsRequest, TopicRequest};
 pub(crate) use delete_records::DeleteRecordsRequest;
 pub(crate) use delete_topics::{DeleteTopic, DeleteTopicsRequest};
 pub(crate) use elect_leaders::ElectLeadersRequest;
-pub(crate) use fetch::{FetchRequest, FetchTopicRequest};
+pub(crate) use fetch::{FetchPartitionRequest, FetchRequest, FetchTopicRequest};
 pub(crate) use groups::{
     CommitPartition, ConsumerHeartbeatRequest, FindCoordinatorRequest, GroupIdsRequest,
     HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest, NamedPartitions,
@@ -36,10 +37,11 @@ pub(crate) use init_producer_id::InitProducerIdRequest;
 pub(crate) use list_offsets::{ListOffsetsPartitionRequest, ListOffsetsRequest};
 pub(crate) use metadata::{MetadataRequest, MetadataTopicRequest};
 pub(crate) use offset_for_leader_epoch::{EpochPartition, OffsetForLeaderEpochRequest};
-pub(crate) use produce::ProduceRequest;
+pub(crate) use produce::{FIRST_PRODUCE_WITH_IDS, ProducePartition, ProduceRequest, ProduceTopic};
 pub(crate) use reassignments::{
     AlterPartitionReassignmentsRequest, ListPartitionReassignmentsRequest,
 };
+pub(crate) use sasl::SaslRequest;
 
 /// Maximum number of topics in one request.
 pub(crate) const MAX_TOPICS: usize = 10_000;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::config::KafkaConfig;
 use crate::metrics::OpenConnection;
+use crate::resources::fetch_sessions::FetchSessions;
 use crate::resources::memory::MemoryPool;
 
 /// Why a connection was rejected.
@@ -43,10 +44,14 @@ pub(crate) struct Admission {
     open: Mutex<Open>,
     /// Limits concurrent decompressions of large batches to one per CPU.
     decompressors: Arc<Semaphore>,
+    processors: usize,
     /// Allows one large response to be built at a time.
     builder: Arc<Semaphore>,
     pub(crate) requests: Arc<MemoryPool>,
     pub(crate) responses: Arc<MemoryPool>,
+    pub(crate) fetch_sessions: FetchSessions,
+    /// Limits the warnings about batches that exceed the request budget.
+    pub(crate) too_small: LogGate,
 }
 
 #[derive(Debug, Default)]
@@ -58,15 +63,16 @@ struct Open {
 impl Admission {
     pub(crate) fn new(config: &KafkaConfig) -> Self {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let requests = config.request_memory_bytes;
+        let responses = MemoryPool::new(requests.saturating_mul(RESPONSE_MEMORY_FACTOR));
         Self {
             decompressors: Arc::new(Semaphore::new(processors)),
             builder: Arc::new(Semaphore::new(1)),
-            requests: MemoryPool::new(config.request_memory_bytes),
-            responses: MemoryPool::new(
-                config
-                    .request_memory_bytes
-                    .saturating_mul(RESPONSE_MEMORY_FACTOR),
-            ),
+            requests: MemoryPool::new(requests),
+            fetch_sessions: FetchSessions::new(&responses),
+            responses,
+            too_small: LogGate::default(),
+            processors,
             max: config.max_connections,
             max_per_source: config.max_connections_per_source,
             open: Mutex::default(),
@@ -84,9 +90,11 @@ impl Admission {
     }
 
     /// Waits for a permit to decompress a large batch, which occupies a thread and memory for the
-    /// output.
-    pub(crate) async fn decompressor(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.decompressors).acquire_owned().await.ok()
+    /// output. A batch whose output may be `shares` times the usual limit takes that many permits.
+    pub(crate) async fn decompressor(&self, shares: usize) -> Option<OwnedSemaphorePermit> {
+        let permits = u32::try_from(shares.clamp(1, self.processors)).unwrap_or(1);
+        let decompressors = Arc::clone(&self.decompressors);
+        decompressors.acquire_many_owned(permits).await.ok()
     }
 
     /// Waits for the permit to build a large response, and for memory to hold it.

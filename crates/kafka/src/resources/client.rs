@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::resources::admission::Admission;
 use crate::resources::memory::Account;
+use crate::resources::sequences::Sequences;
 
 /// A connection younger than this is not closed to redirect its client. This limits the
 /// reconnection rate when no other broker is reachable either.
@@ -22,6 +23,7 @@ pub(crate) struct Client {
     pub(crate) peer: Option<IpAddr>,
     pub(crate) requests: Arc<Account>,
     pub(crate) responses: Arc<Account>,
+    pub(crate) sequences: Sequences,
     opened: Instant,
     redirect: Notify,
     /// Whether the client's last fetch returned only a few bytes.
@@ -34,6 +36,7 @@ impl Client {
             peer,
             requests: Account::new(&admission.requests),
             responses: Account::new(&admission.responses),
+            sequences: Sequences::default(),
             opened: Instant::now(),
             redirect: Notify::new(),
             is_caught_up: AtomicBool::new(false),

@@ -26,6 +26,9 @@ const MIN_EVICTED_BYTES: usize = 64 * 1024;
 /// How often a stalled connection checks whether others need its memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Estimated memory of one decoded array item, charged in addition to the bytes of its request.
+pub(crate) const ITEM_BYTES: usize = 128;
+
 /// A byte budget. Callers wait until it is not exhausted and then take what they need. Usage can
 /// therefore exceed the capacity by one allocation per concurrent caller.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
@@ -25,7 +25,7 @@ use crate::protocol::frame::{EncodeError, Frame};
 use crate::protocol::reader::DecodeError;
 use crate::resources::admission::{Admission, LogGate};
 use crate::resources::client::Client;
-use crate::resources::memory::{Grant, Progress};
+use crate::resources::memory::{Grant, ITEM_BYTES, Progress};
 use crate::server::frame_reader::{FrameReader, ReadError, RequestFrame};
 
 /// Small responses are buffered up to this many bytes, and written together, as long as the next
@@ -34,8 +34,6 @@ const MAX_BUFFERED_BYTES: usize = 16 * 1024;
 /// A request takes one extra in-flight permit per this many bytes, so that one connection cannot
 /// exhaust the shared memory budget by pipelining large requests.
 const BYTES_PER_PERMIT: usize = 128 * 1024;
-/// Estimated memory of one decoded array item, charged in addition to the bytes of its request.
-const ITEM_BYTES: usize = 128;
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +77,7 @@ impl Close {
             Self::Read(ReadError::Memory) => Some("memory"),
             Self::Read(ReadError::Evicted) | Self::Evicted => Some("evicted"),
             Self::Isolated => Some("isolated"),
-            Self::Malformed { .. } => Some("malformed"),
+            Self::Read(ReadError::Malformed(_)) | Self::Malformed { .. } => Some("malformed"),
             Self::Unsupported { .. } => Some("unsupported_version"),
             Self::SlowReader(_) => Some("slow_reader"),
             Self::Encode { .. } => Some("encode"),
@@ -179,7 +177,8 @@ async fn read(
         input,
         Arc::clone(config),
         Arc::clone(&context.client.requests),
-    );
+    )
+    .with_broker(Arc::clone(&context.broker));
     let mut stopped = pin!(stopped(&mut stop));
     let mut redirected = pin!(context.client.redirected());
     loop {
@@ -190,7 +189,7 @@ async fn read(
             let mut permit = permit.map_err(|_| Close::Shutdown)?;
             let busy = || permits.available_permits() + 1 < config.max_in_flight;
             let frame = frames.next(busy).await?;
-            let more = (frame.bytes.len() / BYTES_PER_PERMIT).min(config.max_in_flight - 1);
+            let more = (frame.memory.bytes() / BYTES_PER_PERMIT).min(config.max_in_flight - 1);
             if let Ok(more @ 1..) = u32::try_from(more) {
                 let more = Arc::clone(&permits).acquire_many_owned(more).await;
                 permit.merge(more.map_err(|_| Close::Shutdown)?);
@@ -222,7 +221,28 @@ async fn start(
     permit: OwnedSemaphorePermit,
 ) -> Result<Started, Close> {
     let at = Instant::now();
-    let (mut rest, mut memory) = (frame.bytes, frame.memory);
+    let mut memory = frame.memory;
+    let (api, reply) = match frame.large {
+        Some((call, request)) => (
+            call.api,
+            handlers::produce::queue(context, call, request).await,
+        ),
+        None => decode_and_start(context, frame.bytes, &mut memory).await?,
+    };
+    Ok(Started {
+        api,
+        at,
+        reply,
+        _memory: memory,
+        _permit: permit,
+    })
+}
+
+async fn decode_and_start(
+    context: &Context,
+    mut rest: Bytes,
+    memory: &mut Grant,
+) -> Result<(ApiKey, Pending), Close> {
     let header = FixedHeader::split_from(&mut rest).map_err(|error| Close::Malformed {
         api: "unknown",
         error,
@@ -253,13 +273,7 @@ async fn start(
     } else {
         return Err(Close::Unsupported { key, version });
     };
-    Ok(Started {
-        api,
-        at,
-        reply,
-        _memory: memory,
-        _permit: permit,
-    })
+    Ok((api, reply))
 }
 
 /// Awaits and writes the responses in order, until the queue closes or a write fails. Small

@@ -1,5 +1,7 @@
 //! Reads request frames from a socket.
 
+pub(crate) mod large_produce;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +10,12 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::broker::Broker;
 use crate::config::KafkaConfig;
 use crate::metrics::ByteCounter;
-use crate::protocol::api::FIXED_HEADER_BYTES;
+use crate::protocol::api::{Call, FIXED_HEADER_BYTES};
+use crate::protocol::reader::DecodeError;
+use crate::protocol::requests::ProduceRequest;
 use crate::resources::memory::{Account, Grant, Progress};
 
 /// Size of a frame's length prefix.
@@ -30,6 +35,8 @@ pub(crate) enum ReadError {
     Slow(Duration),
     #[error("a frame of {length} bytes; allowed are {FIXED_HEADER_BYTES}..={max}")]
     Length { length: i32, max: usize },
+    #[error("malformed produce request: {0}")]
+    Malformed(#[from] DecodeError),
     #[error("the memory for requests is used up")]
     Memory,
     #[error("the client stalls within a frame while other clients wait for memory")]
@@ -42,16 +49,19 @@ pub(crate) enum ReadError {
 #[derive(Debug)]
 pub(crate) struct RequestFrame {
     pub(crate) bytes: Bytes,
+    /// A Produce request above the frame limit, which is decoded as it arrives. `bytes` is then empty.
+    pub(crate) large: Option<(Call, ProduceRequest)>,
     pub(crate) memory: Grant,
 }
 
 /// Splits a byte stream into frames.
-#[derive(Debug)]
 pub(crate) struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
     config: Arc<KafkaConfig>,
     memory: Arc<Account>,
+    /// Supplies the topics' limits for a Produce request above the frame limit.
+    broker: Option<Arc<dyn Broker>>,
     waits_for_memory: bool,
     /// Length of the previous frame. The client really sent that many bytes, so the buffer may grow
     /// by as much in one step.
@@ -66,10 +76,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             buffer: BytesMut::new(),
             config,
             memory,
+            broker: None,
             waits_for_memory: false,
             last_frame: 0,
             counter: ByteCounter::new("in"),
         }
+    }
+
+    /// Accepts Produce requests above the frame limit, for the topics of `broker`.
+    pub(crate) fn with_broker(mut self, broker: Arc<dyn Broker>) -> Self {
+        self.broker = Some(broker);
+        self
     }
 
     /// Reads the next frame. `busy` reports whether requests are in flight, in which case the
@@ -114,54 +131,83 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             .buffer
             .first_chunk()
             .map_or(0, |b| i32::from_be_bytes(*b));
-        let size = usize::try_from(length)
-            .ok()
-            .filter(|size| (FIXED_HEADER_BYTES..=max).contains(size))
-            .ok_or(ReadError::Length { length, max })?;
+        let refused = ReadError::Length { length, max };
+        let size = usize::try_from(length).unwrap_or(0);
         self.buffer.advance(LENGTH_BYTES);
+        if size > max {
+            return large_produce::read(self, size).await?.ok_or(refused);
+        }
+        if size < FIXED_HEADER_BYTES {
+            return Err(refused);
+        }
         let mut memory = self.memory.charge(size.min(CHUNK_BYTES));
         if self.buffer.len() < size {
-            self.receive(size, &mut memory).await?;
+            self.receive(size, (&mut memory, 0), &mut Progress::new())
+                .await?;
         }
         memory.add(size - memory.bytes());
-        let bytes = self.buffer.split_to(size).freeze();
-        if size > CHUNK_BYTES {
-            // Copy the bytes that follow the frame. They share the frame's allocation, and would
-            // keep it alive on an idle connection.
-            self.buffer = BytesMut::from(self.buffer.as_ref());
-        }
+        let bytes = self.split_off(size);
         self.last_frame = size;
         self.counter.add(LENGTH_BYTES + size);
-        Ok(RequestFrame { bytes, memory })
+        Ok(RequestFrame {
+            bytes,
+            large: None,
+            memory,
+        })
+    }
+
+    fn split_off(&mut self, size: usize) -> Bytes {
+        let bytes = self.buffer.split_to(size).freeze();
+        if size > CHUNK_BYTES {
+            // Copy the bytes that follow. They share the allocation, and would keep it alive on an
+            // idle connection.
+            self.buffer = BytesMut::from(self.buffer.as_ref());
+        }
+        bytes
     }
 
     /// Reads until the buffer holds `size` bytes. The buffer and its reservation `memory` grow in
     /// steps no larger than what has arrived of this frame or the previous one. A forged length
     /// prefix therefore costs no memory, while a stream of large frames is not copied between
-    /// buffers.
-    async fn receive(&mut self, size: usize, memory: &mut Grant) -> Result<(), ReadError> {
-        let account = Arc::clone(&self.memory);
-        let mut progress = Progress::new();
+    /// buffers. `held` is the part of `memory` that is reserved for other bytes.
+    async fn receive(
+        &mut self,
+        size: usize,
+        (memory, held): (&mut Grant, usize),
+        progress: &mut Progress,
+    ) -> Result<(), ReadError> {
         while self.buffer.len() < size {
             let received = self.buffer.len();
             let step = received.max(self.last_frame).max(CHUNK_BYTES);
             let target = size.min(received + step);
-            if target > memory.bytes() {
-                self.waits_for_memory = true;
-                let asked = Instant::now();
-                memory.grow(target - memory.bytes()).await;
-                progress.pause(asked.elapsed());
-                self.waits_for_memory = false;
+            if held + target > memory.bytes() {
+                let missing = held + target - memory.bytes();
+                self.reserve(missing, memory, progress).await;
             }
-            while self.buffer.len() < target {
-                let missing = target - self.buffer.len();
-                let read = tokio::select! {
-                    biased;
-                    read = self.read_some(missing) => read?,
-                    () = progress.evicted(|| account.blocks_others()) => return Err(ReadError::Evicted),
-                };
-                progress.advance(read);
-            }
+            self.fill(target, progress).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until `memory` can grow by `bytes`.
+    async fn reserve(&mut self, bytes: usize, memory: &mut Grant, progress: &mut Progress) {
+        self.waits_for_memory = true;
+        let asked = Instant::now();
+        memory.grow(bytes).await;
+        progress.pause(asked.elapsed());
+        self.waits_for_memory = false;
+    }
+
+    /// Reads until the buffer holds `target` bytes, for which memory has been reserved.
+    async fn fill(&mut self, target: usize, progress: &mut Progress) -> Result<(), ReadError> {
+        while self.buffer.len() < target {
+            let (missing, account) = (target - self.buffer.len(), Arc::clone(&self.memory));
+            let read = tokio::select! {
+                biased;
+                read = self.read_some(missing) => read?,
+                () = progress.evicted(|| account.blocks_others()) => return Err(ReadError::Evicted),
+            };
+            progress.advance(read);
         }
         Ok(())
     }

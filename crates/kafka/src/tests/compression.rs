@@ -3,12 +3,13 @@
 use std::io::Write as _;
 
 use bytes::Bytes;
+use rivven_coordinator::codecs::{CompressionError, decompress};
 use rivven_core_types::{BatchBuilder, RecordBatch};
 
 use super::fake::{FakeBroker, TOPIC, call};
 use super::handlers::{fetch, produce_to, with_crc};
-use crate::handlers::produce::compression::{
-    CompressionError, MAX_DECOMPRESSED_BYTES, MAX_DECOMPRESSED_REQUEST_BYTES, decompress,
+use crate::handlers::produce::validation::{
+    MAX_DECOMPRESSED_BYTES, MAX_DECOMPRESSED_REQUEST_BYTES,
 };
 use crate::protocol::api::ApiKey;
 
@@ -68,8 +69,10 @@ fn with_payload(batch: &RecordBatch, codec: u16, payload: &[u8]) -> Bytes {
 
 fn plain_of(codec: u16, payload: &[u8]) -> Result<Vec<u8>, CompressionError> {
     let bytes = with_payload(&many(), codec, payload);
+    let batch = RecordBatch::split_from(&mut { bytes }).unwrap();
     decompress(
-        &RecordBatch::split_from(&mut { bytes }).unwrap(),
+        batch.header().compression(),
+        payload,
         MAX_DECOMPRESSED_BYTES,
     )
 }

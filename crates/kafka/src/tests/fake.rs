@@ -503,7 +503,10 @@ pub(crate) fn encode<M: Request>(version: i16, correlation: i32, message: &M) ->
         .with_client_id(Some(StrBytes::from_static_str("test")))
         .encode(&mut bytes, M::header_version(version))
         .unwrap();
-    message.encode(&mut bytes, version).unwrap();
+    // The versions that `kafka-protocol` lacks are encoded like its newest.
+    message
+        .encode(&mut bytes, version.min(M::VERSIONS.max))
+        .unwrap();
     bytes.freeze()
 }
 
@@ -512,7 +515,7 @@ pub(crate) fn decode<M: Request>(version: i16, correlation: i32, mut frame: Byte
     let header = M::Response::header_version(version);
     let header = ResponseHeader::decode(&mut frame, header).unwrap();
     assert_eq!(header.correlation_id, correlation);
-    let response = M::Response::decode(&mut frame, version).unwrap();
+    let response = M::Response::decode(&mut frame, version.min(M::VERSIONS.max)).unwrap();
     assert!(frame.is_empty(), "{} bytes left over", frame.len());
     response
 }
@@ -541,11 +544,13 @@ pub(crate) fn open(frame: &Bytes) -> (Call, Bytes) {
 
 /// The handler's reply to a client's request.
 pub(crate) async fn reply<M: Request>(broker: &Arc<FakeBroker>, version: i16, m: &M) -> Reply {
+    reply_in(&context(broker), version, m).await
+}
+
+async fn reply_in<M: Request>(context: &Context, version: i16, m: &M) -> Reply {
     let (call, rest) = open(&encode(version, 42, m));
     let mut reader = call.open(rest).unwrap();
-    let pending = handlers::start(&context(broker), call, &mut reader)
-        .await
-        .unwrap();
+    let pending = handlers::start(context, call, &mut reader).await.unwrap();
     pending.await.unwrap()
 }
 
@@ -555,7 +560,16 @@ pub(crate) async fn call<M: Request>(
     version: i16,
     message: &M,
 ) -> M::Response {
-    let mut frame = reply(broker, version, message).await.frame.unwrap();
+    call_in(&context(broker), version, message).await
+}
+
+/// Like [`call`], on a connection that has a history.
+pub(crate) async fn call_in<M: Request>(
+    context: &Context,
+    version: i16,
+    message: &M,
+) -> M::Response {
+    let mut frame = reply_in(context, version, message).await.frame.unwrap();
     let announced = usize::try_from(frame.get_i32()).unwrap();
     let bytes = frame.copy_to_bytes(frame.remaining());
     assert_eq!(announced, bytes.len());

@@ -53,6 +53,11 @@ fn generated(call: Call, ours: &FetchResponse) -> Bytes {
     };
     let mut response = kp::FetchResponse::default()
         .with_error_code(ours.error)
+        .with_session_id(if call.version >= 7 {
+            ours.session_id
+        } else {
+            0
+        })
         .with_responses(ours.topics.iter().map(topic).collect());
     if call.version >= 16 {
         response.node_endpoints = ours.endpoints.iter().map(endpoint).collect();
@@ -105,6 +110,7 @@ prop_compose! {
 prop_compose! {
     fn responses()(
         error in any::<i16>(),
+        session_id in any::<i32>(),
         read_committed in any::<bool>(),
         topics in prop::collection::vec(
             ("[a-z]{0,200}", any::<[u8; 16]>(), prop::collection::vec(partitions(), 0..4)), 0..4),
@@ -115,6 +121,7 @@ prop_compose! {
         });
         FetchResponse {
             error,
+            session_id,
             read_committed,
             topics: topics.collect(),
             endpoints: endpoints.into_iter().map(broker_info).collect(),

@@ -38,6 +38,11 @@ pub(super) fn produce_to(name: &str, index: i32, records: Bytes, acks: i16) -> k
         .with_records(Some(records));
     let topic = kp::produce_request::TopicProduceData::default()
         .with_name(text(name).into())
+        .with_topic_id(Uuid::from_bytes(if name == TOPIC {
+            TOPIC_ID
+        } else {
+            [9; 16]
+        }))
         .with_partition_data(vec![partition]);
     kp::ProduceRequest::default()
         .with_acks(acks)
@@ -88,7 +93,11 @@ async fn produce_answers_success_at_every_version() {
         let broker = FakeBroker::new();
         for (offset, acks) in [(0, -1), (1, 1)] {
             let response = call(&broker, version, &produce("v", acks)).await;
-            assert_eq!(response.responses[0].name.as_str(), TOPIC);
+            if version >= 13 {
+                assert_eq!(response.responses[0].topic_id.as_bytes(), &TOPIC_ID);
+            } else {
+                assert_eq!(response.responses[0].name.as_str(), TOPIC);
+            }
             let partition = &response.responses[0].partition_responses[0];
             assert_eq!((partition.error_code, partition.base_offset), (0, offset));
             assert_eq!(
@@ -230,7 +239,11 @@ async fn produce_refuses_unknown_partitions_acks_and_transactions_for_each_parti
             response.responses[0].partition_responses[0].error_code
         };
         let records = batch("v").bytes().clone();
-        assert_eq!(code(produce_to("nope", 0, records.clone(), -1)).await, 3);
+        let unknown = if version >= 13 { 100 } else { 3 };
+        assert_eq!(
+            code(produce_to("nope", 0, records.clone(), -1)).await,
+            unknown
+        );
         assert_eq!(code(produce_to(TOPIC, 2, records.clone(), -1)).await, 3);
         assert_eq!(code(produce_to(TOPIC, -1, records, -1)).await, 3);
         assert_eq!(code(produce("v", 2)).await, 21);
@@ -365,18 +378,6 @@ async fn fetch_refuses_unknown_topics_by_name_with_3_and_by_id_with_100_without_
     }
 }
 
-#[tokio::test]
-async fn fetch_sessions_are_declined_so_that_the_client_sends_full_requests() {
-    for version in 7..=*ApiKey::Fetch.versions().end() {
-        let broker = FakeBroker::new();
-        for (epoch, code) in [(-1, 0), (0, 0), (1, 70)] {
-            let request = fetch(version, 0, 0).with_session_epoch(epoch);
-            let response = call(&broker, version, &request).await;
-            assert_eq!((response.error_code, response.session_id), (code, 0));
-        }
-    }
-}
-
 fn list(timestamp: i64) -> kp::ListOffsetsRequest {
     let partition = |index| {
         kp::list_offsets_request::ListOffsetsPartition::default()
@@ -403,7 +404,8 @@ async fn list_offsets_answers_every_query_at_every_version() {
             (-5, 9, (-1, -1)),
             (20, 1, (1, 20)),
             (5_000, 1, (-1, -1)),
-            (-6, i16::MAX, (-1, -1)),
+            (-6, 11, (-1, -1)),
+            (-7, i16::MAX, (-1, -1)),
         ] {
             let response = call(&broker, version, &list(timestamp)).await;
             let [known, unknown] = response.topics[0].partitions.as_slice() else {
@@ -423,6 +425,33 @@ async fn list_offsets_answers_every_query_at_every_version() {
             }
             assert_eq!(unknown.error_code, 3);
         }
+    }
+}
+
+#[tokio::test]
+async fn list_offsets_refuses_a_partition_that_is_named_twice() {
+    let mut request = list(-1);
+    request.topics.push(list(-2).topics.remove(0));
+    request.topics[1].partitions[1].partition_index = 1;
+    let response = call(&FakeBroker::new(), 7, &request).await;
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    assert_eq!(
+        Vec::from_iter(partitions.map(|p| p.error_code)),
+        [42, 3, 42, 0]
+    );
+}
+
+#[tokio::test]
+async fn sasl_is_refused_as_on_a_plaintext_listener() {
+    let broker = FakeBroker::new();
+    for version in ApiKey::SaslHandshake.versions() {
+        let request = kp::SaslHandshakeRequest::default().with_mechanism(text("PLAIN"));
+        let response = call(&broker, version, &request).await;
+        assert_eq!((response.error_code, response.mechanisms), (34, vec![]));
+    }
+    for version in ApiKey::SaslAuthenticate.versions() {
+        let response = call(&broker, version, &kp::SaslAuthenticateRequest::default()).await;
+        assert_eq!(response.error_code, 34);
     }
 }
 
@@ -510,6 +539,6 @@ async fn init_producer_id_fails_with_loading_and_refuses_transactions_for_good()
             assert_eq!((response.error_code, response.producer_id.0), (14, -1));
         }
         let request = request.with_transactional_id(Some(text("tx").into()));
-        assert_eq!(call(&broker, version, &request).await.error_code, 53);
+        assert_eq!(call(&broker, version, &request).await.error_code, 35);
     }
 }

@@ -134,7 +134,7 @@ fn a_known_tag_must_be_read_to_its_end() {
 }
 
 #[test]
-fn trailing_bytes_and_every_truncation_are_refused() {
+fn every_truncation_is_refused_and_trailing_bytes_are_ignored() {
     let cut_everywhere = |api: ApiKey, version: i16, frame: Bytes| {
         let rest = frame.slice(8..);
         assert_eq!(decode(api, version, rest.clone()), Ok(()));
@@ -146,8 +146,7 @@ fn trailing_bytes_and_every_truncation_are_refused() {
         }
         let mut longer = BytesMut::from(rest.as_ref());
         longer.put_u8(0);
-        let refused = decode(api, version, longer.freeze());
-        assert_eq!(refused, Err(DecodeError::Trailing(1)));
+        assert_eq!(decode(api, version, longer.freeze()), Ok(()));
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
@@ -160,6 +159,18 @@ fn trailing_bytes_and_every_truncation_are_refused() {
     for version in ApiKey::Fetch.versions() {
         let frame = super::fake::encode(version, 1, &fetch(version, 0, 0));
         cut_everywhere(ApiKey::Fetch, version, frame);
+    }
+}
+
+#[test]
+fn a_client_id_need_not_be_utf8() {
+    for (length, expected) in [(2_i16, 6), (i16::MAX, 32_766)] {
+        let mut header = length.to_be_bytes().to_vec();
+        header.resize(2 + usize::from(length.unsigned_abs()), 0xff);
+        let mut reader = Reader::new(header.into(), false);
+        reader.read_client_id().unwrap();
+        let id = reader.client_id().unwrap();
+        assert!(id.len() == expected && id.chars().all(|c| c == char::REPLACEMENT_CHARACTER));
     }
 }
 

@@ -103,6 +103,7 @@ fn produce_slices_the_records_out_of_the_frame_without_a_copy() {
         };
         let topic = kp::produce_request::TopicProduceData::default()
             .with_name(text("t").into())
+            .with_topic_id(Uuid::from_bytes([1; 16]))
             .with_partition_data(vec![partition(3, Some(b"records")), partition(-1, None)]);
         let sent = kp::ProduceRequest::default()
             .with_transactional_id(Some(text("tx").into()))
@@ -111,10 +112,15 @@ fn produce_slices_the_records_out_of_the_frame_without_a_copy() {
             .with_topic_data(vec![topic]);
         let frame = encode(version, 1, &sent);
         let (call, rest) = open(&frame);
-        let got = ProduceRequest::decode(&mut call.open(rest).unwrap()).unwrap();
+        let got = ProduceRequest::decode(&mut call.open(rest).unwrap(), version).unwrap();
         assert_eq!(got.transactional_id.as_deref(), Some("tx"));
         assert_eq!((got.acks, got.timeout_ms), (-1, 1234));
-        assert_eq!(got.topics[0].name.as_str(), "t");
+        let named = if version >= 13 {
+            ("", [1; 16])
+        } else {
+            ("t", [0; 16])
+        };
+        assert_eq!((got.topics[0].name.as_str(), got.topics[0].id), named);
         let [first, second] = got.topics[0].partitions.as_slice() else {
             panic!("{got:?}");
         };

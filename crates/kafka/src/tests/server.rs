@@ -240,9 +240,9 @@ async fn bad_requests_close_their_connection_and_no_other() {
     let unknown_api = [0, 99, 0, 0, 0, 0, 0, 1, 0xff, 0xff].to_vec();
     let unknown_version = [0, 0, 0, 2, 0, 0, 0, 1, 0xff, 0xff].to_vec();
     let huge_array = [0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff].to_vec();
-    let mut trailing = encode(12, 1, &fetch(12, 0, 0)).to_vec();
-    trailing.push(0);
-    for frame in [unknown_api, unknown_version, huge_array, trailing] {
+    let mut truncated = encode(12, 1, &fetch(12, 0, 0)).to_vec();
+    truncated.pop();
+    for frame in [unknown_api, unknown_version, huge_array, truncated] {
         let mut client = Client::connect(&server).await;
         // Earlier requests still get their responses.
         client.send(9, 1, &produce("before", 1)).await;
@@ -252,7 +252,9 @@ async fn bad_requests_close_their_connection_and_no_other() {
     }
     for length in [i32::MAX, -1, 3, 100_000_000] {
         let mut client = Client::connect(&server).await;
-        client.0.write_all(&length.to_be_bytes()).await.unwrap();
+        // Only a Produce request may exceed the frame limit, and this is Metadata.
+        let start = [length.to_be_bytes(), [0, 3, 0, 1]].concat();
+        client.0.write_all(&start).await.unwrap();
         assert!(client.is_closed().await, "{length}");
     }
     good.send(9, 1, &produce("after", 1)).await;

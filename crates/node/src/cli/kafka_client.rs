@@ -24,8 +24,9 @@ const LOAD_DEADLINE: Duration = Duration::from_secs(15);
 const SILENCE_REMEMBERED: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Maximum size of a response, in bytes.
-const MAX_RESPONSE_BYTES: usize = 64 << 20;
+/// Maximum size of a response, in bytes. From a compacted topic, a fetch may return two batches of
+/// the largest size.
+const MAX_RESPONSE_BYTES: usize = 144 << 20;
 const METADATA_VERSION: i16 = 12;
 const FIND_COORDINATOR_VERSION: i16 = 3;
 

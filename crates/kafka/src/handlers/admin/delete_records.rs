@@ -36,7 +36,12 @@ pub(in crate::handlers) fn start(
                         .map_err(|_| BrokerError::OffsetOutOfRange),
                 };
                 let id = partition_id(&cluster, &topic.name, *index);
+                let cleanup = id.map(|id| cluster.topic_options(&id.topic).cleanup);
                 deletions.push(match (id, before) {
+                    // As in Kafka, a topic that is only compacted keeps the last value of each key.
+                    _ if cleanup.is_some_and(|policy| policy.compact && !policy.delete) => {
+                        Box::pin(async { Err(BrokerError::PolicyViolation) })
+                    }
                     (Some(id), Ok(before)) => context.broker.delete_records(id, before, timeout),
                     (None, _) => Box::pin(async { Err(BrokerError::UnknownPartition) }),
                     (_, Err(error)) => Box::pin(async move { Err(error) }),

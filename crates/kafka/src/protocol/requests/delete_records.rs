@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::{MAX_NAMED, MAX_PARTITIONS};
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One topic's partitions, each with the first offset to keep. `-1` means the high watermark.
@@ -19,7 +19,7 @@ pub(crate) struct DeleteRecordsRequest {
 
 impl DeleteRecordsRequest {
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.array("topics", MAX_NAMED, 2, |reader| {
             let name = reader.string("topic name")?;
             let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
                 let partition = (reader.i32("partition")?, reader.i64("offset")?);

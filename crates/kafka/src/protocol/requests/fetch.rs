@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::{MAX_NAMED, MAX_PARTITIONS};
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One requested partition.
@@ -62,9 +62,9 @@ impl FetchRequest {
         } else {
             (0, -1)
         };
-        let topics = reader.array("topics", MAX_TOPICS, 3, |reader| topic(reader, version))?;
+        let topics = reader.array("topics", MAX_NAMED, 3, |reader| topic(reader, version))?;
         let forgotten = if version >= 7 {
-            reader.array("forgotten topics", MAX_TOPICS, 3, |reader| {
+            reader.array("forgotten topics", MAX_NAMED, 3, |reader| {
                 forgotten_topic(reader, version)
             })?
         } else {

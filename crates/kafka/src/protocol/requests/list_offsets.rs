@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::{MAX_NAMED, MAX_PARTITIONS};
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One requested partition.
@@ -36,7 +36,7 @@ impl ListOffsetsRequest {
         } else {
             0
         };
-        let topics = reader.array("topics", MAX_TOPICS, 3, |reader| {
+        let topics = reader.array("topics", MAX_NAMED, 3, |reader| {
             let name = reader.string("topic name")?;
             let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
                 let partition = ListOffsetsPartitionRequest {

@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::{MAX_NAMED, MAX_PARTITIONS};
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One requested partition.
@@ -25,7 +25,7 @@ impl OffsetForLeaderEpochRequest {
             // Rivven followers do not use this API, so the caller is always a client.
             let _replica_id = reader.i32("replica id")?;
         }
-        let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.array("topics", MAX_NAMED, 2, |reader| {
             let name = reader.string("topic name")?;
             let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
                 let partition = EpochPartition {

@@ -1,20 +1,26 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::{MAX_NAMED, MAX_PARTITIONS};
 use crate::protocol::reader::{DecodeError, Reader};
+
+/// The first version that names topics by id (KIP-516).
+pub(crate) const FIRST_PRODUCE_WITH_IDS: i16 = 13;
 
 /// One partition's records, as an unvalidated slice of the frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ProducePartition {
     pub(crate) index: i32,
     pub(crate) records: Option<Bytes>,
+    /// The size of the records, if the server discarded all but their header as they arrived.
+    pub(crate) discarded: Option<usize>,
 }
 
-/// One topic's partitions.
+/// One topic's partitions: by name up to version 12, by id from 13.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ProduceTopic {
     pub(crate) name: StrBytes,
+    pub(crate) id: [u8; 16],
     pub(crate) partitions: Vec<ProducePartition>,
 }
 
@@ -28,20 +34,32 @@ pub(crate) struct ProduceRequest {
 }
 
 impl ProduceRequest {
-    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let transactional_id = reader.nullable_string("transactional id")?;
         let acks = reader.i16("acks")?;
         let timeout_ms = reader.i32("timeout_ms")?;
-        let topics = reader.array("topics", MAX_TOPICS, 3, |reader| {
-            let name = reader.string("topic name")?;
+        let topics = reader.array("topics", MAX_NAMED, 3, |reader| {
+            let (name, id) = if version >= FIRST_PRODUCE_WITH_IDS {
+                (StrBytes::default(), reader.uuid("topic id")?)
+            } else {
+                (reader.string("topic name")?, [0; 16])
+            };
             let partitions = reader.array("partitions", MAX_PARTITIONS, 6, |reader| {
                 let index = reader.i32("partition")?;
                 let records = reader.nullable_bytes("records")?;
                 reader.skip_tags()?;
-                Ok(ProducePartition { index, records })
+                Ok(ProducePartition {
+                    index,
+                    records,
+                    discarded: None,
+                })
             })?;
             reader.skip_tags()?;
-            Ok(ProduceTopic { name, partitions })
+            Ok(ProduceTopic {
+                name,
+                id,
+                partitions,
+            })
         })?;
         reader.skip_tags()?;
         reader.finish()?;

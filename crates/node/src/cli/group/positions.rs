@@ -197,7 +197,8 @@ impl Leaders {
 fn first_time(mut bytes: Bytes) -> Option<i64> {
     std::iter::from_fn(|| RecordBatch::split_stored(&mut bytes).ok())
         .find(|batch| batch.record_count() > 0)
-        .map(|batch| batch.header().base_timestamp)
+        .map(|batch| *batch.header())
+        .map(|header| header.append_time().unwrap_or(header.base_timestamp))
 }
 
 /// Builds a fetch of up to `SHORT_BATCH_BYTES` from each partition, at its offset in `offsets`.

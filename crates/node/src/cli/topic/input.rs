@@ -7,7 +7,6 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::builder::NonEmptyStringValueParser;
-use rivven_cluster::types::limits::MAX_RECORD_BATCH_BYTES;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -15,9 +14,10 @@ use super::batch;
 use super::record::{Data, Header, Record};
 use crate::cli::failure::Failure;
 
-const MAX_RECORD_BYTES: usize = MAX_RECORD_BATCH_BYTES - batch::HEADER_BYTES;
-/// Maximum length of a line. JSON needs up to six bytes for one byte of a record.
-const MAX_LINE_BYTES: u64 = 8 * MAX_RECORD_BYTES as u64;
+/// A line may be this many times as long as the largest record. JSON needs up to six bytes for one.
+const LINE_FACTOR: u64 = 8;
+/// A line may always have this many bytes.
+const MIN_LINE_LIMIT: u64 = 1 << 20;
 /// The most bytes of input that are read at once.
 const READ_BYTES: usize = 256 << 10;
 /// A chunk ends once its records have this many bytes.
@@ -110,15 +110,12 @@ impl Syntax {
         record.key = record.key.or_else(|| self.key.as_ref().map(Data::copy));
         record.value.take_if(|v| self.tombstones && v.0.is_empty());
         record.headers.extend_from_slice(&self.headers);
-        if batch::size(&record) > MAX_RECORD_BYTES {
-            return Err(too_large());
-        }
         Ok(record)
     }
 }
 
-fn too_large() -> String {
-    format!("the record exceeds the limit of {MAX_RECORD_BYTES} bytes")
+fn too_large(max_batch_bytes: usize) -> String {
+    format!("the record exceeds the limit of {max_batch_bytes} bytes (max.message.bytes)")
 }
 
 /// A record and the number of its line.
@@ -139,14 +136,16 @@ pub(super) struct Chunk {
 struct Lines<'a, R> {
     reader: BufReader<R>,
     syntax: &'a Syntax,
+    max_batch_bytes: usize,
     number: u64,
 }
 
 impl<'a, R: Read> Lines<'a, R> {
-    fn new(input: R, syntax: &'a Syntax) -> Self {
+    fn new(input: R, syntax: &'a Syntax, max_batch_bytes: usize) -> Self {
         Self {
             reader: BufReader::with_capacity(READ_BYTES, input),
             syntax,
+            max_batch_bytes,
             number: 0,
         }
     }
@@ -158,16 +157,18 @@ impl<'a, R: Read> Lines<'a, R> {
         {
             line.clear();
             self.number += 1;
-            let mut limited = (&mut self.reader).take(MAX_LINE_BYTES);
+            let max = self.max_batch_bytes;
+            let mut limited = (&mut self.reader).take(MIN_LINE_LIMIT.max(LINE_FACTOR * max as u64));
             let parsed = match limited.read_until(b'\n', &mut line) {
                 Ok(0) => return (!chunk.lines.is_empty()).then_some(chunk),
-                Ok(_) if limited.limit() == 0 => Err(too_large()),
+                Ok(_) if limited.limit() == 0 => Err(too_large(max)),
                 Ok(_) if self.syntax.has_no_record(&line) => continue,
                 Ok(_) => self.syntax.parse(without_line_end(&line)),
                 Err(error) => Err(format!("cannot read it: {error}")),
             };
             let number = self.number;
-            match parsed {
+            let fits = |record: &Record| batch::HEADER_BYTES + batch::size(record) <= max;
+            match parsed.and_then(|r| Some(r).filter(fits).ok_or_else(|| too_large(max))) {
                 Ok(record) => {
                     bytes += batch::size(&record);
                     chunk.lines.push(Line { number, record });
@@ -193,13 +194,14 @@ fn without_line_end(line: &[u8]) -> &[u8] {
 /// If it is a file, this first checks all its lines.
 pub(super) fn read_stdin(
     syntax: Syntax,
+    max_batch_bytes: usize,
 ) -> Result<(Receiver<Chunk>, std::thread::JoinHandle<()>), Failure> {
     let unreadable = |e: io::Error| Failure::Failed(format!("cannot read standard input: {e}"));
     let stdin = io::stdin().as_fd().try_clone_to_owned();
     let mut stdin = File::from(stdin.map_err(unreadable)?);
     if stdin.metadata().is_ok_and(|metadata| metadata.is_file()) {
         let start = stdin.stream_position().map_err(unreadable)?;
-        let mut lines = Lines::new(&stdin, &syntax);
+        let mut lines = Lines::new(&stdin, &syntax, max_batch_bytes);
         if let Some(error) = std::iter::from_fn(|| lines.chunk()).find_map(|chunk| chunk.error) {
             return Err(Failure::BadInput(format!("{error}; nothing was sent")));
         }
@@ -207,7 +209,7 @@ pub(super) fn read_stdin(
     }
     let (sender, receiver) = sync_channel(MAX_QUEUED_CHUNKS);
     let reader = std::thread::Builder::new().spawn(move || {
-        let mut lines = Lines::new(stdin, &syntax);
+        let mut lines = Lines::new(stdin, &syntax, max_batch_bytes);
         while let Some(chunk) = lines.chunk() {
             let is_last = chunk.error.is_some();
             if sender.send(chunk).is_err() || is_last {
@@ -222,9 +224,11 @@ pub(super) fn read_stdin(
 mod tests {
     use super::*;
 
+    const MAX_BATCH_BYTES: usize = 1_000;
+
     /// The key and value of each record as JSON, and then the error.
     fn read(syntax: &Syntax, input: &[u8]) -> Vec<String> {
-        let mut lines = Lines::new(input, syntax);
+        let mut lines = Lines::new(input, syntax, MAX_BATCH_BYTES);
         let mut seen = Vec::new();
         while let Some(chunk) = lines.chunk() {
             let show = |l: &Line| serde_json::json!([l.record.key, l.record.value]).to_string();
@@ -246,8 +250,11 @@ mod tests {
             r#"[null,"last"]"#,
         ];
         assert_eq!(read(&Syntax::default(), b"a\r\n\n\xff\nlast"), expected);
-        let long = read(&Syntax::default(), &vec![b'x'; MAX_RECORD_BYTES]);
-        assert_eq!(long, [format!("line 1: {}", too_large())]);
+        let long = read(
+            &Syntax::default(),
+            &[b'x'; MAX_BATCH_BYTES - batch::HEADER_BYTES],
+        );
+        assert_eq!(long, [format!("line 1: {}", too_large(MAX_BATCH_BYTES))]);
     }
 
     #[test]

@@ -15,12 +15,14 @@ use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest};
 use rivven_cluster::coordinator::partition_for_key;
 use rivven_cluster::types::Address;
+use rivven_cluster::types::limits::MAX_RECORD_BATCH_BYTES;
 use serde::Serialize;
 use serde_json::json;
 
 use super::batch::{self, Sequence};
 use super::cluster::{self, Route, topic_name};
 use super::codecs::Codec;
+use super::configs;
 use super::input::{self, Chunk, Line, MAX_QUEUED_CHUNKS, Syntax};
 use crate::cli::console::Console;
 use crate::cli::failure::Failure;
@@ -103,7 +105,8 @@ struct Producer {
 
 pub(super) fn run(args: ProduceArgs, console: Console) -> Result<(), Failure> {
     let mut producer = Producer::connect(&args)?;
-    let (chunks, reader) = input::read_stdin(args.syntax)?;
+    let max_batch_bytes = max_batch_bytes(&mut producer.client, &args.topic)?;
+    let (chunks, reader) = input::read_stdin(args.syntax, max_batch_bytes)?;
     if std::io::stdin().is_terminal() {
         console.note("Type one record on each line, and Ctrl-D to end.");
         producer.echo = Some(console);
@@ -134,6 +137,14 @@ pub(super) fn run(args: ProduceArgs, console: Console) -> Result<(), Failure> {
         format!("Produced {records} {noun} to {topic}")
     });
     Ok(())
+}
+
+/// The topic's `max.message.bytes`.
+fn max_batch_bytes(client: &mut Client, topic: &str) -> Result<usize, Failure> {
+    let configs = configs::describe(client, topic)?;
+    let config = configs.iter().find(|c| c.name == "max.message.bytes");
+    let bytes = config.and_then(|config| config.value.as_ref()?.parse().ok());
+    Ok(bytes.unwrap_or(MAX_RECORD_BATCH_BYTES))
 }
 
 fn producer_id(client: &mut Client, timeout: Duration) -> Result<(i64, i16), Failure> {

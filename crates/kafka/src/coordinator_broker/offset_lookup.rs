@@ -1,0 +1,158 @@
+//! Looks up offsets. A log finds a timestamp only to within a compressed batch, so this module
+//! decompresses that batch, away from the threads that serve the partitions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_coordinator::batch_rules::MAX_PLAIN_BYTES;
+use rivven_coordinator::codecs::decompress;
+use rivven_coordinator::replication::{
+    Fetch, FetchPartition, OffsetSpec, ReplicationError, ReplicationManager,
+};
+use rivven_core_types::{
+    BoxFuture, Compression, LeaderEpoch, Offset, PartitionId, RecordBatch, TimestampedOffset,
+};
+use tokio::sync::Semaphore;
+
+use super::{CoordinatorBroker, partition_error};
+use crate::broker::error::BrokerError;
+use crate::broker::{ListedOffset, OffsetQuery};
+
+/// Maximum number of lookups that hold a batch in memory at a time.
+const MAX_LOOKUPS: usize = 2;
+/// How many bytes are read at a time if the first batch does not hold the record.
+const SCAN_BYTES: usize = 1 << 20;
+
+/// Limits the lookups by timestamp that are in progress.
+#[derive(Debug, Clone)]
+pub(super) struct Lookups(Arc<Semaphore>);
+
+impl Default for Lookups {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_LOOKUPS)))
+    }
+}
+
+/// The result of searching some batches.
+enum Search {
+    Found(TimestampedOffset),
+    ContinueAt(Offset),
+    Unreadable,
+}
+
+impl CoordinatorBroker {
+    pub(super) fn look_up(
+        &self,
+        partition: PartitionId,
+        epoch: Option<LeaderEpoch>,
+        query: OffsetQuery,
+    ) -> BoxFuture<'static, Result<Option<ListedOffset>, BrokerError>> {
+        let replication = self.replication();
+        let (coordinator, lookups) = (self.coordinator.clone(), self.lookups.clone());
+        let (spec, has_timestamp) = match query {
+            OffsetQuery::Earliest => (OffsetSpec::Earliest, false),
+            OffsetQuery::Latest => (OffsetSpec::Latest, false),
+            OffsetQuery::MaxTimestamp => (OffsetSpec::MaxTimestamp, true),
+            OffsetQuery::AtOrAfter(timestamp) => (OffsetSpec::Timestamp(timestamp), true),
+        };
+        Box::pin(async move {
+            let replication = replication?;
+            let mut found = replication.list_offset(partition, spec, epoch).await;
+            if has_timestamp && let Ok(Some(near)) = found {
+                let timestamp = match query {
+                    OffsetQuery::AtOrAfter(timestamp) => timestamp,
+                    _ => near.timestamp,
+                };
+                found = lookups
+                    .exact(&replication, partition, near, timestamp)
+                    .await;
+            }
+            let found = found.map_err(|e| partition_error(&e, partition, &coordinator))?;
+            Ok(found.map(|found| ListedOffset {
+                offset: found.offset,
+                timestamp: has_timestamp.then_some(found.timestamp),
+                leader_epoch: Some(found.epoch),
+            }))
+        })
+    }
+}
+
+impl Lookups {
+    /// Finds the first record from `near` on whose timestamp is at least `timestamp`. It is in the
+    /// same batch, unless DeleteRecords has removed that batch's matching records.
+    async fn exact(
+        &self,
+        replication: &ReplicationManager,
+        partition: PartitionId,
+        near: TimestampedOffset,
+        timestamp: i64,
+    ) -> Result<Option<TimestampedOffset>, ReplicationError> {
+        let (mut offset, mut max_bytes) = (near.offset, 1);
+        loop {
+            let permit = Arc::clone(&self.0).acquire_owned().await;
+            let fetch = replication.fetch(Fetch {
+                partitions: vec![FetchPartition {
+                    partition,
+                    offset,
+                    current_leader_epoch: None,
+                    max_bytes,
+                }],
+                max_wait: Duration::ZERO,
+                min_bytes: 0,
+                max_bytes,
+                rack_brokers: Arc::default(),
+            });
+            let fetched = fetch.await.pop().ok_or(ReplicationError::Shutdown)?;
+            let batches = match fetched.result {
+                Ok(fetched) if fetched.bytes.is_empty() => return Ok(None),
+                Ok(fetched) => fetched.bytes,
+                // The records were deleted during the lookup, so the client should ask again.
+                Err(ReplicationError::OffsetOutOfRange { .. }) => {
+                    return Err(ReplicationError::OffsetNotAvailable);
+                }
+                Err(error) => return Err(error),
+            };
+            let searched = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                search(batches, offset, timestamp).unwrap_or(Search::Unreadable)
+            });
+            match searched.await.map_err(|_| ReplicationError::Shutdown)? {
+                Search::Found(found) => return Ok(Some(found)),
+                Search::ContinueAt(next) => (offset, max_bytes) = (next, SCAN_BYTES),
+                // The start of the batch is too early, but a consumer misses nothing from there.
+                Search::Unreadable => return Ok(Some(near)),
+            }
+        }
+    }
+}
+
+/// Returns `None` if a batch cannot be decoded.
+fn search(mut batches: Bytes, from: Offset, timestamp: i64) -> Option<Search> {
+    let mut next = from;
+    while !batches.is_empty() {
+        let batch = RecordBatch::split_stored(&mut batches).ok()?;
+        let header = batch.header();
+        next = header.end_offset()?;
+        if header.record_count == 0 || header.max_timestamp < timestamp {
+            continue;
+        }
+        let plain = match header.compression() {
+            Compression::None => batch.bytes().slice_ref(batch.payload()),
+            codec => decompress(codec, batch.payload(), MAX_PLAIN_BYTES)
+                .ok()?
+                .into(),
+        };
+        for record in batch.records_of(&plain) {
+            let record = record.ok()?;
+            if record.offset >= from.get() && record.timestamp >= timestamp {
+                return Some(Search::Found(TimestampedOffset {
+                    offset: Offset::new(record.offset).ok()?,
+                    timestamp: record.timestamp,
+                    epoch: header.epoch()?,
+                }));
+            }
+        }
+    }
+    (next > from).then_some(Search::ContinueAt(next))
+}
