@@ -32,7 +32,7 @@ const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 120 --dense";
 /// Further seeds of the gate, one line for each mode of the simulator.
 const GATE_MODES: [&str; 3] = [
     "--seed 1 --seeds 2 --secs 60 --moves",
-    "--seed 1 --seeds 4 --secs 30 --compaction --marks",
+    "--seed 1 --seeds 8 --secs 30 --compaction --marks",
     "--seed 1 --seeds 10 --every 5 --secs 20 --boundaries",
 ];
 
