@@ -23,8 +23,6 @@ PARTITIONS = 3
 WINDOW_MS = 10_000
 EVENTS_PER_ROUND = 200
 STEP_SECONDS = 240
-# Streams would wait for max.block.ms, 60 s, if the broker let it retry.
-REFUSAL_SECONDS = 50
 
 # These settings only make commits, purges, rebalances and compaction happen sooner.
 SETTINGS = """
@@ -221,9 +219,11 @@ def refuses_unsupported_modes(stage: Stage) -> None:
     ):
         app = Application(stage, name, setting)
         try:
-            app.process.wait(REFUSAL_SECONDS)
+            app.process.wait(STEP_SECONDS)
         except subprocess.TimeoutExpired:
-            raise Failure(f"{setting} was not refused in time; {tail(app.log)}") from None
+            raise Failure(f"{setting} was not refused; {tail(app.log)}") from None
+        if "TimeoutException" in app.log.read_text(errors="replace"):
+            raise Failure(f"{setting} was retried until a timeout; {tail(app.log)}")
         cause = "".join(app.reports("fatal")[-1:])
         if not re.search(rf"(?i)(?=.*not support).*{reason}", cause):
             raise Failure(f"{setting} failed without a clear reason; {tail(app.log)}")
