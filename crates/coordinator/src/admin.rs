@@ -6,6 +6,7 @@ mod new_replicas;
 mod nodes;
 pub(crate) mod placement;
 pub(crate) mod queries;
+pub(crate) mod quorum;
 pub(crate) mod reassignments;
 mod topic_creation;
 mod topics;

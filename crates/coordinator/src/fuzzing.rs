@@ -8,6 +8,7 @@ use rivven_core_types::{
 };
 use serde::de::DeserializeOwned;
 
+use crate::admin::quorum::QuorumStatus;
 use crate::client::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, ProduceReply, ProduceRequest, Refusal,
 };
@@ -20,7 +21,7 @@ use crate::recovery::generation::messages::{Announcement, Report};
 use crate::reports::messages::{Changes, Cursor, ReportReply, ReportRequest};
 use crate::reports::{GroupReport, GroupsReport, LogReport, NodeReport};
 
-const DECODERS: [fn(&[u8]) -> bool; 26] = [
+const DECODERS: [fn(&[u8]) -> bool; 27] = [
     is::<Announcement>,
     is::<Report>,
     is::<ProbeRequest>,
@@ -36,6 +37,7 @@ const DECODERS: [fn(&[u8]) -> bool; 26] = [
     is::<HeartbeatRequest>,
     is::<HeartbeatReply>,
     is::<GroupLeaderReply>,
+    is::<QuorumStatus>,
     is::<ClaimsRequest>,
     is::<ClaimsReply>,
     is::<ProduceRequest>,

@@ -50,6 +50,7 @@ pub use rivven_segment_log as segment_log;
 
 pub use admin::placement::PlacementStatus;
 pub use admin::queries::{PartitionInfo, TopicState};
+pub use admin::quorum::{QuorumMember, QuorumStatus};
 pub use admin::reassignments::ReassignTo;
 pub use broker::session::SessionStatus;
 #[cfg(any(test, feature = "record-codecs"))]

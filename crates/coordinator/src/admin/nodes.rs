@@ -1,10 +1,11 @@
 //! Operator requests that list and remove nodes and move the controller.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use rivven_core_types::{LogIndex, NodeName};
 use rivven_raft_store::RaftStoreError;
-use rivven_swim::Membership;
+use rivven_swim::{MemberState, Membership};
 
 use crate::error::CoordinatorError;
 use crate::membership::listing::{self, ClusterNode};
@@ -16,6 +17,19 @@ impl ClusterCoordinator {
     /// cluster. Its view is only a hint: the metadata decides which brokers are active.
     pub fn membership(&self) -> Option<Membership> {
         self.detector().swim()
+    }
+
+    /// Whether `node` seems to run: it is this node, or SWIM knows it and has not declared it dead.
+    pub fn seems_alive(&self, node: &NodeName) -> bool {
+        let state = self.membership().and_then(|swim| swim.state_of(node));
+        node == self.context().name()
+            || matches!(state, Some(MemberState::Alive | MemberState::Suspect))
+    }
+
+    /// The absolute path of the directory that holds this node's partition logs.
+    pub fn log_dir(&self) -> PathBuf {
+        let dir = self.config().data_dir.join("logs");
+        std::path::absolute(&dir).unwrap_or(dir)
     }
 
     /// Lists every node that is a Raft member or has ever registered, sorted by name, according to

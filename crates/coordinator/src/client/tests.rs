@@ -2,6 +2,7 @@ mod cluster;
 mod consuming;
 mod decoding;
 mod producing;
+mod quorum;
 mod reporting;
 mod topic_configs;
 

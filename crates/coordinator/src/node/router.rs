@@ -6,6 +6,7 @@ use rivven_core_types::{PeerIdentity, Reply, RpcError, RpcHandler, RpcKind, RpcR
 use rivven_raft_store::raft_group_of;
 
 use super::{ClusterCoordinator, Inner};
+use crate::admin::quorum;
 use crate::broker::replicas::Replicas;
 use crate::client::serve;
 use crate::controller::Controller;
@@ -114,6 +115,7 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_TRANSFER
             | RpcKind::RAFT_READ_INDEX
             | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
+            RpcKind::QUORUM_STATUS => self.handle_client(|node| quorum::handle(&node)),
             RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
             RpcKind::CLIENT_PRODUCE => {
                 self.handle_client(|node| serve::handle_produce(node, &peer.name, request))

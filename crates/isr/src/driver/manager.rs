@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{
-    BoxFuture, BrokerId, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId, PeerIdentity, Reply,
-    RpcKind, RpcRequest, SystemClock, TimestampedOffset,
+    BoxFuture, BrokerId, DiskRoom, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId,
+    PeerIdentity, Reply, RpcKind, RpcRequest, SystemClock, TimestampedOffset,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -480,6 +480,12 @@ impl ReplicationManager {
     /// [`ReplicationError::DiskFull`].
     pub fn takes_records(&self) -> bool {
         self.inner.free_space.allows_writes()
+    }
+
+    /// The free and total space of the log disk, if known. It is read in the background every second,
+    /// so this never blocks.
+    pub fn disk_room(&self) -> Option<DiskRoom> {
+        self.inner.free_space.room()
     }
 
     /// Whether the disk has made no progress for [`ReplicationConfig::disk_stall_timeout`]. Call it

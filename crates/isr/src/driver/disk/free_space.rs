@@ -5,8 +5,8 @@
 //! and deletion, which write a little before they free a lot. A node can thus recover by itself.
 //! Followers may use the first half of the reserve, so that accepted records still get replicated.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use rivven_core_types::{DiskRoom, LogError, LogStore};
 
@@ -24,6 +24,7 @@ const LOWEST: u8 = 2;
 pub(crate) struct FreeSpace {
     reserve_bytes: u64,
     level: AtomicU8,
+    room: Mutex<Option<DiskRoom>>,
     /// Whether a check is in progress.
     is_checking: AtomicBool,
 }
@@ -33,8 +34,14 @@ impl FreeSpace {
         Self {
             reserve_bytes,
             level: AtomicU8::new(ENOUGH),
+            room: Mutex::new(None),
             is_checking: AtomicBool::new(false),
         }
+    }
+
+    /// The result of the last successful check.
+    pub(crate) fn room(&self) -> Option<DiskRoom> {
+        *self.room.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether leaders may accept records.
@@ -63,6 +70,7 @@ impl FreeSpace {
                 return;
             }
         };
+        *self.room.lock().unwrap_or_else(PoisonError::into_inner) = Some(space);
         // The rounding of very large values does not matter in a metric.
         #[allow(clippy::cast_precision_loss, reason = "a metric")]
         metrics::gauge!("rivven_disk_free_bytes").set(space.free as f64);

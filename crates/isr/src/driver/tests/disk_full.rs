@@ -22,6 +22,7 @@ async fn a_leader_refuses_records_while_its_disk_is_almost_full_and_goes_on_by_i
     let _done = cluster.produce(1, batch("a"), Acks::All).await.unwrap();
     cluster.stores[&broker(1)].set_room(room(49));
     tokio::time::sleep(Duration::from_millis(1_100)).await;
+    assert_eq!(cluster.node(1).disk_room(), Some(room(49)));
     for acks in [Acks::All, Acks::Leader] {
         let refused = cluster.produce(1, batch("b"), acks).await;
         assert_eq!(refused.unwrap_err(), ReplicationError::DiskFull);
