@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rivven_coordinator::ClusterCoordinator;
 use rivven_coordinator::metadata::{
     ConfigChange, ConfigResource, Configs, TopicChange, TopicOption, TopicOptions,
 };
@@ -203,6 +204,13 @@ pub trait Broker: Send + Sync + 'static {
     /// DescribeConfigs.
     fn static_configs(&self) -> Configs {
         Configs::new()
+    }
+
+    /// The cluster node behind this broker. The server reads from it the features, log directory,
+    /// producer states, eligible leader replicas and Raft quorum, and removes brokers through it.
+    /// Without one, these are reported as empty or unsupported.
+    fn node(&self) -> Option<&ClusterCoordinator> {
+        None
     }
 
     /// Whether this broker leads `partition` according to its own metadata, but has lost contact

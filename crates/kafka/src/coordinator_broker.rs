@@ -1,6 +1,7 @@
 //! The [`Broker`] implementation for a [`ClusterCoordinator`].
 
 mod configs;
+mod listing;
 mod offset_lookup;
 mod records;
 mod snapshots;
@@ -82,6 +83,10 @@ impl Broker for CoordinatorBroker {
 
     fn latest_cluster(&self) -> Arc<ClusterSnapshot> {
         self.snapshots.latest()
+    }
+
+    fn node(&self) -> Option<&ClusterCoordinator> {
+        Some(&self.coordinator)
     }
 
     fn is_isolated_leader(&self, partition: PartitionId) -> bool {

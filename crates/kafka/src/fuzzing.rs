@@ -5,10 +5,10 @@ use bytes::Bytes;
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
 use crate::protocol::reader::DecodeError;
 use crate::protocol::requests::{
-    AlterConfigsRequest, AlterPartitionReassignmentsRequest, ApiVersionsRequest,
-    ConsumerHeartbeatRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest,
-    DeleteTopicsRequest, DescribeConfigsRequest, ElectLeadersRequest, FetchRequest,
-    FindCoordinatorRequest, GroupIdsRequest, HeartbeatRequest, InitProducerIdRequest,
+    AbsentRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest, ApiVersionsRequest,
+    ClusterRequest, ConsumerHeartbeatRequest, CreatePartitionsRequest, CreateTopicsRequest,
+    DeleteRecordsRequest, DeleteTopicsRequest, DescribeConfigsRequest, ElectLeadersRequest,
+    FetchRequest, FindCoordinatorRequest, GroupIdsRequest, HeartbeatRequest, InitProducerIdRequest,
     JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest, ListGroupsRequest,
     ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest, OffsetCommitRequest,
     OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
@@ -60,6 +60,27 @@ fn decode(call: Call, rest: Bytes) -> Result<(), DecodeError> {
         ApiKey::ListPartitionReassignments => {
             ListPartitionReassignmentsRequest::decode(reader).map(drop)
         }
+        ApiKey::AlterReplicaLogDirs
+        | ApiKey::DescribeLogDirs
+        | ApiKey::DescribeQuorum
+        | ApiKey::UpdateFeatures
+        | ApiKey::DescribeCluster
+        | ApiKey::DescribeProducers
+        | ApiKey::UnregisterBroker
+        | ApiKey::DescribeTopicPartitions => ClusterRequest::decode(reader, call).map(drop),
+        ApiKey::DescribeAcls
+        | ApiKey::CreateAcls
+        | ApiKey::DeleteAcls
+        | ApiKey::CreateDelegationToken
+        | ApiKey::RenewDelegationToken
+        | ApiKey::ExpireDelegationToken
+        | ApiKey::DescribeDelegationToken
+        | ApiKey::DescribeClientQuotas
+        | ApiKey::AlterClientQuotas
+        | ApiKey::DescribeUserScramCredentials
+        | ApiKey::AlterUserScramCredentials
+        | ApiKey::DescribeTransactions
+        | ApiKey::ListTransactions => AbsentRequest::decode(reader, call).map(drop),
         ApiKey::ElectLeaders => ElectLeadersRequest::decode(reader, version).map(drop),
         ApiKey::IncrementalAlterConfigs => AlterConfigsRequest::decode(reader, false).map(drop),
         ApiKey::AlterConfigs => AlterConfigsRequest::decode(reader, true).map(drop),

@@ -4,8 +4,11 @@
 //! must keep that order, such as an append, happens before the handler returns. The remaining work
 //! happens when the connection polls the future to write the response.
 
+mod absent;
 mod admin;
 mod api_versions;
+mod authorized;
+mod cluster;
 mod fetch;
 mod groups;
 mod init_producer_id;
@@ -160,7 +163,7 @@ pub(crate) async fn start(
         ApiKey::SaslAuthenticate => sasl::authenticate(call, reader),
         ApiKey::ListOffsets => list_offsets::start(context, call, reader),
         ApiKey::Metadata => metadata::start(context, call, reader),
-        ApiKey::ApiVersions => api_versions::start(call, reader),
+        ApiKey::ApiVersions => api_versions::start(context, call, reader),
         ApiKey::CreateTopics => admin::create_topics::start(context, call, reader),
         ApiKey::InitProducerId => init_producer_id::start(context, call, reader),
         ApiKey::DeleteTopics => admin::delete_topics::start(context, call, reader),
@@ -174,6 +177,27 @@ pub(crate) async fn start(
         ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => {
             admin::alter_configs::start(context, call, reader)
         }
+        ApiKey::AlterReplicaLogDirs
+        | ApiKey::DescribeLogDirs
+        | ApiKey::DescribeQuorum
+        | ApiKey::UpdateFeatures
+        | ApiKey::DescribeCluster
+        | ApiKey::DescribeProducers
+        | ApiKey::UnregisterBroker
+        | ApiKey::DescribeTopicPartitions => cluster::start(context, call, reader),
+        ApiKey::DescribeAcls
+        | ApiKey::CreateAcls
+        | ApiKey::DeleteAcls
+        | ApiKey::CreateDelegationToken
+        | ApiKey::RenewDelegationToken
+        | ApiKey::ExpireDelegationToken
+        | ApiKey::DescribeDelegationToken
+        | ApiKey::DescribeClientQuotas
+        | ApiKey::AlterClientQuotas
+        | ApiKey::DescribeUserScramCredentials
+        | ApiKey::AlterUserScramCredentials
+        | ApiKey::DescribeTransactions
+        | ApiKey::ListTransactions => absent::start(call, reader),
         ApiKey::FindCoordinator => groups::find_coordinator(context, call, reader),
         ApiKey::JoinGroup => groups::join(context, call, reader),
         ApiKey::SyncGroup => groups::sync(context, call, reader),

@@ -5,3 +5,4 @@ pub(crate) mod fetch_response;
 pub(crate) mod frame;
 pub(crate) mod reader;
 pub(crate) mod requests;
+pub(crate) mod writer;

@@ -1,5 +1,7 @@
 //! Tests of the server as a whole, mostly against the in-memory broker in `fake`.
 
+mod absent;
+mod cluster;
 mod compression;
 mod configs;
 mod embedded;

@@ -1,10 +1,10 @@
 //! The cluster metadata that clients are given.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::broker::topic_config::TopicSettings;
-use rivven_coordinator::metadata::{ConfigStore, TopicOptions};
+use rivven_coordinator::metadata::{BrokerRecord, ConfigStore, TopicOptions};
 use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
 use rpds::RedBlackTreeMapSync;
 
@@ -19,6 +19,17 @@ pub struct BrokerInfo {
     pub port: u16,
     /// The broker's rack.
     pub rack: Option<RackId>,
+}
+
+impl BrokerInfo {
+    pub(crate) fn of(broker: &BrokerRecord) -> Self {
+        Self {
+            id: broker.id,
+            host: broker.info.client_addr.host().to_owned(),
+            port: broker.info.client_addr.port(),
+            rack: broker.info.rack.clone(),
+        }
+    }
 }
 
 /// A topic.
@@ -51,14 +62,17 @@ pub struct PartitionInfo {
 
 /// A snapshot of the cluster metadata, with topics indexed by name and by id.
 ///
-/// A fenced broker should stay in the broker list until all its leaderships have moved. Clients
-/// take up to 1.5 s longer to fail over if a leader disappears from the list first. The server
-/// never names a leader that is not in the list.
+/// A fenced broker should stay in the broker list until all its leaderships have moved, and for a
+/// few seconds more. Clients take up to 1.5 s longer to fail over if a leader disappears from the
+/// list first, and admin clients wait for a dead broker that is listed. The server never names a
+/// leader that is not in the list.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterSnapshot {
     cluster_id: String,
     controller: Option<BrokerId>,
     brokers: BTreeMap<BrokerId, BrokerInfo>,
+    /// The listed brokers that are known to be dead.
+    dead: BTreeSet<BrokerId>,
     // These maps share structure with their clones, so the cost of building the next snapshot is
     // proportional to the number of changed topics.
     topics: RedBlackTreeMapSync<Box<str>, Arc<TopicInfo>>,
@@ -94,6 +108,14 @@ impl ClusterSnapshot {
         self.cluster_id = cluster_id;
         self.controller = controller;
         self.brokers = brokers.into_iter().map(|b| (b.id, b)).collect();
+    }
+
+    pub(crate) fn set_dead(&mut self, dead: BTreeSet<BrokerId>) {
+        self.dead = dead;
+    }
+
+    pub(crate) fn is_dead(&self, broker: BrokerId) -> bool {
+        self.dead.contains(&broker)
     }
 
     /// Adds a topic, replacing any topic with the same id or name.

@@ -194,10 +194,7 @@ pub(super) fn static_configs(coordinator: &ClusterCoordinator) -> Configs {
             ms(groups.min_session_timeout),
         ),
         ("log.cleaner.enable", true.to_string()),
-        (
-            "log.dirs",
-            config.data_dir.join("logs").display().to_string(),
-        ),
+        ("log.dirs", coordinator.log_dir().display().to_string()),
         (
             "log.retention.check.interval.ms",
             ms(replication.retention_interval),

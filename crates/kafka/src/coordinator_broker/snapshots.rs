@@ -5,16 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
 use rivven_coordinator::ClusterCoordinator;
-use rivven_coordinator::metadata::{BrokerRecord, ClusterState, MetadataLevel, TopicRecord};
-use rivven_core_types::{BrokerId, FencedState, MonoTime, PartitionState, TopicId};
+use rivven_coordinator::metadata::{ClusterState, MetadataLevel, TopicRecord};
+use rivven_core_types::{BrokerId, MonoTime, NodeName, PartitionState, TopicId};
 
+use super::listing::Listing;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::broker::topic_config::TopicSettings;
-
-/// How long a fenced broker stays in the broker list: the default `metadata.max.age.ms` of common
-/// clients. If a leader disappears from the list immediately, librdkafka takes up to a second
-/// longer to fail over, and kafka-python hangs.
-const FENCED_LISTING_TIME: Duration = Duration::from_secs(300);
 
 /// Keeps a `ClusterSnapshot` up to date with the node's metadata.
 #[derive(Debug)]
@@ -48,7 +44,7 @@ struct Published {
     /// How long the snapshot took to build.
     build_time: Duration,
     controller: Option<BrokerId>,
-    fenced_since: BTreeMap<BrokerId, MonoTime>,
+    listing: Listing,
     snapshot: Arc<ClusterSnapshot>,
 }
 
@@ -103,7 +99,8 @@ impl Snapshots {
         }
         let state = self.coordinator.cluster_state();
         let controller = self.coordinator.controller();
-        if published.refresh(&state, controller, now) {
+        let seems_alive = |name: &NodeName| self.coordinator.seems_alive(name);
+        if published.refresh(&state, controller, now, seems_alive) {
             published.build_time = self.coordinator.now().since(now);
             let mut snapshot = self.snapshot();
             snapshot.cluster.clone_from(&published.snapshot);
@@ -123,14 +120,18 @@ impl Published {
         state: &Arc<ClusterState>,
         controller: Option<BrokerId>,
         now: MonoTime,
+        seems_alive: impl Fn(&NodeName) -> bool,
     ) -> bool {
         let same_state = self
             .state
             .as_ref()
             .is_some_and(|before| Arc::ptr_eq(before, state));
-        // A fenced broker's time in the list can expire without any metadata change.
-        let aged = now.since(self.built_at) > FENCED_LISTING_TIME / 10;
-        if same_state && self.controller == controller && !aged {
+        if !same_state {
+            self.listing.follow(state.brokers(), now);
+        }
+        // A broker can leave the list without any metadata change.
+        let has_left = self.listing.expire(state, now, seems_alive);
+        if same_state && self.controller == controller && !has_left {
             return false;
         }
         let mut snapshot = ClusterSnapshot::clone(&self.snapshot);
@@ -138,16 +139,14 @@ impl Published {
         if state.level() >= MetadataLevel::FOURTH {
             snapshot.set_configs(state.configs().clone());
         }
-        let brokers: Vec<BrokerInfo> = state
-            .brokers()
-            .filter(|b| self.is_listed(b, now))
-            .map(broker_info)
-            .collect();
+        let listed = state.brokers().filter(|b| self.listing.contains(b.id));
+        let brokers = listed.map(BrokerInfo::of);
         let cluster_id = state
             .cluster_id()
             .map(|id| id.to_string())
             .unwrap_or_default();
         snapshot.set_brokers(cluster_id, controller, brokers);
+        snapshot.set_dead(self.listing.dead().clone());
         self.snapshot = Arc::new(snapshot);
         self.state = Some(Arc::clone(state));
         self.controller = controller;
@@ -180,30 +179,6 @@ impl Published {
                 None => snapshot.remove_topic(id),
             }
         }
-    }
-
-    fn is_listed(&mut self, broker: &BrokerRecord, now: MonoTime) -> bool {
-        if broker.is_active() {
-            self.fenced_since.remove(&broker.id);
-            return true;
-        }
-        // The first snapshot lists fenced brokers too, because clients may know them from other
-        // brokers.
-        let was_listed = match self.state {
-            None => broker.state != FencedState::Removed,
-            Some(_) => self.snapshot.broker(broker.id).is_some(),
-        };
-        let since = *self.fenced_since.entry(broker.id).or_insert(now);
-        was_listed && now.since(since) < FENCED_LISTING_TIME
-    }
-}
-
-fn broker_info(broker: &BrokerRecord) -> BrokerInfo {
-    BrokerInfo {
-        id: broker.id,
-        host: broker.info.client_addr.host().to_owned(),
-        port: broker.info.client_addr.port(),
-        rack: broker.info.rack.clone(),
     }
 }
 

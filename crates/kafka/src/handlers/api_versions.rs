@@ -2,21 +2,31 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 
-use super::{Outcome, Pending, Reply};
+use super::cluster::features;
+use super::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::{ApiKey, Call};
 use crate::protocol::frame::EncodeError;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::ApiVersionsRequest;
 
-pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeError> {
+pub(super) fn start(
+    context: &Context,
+    call: Call,
+    reader: &mut Reader,
+) -> Result<Pending, DecodeError> {
     let request = ApiVersionsRequest::decode(reader, call.version)?;
     tracing::debug!(
         client = %request.client_software_name,
         version = %request.client_software_version,
         "received ApiVersions from a Kafka client"
     );
+    let context = context.clone();
     Ok(Box::pin(async move {
-        Reply::encode(call, &response(0), Outcome::Ok)
+        let mut response = response(0);
+        if call.version >= 3 {
+            features::add_to(&mut response, &context);
+        }
+        Reply::encode(call, &response, Outcome::Ok)
     }))
 }
 
@@ -35,9 +45,15 @@ pub(crate) fn unsupported_version(correlation: i32) -> Result<Reply, EncodeError
 
 fn response(error: i16) -> ApiVersionsResponse {
     let keys = ApiKey::ALL.into_iter().map(|api| {
+        // Older librdkafka compresses only if Produce version 0 is advertised. Kafka does the same,
+        // and does not serve it either (KAFKA-18659).
+        let min = match api {
+            ApiKey::Produce => 0,
+            _ => *api.versions().start(),
+        };
         ApiVersion::default()
             .with_api_key(api.key())
-            .with_min_version(*api.versions().start())
+            .with_min_version(min)
             .with_max_version(*api.versions().end())
     });
     ApiVersionsResponse::default()

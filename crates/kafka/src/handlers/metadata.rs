@@ -10,7 +10,9 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::{BrokerId, TopicId, TopicName};
 use uuid::Uuid;
 
-use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, SMALL_RESPONSE_BYTES, within};
+use super::{
+    Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, SMALL_RESPONSE_BYTES, authorized, within,
+};
 use crate::broker::CreateTopics;
 use crate::broker::compat::NewTopic;
 use crate::broker::error::BrokerError;
@@ -71,16 +73,31 @@ fn respond(
     request: &MetadataRequest,
     failures: &[(StrBytes, i16)],
 ) -> Result<Reply, EncodeError> {
-    let topics = match &request.topics {
+    let mut topics = match &request.topics {
         None => cluster.topics().map(|t| describe(cluster, t)).collect(),
         Some(asked) => lookup(cluster, call.version, asked, failures),
     };
+    let asked = request.include_topic_authorized_operations;
+    for topic in &mut topics {
+        topic.topic_authorized_operations = authorized::operations(asked, authorized::TOPIC);
+    }
+    let asked = request.include_cluster_authorized_operations;
     let failed = topics.iter().any(|topic| topic.error_code != 0);
-    let controller = cluster.controller().map_or(NO_BROKER, BrokerId::get);
+    // An admin client asks for no topics before it sends a request to every broker, so it is not
+    // told of the dead ones. They are listed only to help producers and consumers fail over.
+    let has_topics = request
+        .topics
+        .as_ref()
+        .is_none_or(|asked| !asked.is_empty());
+    let is_listed = |id: &BrokerId| has_topics || !cluster.is_dead(*id);
+    let brokers = cluster.brokers().filter(|b| is_listed(&b.id));
+    let controller = cluster.controller().filter(is_listed);
+    let controller = controller.map_or(NO_BROKER, BrokerId::get);
     let response = MetadataResponse::default()
-        .with_brokers(cluster.brokers().map(broker).collect())
+        .with_brokers(brokers.map(broker).collect())
         .with_cluster_id(Some(text(cluster.cluster_id())))
         .with_controller_id(controller.into())
+        .with_cluster_authorized_operations(authorized::operations(asked, authorized::CLUSTER))
         .with_topics(topics);
     Reply::encode(call, &response, Outcome::of(failed))
 }

@@ -79,19 +79,40 @@ apis! {
     DeleteRecords = 21, "delete_records", 0..=2, 2;
     InitProducerId = 22, "init_producer_id", 0..=5, 2;
     OffsetForLeaderEpoch = 23, "offset_for_leader_epoch", 2..=4, 4;
+    DescribeAcls = 29, "describe_acls", 1..=3, 2;
+    CreateAcls = 30, "create_acls", 1..=3, 2;
+    DeleteAcls = 31, "delete_acls", 1..=3, 2;
     DescribeConfigs = 32, "describe_configs", 1..=4, 4;
     AlterConfigs = 33, "alter_configs", 0..=2, 2;
+    AlterReplicaLogDirs = 34, "alter_replica_log_dirs", 1..=2, 2;
+    DescribeLogDirs = 35, "describe_log_dirs", 1..=5, 2;
     SaslAuthenticate = 36, "sasl_authenticate", 0..=2, 2;
     CreatePartitions = 37, "create_partitions", 0..=3, 2;
+    CreateDelegationToken = 38, "create_delegation_token", 1..=3, 2;
+    RenewDelegationToken = 39, "renew_delegation_token", 1..=2, 2;
+    ExpireDelegationToken = 40, "expire_delegation_token", 1..=2, 2;
+    DescribeDelegationToken = 41, "describe_delegation_token", 1..=3, 2;
     DeleteGroups = 42, "delete_groups", 0..=2, 2;
     ElectLeaders = 43, "elect_leaders", 0..=2, 2;
     IncrementalAlterConfigs = 44, "incremental_alter_configs", 0..=1, 1;
     AlterPartitionReassignments = 45, "alter_partition_reassignments", 0..=1, 0;
     ListPartitionReassignments = 46, "list_partition_reassignments", 0..=0, 0;
     OffsetDelete = 47, "offset_delete", 0..=0, NEVER;
+    DescribeClientQuotas = 48, "describe_client_quotas", 0..=1, 1;
+    AlterClientQuotas = 49, "alter_client_quotas", 0..=1, 1;
+    DescribeUserScramCredentials = 50, "describe_user_scram_credentials", 0..=0, 0;
+    AlterUserScramCredentials = 51, "alter_user_scram_credentials", 0..=0, 0;
+    DescribeQuorum = 55, "describe_quorum", 0..=2, 0;
+    UpdateFeatures = 57, "update_features", 0..=2, 0;
+    DescribeCluster = 60, "describe_cluster", 0..=2, 0;
+    DescribeProducers = 61, "describe_producers", 0..=0, 0;
+    UnregisterBroker = 64, "unregister_broker", 0..=0, 0;
+    DescribeTransactions = 65, "describe_transactions", 0..=0, 0;
+    ListTransactions = 66, "list_transactions", 0..=2, 0;
     ConsumerGroupHeartbeat = 68, "consumer_group_heartbeat", 0..=1, 0;
     ConsumerGroupDescribe = 69, "consumer_group_describe", 0..=1, 0;
     ListConfigResources = 74, "list_config_resources", 0..=1, 0;
+    DescribeTopicPartitions = 75, "describe_topic_partitions", 0..=0, 0;
 }
 
 impl ApiKey {

@@ -1,6 +1,8 @@
 //! Decoded requests: one structure per API with the fields of all advertised versions.
 
+mod absent;
 mod api_versions;
+mod cluster;
 mod configs;
 mod create_partitions;
 mod create_topics;
@@ -17,7 +19,12 @@ mod produce;
 mod reassignments;
 mod sasl;
 
+pub(crate) use absent::AbsentRequest;
 pub(crate) use api_versions::ApiVersionsRequest;
+pub(crate) use cluster::{
+    BROKER_ENDPOINT, ClusterRequest, DescribeClusterRequest, DescribeTopicPartitionsRequest,
+    TopicPartitions,
+};
 pub(crate) use configs::{
     AlterConfigsRequest, AlterResource, DescribeConfigsRequest, DescribeResource,
     ListConfigResourcesRequest,

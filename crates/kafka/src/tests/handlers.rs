@@ -72,7 +72,7 @@ pub(super) fn fetch(version: i16, offset: i64, max_wait_ms: i32) -> kp::FetchReq
 }
 
 #[tokio::test]
-async fn api_versions_advertises_what_is_decoded_and_nothing_else() {
+async fn api_versions_advertises_what_is_decoded_and_produce_from_version_0() {
     for version in ApiKey::ApiVersions.versions() {
         let request = kp::ApiVersionsRequest::default();
         let response = call(&FakeBroker::new(), version, &request).await;
@@ -82,7 +82,8 @@ async fn api_versions_advertises_what_is_decoded_and_nothing_else() {
             .iter()
             .map(|api| (api.api_key, api.min_version..=api.max_version))
             .collect();
-        let want = ApiKey::ALL.map(|api| (api.key(), api.versions()));
+        let mut want = ApiKey::ALL.map(|api| (api.key(), api.versions()));
+        want[0] = (0, 0..=*ApiKey::Produce.versions().end());
         assert_eq!(got, want);
     }
 }

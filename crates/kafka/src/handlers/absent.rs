@@ -1,0 +1,135 @@
+//! The admin APIs of features that this broker lacks. Tools and UIs call them routinely, so they
+//! get the responses of a Kafka cluster that does not use the feature: empty lists, and refusals of
+//! changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::protocol::StrBytes;
+
+use super::{Outcome, Pending, Reply};
+use crate::protocol::api::{ApiKey, Call};
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::AbsentRequest;
+use crate::protocol::writer::Writer;
+
+const SECURITY_DISABLED: i16 = ResponseError::SecurityDisabled.code();
+const NO_AUTHORIZER: &str = "this broker has no authorizer, so it has no ACLs";
+const NOT_FOUND: i16 = ResponseError::ResourceNotFound.code();
+const NO_CREDENTIAL: &str = "the user has no SCRAM credential";
+/// Kafka's response to a token request on a connection without SASL.
+const NO_TOKENS: i16 = ResponseError::DelegationTokenRequestNotAllowed.code();
+/// The states that a transaction can have in Kafka.
+const TRANSACTION_STATES: [&str; 8] = [
+    "Empty",
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "CompleteCommit",
+    "CompleteAbort",
+    "Dead",
+    "PrepareEpochFence",
+];
+
+pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeError> {
+    let request = AbsentRequest::decode(reader, call)?;
+    Ok(Box::pin(async move {
+        let mut out = Writer::new(call);
+        let failed = write(&mut out, call, &request);
+        Ok(Reply::write(out.finish()?, Outcome::of(failed)))
+    }))
+}
+
+/// Writes the response, and returns whether it has an error.
+fn write(out: &mut Writer, call: Call, request: &AbsentRequest) -> bool {
+    match request {
+        AbsentRequest::DescribeAcls => {
+            out.not_throttled();
+            out.error(SECURITY_DISABLED, NO_AUTHORIZER).count(0);
+            true
+        }
+        AbsentRequest::ChangeAcls(count) => {
+            out.not_throttled().structs(0..*count, |out, _| {
+                out.error(SECURITY_DISABLED, NO_AUTHORIZER);
+                if call.api == ApiKey::DeleteAcls {
+                    out.count(0);
+                }
+            });
+            *count > 0
+        }
+        AbsentRequest::DescribeQuotas => {
+            out.not_throttled().error(0, "").count(0);
+            false
+        }
+        AbsentRequest::AlterQuotas(changes) => {
+            out.not_throttled().structs(changes, |out, change| {
+                let refusal = ResponseError::InvalidRequest.code();
+                let code = if change.sets_quota { refusal } else { 0 };
+                out.error(code, "client quotas are not supported");
+                out.structs(&change.entity, |out, (kind, name)| {
+                    out.string(kind).nullable_string(name.as_deref());
+                });
+            });
+            changes.iter().any(|change| change.sets_quota)
+        }
+        AbsentRequest::DescribeCredentials(users) => {
+            let users: BTreeSet<&str> = users.iter().map(StrBytes::as_str).collect();
+            out.not_throttled().error(0, "");
+            out.structs(&users, |out, user| {
+                out.string(user).error(NOT_FOUND, NO_CREDENTIAL).count(0);
+            });
+            !users.is_empty()
+        }
+        AbsentRequest::AlterCredentials(changes) => {
+            let users = changes.iter().map(|(user, sets)| (user.as_str(), *sets));
+            let users: BTreeMap<&str, bool> = users.collect();
+            out.not_throttled().structs(users, |out, (user, sets)| {
+                if sets {
+                    let code = ResponseError::UnsupportedSaslMechanism.code();
+                    out.string(user).error(code, "SCRAM is not supported");
+                } else {
+                    out.string(user).error(NOT_FOUND, NO_CREDENTIAL);
+                }
+            });
+            !changes.is_empty()
+        }
+        AbsentRequest::ListTransactions(states) => {
+            let is_unknown = |state: &&StrBytes| !TRANSACTION_STATES.contains(&state.as_str());
+            let unknown = states.iter().filter(is_unknown);
+            out.not_throttled().i16(0).count(unknown.clone().count());
+            for state in unknown {
+                out.string(state);
+            }
+            out.count(0);
+            false
+        }
+        AbsentRequest::DescribeTransactions(ids) => {
+            out.not_throttled().structs(ids, |out, id| {
+                out.i16(ResponseError::TransactionalIdNotFound.code());
+                // The id, and then no state, timeout, start time, producer or topics.
+                out.string(id).string("").i32(0).i64(0);
+                out.i64(0).i16(0).count(0);
+            });
+            !ids.is_empty()
+        }
+        AbsentRequest::CreateToken => {
+            // The owner and, from version 3, the requester.
+            out.i16(NO_TOKENS).string("User").string("ANONYMOUS");
+            if call.version >= 3 {
+                out.string("User").string("ANONYMOUS");
+            }
+            // No issue, expiry or maximum time, and no token id or HMAC.
+            out.i64(-1).i64(-1).i64(-1).string("").count(0);
+            out.not_throttled();
+            true
+        }
+        AbsentRequest::ChangeToken => {
+            out.i16(NO_TOKENS).i64(-1).not_throttled();
+            true
+        }
+        AbsentRequest::DescribeTokens => {
+            out.i16(NO_TOKENS).count(0).not_throttled();
+            true
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! DescribeCluster (KIP-700, KIP-919, KIP-1073) and UnregisterBroker (KIP-631).
+
+use kafka_protocol::ResponseError;
+use rivven_coordinator::metadata::{ClusterState, Rejection};
+use rivven_coordinator::{CoordinatorError, MemberRole};
+use rivven_core_types::{BrokerId, FencedState};
+
+use super::{NO_BROKER, Response, node, reply};
+use crate::broker::error_mapping::{Operation, admin_failure};
+use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot};
+use crate::handlers::{Context, authorized};
+use crate::protocol::api::Call;
+use crate::protocol::requests::{BROKER_ENDPOINT, DescribeClusterRequest};
+use crate::protocol::writer::Writer;
+
+const CONTROLLER_ENDPOINT: i8 = 2;
+/// The time for a removal. It is below the Java client's request timeout of 30 s.
+const REMOVAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
+
+pub(super) fn describe(context: &Context, call: Call, request: DescribeClusterRequest) -> Response {
+    let (code, message) = match request.endpoint_type {
+        BROKER_ENDPOINT => (0, String::new()),
+        CONTROLLER_ENDPOINT => (
+            ResponseError::MismatchedEndpointType.code(),
+            "this is a broker endpoint, and the cluster has no controller endpoints; use \
+             bootstrap.servers instead of bootstrap.controllers"
+                .to_owned(),
+        ),
+        other => (
+            ResponseError::UnsupportedEndpointType.code(),
+            format!("unknown endpoint type {other}"),
+        ),
+    };
+    let cluster = context.broker.latest_cluster();
+    let mut brokers = registered(context, &cluster);
+    brokers.retain(|(_, is_fenced)| code == 0 && (request.include_fenced_brokers || !is_fenced));
+    let is_listed = |id: &BrokerId| brokers.iter().any(|(broker, _)| broker.id == *id);
+    let controller = cluster.controller().filter(is_listed);
+    let mut out = Writer::new(call);
+    out.not_throttled().error(code, &message);
+    if call.version >= 1 {
+        out.i8(BROKER_ENDPOINT);
+    }
+    out.string(cluster.cluster_id());
+    out.i32(controller.map_or(NO_BROKER, BrokerId::get));
+    out.structs(&brokers, |out, (broker, is_fenced)| {
+        out.i32(broker.id.get());
+        out.string(&broker.host).i32(broker.port.into());
+        out.nullable_string(broker.rack.as_ref().map(|rack| rack.as_str()));
+        if call.version >= 2 {
+            out.bool(*is_fenced);
+        }
+    });
+    let asked = request.include_authorized_operations;
+    out.i32(authorized::operations(asked, authorized::CLUSTER));
+    reply(out, code != 0)
+}
+
+/// Each registered broker, with whether it is fenced.
+fn registered(context: &Context, cluster: &ClusterSnapshot) -> Vec<(BrokerInfo, bool)> {
+    let Some(node) = context.broker.node() else {
+        return cluster.brokers().map(|b| (b.clone(), false)).collect();
+    };
+    let state = node.cluster_state();
+    let registered = state.brokers().filter(|b| b.state != FencedState::Removed);
+    let brokers = registered.map(|b| (BrokerInfo::of(b), b.state == FencedState::Fenced));
+    brokers.collect()
+}
+
+pub(super) async fn unregister(context: &Context, call: Call, broker: i32) -> Response {
+    let removed = remove(context, BrokerId::new(broker)).await;
+    let (code, message) = removed.err().unwrap_or_default();
+    let mut out = Writer::new(call);
+    out.not_throttled().error(code, &message);
+    reply(out, code != 0)
+}
+
+/// Removes the node for good, unless records would be lost. The error is a code and its message.
+async fn remove(context: &Context, id: BrokerId) -> Result<(), (i16, String)> {
+    let node = node(context).map_err(|failure| (failure.error.code(), failure.message))?;
+    let state = node.cluster_state();
+    // A removal that timed out may have left the node in the Raft group, and a retry completes it.
+    let is_member = |raft_id| {
+        let mut nodes = node.nodes().unwrap_or_default().into_iter();
+        nodes.any(|n| n.raft_id == raft_id && n.role != MemberRole::None)
+    };
+    let broker = state.broker(id);
+    let Some(broker) = broker.filter(|b| b.state != FencedState::Removed || is_member(b.raft_id))
+    else {
+        let code = ResponseError::BrokerIdNotRegistered.code();
+        return Err((code, format!("broker {id} is not registered")));
+    };
+    let removed = node.remove_node(broker.info.name.clone(), false, REMOVAL_TIMEOUT);
+    removed.await.map_err(|error| {
+        let failure = admin_failure(&error, Operation::Change);
+        let message = loss_of_records(&error, &state).unwrap_or(failure.message);
+        (failure.error.code(), message)
+    })
+}
+
+/// Explains a refusal that protects records, with the topic's name and the way out.
+fn loss_of_records(error: &CoordinatorError, state: &ClusterState) -> Option<String> {
+    let CoordinatorError::Rejected(Rejection::LastElectableReplica { broker, partition }) = error
+    else {
+        return None;
+    };
+    Some(format!(
+        "broker {broker} has the only complete replica of {}-{}, whose records would be lost; \
+         start the broker and move its replicas, or run `rivven-node cluster remove-node {} \
+         --accept-loss`",
+        state.topic_by_id(&partition.topic)?.name,
+        partition.index.get(),
+        state.broker(*broker)?.info.name,
+    ))
+}

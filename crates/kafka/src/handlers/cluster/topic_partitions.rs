@@ -1,0 +1,147 @@
+//! DescribeTopicPartitions (KIP-966): the partitions of topics in pages, with their eligible leader
+//! replicas.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::ClusterState;
+use rivven_core_types::{BrokerId, PartitionId, PartitionState, TopicName};
+
+use super::{NO_BROKER, Response, reply};
+use crate::broker::error::BrokerError;
+use crate::broker::snapshot::{ClusterSnapshot, PartitionInfo, TopicInfo};
+use crate::handlers::{Context, authorized};
+use crate::protocol::api::Call;
+use crate::protocol::requests::DescribeTopicPartitionsRequest as Request;
+use crate::protocol::writer::Writer;
+
+/// Maximum number of partitions in a response: Kafka's `max.request.partition.size.limit`.
+const MAX_PAGE_PARTITIONS: usize = 2_000;
+/// Approximate size of a topic or a partition in a response, in bytes.
+const ENTRY_BYTES: usize = 48;
+
+/// One topic of a response, with the range of its partitions.
+type Entry<'a> = (&'a str, Result<(&'a TopicInfo, Range<usize>), BrokerError>);
+
+pub(super) async fn describe(context: &Context, call: Call, request: Request) -> Response {
+    let cluster = context.broker.latest_cluster();
+    let state = context.broker.node().map(|node| node.cluster_state());
+    // A page of partitions is built quickly, but each unknown topic adds an entry to it.
+    let bytes = request.topics.len() * ENTRY_BYTES;
+    let build = move || {
+        let (entries, next) = page(&cluster, &request);
+        let failed = entries.iter().any(|(_, found)| found.is_err());
+        let mut out = Writer::new(call);
+        out.not_throttled().structs(entries, |out, entry| {
+            write_topic(out, &cluster, state.as_deref(), entry);
+        });
+        match next {
+            Some((name, index)) => out.i8(1).string(name).i32(signed(index)).end_struct(),
+            None => out.i8(-1),
+        };
+        reply(out, failed)
+    };
+    context.respond(bytes, build).await
+}
+
+/// The topics of the response in the order of their names, and the cursor of the next page.
+fn page<'a>(
+    cluster: &'a ClusterSnapshot,
+    request: &'a Request,
+) -> (Vec<Entry<'a>>, Option<(&'a str, usize)>) {
+    let named: BTreeSet<&str> = request.topics.iter().map(StrBytes::as_str).collect();
+    let cursor = request.cursor.as_ref();
+    let (first, index) = cursor.map_or(("", 0), |(name, index)| (name.as_str(), *index));
+    let is_named = cursor.is_none() || named.is_empty() || named.contains(first);
+    let Some(first_index) = usize::try_from(index).ok().filter(|_| is_named) else {
+        let refused = |name| (name, Err(BrokerError::InvalidRequest));
+        return (named.into_iter().map(refused).collect(), None);
+    };
+    let all = cluster.topics().take_while(|_| named.is_empty());
+    let names = all.map(|t| t.name.as_str()).chain(named.iter().copied());
+    let limit = usize::try_from(request.partition_limit).unwrap_or(0);
+    let mut left = limit.clamp(1, MAX_PAGE_PARTITIONS);
+    let mut entries = Vec::new();
+    for name in names.skip_while(|name| *name < first) {
+        if left == 0 {
+            return (entries, Some((name, 0)));
+        }
+        let Some(topic) = cluster.topic(name) else {
+            let error = match TopicName::new(name) {
+                Ok(_) => BrokerError::UnknownPartition,
+                Err(_) => BrokerError::InvalidTopic,
+            };
+            entries.push((name, Err(error)));
+            continue;
+        };
+        let count = topic.partitions.len();
+        let start = if name == first { first_index } else { 0 }.min(count);
+        let end = count.min(start + left);
+        left -= end - start;
+        entries.push((name, Ok((&**topic, start..end))));
+        if end < count {
+            return (entries, Some((name, end)));
+        }
+    }
+    (entries, None)
+}
+
+fn write_topic(
+    out: &mut Writer,
+    cluster: &ClusterSnapshot,
+    state: Option<&ClusterState>,
+    (name, found): Entry<'_>,
+) {
+    out.i16(found.as_ref().err().map_or(0, |error| error.code()));
+    let id = found.as_ref().map_or(&[0; 16], |(t, _)| t.id.as_bytes());
+    // No topic is internal.
+    out.string(name).raw(id).bool(false);
+    match found {
+        Err(_) => out.count(0),
+        Ok((topic, range)) => {
+            let partitions = topic.partitions.get(range.clone()).unwrap_or_default();
+            out.structs(range.zip(partitions), |out, (index, partition)| {
+                let id = PartitionId::new(topic.id, signed(index).cast_unsigned());
+                out.i16(0).i32(signed(index));
+                write_partition(
+                    out,
+                    cluster,
+                    partition,
+                    state.and_then(|s| s.partition(&id)),
+                );
+            })
+        }
+    };
+    out.i32(authorized::TOPIC);
+}
+
+fn write_partition(
+    out: &mut Writer,
+    cluster: &ClusterSnapshot,
+    partition: &PartitionInfo,
+    state: Option<&PartitionState>,
+) {
+    let is_listed = |id: &BrokerId| cluster.broker(*id).is_some();
+    let leader = partition.leader.filter(is_listed);
+    out.i32(leader.map_or(NO_BROKER, BrokerId::get));
+    out.i32(partition.leader_epoch.get());
+    let mut offline = partition.replicas.clone();
+    offline.retain(|id| !is_listed(id) || partition.offline_replicas.contains(id));
+    // The state may be newer than the snapshot, so the ISR comes from the same source as the ELR.
+    let isr = state.map_or(&partition.isr, |state| &state.isr);
+    let elr = state.map_or(&[][..], |state| &state.elr);
+    // The last known ISR matters only while no replica is electable.
+    let waiting = state.filter(|state| state.isr.is_empty() && state.elr.is_empty());
+    let last_known = waiting.map_or(&[][..], |state| &state.last_known_isr);
+    for brokers in [&partition.replicas[..], isr, elr, last_known, &offline] {
+        out.count(brokers.len());
+        for broker in brokers {
+            out.i32(broker.get());
+        }
+    }
+}
+
+fn signed(index: usize) -> i32 {
+    i32::try_from(index).unwrap_or(i32::MAX)
+}
