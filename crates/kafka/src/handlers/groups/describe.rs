@@ -19,6 +19,7 @@ use uuid::Uuid;
 use super::{done, group_id, size_of_groups, text};
 use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
+use crate::handlers::authorized::{GROUP, operations};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -29,12 +30,6 @@ use crate::quote::{Quoted, shorten};
 const DEAD: &str = "Dead";
 /// Approximate size of one group in a ListGroups response without its id, in bytes.
 const LISTED_BYTES: usize = 64;
-
-/// The operations on a group that a client is authorized for, if it `asked`: all of them.
-const fn operations(asked: bool) -> i32 {
-    const ALL: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
-    if asked { ALL } else { i32::MIN }
-}
 
 fn is_consumer(group: &Group) -> bool {
     group.consumer().is_some()
@@ -126,7 +121,7 @@ pub(in crate::handlers) fn describe(
                         let group =
                             describe_one(call.version, group, &name, state, groups.as_ref());
                         let asked = request.include_operations && group.error_code == 0;
-                        group.with_authorized_operations(operations(asked))
+                        group.with_authorized_operations(operations(asked, GROUP))
                     }
                 }
             });
@@ -216,7 +211,7 @@ pub(in crate::handlers) fn consumer_describe(
                         .with_error_message(Some(text(shorten(&error.to_string())))),
                     Ok(group) => {
                         let phase = groups.phase(group).name();
-                        let operations = operations(request.include_operations);
+                        let operations = operations(request.include_operations, GROUP);
                         let described = described.with_authorized_operations(operations);
                         consumer_one(call.version, described, group, phase, &cluster)
                     }
