@@ -10,6 +10,8 @@
 mod addresses;
 #[path = "processes/cloned.rs"]
 mod cloned;
+#[path = "processes/dead_broker.rs"]
+mod dead_broker;
 #[path = "processes/limits.rs"]
 mod limits;
 #[path = "processes/membership.rs"]
