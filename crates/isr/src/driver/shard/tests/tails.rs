@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 use super::throttle::{fetch, now, reported, session, write};
 use super::*;
 use crate::core::Acks;
+use crate::driver::command::{Command, WriteOptions};
 use crate::driver::fetch::session::Sessions;
 
 fn leader() -> (Shard, PartitionId) {
@@ -46,14 +47,14 @@ fn a_duplicate_among_writes_that_come_together_is_not_sent() {
     let twice = BatchBuilder::new(0).producer(ProducerId::new(1), ProducerEpoch::new(0), 0);
     let twice = twice.record(0, None, None).build().unwrap();
     for batch in [twice.clone(), twice, batch("x")] {
-        shard.writes.queue(
-            &mut shard.replicas,
-            p,
+        shard.handle(Command::Produce {
+            partition: p,
             batch,
-            Acks::All,
-            now(),
-            oneshot::channel().0,
-        );
+            acks: Acks::All,
+            deadline: now(),
+            options: WriteOptions::default(),
+            reply: oneshot::channel().0,
+        });
     }
     shard.writes.append_queued(&mut shard.replicas);
     assert_eq!(log_end(&shard, p), 2);

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::core::Acks;
-use crate::driver::command::{FlushDone, ReplicaRead, ReplicaResponse};
+use crate::driver::command::{Command, FlushDone, ReplicaRead, ReplicaResponse, WriteOptions};
 use crate::driver::fetch::protocol::{FetchEntry, FetchHeader};
 use crate::driver::fetch::session::{ReportedPosition, Session, Sessions};
 use crate::driver::fetch::throttle::Throttle;
@@ -114,14 +114,14 @@ fn bytes_of(response: &ReplicaResponse) -> usize {
 pub(super) fn write(shard: &mut Shard, partition: PartitionId) {
     let (reply, _waits) = oneshot::channel();
     let deadline = now() + Duration::from_secs(60);
-    shard.writes.queue(
-        &mut shard.replicas,
+    shard.handle(Command::Produce {
         partition,
-        batch("x"),
-        Acks::All,
+        batch: batch("x"),
+        acks: Acks::All,
         deadline,
+        options: WriteOptions::default(),
         reply,
-    );
+    });
     shard.writes.append_queued(&mut shard.replicas);
     let entry = shard.replicas.logs_mut().get_mut(partition).unwrap();
     let instance = entry.instance();
