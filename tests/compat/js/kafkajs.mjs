@@ -113,9 +113,8 @@ class Run {
   }
 
   /** A group member that commits what it reads. */
-  async join(groupId, topic, options = {}) {
-    const defaults = { groupId, heartbeatInterval: 500, maxWaitTimeInMs: 250, allowAutoTopicCreation: false };
-    const consumer = this.kafka.consumer({ ...defaults, ...options });
+  async join(groupId, topic) {
+    const consumer = this.kafka.consumer({ groupId, heartbeatInterval: 500, maxWaitTimeInMs: 250, allowAutoTopicCreation: false });
     const member = { owned: 0, read: new Map(), leave: () => consumer.disconnect() };
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
       member.owned = payload.memberAssignment[topic]?.length ?? 0;
@@ -129,8 +128,8 @@ class Run {
   }
 
   /** Reads partition 0 up to the offset `last`. */
-  async read(topic, last, options) {
-    const member = await this.join(this.name(`reader${this.#readers++}`), topic, options);
+  async read(topic, last) {
+    const member = await this.join(this.name(`reader${this.#readers++}`), topic);
     await eventually(true, () => member.read.has(`0:${last}`)).finally(member.leave);
     return [...member.read.values()];
   }
@@ -168,7 +167,10 @@ async function producer(run) {
   await run.refused("too large", () => run.send(small, [{ value: "x".repeat(2000) }]));
 }
 
-/** Leaves a batch without records, a thinned batch and a tombstone, as the Java scenario does. */
+/**
+ * Leaves a batch without records, a thinned batch and a tombstone, as the Java scenario does. There is no step with
+ * one batch per fetch: kafkajs never gets past a response without records, with Kafka too.
+ */
 async function compaction(run) {
   const configs = { "cleanup.policy": "compact", "segment.ms": "60000", "min.cleanable.dirty.ratio": "0" };
   const all = numbered(1, 4);
@@ -183,7 +185,6 @@ async function compaction(run) {
   for (const [codec, topic] of Object.entries(topics)) {
     await run.step(`${codec} is cleaned`, () => eventually(5, async () => (await run.read(topic, 10)).length));
     await run.step(`${codec} records`, async () => show(await run.read(topic, 10)));
-    await run.step(`${codec} one batch per fetch`, async () => show(await run.read(topic, 10, { maxBytesPerPartition: 1 })));
   }
 }
 

@@ -123,8 +123,9 @@ class Run:
         """Creates a topic, and waits until its first leader answers and every broker knows it."""
         topic = self.name(suffix)
         only(self.admin.create_topics([adm.NewTopic(topic, partitions, 3, config=configs or {})]))
-        eventually(0, lambda: self.offset(topic, SPEC.latest()))
+        # The client would remember a broker's answer that the topic is unknown.
         eventually(True, lambda: self._all_brokers_know(topic))
+        eventually(0, lambda: self.offset(topic, SPEC.latest()))
         return topic
 
     def _all_brokers_know(self, topic: str) -> bool:
@@ -196,7 +197,7 @@ class Run:
         return is_listed, found.type.name.lower(), found.state.name, len(found.members)
 
     def count_brokers(self) -> int:
-        return len(self.admin.describe_cluster(request_timeout=TIMEOUT).result().nodes)
+        return len(self.admin.list_topics(None, TIMEOUT).brokers)
 
 
 class Member:
@@ -354,6 +355,7 @@ def administration(run: Run) -> None:
     run.send(topic, numbered(1, 10))
     offsets = ck.ConsumerGroupTopicPartitions(run.name("g"), [ck.TopicPartition(topic, 0, 5)])
     only(admin.alter_consumer_group_offsets([offsets]))
+    eventually((True, "classic", "EMPTY", 0), lambda: run.state(run.name("g")))
     asked = {"include_authorized_operations": True, "request_timeout": TIMEOUT}
 
     def operations(description: Any) -> list[str]:
@@ -366,7 +368,7 @@ def administration(run: Run) -> None:
 
     def create_without_waiting() -> object:
         names = [run.name(f"hasty{i}") for i in range(10)]
-        futures = admin.create_topics([adm.NewTopic(n, 1, 1) for n in names], operation_timeout=0)
+        futures = admin.create_topics([adm.NewTopic(n, 1, 3) for n in names], operation_timeout=0)
         reported = sum(future.exception(PATIENCE) is None for future in futures.values())
         # A broker that knows this later topic knows the others too.
         later = run.topic("later", 1)
