@@ -55,6 +55,8 @@ final class OneDown {
             });
         }
         describe(run, topic, single);
+        // The Metadata requests of sarama and kafkajs fail as long as any partition is offline.
+        run.step("delete an offline topic", () -> run.admin.deleteTopics(List.of(single)).all());
         run.refused("produce below min.insync.replicas", () -> {
             try (var producer = run.producer("enable.idempotence=false", "retries=0")) {
                 return producer.send(new ProducerRecord<>(strict, "v")).get();

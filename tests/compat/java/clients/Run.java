@@ -218,7 +218,7 @@ final class Run {
 
     /** Waits until every broker has applied the changes made so far, by following them with a new topic. */
     void settle() throws Exception {
-        create(new NewTopic(name("marker" + ++markers), 1, (short) 1));
+        create(new NewTopic(name("marker" + ++markers), 1, (short) 2));
     }
 
     TopicDescription describe(String topic) throws Exception {

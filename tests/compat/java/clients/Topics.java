@@ -56,7 +56,9 @@ final class Topics {
         run.step("create with min.insync.replicas above the factor", () -> {
             String single = run.create(new NewTopic(run.name("single"), 1, (short) 1).configs(Run.settings("min.insync.replicas=2")));
             run.fill(single, 1, 1);
-            return Run.show(run.read(single));
+            var records = Run.show(run.read(single));
+            admin.deleteTopics(List.of(single)).all().get();
+            return records;
         });
         run.refused("create 10,001 topics", () -> admin.createTopics(
             IntStream.range(0, 10_001).mapToObj(i -> new NewTopic("many" + i, 1, (short) 1)).toList(),
