@@ -9,8 +9,8 @@ use super::keys::{BROKER, GROUP, TOPIC};
 const MAX_REPLICA_LIST_BYTES: usize = 32_767;
 /// Maximum length of any other value, in bytes.
 const MAX_VALUE_BYTES: usize = 256;
-/// Maximum number of characters of an input that an error quotes.
-const MAX_QUOTED_CHARS: usize = 100;
+/// Maximum number of bytes of an input that an error quotes.
+const MAX_QUOTED_BYTES: usize = 200;
 
 /// The type of a config, with the numbering of DescribeConfigs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -245,7 +245,16 @@ fn distinct<'a>(items: impl Iterator<Item = &'a str>) -> String {
 /// Quotes the start of an input. The escapes do not depend on the Unicode version, because a
 /// rejection must be the same on every node.
 pub(super) fn quoted(text: &str) -> String {
-    let shown: String = text.chars().take(MAX_QUOTED_CHARS).collect();
-    let rest = if shown.len() < text.len() { "..." } else { "" };
-    format!("\"{}\"{rest}", shown.escape_default())
+    let mut quoted = String::from('"');
+    for (position, character) in text.char_indices() {
+        if position + character.len_utf8() > MAX_QUOTED_BYTES {
+            return quoted + "\"...";
+        }
+        if character.is_control() || matches!(character, '"' | '\\') {
+            quoted.extend(character.escape_default());
+        } else {
+            quoted.push(character);
+        }
+    }
+    quoted + "\""
 }
