@@ -3,6 +3,7 @@
 //! Memory for an array is allocated only after its count has been validated. The array must fit in
 //! the rest of the frame and within its own maximum count. All arrays of a request together must
 //! not exceed `MAX_ITEMS_PER_REQUEST` items.
+//! As in Kafka, bytes after the last field of a request are ignored.
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::StrBytes;
@@ -277,14 +278,6 @@ impl Reader {
                 return Err(DecodeError::BadTag { tag, size, unread });
             }
             self.items_left = inner.items_left;
-        }
-        Ok(())
-    }
-
-    /// Ends a request. Trailing bytes are ignored, as in Kafka.
-    pub(crate) fn finish(&self) -> Result<()> {
-        if !self.bytes.is_empty() {
-            tracing::trace!(bytes = self.bytes.len(), "ignored the rest of a request");
         }
         Ok(())
     }

@@ -99,7 +99,7 @@ fn nested_arrays_share_one_budget_of_items() {
 fn tagged_fields_are_skipped_and_bounded() {
     let read = |bytes: &[u8]| {
         let mut reader = Reader::new(Bytes::copy_from_slice(bytes), true);
-        reader.skip_tags().and_then(|()| reader.finish())
+        reader.skip_tags()
     };
     assert_eq!(read(&[1, 99, 2, 7, 7]), Ok(()));
     assert!(matches!(

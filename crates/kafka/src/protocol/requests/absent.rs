@@ -100,7 +100,6 @@ impl AbsentRequest {
             _ => acl(reader).map(|()| Self::DescribeAcls)?,
         };
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(request)
     }
 }

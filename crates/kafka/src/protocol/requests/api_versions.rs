@@ -20,7 +20,6 @@ impl ApiVersionsRequest {
             (StrBytes::default(), StrBytes::default())
         };
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             client_software_name,
             client_software_version,

@@ -78,7 +78,6 @@ impl ClusterRequest {
             }),
         };
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(request)
     }
 }

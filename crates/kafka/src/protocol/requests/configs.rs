@@ -35,7 +35,6 @@ impl DescribeConfigsRequest {
         let include_synonyms = reader.bool("include synonyms")?;
         let include_documentation = version >= 3 && reader.bool("include documentation")?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             resources,
             include_synonyms,
@@ -85,7 +84,6 @@ impl AlterConfigsRequest {
         })?;
         let validate_only = reader.bool("validate_only")?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             resources,
             validate_only,
@@ -110,7 +108,6 @@ impl ListConfigResourcesRequest {
             })?;
         }
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self { kinds })
     }
 }

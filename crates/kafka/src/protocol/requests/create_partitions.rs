@@ -44,7 +44,6 @@ impl CreatePartitionsRequest {
         let timeout_ms = reader.i32("timeout_ms")?;
         let validate_only = reader.bool("validate_only")?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             topics,
             timeout_ms,

@@ -29,7 +29,6 @@ impl CreateTopicsRequest {
         let timeout_ms = reader.i32("timeout_ms")?;
         let validate_only = reader.bool("validate_only")?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             topics,
             timeout_ms,

@@ -31,7 +31,6 @@ impl DeleteRecordsRequest {
         })?;
         let timeout_ms = reader.i32("timeout_ms")?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self { topics, timeout_ms })
     }
 }

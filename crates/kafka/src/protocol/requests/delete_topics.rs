@@ -34,7 +34,6 @@ impl DeleteTopicsRequest {
         };
         let timeout_ms = reader.i32("timeout_ms")?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self { topics, timeout_ms })
     }
 }

@@ -30,7 +30,6 @@ impl ElectLeadersRequest {
         })?;
         let timeout_ms = reader.i32("timeout_ms")?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             election_type,
             topics,

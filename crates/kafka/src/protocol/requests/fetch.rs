@@ -88,7 +88,6 @@ impl FetchRequest {
             }
             _ => Ok(false),
         })?;
-        reader.finish()?;
         Ok(Self {
             cluster_id,
             replica,

@@ -29,11 +29,6 @@ fn since(reader: &mut Reader, is: bool, what: &'static str) -> Decoded<Option<St
     }
 }
 
-fn end(reader: &mut Reader) -> Decoded<()> {
-    reader.skip_tags()?;
-    reader.finish()
-}
-
 /// FindCoordinator.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct FindCoordinatorRequest {
@@ -56,7 +51,7 @@ impl FindCoordinatorRequest {
         if version >= 4 {
             keys = reader.array("keys", MAX_GROUPS, 1, |r| r.string("key"))?;
         }
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(Self { key_type, keys })
     }
 }
@@ -92,7 +87,7 @@ impl JoinGroupRequest {
             Ok((name, metadata.unwrap_or_default()))
         })?;
         since(reader, version >= 8, "reason")?;
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(Self {
             group,
             session_timeout_ms,
@@ -133,7 +128,7 @@ impl SyncGroupRequest {
                 Ok((member, assignment.unwrap_or_default()))
             })?,
         };
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(request)
     }
 }
@@ -155,7 +150,7 @@ impl HeartbeatRequest {
             member: reader.string("member id")?,
             instance: since(reader, version >= 3, "group instance id")?,
         };
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(request)
     }
 }
@@ -181,7 +176,7 @@ impl LeaveGroupRequest {
                 Ok((member, instance))
             })?
         };
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(Self { group, members })
     }
 }
@@ -253,7 +248,7 @@ impl OffsetCommitRequest {
             reader.skip_tags()?;
             Ok((topic, partitions))
         })?;
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(Self {
             group,
             generation,
@@ -302,7 +297,7 @@ impl OffsetFetchRequest {
         if version >= 7 {
             reader.bool("require stable")?;
         }
-        end(reader)?;
+        reader.skip_tags()?;
         // Remove repeated groups and partitions. A few request bytes can expand to kilobytes of
         // offset metadata in the response, or to all offsets of a group.
         let (mut whole, mut single) = (BTreeSet::new(), BTreeMap::<_, BTreeSet<_>>::new());
@@ -328,7 +323,7 @@ impl OffsetDeleteRequest {
     pub(crate) fn decode(reader: &mut Reader) -> Decoded<Self> {
         let group = reader.string("group id")?;
         let topics = named_partitions(reader, 0)?.unwrap_or_default();
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(Self { group, topics })
     }
 }
@@ -351,7 +346,7 @@ impl ListGroupsRequest {
         };
         let states = filter(version >= 4, "states filter")?;
         let types = filter(version >= 5, "types filter")?;
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(Self { states, types })
     }
 }
@@ -372,7 +367,7 @@ impl GroupIdsRequest {
         let mut named = BTreeSet::new();
         groups.retain(|group| named.insert(group.clone()));
         let include_operations = authorized && reader.bool("include authorized operations")?;
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(Self {
             groups,
             include_operations,
@@ -417,7 +412,7 @@ impl ConsumerHeartbeatRequest {
                 Ok((id, indexes))
             })?,
         };
-        end(reader)?;
+        reader.skip_tags()?;
         Ok(request)
     }
 }

@@ -21,7 +21,6 @@ impl InitProducerIdRequest {
             (-1, -1)
         };
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             transactional_id,
             transaction_timeout_ms,

@@ -60,7 +60,6 @@ impl ListOffsetsRequest {
             0
         };
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             replica_id,
             isolation_level,

@@ -40,7 +40,6 @@ impl OffsetForLeaderEpochRequest {
             Ok((name, partitions))
         })?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self { topics })
     }
 }

@@ -62,7 +62,6 @@ impl ProduceRequest {
             })
         })?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             transactional_id,
             acks,

@@ -35,7 +35,6 @@ impl AlterPartitionReassignmentsRequest {
             Ok((name, partitions))
         })?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self {
             timeout_ms,
             allow_replication_factor_change,
@@ -64,7 +63,6 @@ impl ListPartitionReassignmentsRequest {
             Ok((name, partitions))
         })?;
         reader.skip_tags()?;
-        reader.finish()?;
         Ok(Self { topics })
     }
 }
