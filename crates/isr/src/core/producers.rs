@@ -60,7 +60,9 @@ impl PartitionReplica {
             .collect();
         newest.sort_unstable_by_key(|(batch, ..)| std::cmp::Reverse(batch.base));
         let timestamp = |batch: &RecentBatch| {
-            let slice = log.read(batch.base, batch.end(), 1).ok()?;
+            // The log may start inside the batch.
+            let from = batch.base.max(log.log_start());
+            let slice = log.read(from, batch.end(), 1).ok()?;
             let header = BatchHeader::parse(&slice.bytes).ok()?;
             Some(header.max_timestamp).filter(|at| *at >= 0)
         };

@@ -135,6 +135,7 @@ async fn a_node_describes_its_logs_producers_quorum_and_features() {
     node.ready(Duration::from_secs(60)).await.unwrap();
     let server = KafkaServer::start(&node, address).await.unwrap();
     let builder = BatchBuilder::new(1_000).producer(ProducerId::new(7), ProducerEpoch::new(2), 0);
+    let builder = builder.record(999, None, Some(b"v"));
     let batch = builder.record(1_000, None, Some(b"v")).build().unwrap();
     let mut fixture = Fixture {
         node: node.clone(),
@@ -152,6 +153,10 @@ async fn a_node_describes_its_logs_producers_quorum_and_features() {
     fixture.check_moves_between_log_dirs().await;
     fixture.check_quorum().await;
     fixture.check_features().await;
+    fixture.check_missing_rack().await;
+    // A producer keeps its timestamp while a part of its last batch remains.
+    fixture.delete_first_record().await;
+    fixture.check_producers().await;
     let request = kp::UnregisterBrokerRequest::default().with_broker_id(9.into());
     assert_eq!(fixture.ask(0, &request).await.error_code, 102);
     server.shutdown().await;
@@ -175,7 +180,28 @@ impl Fixture {
         assert_eq!(found.collect::<Vec<_>>(), [(0, 1), (0, 0), (3, 0)]);
         let producer = &partitions[0].active_producers[0];
         assert_eq!((producer.producer_id.0, producer.producer_epoch), (7, 2));
-        assert_eq!((producer.last_sequence, producer.last_timestamp), (0, 1000));
+        assert_eq!((producer.last_sequence, producer.last_timestamp), (1, 1000));
+    }
+
+    async fn delete_first_record(&mut self) {
+        let partition = kp::delete_records_request::DeleteRecordsPartition::default();
+        let topic = kp::delete_records_request::DeleteRecordsTopic::default()
+            .with_name(text(TOPIC).into())
+            .with_partitions(vec![partition.with_offset(1)]);
+        let request = kp::DeleteRecordsRequest::default().with_topics(vec![topic]);
+        let response = self.ask(2, &request.with_timeout_ms(30_000)).await;
+        assert_eq!(response.topics[0].partitions[0].low_watermark, 1);
+    }
+
+    async fn check_missing_rack(&mut self) {
+        let resource = kp::describe_configs_request::DescribeConfigsResource::default()
+            .with_resource_type(4)
+            .with_resource_name(text("1"))
+            .with_configuration_keys(Some(vec![text("broker.rack")]));
+        let request = kp::DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let configs = self.ask(4, &request).await.results.remove(0).configs;
+        let values: Vec<_> = configs.into_iter().map(|config| config.value).collect();
+        assert_eq!(values, [None]);
     }
 
     async fn check_log_dirs(&mut self) {

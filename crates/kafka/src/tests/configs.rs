@@ -54,7 +54,7 @@ impl Admin {
             .map(|c| {
                 (
                     c.name.to_string(),
-                    format!("{}@{}", c.value.unwrap(), c.config_source),
+                    format!("{}@{}", c.value.unwrap_or(text("null")), c.config_source),
                 )
             })
             .collect()

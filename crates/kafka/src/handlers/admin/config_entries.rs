@@ -8,6 +8,8 @@ use tracing::level_filters::LevelFilter;
 use crate::broker::topic_config::MIN_ISR;
 use crate::handlers::Context;
 
+const RACK: &str = "broker.rack";
+
 /// Where a value comes from, with the numbering of DescribeConfigs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
@@ -30,7 +32,7 @@ pub(super) struct Synonym {
 /// One config of a resource.
 pub(super) struct Entry {
     pub(super) name: StrBytes,
-    pub(super) value: StrBytes,
+    pub(super) value: Option<StrBytes>,
     pub(super) source: Source,
     /// All values in order of precedence, starting with the one in effect.
     pub(super) synonyms: Vec<Synonym>,
@@ -66,7 +68,7 @@ fn entry<const N: usize>(
     let first = synonyms.first()?;
     Some(Entry {
         name: StrBytes::from_static_str(name),
-        value: first.value.clone(),
+        value: Some(first.value.clone()),
         source: first.source,
         synonyms,
         read_only: false,
@@ -78,7 +80,7 @@ fn entry<const N: usize>(
 fn read_only(name: &str, value: &str, source: Source, value_type: ConfigType) -> Entry {
     Entry {
         name: text(name),
-        value: text(value),
+        value: Some(text(value)),
         source,
         synonyms: vec![synonym(name, value, source)],
         read_only: true,
@@ -161,7 +163,7 @@ pub(super) fn static_configs(context: &Context) -> Configs {
 fn static_type(name: &str, value: &str) -> ConfigType {
     match name {
         "advertised.listeners" | "log.dirs" => ConfigType::List,
-        "broker.rack" => ConfigType::String,
+        RACK => ConfigType::String,
         "connections.max.idle.ms"
         | "log.retention.check.interval.ms"
         | "offsets.retention.check.interval.ms"
@@ -203,7 +205,14 @@ pub(super) fn of_broker(
     let fixed = node.iter().filter(|(name, _)| !resource.has_key(name));
     let fixed =
         fixed.map(|(name, value)| read_only(name, value, Source::Static, static_type(name, value)));
-    of_topics.chain(dynamic).chain(fixed).collect()
+    // Kafka lists the rack of a broker that has none, and callers rely on finding the key.
+    let no_rack = node.get(RACK).is_none().then(|| Entry {
+        value: None,
+        synonyms: Vec::new(),
+        ..read_only(RACK, "", Source::Default, ConfigType::String)
+    });
+    let all = of_topics.chain(dynamic).chain(fixed);
+    all.chain(no_rack).collect()
 }
 
 pub(super) fn of_group(store: &ConfigStore, id: &str, node: &Configs) -> Vec<Entry> {

@@ -155,7 +155,7 @@ fn describe(
     let configs = entries.into_iter().map(|entry| {
         CreatableTopicConfigs::default()
             .with_name(entry.name)
-            .with_value(Some(entry.value))
+            .with_value(entry.value)
             .with_config_source(entry.source as i8)
     });
     response

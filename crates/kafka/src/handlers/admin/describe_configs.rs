@@ -111,7 +111,7 @@ fn respond(request: &DescribeConfigsRequest, entry: Entry) -> DescribeConfigsRes
     let documentation = StrBytes::from_static_str(entry.documentation);
     DescribeConfigsResourceResult::default()
         .with_name(entry.name)
-        .with_value(Some(entry.value))
+        .with_value(entry.value)
         .with_read_only(entry.read_only)
         .with_config_source(entry.source as i8)
         .with_synonyms(synonyms.unwrap_or_default())
