@@ -354,8 +354,12 @@ def administration(run: Run) -> None:
     admin, topic = run.admin, run.topic("t", 1, {"retention.ms": "86400000"})
     run.send(topic, numbered(1, 10))
     offsets = ck.ConsumerGroupTopicPartitions(run.name("g"), [ck.TopicPartition(topic, 0, 5)])
-    only(admin.alter_consumer_group_offsets([offsets]))
-    eventually((True, "classic", "EMPTY", 0), lambda: run.state(run.name("g")))
+
+    def commit() -> object:
+        only(admin.alter_consumer_group_offsets([offsets]))
+        return run.committed(run.name("g"))
+
+    run.step("alter offsets", lambda: eventually([5], commit))
     asked = {"include_authorized_operations": True, "request_timeout": TIMEOUT}
 
     def operations(description: Any) -> list[str]:

@@ -123,7 +123,8 @@ final class Groups {
                 try (Member back = new Member(run, group, "classic", topic)) {
                     run.step("a classic member joins", () -> Member.shares(4, back, young) + " " + settled(run, group, 2));
                     young.leave();
-                    run.step("the new member leaves", () -> Member.shares(4, back) + " " + settled(run, group, 1));
+                    run.step("the new member leaves", () -> Member.shares(4, back) + " "
+                        + poll(() -> settled(run, group, 1), found -> found.startsWith("Classic")));
                     run.step("nothing is read twice", () -> old.read.size() + young.read.size() + back.read.size());
                 }
             }

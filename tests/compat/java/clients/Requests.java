@@ -108,7 +108,11 @@ final class Requests {
             run.step("no limit", () -> show(call(c, request(topic, ALL, ALL, 0, 1, 3), 12)));
             run.step("max_bytes below one batch", () -> show(call(c, request(topic, 100, ALL, 0, 0, 0), 12)));
             run.step("max_bytes with an empty first partition", () -> show(call(c, request(topic, 100, ALL, 3, 0, 0), 12)));
-            run.step("max_bytes of four batches", () -> show(call(c, request(topic, 45_000, ALL, 0, 0, 0), 12)));
+            run.step("max_bytes of four batches", () -> {
+                // Which later partition gets the rest of the limit depends on rivven-node's shards.
+                var found = call(c, request(topic, 45_000, ALL, 0, 0, 0), 12).responses().get(0).partitions();
+                return whole(found.get(0)).size() + " first, " + found.stream().mapToInt(p -> whole(p).size()).sum() + " in all";
+            });
             run.step("partition_max_bytes below one batch", () -> show(call(c, request(topic, ALL, 100, 0, 0, 0), 12)));
             run.step("partition_max_bytes of two batches", () -> show(call(c, request(topic, ALL, 25_000, 0, 0, 0), 12)));
             run.refused("beyond the end", () -> call(c, request(topic, ALL, ALL, 4), 12));
