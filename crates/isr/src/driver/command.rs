@@ -45,7 +45,7 @@ pub(super) const SCRUB_RANGE_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub(super) struct FlushDone {
     pub(super) partition: PartitionId,
-    pub(super) instance: u64,
+    pub(super) instance: u32,
     pub(super) end: Offset,
     pub(super) generation: u64,
     pub(super) result: std::io::Result<()>,
@@ -55,7 +55,7 @@ pub(super) struct FlushDone {
 #[derive(Debug)]
 pub(super) struct ScrubJob {
     pub(super) partition: PartitionId,
-    pub(super) instance: u64,
+    pub(super) instance: u32,
     pub(super) ticket: ScrubTicket,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct ScrubJob {
 #[derive(Debug)]
 pub(super) struct ScrubDone {
     pub(super) partition: PartitionId,
-    pub(super) instance: u64,
+    pub(super) instance: u32,
     pub(super) generation: u64,
     pub(super) outcome: ScrubOutcome,
 }
@@ -72,7 +72,7 @@ pub(super) struct ScrubDone {
 #[derive(Debug)]
 pub(super) struct CleaningWork {
     pub(super) partition: PartitionId,
-    pub(super) instance: u64,
+    pub(super) instance: u32,
     pub(super) job: Box<dyn CleaningJob>,
 }
 

@@ -44,7 +44,8 @@ pub(crate) struct LogOnDemand {
 
 #[derive(Debug)]
 enum Unloaded {
-    Unwritten(Option<(LogConfig, Durability)>),
+    /// The settings are boxed, so that they do not enlarge every idle log.
+    Unwritten(Option<Box<(LogConfig, Durability)>>),
     Idle(IdleLog),
 }
 
@@ -125,7 +126,7 @@ impl LogOnDemand {
         let log = match &self.unloaded {
             // If creation fails partway, the next write completes it.
             Unloaded::Unwritten(settings) => {
-                self.create(settings.as_ref()).map_err(classify_retryable)
+                self.create(settings.as_deref()).map_err(classify_retryable)
             }
             Unloaded::Idle(log) => {
                 log.unpack(self.store.context(), self.partition, self.epochs.clone())
@@ -316,7 +317,7 @@ impl ReplicaLog for LogOnDemand {
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
         if self.is_unwritten() {
-            self.unloaded = Unloaded::Unwritten(Some((*config, durability)));
+            self.unloaded = Unloaded::Unwritten(Some(Box::new((*config, durability))));
             return Ok(());
         }
         self.change(|log| log.configure(config, durability))

@@ -24,7 +24,7 @@ const SECOND_THREAD_JOBS: usize = 16;
 pub(crate) struct FlushJob {
     pub(crate) shard: usize,
     pub(crate) partition: PartitionId,
-    pub(crate) instance: u64,
+    pub(crate) instance: u32,
     pub(crate) ticket: FlushTicket,
     pub(crate) _in_flight: FlushGuard,
 }

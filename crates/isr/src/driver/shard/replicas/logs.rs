@@ -37,7 +37,7 @@ pub(crate) struct Logs {
     changed: BTreeSet<PartitionId>,
     /// The checkpointed high watermarks of the logs that are not open yet. Loaded on first use.
     checkpoint: Option<BTreeMap<PartitionId, Offset>>,
-    last_instance: u64,
+    last_instance: u32,
 }
 
 impl Logs {
@@ -141,7 +141,7 @@ impl Logs {
         let opened = context.logs.open(partition)?;
         let settings = Arc::clone(&self.settings);
         let core = PartitionReplica::open(context.me, settings, partition, hint, &*opened.log)?;
-        self.last_instance += 1;
+        self.last_instance = self.last_instance.wrapping_add(1);
         Ok(Replica::new(
             core,
             opened.log,

@@ -18,7 +18,7 @@ pub(crate) struct Replica {
     pub(crate) watchers: Vec<Weak<Session>>,
     pub(crate) sent: SentPositions,
     /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
-    instance: u64,
+    instance: u32,
     is_flushing: bool,
     /// Bytes of a torn tail that were truncated when the log was opened. Reset once the broker has
     /// reported the loss to the controller and the log store has cleared its marker of it.
@@ -33,7 +33,7 @@ impl Replica {
     pub(super) fn new(
         core: PartitionReplica,
         log: Box<dyn ReplicaLog>,
-        instance: u64,
+        instance: u32,
         torn_bytes: u64,
     ) -> Self {
         Self {
@@ -49,7 +49,7 @@ impl Replica {
         }
     }
 
-    pub(crate) const fn instance(&self) -> u64 {
+    pub(crate) const fn instance(&self) -> u32 {
         self.instance
     }
 
@@ -62,7 +62,7 @@ impl Replica {
     }
 
     /// Ends the flush in flight. Returns `false` for a flush of an earlier opening of the log.
-    pub(super) const fn end_flush(&mut self, instance: u64) -> bool {
+    pub(super) const fn end_flush(&mut self, instance: u32) -> bool {
         let is_current = self.instance == instance;
         self.is_flushing &= !is_current;
         is_current
