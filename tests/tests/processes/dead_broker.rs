@@ -23,7 +23,9 @@ async fn a_dead_broker_leaves_metadata_and_is_unregistered_only_without_loss() {
     let unlisted = cluster.until("the broker is not listed", LIMIT, async |_| {
         let brokers = KafkaClient::call(at, &all_topics, 12).await?.brokers;
         let is_gone = brokers.len() == 2 && brokers.iter().all(|b| b.node_id.0 != dead);
-        is_gone.then_some(()).ok_or(Failure::new("it is listed"))
+        is_gone
+            .then_some(())
+            .ok_or_else(|| Failure::new("it is listed"))
     });
     unlisted.await.unwrap();
     for with_fenced in [false, true] {
@@ -57,7 +59,7 @@ async fn a_dead_broker_leaves_metadata_and_is_unregistered_only_without_loss() {
         let code = KafkaClient::call(at, &unregister, 0).await?.error_code;
         (code == 102)
             .then_some(())
-            .ok_or(Failure::new(format!("code {code}")))
+            .ok_or_else(|| Failure::new(format!("code {code}")))
     });
     unknown.await.unwrap();
     cluster.check_no_panic().unwrap();

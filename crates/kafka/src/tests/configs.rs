@@ -54,7 +54,11 @@ impl Admin {
             .map(|c| {
                 (
                     c.name.to_string(),
-                    format!("{}@{}", c.value.unwrap_or(text("null")), c.config_source),
+                    format!(
+                        "{}@{}",
+                        c.value.unwrap_or_else(|| text("null")),
+                        c.config_source
+                    ),
                 )
             })
             .collect()

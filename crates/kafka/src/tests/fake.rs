@@ -515,7 +515,8 @@ pub(crate) fn decode<M: Request>(version: i16, correlation: i32, mut frame: Byte
     let header = M::Response::header_version(version);
     let header = ResponseHeader::decode(&mut frame, header).unwrap();
     assert_eq!(header.correlation_id, correlation);
-    let response = M::Response::decode(&mut frame, version.min(M::VERSIONS.max)).unwrap();
+    let newest = <M::Response as kafka_protocol::protocol::Message>::VERSIONS.max;
+    let response = M::Response::decode(&mut frame, version.min(newest)).unwrap();
     assert!(frame.is_empty(), "{} bytes left over", frame.len());
     response
 }
