@@ -134,9 +134,9 @@ impl ConfigKey {
             _ => MAX_VALUE_BYTES,
         };
         if text.len() > max {
-            let found = text.len();
+            let (found, text) = (text.len(), quoted(text));
             return Err(format!(
-                "the value of {name} has {found} bytes; at most {max} are allowed"
+                "the value {text} of {name} has {found} bytes; at most {max} are allowed"
             ));
         }
         let value = self.values.canonical(text.trim()).ok_or_else(|| {
