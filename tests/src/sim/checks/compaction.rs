@@ -19,6 +19,10 @@ use crate::sim::world::cluster::LOGS;
 /// The interval between two readings of every replica's files.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long the final cleanings may take while they make progress. With the smallest key map and
+/// the lowest rate, a log needs about a hundred cleanings of a second or more each.
+const MAX_CLEANING_TIME: Duration = Duration::from_secs(600);
+
 /// Declares `partitions` as compacted, and starts to watch their replicas.
 pub(crate) fn start(
     ctx: &Arc<RunContext>,
@@ -184,11 +188,18 @@ fn find_uncleaned(ctx: &RunContext) -> Option<String> {
 /// Waits until every replica is completely cleaned, and judges all observations. Every write must
 /// be acknowledged by now.
 pub(crate) async fn check_at_end(ctx: &RunContext, partitions: &[PartitionId]) {
-    let deadline = tokio::time::Instant::now() + RECOVERY_LIMIT;
+    let began = tokio::time::Instant::now();
+    let mut changed = began;
     let mut uncleaned = find_uncleaned(ctx);
-    while uncleaned.is_some() && tokio::time::Instant::now() < deadline {
+    while uncleaned.is_some()
+        && changed.elapsed() < RECOVERY_LIMIT
+        && began.elapsed() < MAX_CLEANING_TIME
+    {
         tokio::time::sleep(READ_INTERVAL).await;
-        uncleaned = find_uncleaned(ctx);
+        let before = std::mem::replace(&mut uncleaned, find_uncleaned(ctx));
+        if uncleaned != before {
+            changed = tokio::time::Instant::now();
+        }
     }
     for partition in partitions {
         if let Some(summary) = with_log(ctx, *partition, |log| log.check()) {
