@@ -44,6 +44,22 @@ pub(super) fn misses_tombstones(
     })
 }
 
+/// Whether a batch of a read from `from` certainly has a record at or after that offset.
+fn has_record(header: &BatchHeader, from: Offset) -> bool {
+    header.is_dense() || header.record_count > 0 && header.base() >= Some(from)
+}
+
+/// Whether a read from `from` returned batches, but perhaps no record at or after that offset.
+pub(super) fn lacks_record(bytes: &[u8], from: Offset) -> bool {
+    let parse = |at: usize| BatchHeader::parse(bytes.get(at..)?).ok();
+    let mut at = 0;
+    let mut headers = std::iter::successors(parse(0), |header| {
+        at += header.total_bytes;
+        parse(at)
+    });
+    !bytes.is_empty() && !headers.any(|header| has_record(&header, from))
+}
+
 /// Reads for a consumer, so that the result has a record at or after `from` if there is one below
 /// `limit`. Some clients advance only by records, and would repeat a fetch without one for ever.
 pub(super) fn read_records(
@@ -53,22 +69,13 @@ pub(super) fn read_records(
     max_bytes: usize,
 ) -> Result<LogSlice, LogError> {
     let slice = log.read(from, limit, max_bytes)?;
-    let has_record = |header: &BatchHeader| {
-        header.is_dense() || header.record_count > 0 && header.base() >= Some(from)
-    };
-    let parse = |at: usize| BatchHeader::parse(slice.bytes.get(at..)?).ok();
-    let first = parse(0);
-    let mut at = 0;
-    let mut headers = std::iter::successors(first, |header| {
-        at += header.total_bytes;
-        parse(at)
-    });
-    let Some(first) = first.filter(|_| !headers.any(|header| has_record(&header))) else {
+    let first = BatchHeader::parse(&slice.bytes).ok();
+    let Some(first) = first.filter(|_| lacks_record(&slice.bytes, from)) else {
         return Ok(slice);
     };
     let mut next = None;
     log.scan(slice.next, &mut |header| {
-        next = header.base().filter(|_| has_record(header));
+        next = header.base().filter(|_| has_record(header, from));
         if next.is_some() || header.end_offset() >= Some(limit) {
             return ControlFlow::Break(());
         }

@@ -2,7 +2,7 @@
 
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, ReplicaLog};
 
-use super::compaction::read_records;
+use super::compaction::{lacks_record, read_records};
 use super::partition::{PartitionReplica, Role};
 use super::types::{ClusterView, Output};
 use crate::error::ReplicationError;
@@ -84,6 +84,10 @@ impl PartitionReplica {
         if response.preferred_read_replica.is_none() && read.offset < limit && read.max_bytes > 0 {
             let slice = read_records(log, read.offset, limit, read.max_bytes)
                 .map_err(|error| self.on_log_error(&error, out))?;
+            // The records that displaced the ones here lie above this lagging high watermark.
+            if !end_known && lacks_record(&slice.bytes, read.offset) {
+                return Err(ReplicationError::OffsetNotAvailable);
+            }
             response.has_more = slice.next < limit;
             response.bytes = slice.bytes;
         }
