@@ -51,6 +51,7 @@ pub use secret::{MAX_SECRET_BYTES, MIN_SECRET_BYTES, Secret};
 #[cfg(feature = "tls")]
 pub use tls::{
     CertificateAuthority, CertificateIdentity, ClusterName, IssuedCertificate, TlsConfig, TlsFiles,
+    pem_files,
 };
 
 // Internals of the wire protocol, public for the fuzzer, the benchmarks and the format tests.

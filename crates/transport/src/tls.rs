@@ -9,6 +9,7 @@ mod bundle;
 mod config;
 mod identity;
 mod issue;
+pub mod pem_files;
 mod reload;
 mod validity;
 mod verify;
@@ -18,4 +19,5 @@ pub use identity::{CertificateIdentity, ClusterName};
 pub use issue::{CertificateAuthority, IssuedCertificate};
 
 pub(crate) use bundle::{ALPN, TlsBundle};
-pub(crate) use reload::{Reloader, WATCH_INTERVAL};
+pub(crate) use pem_files::WATCH_INTERVAL;
+pub(crate) use reload::Reloader;

@@ -1,7 +1,6 @@
 //! The TLS settings built from one load of a node's certificates. A reload replaces them as a
 //! whole.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -12,19 +11,17 @@ use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use zeroize::Zeroizing;
 
 use super::config::{Pem, Source, TlsConfig, TlsFiles};
 use super::identity::CertificateIdentity;
 use super::issue::{certificates, private_key};
-use super::validity::not_after;
+use super::pem_files::{certified_key, in_file, read_private_key};
+use super::validity::validity;
 use super::verify::{Denied, PeerVerifier, anchors};
 use crate::error::TransportError;
 
 /// The ALPN protocol name. Both sides require it.
 pub(crate) const ALPN: &[u8] = b"rivven/1";
-/// Maximum size of a certificate, key or deny list file, in bytes.
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// Validity of a self-signed node certificate. A process issues new ones at every start.
 const EPHEMERAL_LEAF_DAYS: u32 = 3650;
 
@@ -81,16 +78,10 @@ impl TlsBundle {
         if identity.node != *node {
             return Err(format!("it is for node {}, this is {node}", identity.node));
         }
-        let not_after = not_after(leaf);
+        let not_after = validity(leaf).map(|valid| *valid.end());
         #[cfg(feature = "quic")]
         let reset = crate::quic::ResetSecret::of_private_key(material.key.secret_der(), node);
-        let key = CertifiedKey::from_der(material.chain, material.key, &provider).map_err(|e| {
-            if matches!(e, rustls::Error::InconsistentKeys(_)) {
-                "the private key is not that of the certificate".to_owned()
-            } else {
-                e.to_string()
-            }
-        })?;
+        let key = certified_key(material.chain, material.key, &provider)?;
         let verifier = Arc::new(PeerVerifier::new(
             anchors(&material.authorities)?,
             identity.cluster,
@@ -167,11 +158,11 @@ fn from_files(files: &TlsFiles) -> Result<Material, TransportError> {
         })?,
         None => Denied::default(),
     };
-    check_mode(&files.key)?;
+    let key = read_private_key(&files.key)?;
     Ok(Material {
         authorities: in_file(&files.ca, certificates)?,
         chain: in_file(&files.certificate, certificates)?,
-        key: in_file(&files.key, private_key)?,
+        key,
         denied,
         label: files.certificate.display().to_string(),
     })
@@ -187,38 +178,31 @@ pub(super) fn node_of(files: &TlsFiles) -> Result<NodeName, TransportError> {
     })
 }
 
-/// Rejects a private key file that other users can access.
-fn check_mode(key: &Path) -> Result<(), TransportError> {
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::PermissionsExt as _;
-        let metadata = std::fs::metadata(key)
-            .map_err(|e| TransportError::Certificate(format!("{}: {e}", key.display())))?;
-        let mode = metadata.permissions().mode() & 0o777;
-        if mode & 0o077 != 0 {
-            return Err(TransportError::Certificate(format!(
-                "{}: a private key must be readable by its owner alone (chmod 600); its mode is {mode:o}",
-                key.display()
-            )));
-        }
-    }
-    #[cfg(not(unix))]
-    let _not_on_this_system = key;
-    Ok(())
-}
+#[cfg(test)]
+mod tests {
+    use rustls::version::TLS12;
+    use rustls::{ClientConnection, ServerConnection};
 
-fn in_file<T>(
-    path: &Path,
-    parse: impl FnOnce(&[u8]) -> Result<T, String>,
-) -> Result<T, TransportError> {
-    let read = || -> Result<T, String> {
-        let length = std::fs::metadata(path).map_err(|e| e.to_string())?.len();
-        if length > MAX_FILE_BYTES {
-            return Err(format!("{length} bytes; at most {MAX_FILE_BYTES} are read"));
-        }
-        parse(&Zeroizing::new(
-            std::fs::read(path).map_err(|e| e.to_string())?,
-        ))
-    };
-    read().map_err(|reason| TransportError::Certificate(format!("{}: {reason}", path.display())))
+    use super::*;
+
+    #[test]
+    fn nodes_refuse_tls_1_2_even_if_rustls_is_built_with_it() {
+        let config = TlsConfig::self_signed("orders").unwrap();
+        let bundle = TlsBundle::load(&config, &NodeName::new("a").unwrap()).unwrap();
+        let old = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_protocol_versions(&[&TLS12])
+            .unwrap()
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        let mut client = ClientConnection::new(Arc::new(old), "a".try_into().unwrap()).unwrap();
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
+        let mut server = ServerConnection::new(bundle.server).unwrap();
+        server.read_tls(&mut hello.as_slice()).unwrap();
+        let error = server.process_new_packets().unwrap_err();
+        assert!(
+            matches!(error, rustls::Error::PeerIncompatible(_)),
+            "{error}"
+        );
+    }
 }

@@ -9,7 +9,7 @@ use rcgen::{
 };
 use rivven_core_types::NodeName;
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, DnsName, PrivateKeyDer};
 use zeroize::Zeroizing;
 
 use super::config::TlsConfig;
@@ -21,9 +21,11 @@ const SKEW: Duration = Duration::from_secs(300);
 const DAY: Duration = Duration::from_secs(86_400);
 /// Maximum validity, in days.
 const MAX_DAYS: u32 = 36_500;
+/// Maximum length of a common name, in characters (RFC 5280, appendix A.1).
+const MAX_COMMON_NAME_CHARS: usize = 64;
 
-/// A certificate authority (CA) for one cluster, including its private key. It issues node
-/// certificates.
+/// A certificate authority (CA) for one cluster, including its private key. It issues the
+/// certificates of nodes, of the ports that clients use, and of clients.
 pub struct CertificateAuthority {
     cluster: ClusterName,
     certificate_pem: String,
@@ -31,7 +33,7 @@ pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A node certificate with its private key.
+/// A certificate with its private key.
 pub struct IssuedCertificate {
     /// The certificate, in PEM format.
     pub certificate_pem: String,
@@ -57,7 +59,7 @@ fn failed(error: impl fmt::Display) -> TransportError {
     TransportError::Certificate(error.to_string())
 }
 
-/// The parameters that CA and node certificates have in common.
+/// The parameters that all certificates have in common.
 fn parameters(common_name: &str, days: u32) -> Result<CertificateParams, TransportError> {
     if !(1..=MAX_DAYS).contains(&days) {
         return Err(failed(format!(
@@ -73,6 +75,34 @@ fn parameters(common_name: &str, days: u32) -> Result<CertificateParams, Transpo
     parameters.not_before = (now - SKEW).into();
     parameters.not_after = (now + DAY * days).into();
     Ok(parameters)
+}
+
+/// The subject alternative names for `hosts`, without duplicates.
+fn alternative_names(hosts: &[impl AsRef<str>]) -> Result<Vec<SanType>, TransportError> {
+    let mut names = Vec::new();
+    for host in hosts {
+        let name = alternative_name(host.as_ref())?;
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}
+
+/// The subject alternative name for a DNS name or an IP address. An IPv6 address may be in
+/// brackets.
+fn alternative_name(host: &str) -> Result<SanType, TransportError> {
+    let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
+    if let Ok(address) = bracketed.unwrap_or(host).parse() {
+        return Ok(SanType::IpAddress(address));
+    }
+    if DnsName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
+        return Err(failed(format!(
+            "{host:?} is neither a DNS name nor an IP address"
+        )));
+    }
+    let name = host.trim_end_matches('.').try_into();
+    name.map(SanType::DnsName).map_err(failed)
 }
 
 impl CertificateAuthority {
@@ -125,12 +155,26 @@ impl CertificateAuthority {
     /// Issues a certificate for `node`, valid for `days` (1 to 36,500) from now. It serves as both
     /// client and server certificate.
     pub fn issue(&self, node: &NodeName, days: u32) -> Result<IssuedCertificate, TransportError> {
+        self.issue_with_hosts(node, &[""; 0], days)
+    }
+
+    /// Like [`Self::issue`], but the certificate also names `hosts`, as in [`Self::issue_server`].
+    /// One certificate then serves both a node's peers and its clients.
+    ///
+    /// # Errors
+    /// `hosts` has an invalid entry, or `days` is not in 1 to 36,500.
+    pub fn issue_with_hosts(
+        &self,
+        node: &NodeName,
+        hosts: &[impl AsRef<str>],
+        days: u32,
+    ) -> Result<IssuedCertificate, TransportError> {
         // A node is a TLS server on incoming connections and a TLS client on outgoing ones.
         let roles = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        self.issue_for(node, days, roles)
+        self.issue_for(node, alternative_names(hosts)?, days, roles)
     }
 
     /// Issues a certificate for `node`, valid for `days` from now, and returns TLS settings that present it
@@ -148,9 +192,48 @@ impl CertificateAuthority {
         Ok(TlsConfig::from_pem(&self.certificate_pem, certificate, key))
     }
 
+    /// Issues a certificate for a port that clients reach under `hosts`, valid for `days` from now.
+    /// Each host is a DNS name, which may start with `*.`, or an IP address. The certificate does
+    /// not identify a node.
+    ///
+    /// # Errors
+    /// `hosts` is empty or has an invalid entry, or `days` is not in 1 to 36,500.
+    pub fn issue_server(
+        &self,
+        hosts: &[impl AsRef<str>],
+        days: u32,
+    ) -> Result<IssuedCertificate, TransportError> {
+        let first = hosts.first().map(AsRef::as_ref);
+        let first = first.ok_or_else(|| failed("a server certificate needs at least one host"))?;
+        // Clients match only the alternative names, so a shortened common name does no harm.
+        let common_name: String = first.chars().take(MAX_COMMON_NAME_CHARS).collect();
+        let mut parameters = parameters(&common_name, days)?;
+        parameters.subject_alt_names = alternative_names(hosts)?;
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        self.sign(parameters, vec![ExtendedKeyUsagePurpose::ServerAuth])
+    }
+
+    /// Issues a client certificate with the subject `CN=<name>`, valid for `days` from now. The
+    /// certificate does not identify a node.
+    ///
+    /// # Errors
+    /// `name` does not have 1 to 64 characters, or `days` is not in 1 to 36,500.
+    pub fn issue_client(&self, name: &str, days: u32) -> Result<IssuedCertificate, TransportError> {
+        if !(1..=MAX_COMMON_NAME_CHARS).contains(&name.chars().count()) {
+            return Err(failed(format!(
+                "the name in a client certificate has 1 to {MAX_COMMON_NAME_CHARS} characters, \
+                 unlike {name:?}"
+            )));
+        }
+        let mut parameters = parameters(name, days)?;
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        self.sign(parameters, vec![ExtendedKeyUsagePurpose::ClientAuth])
+    }
+
     fn issue_for(
         &self,
         node: &NodeName,
+        hosts: Vec<SanType>,
         days: u32,
         roles: Vec<ExtendedKeyUsagePurpose>,
     ) -> Result<IssuedCertificate, TransportError> {
@@ -161,6 +244,16 @@ impl CertificateAuthority {
         let mut parameters = parameters(node.as_str(), days)?;
         let uri = identity.uri().as_str().try_into().map_err(failed)?;
         parameters.subject_alt_names = vec![SanType::URI(uri)];
+        parameters.subject_alt_names.extend(hosts);
+        self.sign(parameters, roles)
+    }
+
+    /// Signs a certificate for a new key.
+    fn sign(
+        &self,
+        mut parameters: CertificateParams,
+        roles: Vec<ExtendedKeyUsagePurpose>,
+    ) -> Result<IssuedCertificate, TransportError> {
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = roles;
         parameters.use_authority_key_identifier_extension = true;
@@ -200,6 +293,11 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, S
 
 /// Parses the private key of a PEM text.
 pub(super) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    // PKCS#8 has the word in its label, and OpenSSL's older formats have it in a header.
+    let has = |mark: &[u8]| pem.windows(mark.len()).any(|bytes| bytes == mark);
+    if has(b"BEGIN ENCRYPTED") || has(b"4,ENCRYPTED") {
+        return Err("the private key is encrypted; decrypt it with `openssl pkey`".to_owned());
+    }
     PrivateKeyDer::from_pem_slice(pem).map_err(|e| format!("it holds no private key: {e}"))
 }
 
@@ -209,13 +307,43 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_server_certificate_names_its_hosts_and_is_no_node_certificate() {
+        let ca = CertificateAuthority::create("orders".parse().unwrap(), 1).unwrap();
+        let hosts = ["kafka.example", "*.pods.example", "10.0.0.1", "[::1]"];
+        let server = ca.issue_server(&hosts, 1).unwrap();
+        let chain = certificates(server.certificate_pem.as_bytes()).unwrap();
+        let leaf = webpki::EndEntityCert::try_from(&chain[0]).unwrap();
+        let names = |host: &str| {
+            let name = host.try_into().unwrap();
+            leaf.verify_is_valid_for_subject_name(&name).is_ok()
+        };
+        for host in ["kafka.example", "a.pods.example", "10.0.0.1", "::1"] {
+            assert!(names(host), "{host}");
+        }
+        assert!(!names("other.example"));
+        for issued in [server, ca.issue_client("alice", 1).unwrap()] {
+            assert!(check_issued(ca.certificate_pem(), &issued.certificate_pem).is_err());
+        }
+        let node = ca.issue_with_hosts(&NodeName::new("a").unwrap(), &hosts, 1);
+        let node = node.unwrap().certificate_pem;
+        check_issued(ca.certificate_pem(), &node).unwrap();
+        let chain = certificates(node.as_bytes()).unwrap();
+        let leaf = webpki::EndEntityCert::try_from(&chain[0]).unwrap();
+        assert_eq!(leaf.valid_dns_names().collect::<Vec<_>>(), hosts[..2]);
+        let error = ca.issue_server(&["kafka:9092"], 1).unwrap_err();
+        assert!(error.to_string().contains("\"kafka:9092\""), "{error}");
+        assert!(ca.issue_server(&[""; 0], 1).is_err());
+        assert!(ca.issue_client("", 1).is_err());
+    }
+
+    #[test]
     fn a_certificate_for_one_role_alone_is_refused() {
         let ca = CertificateAuthority::create("orders".parse().unwrap(), 1).unwrap();
         let node = NodeName::new("a").unwrap();
         let server = ExtendedKeyUsagePurpose::ServerAuth;
         let client = ExtendedKeyUsagePurpose::ClientAuth;
         let judged = |roles: &[ExtendedKeyUsagePurpose]| {
-            let issued = ca.issue_for(&node, 1, roles.to_vec()).unwrap();
+            let issued = ca.issue_for(&node, Vec::new(), 1, roles.to_vec()).unwrap();
             check_issued(ca.certificate_pem(), &issued.certificate_pem)
         };
         judged(&[server.clone(), client.clone()]).unwrap();

@@ -2,27 +2,21 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use rivven_core_types::NodeName;
 
 use super::bundle::TlsBundle;
 use super::config::{Source, TlsConfig};
+use super::pem_files::FileStamp;
 use crate::error::TransportError;
-
-/// How often the files are checked for changes.
-pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The modification time and length of each file, used to detect a change.
-type Stamp = Vec<Option<(SystemTime, u64)>>;
 
 /// The current certificates, and the configuration to reload them from.
 pub(crate) struct Reloader {
     config: TlsConfig,
     node: NodeName,
     current: ArcSwap<TlsBundle>,
-    stamp: Mutex<Stamp>,
+    stamp: Mutex<FileStamp>,
 }
 
 impl Reloader {
@@ -57,9 +51,9 @@ impl Reloader {
     }
 }
 
-fn stamp(config: &TlsConfig) -> Stamp {
+fn stamp(config: &TlsConfig) -> FileStamp {
     let Source::Files(files) = &config.0 else {
-        return Stamp::new();
+        return FileStamp::default();
     };
     let paths: [Option<&PathBuf>; 4] = [
         Some(&files.ca),
@@ -67,12 +61,5 @@ fn stamp(config: &TlsConfig) -> Stamp {
         Some(&files.key),
         files.denied.as_ref(),
     ];
-    paths
-        .into_iter()
-        .flatten()
-        .map(|path| {
-            let metadata = std::fs::metadata(path).ok()?;
-            Some((metadata.modified().ok()?, metadata.len()))
-        })
-        .collect()
+    FileStamp::of(paths.into_iter().flatten())
 }

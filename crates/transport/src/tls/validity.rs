@@ -1,6 +1,7 @@
-//! Reads the expiry time of this node's certificate, for a metric and a warning. Verification is
-//! left to webpki.
+//! Reads the validity period of this node's own certificates. Verification of peers is left to
+//! webpki.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 /// The DER tags on the path to `notAfter`.
@@ -29,8 +30,9 @@ fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((tag, content, rest))
 }
 
-/// `notAfter` of a certificate (RFC 5280, section 4.1.2.5).
-pub(super) fn not_after(certificate: &[u8]) -> Option<SystemTime> {
+/// The period from `notBefore` to `notAfter` of a certificate in DER format (RFC 5280, section
+/// 4.1.2.5). `None` if it is malformed.
+pub fn validity(certificate: &[u8]) -> Option<RangeInclusive<SystemTime>> {
     let (SEQUENCE, certificate, _) = element(certificate)? else {
         return None;
     };
@@ -47,9 +49,12 @@ pub(super) fn not_after(certificate: &[u8]) -> Option<SystemTime> {
     let (SEQUENCE, validity, _) = element(fields)? else {
         return None;
     };
-    let (_, _, rest) = element(validity)?;
+    let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+    let (tag, time, rest) = element(validity)?;
+    // Some CAs start the period before 1970.
+    let start = seconds(tag, time).unwrap_or(0);
     let (tag, time, _) = element(rest)?;
-    seconds(tag, time).map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+    Some(at(start)..=at(seconds(tag, time)?))
 }
 
 /// `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ` as seconds since 1970.
@@ -105,7 +110,7 @@ mod tests {
             Some(1_709_208_000)
         );
         assert_eq!(seconds(UTC_TIME, b"991331000000Z"), None);
-        assert_eq!(not_after(&[0x30, 0x84, 0xFF, 0xFF, 0xFF, 0xFF]), None);
-        assert_eq!(not_after(&[]), None);
+        assert_eq!(validity(&[0x30, 0x84, 0xFF, 0xFF, 0xFF, 0xFF]), None);
+        assert_eq!(validity(&[]), None);
     }
 }
