@@ -37,7 +37,7 @@ pub use rivven_raft_store::{
     ThreadExecutor,
 };
 #[cfg(feature = "swim")]
-pub use rivven_swim::{MemberEvent, Membership, SwimConfig, SwimError};
+pub use rivven_swim::{MemberEvent, Membership, SwimConfig, SwimEncryption, SwimError};
 pub use rivven_transport::{Listener, Router, Security, Transport, TransportConfig};
 
 #[cfg(feature = "coordinator")]

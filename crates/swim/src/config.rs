@@ -10,6 +10,7 @@ use rivven_core_types::limits::MAX_BROKERS;
 use rivven_core_types::{ClusterId, NodeInfo};
 use zeroize::Zeroizing;
 
+use crate::encryption::SwimEncryption;
 use crate::error::SwimError;
 
 /// Minimum length of a shared secret, in bytes.
@@ -41,7 +42,7 @@ pub struct SwimConfig {
     /// `suspicion_multiplier / 3 * max(4, log2 N) * ping_interval`. The timeout is six times that
     /// long while no other member confirms the suspicion.
     pub suspicion_multiplier: u32,
-    /// How datagrams are authenticated.
+    /// How datagrams are authenticated, and whether they are encrypted.
     pub security: SwimSecurity,
     /// Identifies the cluster. Datagrams with another tag are dropped.
     pub cluster: ClusterTag,
@@ -181,7 +182,7 @@ impl SwimConfig {
     }
 }
 
-/// How datagrams are authenticated.
+/// How datagrams are authenticated, and whether they are encrypted.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub enum SwimSecurity {
@@ -194,6 +195,47 @@ pub enum SwimSecurity {
     /// Deliberately unauthenticated, on any address. Any host that can send a datagram can change
     /// the membership. For development only.
     InsecureDev,
+    /// A shared secret with [`SwimEncryption::Preferred`].
+    EncryptionPreferred(SharedSecret),
+    /// A shared secret with [`SwimEncryption::Required`].
+    EncryptionRequired(SharedSecret),
+}
+
+impl SwimSecurity {
+    /// Keeps the secret and sets the encryption. With encryption, a node holds at most 7 secrets.
+    ///
+    /// # Errors
+    /// [`SwimError::InvalidConfig`] if encryption is turned on without a secret.
+    pub fn with_encryption(self, encryption: SwimEncryption) -> Result<Self, SwimError> {
+        match (self.secret().cloned(), encryption) {
+            (Some(secret), SwimEncryption::Off) => Ok(Self::SharedSecret(secret)),
+            (Some(secret), SwimEncryption::Preferred) => Ok(Self::EncryptionPreferred(secret)),
+            (Some(secret), SwimEncryption::Required) => Ok(Self::EncryptionRequired(secret)),
+            (None, SwimEncryption::Off) => Ok(self),
+            (None, SwimEncryption::Preferred | SwimEncryption::Required) => {
+                let reason = format!("\"{encryption}\" needs a shared secret to derive a key from");
+                Err(SwimError::config("encryption", reason))
+            }
+        }
+    }
+
+    /// Returns whether datagrams are encrypted.
+    pub const fn encryption(&self) -> SwimEncryption {
+        match self {
+            Self::Unconfigured | Self::SharedSecret(_) | Self::InsecureDev => SwimEncryption::Off,
+            Self::EncryptionPreferred(_) => SwimEncryption::Preferred,
+            Self::EncryptionRequired(_) => SwimEncryption::Required,
+        }
+    }
+
+    pub(crate) const fn secret(&self) -> Option<&SharedSecret> {
+        match self {
+            Self::SharedSecret(secret)
+            | Self::EncryptionPreferred(secret)
+            | Self::EncryptionRequired(secret) => Some(secret),
+            Self::Unconfigured | Self::InsecureDev => None,
+        }
+    }
 }
 
 /// A secret that all nodes of a cluster share. It is never printed, and is zeroized on drop.

@@ -243,8 +243,8 @@ impl Detector {
     /// Finish each step on all nodes before starting the next.
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] if 8 keys are installed or the key id
-    /// collides with that of another secret.
+    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] if 8 keys are installed (7 with
+    /// encryption) or the key id collides with that of another secret.
     pub fn install_secret(
         &mut self,
         now: MonoTime,
@@ -298,8 +298,8 @@ impl Detector {
     /// used with members that lack it. All other keys are removed as by [`Detector::remove_key`].
     ///
     /// # Errors
-    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] if two key ids collide. The keys are
-    /// then unchanged.
+    /// [`SwimError::NoKeys`], or [`SwimError::InvalidConfig`] if two key ids collide or there are
+    /// too many secrets. The keys are then unchanged.
     pub fn replace_secrets(
         &mut self,
         now: MonoTime,
@@ -324,6 +324,15 @@ impl Detector {
         members
             .filter(|(_, profile, row)| row.state.is_live() && lacks(profile))
             .count()
+    }
+
+    /// Returns how many live members, including this node, have not turned encryption on. Datagrams
+    /// to them may be cleartext.
+    pub fn members_without_encryption(&self) -> usize {
+        let members = self.members.table().iter();
+        let others = members
+            .filter(|(_, profile, row)| row.state.is_live() && !profile.keys.asks_encryption());
+        others.count() + usize::from(!self.envelope.encryption().is_on())
     }
 
     fn advertise_keys(&mut self, now: MonoTime, out: &mut Vec<Output>) {

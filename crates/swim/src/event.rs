@@ -160,6 +160,9 @@ pub enum DropReason {
     /// A limit was reached: members, relayed probes, replies per period, or the size of metadata or
     /// a broadcast.
     Overloaded,
+    /// This node requires encryption, and an authenticated member sent cleartext. That member runs
+    /// a build that cannot encrypt.
+    Unencrypted,
 }
 
 impl DropReason {
@@ -177,6 +180,7 @@ impl DropReason {
             Self::Implausible => "implausible",
             Self::RateLimited => "rate_limited",
             Self::Overloaded => "overloaded",
+            Self::Unencrypted => "unencrypted",
         }
     }
 }

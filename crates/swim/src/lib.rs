@@ -9,6 +9,7 @@
 mod config;
 mod destination;
 mod detector;
+mod encryption;
 mod error;
 mod event;
 #[cfg(feature = "fuzzing")]
@@ -43,6 +44,7 @@ mod tests;
 pub use config::{ClusterTag, MIN_SECRET_BYTES, SharedSecret, SwimConfig, SwimSecurity};
 pub use destination::Destination;
 pub use detector::{Detector, Input};
+pub use encryption::SwimEncryption;
 pub use error::SwimError;
 pub use event::{DropReason, Event, Output, ProbeOutcome};
 pub use protocol::join::MAX_SEEDS;

@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use rivven_core_types::Rng;
 
 use crate::config::SwimConfig;
+use crate::encryption::SwimEncryption;
 use crate::event::{DropReason, Event, ProbeOutcome};
 use crate::members::Members;
 use crate::micros::Micros;
@@ -101,6 +102,7 @@ impl Protocol {
             from,
             sender,
             key: opened.key,
+            asks_encryption: opened.encrypted,
             slot,
         };
         let stored = slot.and_then(|slot| cx.table().get(slot));
@@ -116,16 +118,21 @@ impl Protocol {
         cx.members
             .check_replay(cx.now, slot, sender, opened.sequence)?;
         let Some(receiver_boot) = opened.receiver_boot else {
-            return self.introductions.welcome(cx, &incoming, opened.body);
+            return self.introductions.welcome(cx, &incoming, &opened.body);
         };
         if receiver_boot != local.boot_id {
             // The sender has another boot id for this node. Reply with the current one.
             self.introductions.correct_stale(cx, &incoming, None)?;
             return Err(DropReason::StaleReceiver);
         }
+        // Checked last, because cleartext for an earlier boot id is normal after a restart that
+        // turned encryption on.
+        if !opened.encrypted && cx.envelope.encryption() == SwimEncryption::Required {
+            return Err(DropReason::Unencrypted);
+        }
         cx.health.end_silence(cx.now);
         cx.members.begin_datagram();
-        let (message, introduce, items) = Message::read(opened.body)?;
+        let (message, introduce, items) = Message::read(&opened.body)?;
         apply_gossip(cx, items, sender)?;
         self.joiner.on_contact(cx);
         if introduce {

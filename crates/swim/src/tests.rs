@@ -3,6 +3,7 @@ mod attacks;
 #[cfg(feature = "tokio")]
 mod builder;
 mod config;
+mod encryption;
 mod gossip;
 mod join_and_leave;
 mod keys;

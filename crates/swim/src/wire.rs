@@ -1,5 +1,6 @@
-//! The datagram format: encoding, authentication and replay protection.
+//! The datagram format: encoding, authentication, encryption and replay protection.
 
+pub(crate) mod cipher;
 pub(crate) mod codec;
 pub(crate) mod envelope;
 pub(crate) mod keyring;

@@ -100,9 +100,24 @@ pub(super) fn handshakes() -> Samples {
 
 /// A failure detector without authentication. The fixed `boot_id` identifies its process start.
 pub(super) fn detector(text: &str, port: u16, seed: u64) -> Result<Detector, Failure> {
+    secured_detector(text, port, seed, SwimSecurity::InsecureDev)
+}
+
+/// The failure detector of `b`, with encryption.
+pub(super) fn encrypting_detector(seed: u64) -> Result<Detector, Failure> {
+    let secret = rivven_swim::SharedSecret::new([7; 32]).doing(|| "a sample secret".to_owned())?;
+    secured_detector("b", 7_100, seed, SwimSecurity::EncryptionRequired(secret))
+}
+
+fn secured_detector(
+    text: &str,
+    port: u16,
+    seed: u64,
+    security: SwimSecurity,
+) -> Result<Detector, Failure> {
     let info = NodeInfo::new(name(text)?, address(port + 1)?, address(port)?);
     let config = SwimConfig {
-        security: SwimSecurity::InsecureDev,
+        security,
         boot_id: Some(1),
         ..SwimConfig::default()
     };

@@ -59,7 +59,7 @@ pub const fn targets() -> [Target; 14] {
         },
         Target {
             name: "swim",
-            about: "SWIM datagrams, to a detector",
+            about: "SWIM datagrams, to a detector, in cleartext and encrypted",
             samples: samples::datagrams,
             repair: |rng, input| {
                 if rng.below(2) == 0 {
@@ -285,17 +285,28 @@ fn handshake() -> Result<Decode, Failure> {
 
 fn swim() -> Result<Decode, Failure> {
     let mut detector: Detector = samples::detector("b", 7_100, 7_100)?;
+    let mut encrypting = samples::encrypting_detector(7_100)?;
     let mut inputs = 0;
     let from = ([127, 0, 0, 1], 7_000).into();
     Ok(Box::new(move |payload| {
         inputs += 1;
         if inputs % INPUTS_PER_INSTANCE == 0
             && let Ok(fresh) = samples::detector("b", 7_100, inputs)
+            && let Ok(fresh_encrypting) = samples::encrypting_detector(inputs)
         {
-            detector = fresh;
+            (detector, encrypting) = (fresh, fresh_encrypting);
+        }
+        let now = MonoTime::default();
+        // The input is also given as it is with the flags of encryption, and correctly encrypted.
+        let mut forged = payload.to_vec();
+        if let Some(flags) = forged.get_mut(1) {
+            *flags |= 0b101;
+        }
+        let encrypted = rivven_swim::fuzzing::encrypt(&encrypting, payload);
+        for payload in encrypted.iter().chain([&forged]) {
+            encrypting.handle(now, Input::Datagram { from, payload }, &mut Vec::new());
         }
         let mut out = Vec::new();
-        let now = MonoTime::default();
         detector.handle(now, Input::Datagram { from, payload }, &mut out);
         // A datagram that is dropped for any other reason has been decoded.
         let unread = |output: &Output| {

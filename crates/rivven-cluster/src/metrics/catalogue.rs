@@ -223,12 +223,14 @@ const SWIM: &[Metric] = &[
     metric(Counter, "rivven_swim_datagrams_dropped_total", &[Label("reason", Words(
         "malformed foreign_cluster unauthenticated own_datagram not_for_this_node \
          stale_receiver stale_sender replayed implausible rate_limited overloaded \
-         receive_error"))],
+         unencrypted receive_error"))],
         "Received datagrams that were dropped"),
     metric(Counter, "rivven_swim_user_events_total", &[],
         "Application events received through gossip"),
     metric(Gauge, "rivven_swim_members_without_primary_key", &[],
         "Live members that lack this node's current secret"),
+    metric(Gauge, "rivven_swim_members_without_encryption", &[],
+        "Live members, including this node, that have not turned on the encryption of datagrams"),
 ];
 
 #[rustfmt::skip]

@@ -24,6 +24,8 @@ pub(crate) struct Incoming {
     pub(crate) from: SocketAddr,
     pub(crate) sender: Endpoint,
     pub(crate) key: u8,
+    /// Whether the datagram was encrypted, or was a join request that asks for an encrypted reply.
+    pub(crate) asks_encryption: bool,
     /// The sender's index in the member table when the datagram arrived. Piggybacked updates may
     /// have changed it since.
     pub(crate) slot: Option<Slot>,
@@ -38,17 +40,18 @@ pub(crate) struct Outgoing {
     pub(crate) about: Option<Slot>,
     /// Whether to include this node's profile: its name, addresses, metadata and key ids.
     pub(crate) introduce: bool,
-    /// Whether to request the receiver's profile.
+    /// Whether to request the receiver's profile. In a join request, whose reply always has the
+    /// profile, the same bit asks for an encrypted reply.
     pub(crate) ask_introduction: bool,
     /// Whether to include this node's state, as a refutation.
     pub(crate) refute: bool,
 }
 
 impl Outgoing {
-    pub(crate) const fn new(to: Destination, receiver: Option<Endpoint>, key: u8) -> Self {
+    pub(crate) const fn new(to: Destination, binding: Binding) -> Self {
         Self {
             to,
-            binding: Binding { receiver, key },
+            binding,
             about: None,
             introduce: false,
             ask_introduction: false,
@@ -121,6 +124,8 @@ impl Context<'_> {
         };
         let held = slot.and_then(|slot| self.table().get(slot));
         let known = held.filter(|(profile, _)| profile.boot_id() == incoming.sender.boot_id);
+        let asked = incoming.asks_encryption
+            || known.is_some_and(|(profile, _)| profile.keys.asks_encryption());
         Outgoing {
             to: Destination::Socket(incoming.from),
             binding: Binding {
@@ -128,6 +133,7 @@ impl Context<'_> {
                 key: known.map_or(incoming.key, |(profile, _)| {
                     self.envelope.key_for(profile.keys)
                 }),
+                encrypted: self.envelope.encrypts(asked),
             },
             about: slot,
             introduce: false,
@@ -157,8 +163,12 @@ impl Context<'_> {
         let Some((profile, _)) = self.table().get(slot) else {
             return;
         };
-        let key = self.envelope.key_for(profile.keys);
-        let mut outgoing = Outgoing::new(profile.destination.clone(), Some(profile.endpoint), key);
+        let binding = Binding {
+            receiver: Some(profile.endpoint),
+            key: self.envelope.key_for(profile.keys),
+            encrypted: self.envelope.encrypts(profile.keys.asks_encryption()),
+        };
+        let mut outgoing = Outgoing::new(profile.destination.clone(), binding);
         outgoing.about = Some(slot);
         self.send(&outgoing, message);
     }

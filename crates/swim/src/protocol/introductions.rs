@@ -38,12 +38,16 @@ impl Introductions {
         incoming: &Incoming,
         body: &[u8],
     ) -> Result<(), DropReason> {
-        let (message, _, items) = Message::read(body)?;
+        let (message, asks_encryption, items) = Message::read(body)?;
         if message != Message::Join || !items.is_empty() {
             return Err(DropReason::Malformed);
         }
         let digest = cx.table().digest();
-        self.send(cx, incoming, None, Message::Welcome { digest })
+        let incoming = Incoming {
+            asks_encryption,
+            ..*incoming
+        };
+        self.send(cx, &incoming, None, Message::Welcome { digest })
     }
 
     /// Sends this node's profile to the sender of a datagram, followed by the entry of `about`.

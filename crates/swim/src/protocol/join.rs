@@ -11,6 +11,7 @@ use crate::gossip::outbox::Class;
 use crate::micros::Micros;
 use crate::protocol::context::{Context, Outgoing};
 use crate::table::registry::Slot;
+use crate::wire::envelope::Binding;
 use crate::wire::message::Message;
 
 /// Maximum number of seeds.
@@ -131,13 +132,20 @@ impl Joiner {
 
 /// Sends one join request to `seed` for each of this node's keys, because it is unknown which keys
 /// the seed has.
+///
+/// The request is never encrypted, because it is also unknown whether the seed can decrypt. Its body
+/// is only its type.
 fn send_join(cx: &mut Context<'_>, seed: &Address) {
     let keys = cx.envelope.keys();
-    let keys = match keys.as_slice() {
-        [] => &[0],
-        keys => keys,
-    };
-    for key in keys {
-        cx.send(&Outgoing::new(seed.into(), None, *key), Message::Join);
+    let no_key = keys.as_slice().is_empty().then_some(0);
+    for key in keys.keys().chain(no_key) {
+        let binding = Binding {
+            receiver: None,
+            key,
+            encrypted: false,
+        };
+        let mut outgoing = Outgoing::new(seed.into(), binding);
+        outgoing.ask_introduction = keys.asks_encryption();
+        cx.send(&outgoing, Message::Join);
     }
 }

@@ -8,6 +8,7 @@ use rivven_core_types::{Address, NodeInfo, NodeName, RackId};
 use tokio::sync::watch;
 
 use crate::config::{ClusterTag, SharedSecret, SwimConfig, SwimSecurity};
+use crate::encryption::SwimEncryption;
 use crate::error::SwimError;
 use crate::runtime::membership::{
     Membership, SwimPorts, check_seed_count, parse_seeds, resolve_and_bind,
@@ -28,6 +29,7 @@ pub struct MembershipBuilder {
     config: SwimConfig,
     // These override `config`, whatever the order of the calls.
     security: Option<Result<SwimSecurity, SwimError>>,
+    encryption: Option<SwimEncryption>,
     cluster: Option<ClusterTag>,
     metadata: Option<Bytes>,
     state_file: Option<PathBuf>,
@@ -43,6 +45,7 @@ impl MembershipBuilder {
             seeds: Vec::new(),
             config: SwimConfig::default(),
             security: None,
+            encryption: None,
             cluster: None,
             metadata: None,
             state_file: None,
@@ -56,6 +59,12 @@ impl MembershipBuilder {
     pub fn secret(mut self, secret: impl AsRef<[u8]>) -> Self {
         let secret = SharedSecret::new(secret.as_ref());
         self.security = Some(secret.map(SwimSecurity::SharedSecret));
+        self
+    }
+
+    /// Sets whether datagrams are encrypted, with a key derived from the secret. Default: off.
+    pub const fn encryption(mut self, encryption: SwimEncryption) -> Self {
+        self.encryption = Some(encryption);
         self
     }
 
@@ -181,12 +190,16 @@ impl MembershipBuilder {
             let reason = format!("pass {bind_addr} to Membership::builder and leave this unset");
             return Err(SwimError::config("bind_addr", reason));
         }
+        let encryption = self
+            .encryption
+            .unwrap_or_else(|| config.security.encryption());
         config.security = self.security.transpose()?.unwrap_or(config.security);
         if matches!(config.security, SwimSecurity::Unconfigured) {
             let reason = "call .secret(..) with at least 16 bytes that all members share, or \
                           .insecure() to run without authentication";
             return Err(SwimError::config("security", reason));
         }
+        config.security = config.security.with_encryption(encryption)?;
         config.cluster = self.cluster.unwrap_or(config.cluster);
         config.metadata = self.metadata.unwrap_or(config.metadata);
         config.state_file = self.state_file.or(config.state_file);

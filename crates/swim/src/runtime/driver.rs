@@ -13,7 +13,7 @@ use crate::config::SharedSecret;
 use crate::destination::Destination;
 use crate::detector::{Detector, Input};
 use crate::error::SwimError;
-use crate::event::{Event, Output};
+use crate::event::{DropReason, Event, Output};
 use crate::protocol::join::MAX_SEEDS;
 use crate::runtime::event_log::{EventLog, EventStream};
 use crate::runtime::membership::StreamProbe;
@@ -33,6 +33,8 @@ const MAX_BATCH: usize = 64;
 const MAX_STREAM_PROBES: usize = 16;
 /// Minimum interval between two writes of the peer addresses to the state file.
 const SAVE_PAUSE: Duration = Duration::from_secs(10);
+/// Minimum interval between two warnings about refused cleartext.
+const CLEARTEXT_WARNING_PAUSE: Duration = Duration::from_secs(60);
 
 /// A request from a `Membership` handle to the driver.
 #[derive(Debug)]
@@ -95,6 +97,7 @@ pub(crate) struct Driver {
     /// Each task returns its probe's sequence number if the member replied.
     pub(crate) stream_probes: JoinSet<Option<u32>>,
     pub(crate) saving: Option<Saving>,
+    pub(crate) next_cleartext_warning: MonoTime,
 }
 
 impl Driver {
@@ -170,7 +173,25 @@ impl Driver {
     ) {
         let payload = payload.unwrap_or_default();
         let input = Input::Datagram { from, payload };
-        self.detector.handle(self.clock.now(), input, out);
+        let now = self.clock.now();
+        let before = out.len();
+        self.detector.handle(now, input, out);
+        if let Some(
+            [
+                Output::Event(Event::Dropped {
+                    reason: DropReason::Unencrypted,
+                }),
+            ],
+        ) = out.get(before..)
+            && now >= self.next_cleartext_warning
+        {
+            self.next_cleartext_warning = now + CLEARTEXT_WARNING_PAUSE;
+            tracing::warn!(
+                %from,
+                "dropping unencrypted datagrams of a member whose build cannot encrypt: upgrade it, \
+                 or change this node's encryption from required to preferred"
+            );
+        }
     }
 
     /// Reads the datagrams that are already queued, up to [`MAX_BATCH`]. Waking the task for each
@@ -290,6 +311,7 @@ impl Driver {
             telemetry::record_members(&view);
             telemetry::record_health(self.detector.health());
             telemetry::record_keys(self.detector.members_without_primary_key());
+            telemetry::record_encryption(self.detector.members_without_encryption());
             self.view.send_replace(view);
         }
         if !self.events.is_empty() {

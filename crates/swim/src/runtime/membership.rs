@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    Address, BoxFuture, Clock, Datagram, Entropy, NodeInfo, NodeName, OsEntropy, SystemClock,
+    Address, BoxFuture, Clock, Datagram, Entropy, MonoTime, NodeInfo, NodeName, OsEntropy,
+    SystemClock,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -181,6 +182,7 @@ impl Membership {
             stream_timeout,
             stream_probes: tokio::task::JoinSet::new(),
             saving,
+            next_cleartext_warning: MonoTime::default(),
         };
         tokio::spawn(driver.run());
         Ok(Self {

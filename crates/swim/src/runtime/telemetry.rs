@@ -73,6 +73,12 @@ pub(crate) fn record_keys(lacking: usize) {
     gauge!("rivven_swim_members_without_primary_key").set(f64::from(lacking));
 }
 
+/// Publishes how many members have not turned encryption on.
+pub(crate) fn record_encryption(lacking: usize) {
+    let lacking = u32::try_from(lacking).unwrap_or(u32::MAX);
+    gauge!("rivven_swim_members_without_encryption").set(f64::from(lacking));
+}
+
 /// Publishes how many members are in each state.
 pub(crate) fn record_members(view: &MembershipView) {
     for state in MemberState::ALL {

@@ -38,9 +38,10 @@ impl Simulation {
         let binding = Binding {
             receiver: Some(opened.sender),
             key: opened.key,
+            encrypted: opened.encrypted,
         };
         let mut bytes = envelope.begin(&binding);
-        bytes.extend_from_slice(opened.body);
+        bytes.extend_from_slice(&opened.body);
         Some(envelope.finish(bytes, &binding))
     }
 }

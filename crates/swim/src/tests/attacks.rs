@@ -222,6 +222,7 @@ fn events_of_two_thousand_members_are_delivered_once() {
             let binding = crate::wire::envelope::Binding {
                 receiver: Some(endpoint(0, 7)),
                 key: teller.envelope.key_for(teller.envelope.keys()),
+                encrypted: false,
             };
             let mut bytes = teller.envelope.begin(&binding);
             GOSSIP.put(&mut bytes, false);
@@ -387,7 +388,7 @@ proptest! {
             }
             let binding = crate::wire::envelope::Binding {
                 receiver: Some(endpoint(0, 7)),
-                key: peer.envelope.key_for(peer.envelope.keys()),
+                key: peer.envelope.key_for(peer.envelope.keys()), encrypted: false,
             };
             let mut bytes = peer.envelope.begin(&binding);
             bytes.extend_from_slice(&body);

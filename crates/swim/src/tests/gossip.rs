@@ -187,6 +187,7 @@ fn an_answer_is_about_its_receiver_although_another_member_has_taken_its_slot() 
         from: addr(1),
         sender: endpoint(1, 1),
         key: 0,
+        asks_encryption: false,
         slot: Some(slot(&detector, 2)),
     };
     let reply = detector.split(at(0), &mut Vec::new()).1.reply_to(&incoming);

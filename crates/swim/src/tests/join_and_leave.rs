@@ -65,6 +65,7 @@ fn a_datagram_without_a_receiver_is_a_bare_join_request_or_malformed() {
         let binding = Binding {
             receiver: None,
             key,
+            encrypted: false,
         };
         let mut bytes = peer.envelope.begin(&binding);
         message.put(&mut bytes, false);

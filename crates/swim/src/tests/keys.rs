@@ -5,7 +5,7 @@ use super::peer::{SECRET, at};
 use crate::wire::codec::Reader;
 use crate::wire::keyring::{KeyIds, Keyring};
 use crate::wire::profile::MemberId;
-use crate::{ClusterTag, SharedSecret};
+use crate::{ClusterTag, SharedSecret, SwimEncryption};
 
 fn secrets(numbers: &[u8]) -> SharedSecret {
     let first = SharedSecret::new([numbers[0]; 16]).unwrap();
@@ -15,7 +15,12 @@ fn secrets(numbers: &[u8]) -> SharedSecret {
 }
 
 fn ring(numbers: &[u8]) -> Keyring {
-    Keyring::new(&secrets(numbers), ClusterTag::default()).unwrap()
+    Keyring::new(
+        &secrets(numbers),
+        ClusterTag::default(),
+        SwimEncryption::Off,
+    )
+    .unwrap()
 }
 
 fn opens(receiver: &Keyring, secret: u8) -> bool {

@@ -185,6 +185,7 @@ impl Peer {
         let binding = Binding {
             receiver: Some(receiver),
             key: self.envelope.key_for(self.envelope.keys()),
+            encrypted: false,
         };
         let mut bytes = self.envelope.begin(&binding);
         message.put(&mut bytes, false);
@@ -198,6 +199,7 @@ impl Peer {
         let binding = Binding {
             receiver: Some(endpoint(0, 7)),
             key: self.envelope.key_for(self.envelope.keys()),
+            encrypted: false,
         };
         let mut bytes = self.envelope.begin(&binding);
         Message::Gossip { digest: 0 }.put(&mut bytes, false);
@@ -208,7 +210,7 @@ impl Peer {
     /// Decodes what was sent to this peer.
     pub(super) fn read(&self, payload: &[u8]) -> Body {
         let opened = self.envelope.open(payload).unwrap();
-        let (message, _, mut items) = Message::read(opened.body).unwrap();
+        let (message, _, mut items) = Message::read(&opened.body).unwrap();
         let (kind, seq) = match message {
             Message::Ping { seq, .. } => (PING, seq),
             Message::Ack { seq, .. } => (ACK, seq),

@@ -23,6 +23,7 @@ fn tagged(config: &SwimConfig, from: u64, to: u64, change: impl Fn(&mut Vec<u8>)
     let binding = Binding {
         receiver: Some(endpoint(0, to)),
         key: envelope.key_for(envelope.keys()),
+        encrypted: false,
     };
     let mut bytes = envelope.begin(&binding);
     change(&mut bytes);

@@ -7,10 +7,14 @@
 //! Numbers are sizes in bytes, `v` is a varint, and fixed-size integers are big-endian. The tag
 //! covers all preceding bytes and the receiver's id, which is not sent. It is 16 bytes of
 //! HMAC-SHA256. Without authentication it is a 4-byte checksum, which detects only accidents.
+//! In an encrypted datagram the body is ciphertext and the tag is the cipher's, of the same size.
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::config::{SwimConfig, SwimSecurity};
+use crate::config::SwimConfig;
+use crate::encryption::SwimEncryption;
 use crate::error::SwimError;
 use crate::event::DropReason;
 use crate::wire::codec::{Reader, put_varint};
@@ -26,13 +30,14 @@ const VERSION: u8 = 2;
 const FLAG_AUTHENTICATED: u8 = 1;
 /// Marks a join request, which is sent before the receiver's identity is known.
 const FLAG_UNBOUND: u8 = 2;
+const FLAG_ENCRYPTED: u8 = 4;
 /// Size of the fixed part of the header, in bytes.
 const PREFIX_BYTES: usize = 15;
 const CHECKSUM_BYTES: usize = 4;
 const NO_RECEIVER: MemberId = MemberId(0);
 
 /// A datagram whose tag has been verified.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct Opened<'a> {
     pub(crate) sender: Endpoint,
     pub(crate) sequence: u64,
@@ -40,7 +45,8 @@ pub(crate) struct Opened<'a> {
     pub(crate) receiver_boot: Option<u64>,
     /// The id of the key that the sender used, and can therefore verify replies with.
     pub(crate) key: u8,
-    pub(crate) body: &'a [u8],
+    pub(crate) encrypted: bool,
+    pub(crate) body: Cow<'a, [u8]>,
 }
 
 /// The receiver and the key of an outgoing datagram.
@@ -48,6 +54,7 @@ pub(crate) struct Opened<'a> {
 pub(crate) struct Binding {
     pub(crate) receiver: Option<Endpoint>,
     pub(crate) key: u8,
+    pub(crate) encrypted: bool,
 }
 
 impl Binding {
@@ -72,12 +79,10 @@ pub(crate) struct Envelope {
 
 impl Envelope {
     pub(crate) fn new(config: &SwimConfig, local: Endpoint) -> Result<Self, SwimError> {
-        let ring = match &config.security {
-            SwimSecurity::SharedSecret(secret) => Some(Keyring::new(secret, config.cluster)?),
-            SwimSecurity::Unconfigured | SwimSecurity::InsecureDev => None,
-        };
+        let (secret, encryption) = (config.security.secret(), config.security.encryption());
+        let ring = secret.map(|secret| Keyring::new(secret, config.cluster, encryption));
         Ok(Self {
-            ring,
+            ring: ring.transpose()?,
             cluster: config.cluster.short(),
             local,
             next_sequence: 1,
@@ -93,6 +98,18 @@ impl Envelope {
     /// Returns the key to use with a peer that has the keys `theirs`.
     pub(crate) fn key_for(&self, theirs: KeyIds) -> u8 {
         self.ring.as_ref().map_or(0, |ring| ring.common(theirs))
+    }
+
+    pub(crate) fn encryption(&self) -> SwimEncryption {
+        self.ring
+            .as_ref()
+            .map_or(SwimEncryption::Off, Keyring::encryption)
+    }
+
+    /// Returns whether to encrypt for a peer that has or has not `asked` for it.
+    pub(crate) fn encrypts(&self, asked: bool) -> bool {
+        let ring = self.ring.as_ref();
+        ring.is_some_and(|ring| asked || ring.encryption() == SwimEncryption::Required)
     }
 
     /// Returns the maximum size of a datagram without its tag.
@@ -112,6 +129,9 @@ impl Envelope {
         if binding.receiver.is_none() {
             flags |= FLAG_UNBOUND;
         }
+        if binding.encrypted {
+            flags |= FLAG_ENCRYPTED;
+        }
         out.extend_from_slice(&[VERSION, flags, binding.key]);
         out.extend_from_slice(&self.cluster.to_be_bytes());
         out.extend_from_slice(&self.local.id.0.to_be_bytes());
@@ -125,6 +145,12 @@ impl Envelope {
     pub(crate) fn finish(&mut self, mut out: Vec<u8>, binding: &Binding) -> Bytes {
         let receiver = binding.receiver_id();
         match &self.ring {
+            Some(ring) if binding.encrypted => {
+                if encrypt(ring, binding.key, receiver, &mut out).is_none() {
+                    // The key has expired. Receivers drop the bare prefix, and no cleartext leaves.
+                    out.truncate(PREFIX_BYTES);
+                }
+            }
             Some(ring) => {
                 // Callers always name an installed key. If one did not, the datagram would have no
                 // tag and receivers would drop it.
@@ -142,7 +168,7 @@ impl Envelope {
     }
 
     /// Checks length, version, cluster and tag, in that order, before parsing the rest of the
-    /// header.
+    /// header. An encrypted datagram's header is measured first, to find where the body starts.
     pub(crate) fn open<'a>(&self, datagram: &'a [u8]) -> Result<Opened<'a>, DropReason> {
         if datagram.len() > MAX_SWIM_DATAGRAM_BYTES || datagram.len() < PREFIX_BYTES {
             return Err(DropReason::Malformed);
@@ -159,7 +185,22 @@ impl Envelope {
         let bound = flags & FLAG_UNBOUND == 0;
         let receiver = if bound { self.local.id } else { NO_RECEIVER };
         let authenticated = flags & FLAG_AUTHENTICATED != 0;
+        let encrypted = flags & FLAG_ENCRYPTED != 0;
+        let mut decrypted = None;
         let signed = match &self.ring {
+            Some(ring) if authenticated && encrypted => {
+                let (signed, tag) = split_tag::<TAG_BYTES>(datagram)?;
+                let (header, body) = signed.split_at(header_length(signed)?);
+                // On the stack, so that a forged datagram allocates nothing.
+                let mut buffer = [0; MAX_SWIM_DATAGRAM_BYTES];
+                let buffer = buffer.get_mut(..body.len()).ok_or(DropReason::Malformed)?;
+                buffer.copy_from_slice(body);
+                if !ring.decrypt(key, header, receiver, buffer, tag) {
+                    return Err(DropReason::Unauthenticated);
+                }
+                decrypted = Some(buffer.to_vec());
+                header
+            }
             Some(ring) if authenticated => {
                 let (signed, tag) = split_tag::<TAG_BYTES>(datagram)?;
                 let holds = ring.verify(key, signed, receiver, tag);
@@ -168,7 +209,7 @@ impl Envelope {
                 }
                 signed
             }
-            None if !authenticated => {
+            None if !authenticated && !encrypted => {
                 let (signed, sum) = split_tag::<CHECKSUM_BYTES>(datagram)?;
                 if checksum(signed, receiver).to_be_bytes() != *sum {
                     return Err(DropReason::NotForThisNode);
@@ -177,7 +218,7 @@ impl Envelope {
             }
             _ => return Err(DropReason::Unauthenticated),
         };
-        if flags & !(FLAG_AUTHENTICATED | FLAG_UNBOUND) != 0 {
+        if flags & !(FLAG_AUTHENTICATED | FLAG_UNBOUND | FLAG_ENCRYPTED) != 0 {
             return Err(DropReason::Malformed);
         }
         let mut reader = Reader(signed.get(PREFIX_BYTES - 8..).unwrap_or_default());
@@ -193,9 +234,44 @@ impl Envelope {
             sequence,
             receiver_boot: bound.then_some(receiver_boot),
             key,
-            body: reader.0,
+            encrypted,
+            body: decrypted.map_or(Cow::Borrowed(reader.0), Cow::Owned),
         })
     }
+
+    /// Encrypts an unauthenticated datagram for this node, so that a fuzzer reaches the decoder
+    /// behind the cipher.
+    #[cfg(feature = "fuzzing")]
+    pub(crate) fn encrypt_for_self(&self, datagram: &[u8]) -> Option<Vec<u8>> {
+        let ring = self.ring.as_ref()?;
+        let mut out = split_tag::<CHECKSUM_BYTES>(datagram).ok()?.0.to_vec();
+        let [_, flags, key] = out.first_chunk_mut()?;
+        *flags |= FLAG_AUTHENTICATED | FLAG_ENCRYPTED;
+        *key = ring.primary();
+        let bound = *flags & FLAG_UNBOUND == 0;
+        let receiver = if bound { self.local.id } else { NO_RECEIVER };
+        encrypt(ring, ring.primary(), receiver, &mut out)?;
+        Some(out)
+    }
+}
+
+/// Encrypts the body of `datagram` and appends the tag. Returns `None` if `key` is not installed or
+/// the header is malformed.
+fn encrypt(ring: &Keyring, key: u8, receiver: MemberId, datagram: &mut Vec<u8>) -> Option<()> {
+    let length = header_length(datagram).ok()?;
+    let (header, body) = datagram.split_at_mut(length);
+    let tag = ring.encrypt(key, header, receiver, body)?;
+    datagram.extend_from_slice(&tag);
+    Some(())
+}
+
+fn header_length(datagram: &[u8]) -> Result<usize, DropReason> {
+    let mut reader = Reader(datagram);
+    reader.take(PREFIX_BYTES)?;
+    for _ in 0..3 {
+        reader.varint()?;
+    }
+    Ok(datagram.len() - reader.0.len())
 }
 
 fn split_tag<const N: usize>(datagram: &[u8]) -> Result<(&[u8], &[u8; N]), DropReason> {

@@ -1,12 +1,14 @@
-//! The keys that authenticate datagrams, and their rotation.
+//! The keys that authenticate and encrypt datagrams, and their rotation.
 
 use hmac::Mac;
 use zeroize::Zeroizing;
 
 use crate::config::{ClusterTag, MAX_SECRETS, SharedSecret};
+use crate::encryption::SwimEncryption;
 use crate::error::SwimError;
 use crate::event::DropReason;
 use crate::micros::Micros;
+use crate::wire::cipher::CipherKey;
 use crate::wire::codec::Reader;
 use crate::wire::mac::{MacKey, TAG_BYTES, keyed};
 use crate::wire::profile::MemberId;
@@ -17,8 +19,12 @@ const REMOVED_KEY_GRACE: Micros = Micros(10_000_000);
 /// Domain separation, because other protocols may use the same shared secret.
 const KEY_CONTEXT: &[u8] = b"rivven-swim/2";
 const KEY_ID_CONTEXT: &[u8] = b"rivven-swim/2 key id";
+const CIPHER_KEY_CONTEXT: &[u8] = b"rivven-swim/2 encryption";
+/// Among a member's key ids, asks for encrypted datagrams. No key has this id, so builds that cannot
+/// encrypt pass it on and ignore it.
+const ASKS_ENCRYPTION: u8 = 0;
 
-/// The ids of the keys that a member can verify datagrams with.
+/// The ids of the keys that a member can verify datagrams with, and whether it asks for encryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct KeyIds {
     ids: [u8; MAX_SECRETS],
@@ -28,6 +34,16 @@ pub(crate) struct KeyIds {
 impl KeyIds {
     pub(crate) fn as_slice(&self) -> &[u8] {
         self.ids.get(..usize::from(self.count)).unwrap_or_default()
+    }
+
+    /// Returns the ids that name a key.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = u8> {
+        let ids = self.as_slice().iter().copied();
+        ids.filter(|id| *id != ASKS_ENCRYPTION)
+    }
+
+    pub(crate) fn asks_encryption(&self) -> bool {
+        self.as_slice().last() == Some(&ASKS_ENCRYPTION)
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, DropReason> {
@@ -59,6 +75,7 @@ impl FromIterator<u8> for KeyIds {
 struct Key {
     id: u8,
     mac: MacKey,
+    cipher: CipherKey,
     /// For a removed key, the end of its grace period.
     removed_until: Option<Micros>,
 }
@@ -66,6 +83,7 @@ struct Key {
 /// The keys of one node, primary key first. `Debug` prints only their ids.
 pub(crate) struct Keyring {
     cluster: ClusterTag,
+    encryption: SwimEncryption,
     keys: Vec<Key>,
 }
 
@@ -79,15 +97,40 @@ impl std::fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    pub(crate) fn new(secret: &SharedSecret, cluster: ClusterTag) -> Result<Self, SwimError> {
-        let keys = derive(secret, cluster)?;
-        Ok(Self { cluster, keys })
+    pub(crate) fn new(
+        secret: &SharedSecret,
+        cluster: ClusterTag,
+        encryption: SwimEncryption,
+    ) -> Result<Self, SwimError> {
+        let ring = Self {
+            cluster,
+            encryption,
+            keys: derive(secret, cluster)?,
+        };
+        ring.check_count(ring.keys.len())?;
+        Ok(ring)
+    }
+
+    pub(crate) const fn encryption(&self) -> SwimEncryption {
+        self.encryption
+    }
+
+    /// Checks that a profile has space for `count` key ids and the request for encryption.
+    fn check_count(&self, count: usize) -> Result<(), SwimError> {
+        if self.encryption.is_on() && count >= MAX_SECRETS {
+            let most = MAX_SECRETS - 1;
+            let reason =
+                format!("with encryption, at most {most} secrets can be installed at once");
+            return Err(SwimError::config("security", reason));
+        }
+        Ok(())
     }
 
     /// Returns the ids of the keys that peers may use, primary key first.
     pub(crate) fn ids(&self) -> KeyIds {
         let held = self.keys.iter().filter(|key| key.removed_until.is_none());
-        held.map(|key| key.id).collect()
+        let request = self.encryption.is_on().then_some(ASKS_ENCRYPTION);
+        held.map(|key| key.id).chain(request).collect()
     }
 
     /// Returns the first of this node's keys that is among a peer's keys `theirs`. Falls back to
@@ -102,6 +145,7 @@ impl Keyring {
     pub(crate) fn install(&mut self, secret: &[u8]) -> Result<u8, SwimError> {
         let key = Key::derive(secret, self.cluster);
         let id = key.id;
+        self.check_count(self.ids().keys().filter(|held| *held != id).count() + 1)?;
         if let Some(held) = self.keys.iter_mut().find(|held| held.id == id) {
             if !held.mac.is(&key.mac) {
                 return Err(collision(id));
@@ -121,6 +165,7 @@ impl Keyring {
     /// removed as by [`Keyring::remove`]. An error changes nothing.
     pub(crate) fn replace(&mut self, secret: &SharedSecret, now: Micros) -> Result<(), SwimError> {
         let wanted = derive(secret, self.cluster)?;
+        self.check_count(wanted.len())?;
         let before = std::mem::replace(&mut self.keys, wanted);
         for mut key in before {
             let stays = self.keys.iter().any(|held| held.mac.is(&key.mac));
@@ -186,6 +231,31 @@ impl Keyring {
         let mut keys = self.keys.iter().filter(|key| key.id == id);
         keys.any(|key| key.mac.verify(signed, receiver.0, tag))
     }
+
+    /// Encrypts `body` in place and returns its tag. Returns `None` if key `id` is not installed.
+    pub(crate) fn encrypt(
+        &self,
+        id: u8,
+        header: &[u8],
+        receiver: MemberId,
+        body: &mut [u8],
+    ) -> Option<[u8; TAG_BYTES]> {
+        let key = self.keys.iter().find(|key| key.id == id)?;
+        key.cipher.encrypt(header, receiver.0, body)
+    }
+
+    /// Decrypts `body` in place if the tag is valid. Keys are tried as in [`Keyring::verify`].
+    pub(crate) fn decrypt(
+        &self,
+        id: u8,
+        header: &[u8],
+        receiver: MemberId,
+        body: &mut [u8],
+        tag: &[u8; TAG_BYTES],
+    ) -> bool {
+        let mut keys = self.keys.iter().filter(|key| key.id == id);
+        keys.any(|key| key.cipher.decrypt(header, receiver.0, body, tag))
+    }
 }
 
 /// Derives one key per secret. Fails if two keys have the same id: peers identify keys by id, so a
@@ -214,17 +284,21 @@ fn collision(id: u8) -> SwimError {
 
 impl Key {
     fn derive(secret: &[u8], cluster: ClusterTag) -> Self {
-        let derived = keyed(secret)
-            .chain_update(KEY_CONTEXT)
-            .chain_update(cluster.get().to_be_bytes())
-            .finalize();
-        let derived: Zeroizing<[u8; 32]> = Zeroizing::new(derived.into_bytes().into());
+        let derive = |context: &[u8]| -> Zeroizing<[u8; 32]> {
+            let derived = keyed(secret)
+                .chain_update(context)
+                .chain_update(cluster.get().to_be_bytes())
+                .finalize();
+            Zeroizing::new(derived.into_bytes().into())
+        };
+        let derived = derive(KEY_CONTEXT);
         let number = keyed(derived.as_slice()).chain_update(KEY_ID_CONTEXT);
         let number: [u8; 32] = number.finalize().into_bytes().into();
         Self {
             // Id 0 is reserved for "no key".
             id: number[0].max(1),
             mac: MacKey::new(&derived),
+            cipher: CipherKey::new(&derive(CIPHER_KEY_CONTEXT)),
             removed_until: None,
         }
     }
