@@ -47,6 +47,8 @@ pub use rivven_raft_store::NodeScope;
 pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
 /// The on-disk partition logs, for tools that inspect a stopped node.
 pub use rivven_segment_log as segment_log;
+/// The transport between nodes, and its certificate handling.
+pub use rivven_transport as transport;
 
 pub use admin::placement::PlacementStatus;
 pub use admin::queries::{PartitionInfo, TopicState};

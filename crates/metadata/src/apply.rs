@@ -5,6 +5,7 @@ mod configs;
 mod levels;
 mod partitions;
 mod placement;
+mod security;
 pub(crate) mod topic_validation;
 mod topics;
 
@@ -118,6 +119,7 @@ pub(crate) fn apply(
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
         Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),
+        Command::Security(request) => security::apply(state, index, request),
     }
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::configs::{ConfigChange, ConfigResource, Configs};
 use crate::levels::{LevelCommand, MetadataLevel};
 use crate::placement::{PlacementCommand, TopicPlacement};
+use crate::security::SecurityRequest;
 use crate::topic_options::TopicOption;
 use rivven_core_types::wire::{self, WireError};
 use rivven_core_types::{
@@ -309,6 +310,8 @@ pub enum Command {
         /// override nor a cluster default. It is capped at each topic's replication factor.
         default_min_isr: u32,
     },
+    /// Changes users, ACLs, quotas or a broker's endpoints.
+    Security(SecurityRequest),
 }
 
 impl Command {
@@ -365,6 +368,7 @@ impl Command {
                 level_of_durability(topic.durability).max(MetadataLevel::FOURTH)
             }
             Self::AlterConfigs { .. } => MetadataLevel::FOURTH,
+            Self::Security(request) => request.level(),
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),
         }

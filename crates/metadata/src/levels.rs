@@ -35,6 +35,8 @@ impl MetadataLevel {
     /// The fourth level, which adds config overrides ([`crate::ConfigStore`]) and with them
     /// compacted topics.
     pub const FOURTH: Self = Self(4);
+    /// The fifth level, which adds users, ACLs, quotas and endpoints ([`crate::security`]).
+    pub const FIFTH: Self = Self(5);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -73,7 +75,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::FOURTH,
+        max: MetadataLevel::FIFTH,
     };
 
     /// Returns whether the level is in the range.

@@ -11,6 +11,7 @@ mod placement;
 mod records;
 mod rejection;
 mod result;
+pub mod security;
 mod snapshot;
 mod state;
 #[cfg(test)]

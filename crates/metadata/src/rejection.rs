@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::levels::{LevelRange, MetadataLevel};
+use crate::security::SecurityError;
 
 use rivven_core_types::{
     BrokerId, ClusterId, NodeEpoch, PartitionEpoch, PartitionId, RaftNodeId, TopicId, TopicName,
@@ -293,6 +294,9 @@ pub enum Rejection {
         /// The other topic.
         existing: TopicName,
     },
+    /// A change of users, ACLs, quotas or endpoints is invalid, or exceeds a limit.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
 }
 
 impl Rejection {

@@ -11,6 +11,7 @@ use rivven_core_types::{
 
 use crate::levels::MetadataLevel;
 use crate::rejection::Rejection;
+use crate::security::SecurityResult;
 
 /// Version of the encoding of [`CommandResult`].
 const RESULT_VERSION: u8 = 1;
@@ -95,6 +96,8 @@ pub enum CommandResult {
     },
     /// The resource now has the requested config overrides, or already had them.
     ConfigsAltered,
+    /// A [`crate::security::SecurityCommand`] was applied.
+    Security(SecurityResult),
 }
 
 impl CommandResult {

@@ -16,6 +16,7 @@ use crate::configs::ConfigResource;
 use crate::levels::{LevelRange, MetadataLevel};
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
+use crate::security::{SecurityRecord, SecurityState};
 use crate::state::{ClusterState, PartitionEntry};
 use crate::topic_options::{TopicOption, TopicOptions};
 
@@ -50,6 +51,7 @@ enum SnapshotRecord {
     TopicOptions(TopicId, Vec<TopicOption>),
     /// One override: its resource, key and value.
     Config(ConfigResource, String, String),
+    Security(SecurityRecord),
 }
 
 /// An immutable snapshot of the metadata.
@@ -113,6 +115,9 @@ impl FrozenState for FrozenMetadata {
                 let record = SnapshotRecord::Config(resource.clone(), key.clone(), value.clone());
                 write_record(sink, &record)?;
             }
+        }
+        for record in state.security().records() {
+            write_record(sink, &SnapshotRecord::Security(record))?;
         }
         let end = SnapshotRecord::End {
             brokers: count(state.broker_count()),
@@ -178,6 +183,7 @@ pub(crate) fn read(
     }
     state.begin_at(applied);
     state.set_next_producer_id(next_producer_id);
+    let mut security = SecurityState::default();
     loop {
         match read_record(source)? {
             SnapshotRecord::Header { .. } => return Err(malformed("a second header".into())),
@@ -185,6 +191,7 @@ pub(crate) fn read(
             SnapshotRecord::Topic(record) => add_topic(&mut state, record)?,
             SnapshotRecord::TopicOptions(id, options) => add_options(&mut state, id, &options)?,
             SnapshotRecord::Config(of, key, value) => add_config(&mut state, of, key, value)?,
+            SnapshotRecord::Security(record) => add_security(&state, &mut security, record)?,
             SnapshotRecord::Partition(entry) => add_partition(&mut state, entry)?,
             SnapshotRecord::Reassignment(id, reassignment) => {
                 if state.partition(&id).is_none() || state.reassignment(&id).is_some() {
@@ -222,6 +229,7 @@ pub(crate) fn read(
                 partitions,
                 hash,
             } => {
+                state.set_security(security);
                 let found = (
                     count(state.broker_count()),
                     count(state.topic_count()),
@@ -301,6 +309,22 @@ fn add_config(
     }
     state.set_configs(resource, overrides);
     Ok(())
+}
+
+fn add_security(
+    state: &ClusterState,
+    security: &mut SecurityState,
+    record: SecurityRecord,
+) -> Result<(), RestoreError> {
+    if let SecurityRecord::Endpoints(broker, _) = record
+        && state.broker(broker).is_none()
+    {
+        return Err(malformed(format!(
+            "endpoints of the unknown broker {broker}"
+        )));
+    }
+    let restored = security.restore(record);
+    restored.map_err(|error| malformed(error.to_string()))
 }
 
 fn add_partition(state: &mut ClusterState, entry: PartitionEntry) -> Result<(), RestoreError> {

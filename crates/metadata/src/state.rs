@@ -2,7 +2,7 @@
 
 mod assignments;
 mod configs;
-mod digest;
+pub(crate) mod digest;
 mod feed;
 mod partition_table;
 
@@ -26,6 +26,7 @@ use crate::levels::{self, LevelRange, MetadataLevel};
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
 use crate::rejection::Rejection;
+use crate::security::SecurityState;
 use crate::topic_options::TopicOptions;
 
 /// Maximum number of partitions in a cluster.
@@ -76,6 +77,7 @@ pub struct ClusterState {
     level: MetadataLevel,
     /// The levels that each broker supports, if they differ from [`LevelRange::UNSAID`].
     levels: RedBlackTreeMapSync<BrokerId, LevelRange>,
+    security: Arc<SecurityState>,
     hash: u64,
 }
 
@@ -102,6 +104,7 @@ impl Default for ClusterState {
             rebalancing: false,
             level: MetadataLevel::FIRST,
             levels: RedBlackTreeMapSync::new_sync(),
+            security: Arc::default(),
             hash: 0,
         }
     }
@@ -294,6 +297,17 @@ impl ClusterState {
     /// hashes on every node.
     pub const fn hash(&self) -> u64 {
         self.hash
+    }
+
+    /// Returns the users, ACLs, quotas and endpoints. Other changes of the metadata keep the `Arc`.
+    pub const fn security(&self) -> &Arc<SecurityState> {
+        &self.security
+    }
+
+    pub(crate) fn set_security(&mut self, new: SecurityState) {
+        let others = self.hash.wrapping_sub(self.security.hash());
+        self.hash = others.wrapping_add(new.hash());
+        self.security = Arc::new(new);
     }
 
     /// Iterates over the reassignments in progress, sorted by partition.

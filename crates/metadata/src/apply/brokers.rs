@@ -13,6 +13,7 @@ use crate::levels::{MetadataLevel, Registration};
 use crate::records::BrokerRecord;
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
+use crate::security::SecurityState;
 use crate::state::ClusterState;
 
 pub(super) fn register(
@@ -200,6 +201,11 @@ pub(super) fn remove(
     if let (Some(last), false) = (last, accept_loss) {
         let partition = last.id;
         return Err(Rejection::LastElectableReplica { broker, partition });
+    }
+    if !state.security().endpoints(broker).is_empty() {
+        let mut security = SecurityState::clone(state.security());
+        security.set_endpoints(broker, Vec::new());
+        state.set_security(security);
     }
     record.state = FencedState::Removed;
     state.put_broker(record);

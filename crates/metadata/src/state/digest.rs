@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     Levels = 10,
     TopicOptions = 11,
     Configs = 12,
+    Security = 13,
+    Acl = 14,
 }
 
 /// FNV-1a (64 bit) over the bytes that are written to it.
