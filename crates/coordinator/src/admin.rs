@@ -8,5 +8,6 @@ pub(crate) mod placement;
 pub(crate) mod queries;
 pub(crate) mod quorum;
 pub(crate) mod reassignments;
+mod security;
 mod topic_creation;
 mod topics;

@@ -3,6 +3,7 @@
 //!
 //! `startup` shows the order in which a node starts, and `shutdown` the order in which it stops.
 
+mod announcements;
 pub(crate) mod health;
 mod isolation;
 mod lifecycle;
@@ -43,6 +44,7 @@ use crate::recovery::generation::Generations;
 use crate::recovery::unclean::UncleanRecovery;
 use crate::reports::ReportServer;
 use crate::topics::quota::PartitionQuota;
+use announcements::Announcements;
 use health::ClusterHealth;
 use lifecycle::Lifecycle;
 
@@ -79,6 +81,7 @@ struct Inner {
     client: ClientState,
     report_server: ReportServer,
     session: watch::Sender<SessionStatus>,
+    announcements: Announcements,
     lifecycle: Lifecycle,
 }
 

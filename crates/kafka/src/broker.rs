@@ -5,6 +5,7 @@ pub(crate) mod compat;
 pub(crate) mod error;
 pub(crate) mod error_mapping;
 pub(crate) mod groups;
+mod security;
 pub(crate) mod snapshot;
 pub(crate) mod topic_config;
 
@@ -15,12 +16,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_coordinator::ClusterCoordinator;
+use rivven_coordinator::metadata::security::{SecurityCommand, SecurityResult, SecurityState};
 use rivven_coordinator::metadata::{
     ConfigChange, ConfigResource, Configs, TopicChange, TopicOption, TopicOptions,
 };
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
-    RecordBatch, TopicId, TopicName,
+    RecordBatch, TopicId, TopicName, watch,
 };
 
 use self::compat::NewTopic;
@@ -211,6 +213,35 @@ pub trait Broker: Send + Sync + 'static {
     /// Without one, these are reported as empty or unsupported.
     fn node(&self) -> Option<&ClusterCoordinator> {
         None
+    }
+
+    /// The users, ACLs, quotas and endpoints. They must never be older than [`Broker::cluster`]. The
+    /// server may call this for every request, so it must be cheap (an `Arc` clone).
+    ///
+    /// By default, this and the next two methods use [`Broker::node`]. Without a node the state is
+    /// empty, and changes are rejected.
+    fn security(&self) -> Arc<SecurityState> {
+        match self.node() {
+            Some(node) => node.security(),
+            None => Arc::clone(&security::EMPTY.borrow()),
+        }
+    }
+
+    /// Subscribes to changes of [`Broker::security`].
+    fn watch_security(&self) -> watch::Receiver<Arc<SecurityState>> {
+        match self.node() {
+            Some(node) => node.watch_security(),
+            None => security::EMPTY.subscribe(),
+        }
+    }
+
+    /// Changes users, ACLs or quotas. The future completes when [`Broker::security`] shows the
+    /// change, or fails within 15 seconds.
+    fn change_security(
+        &self,
+        command: SecurityCommand,
+    ) -> BoxFuture<'static, Result<SecurityResult, TopicFailure>> {
+        Box::pin(security::change(self.node().cloned(), command))
     }
 
     /// Whether this broker leads `partition` according to its own metadata, but has lost contact
@@ -437,7 +468,7 @@ pub struct Reassigning {
     pub removing: Vec<BrokerId>,
 }
 
-/// Why a topic was not created, changed or deleted.
+/// Why a topic was not created, changed or deleted, or another admin operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicFailure {
     /// The kind of error.

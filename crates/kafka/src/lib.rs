@@ -34,6 +34,8 @@ pub use error::KafkaError;
 /// The cluster node, and the types of consumer groups and metadata that [`Broker`] uses.
 pub use rivven_coordinator as coordinator;
 pub use rivven_coordinator::ClusterCoordinator;
+/// Users, ACLs, quotas and endpoints.
+pub use rivven_coordinator::metadata::security;
 pub use rivven_core_types::{
     BoxFuture, BrokerId, Bytes, Durability, EpochEnd, LeaderEpoch, LogConfig, Offset, PartitionId,
     ProducerEpoch, ProducerId, RackId, RecordBatch, TopicId, TopicName,

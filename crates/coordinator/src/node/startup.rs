@@ -12,6 +12,7 @@ use std::sync::Arc;
 use rivven_consumer_groups::{GroupsStateMachine, GroupsWatch};
 use rivven_core_types::{BoxFuture, LogStore, PeerRpc, RaftGroupId, StateMachine, watch};
 
+use super::announcements::Announcements;
 use super::lifecycle::Lifecycle;
 use super::router::Router;
 use super::{ClusterCoordinator, Inner, watchers};
@@ -138,6 +139,7 @@ impl ClusterCoordinator {
             client: ClientState::default(),
             report_server: ReportServer::new(boot_id),
             session: watch::Sender::new(SessionStatus::NONE),
+            announcements: Announcements::default(),
             lifecycle: Lifecycle::new(&context.ports),
             groups,
             context,

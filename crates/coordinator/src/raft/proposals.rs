@@ -8,6 +8,7 @@ use rivven_core_types::{
     Clock, Lane, LogIndex, NodeName, PeerIdentity, PeerRpc, ProposeError, Proposed, Proposer,
     RaftGroupId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
 };
+use rivven_metadata::security::SecurityCommand;
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelCommand, Rejection};
 use rivven_raft_store::RaftHandle;
 
@@ -324,9 +325,9 @@ fn admit(peer: &PeerIdentity, command: &[u8], state: &ClusterState) -> Result<()
     state.check_level(&command).map_err(early)
 }
 
-/// Checks that `peer` may propose `command`. A peer may register, change ISRs and allocate producer
-/// ids only for its own broker. Commands such as fencing a broker are refused from every peer: only
-/// the controller may propose them.
+/// Checks that `peer` may propose `command`. A peer may register, set endpoints, change ISRs and
+/// allocate producer ids only for its own broker. Commands such as fencing a broker are refused from
+/// every peer: only the controller may propose them.
 fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Result<(), String> {
     let sender = match command {
         Command::RegisterBroker { info, .. } => Some(info.name.clone()),
@@ -336,6 +337,12 @@ fn authorize(peer: &PeerIdentity, command: &Command, state: &ClusterState) -> Re
         Command::AlterPartitions { broker, .. } | Command::AllocateProducerIds { broker, .. } => {
             state.broker(*broker).map(|record| record.info.name.clone())
         }
+        Command::Security(request) => match request.command() {
+            SecurityCommand::SetEndpoints { broker, .. } => {
+                state.broker(*broker).map(|record| record.info.name.clone())
+            }
+            _ => Some(peer.name.clone()),
+        },
         Command::CreateTopic { .. }
         | Command::CreateTopicWithOptions(..)
         | Command::CreateTopicWithConfigs(..)

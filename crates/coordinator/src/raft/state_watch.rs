@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rivven_core_types::watch;
+use rivven_metadata::security::SecurityState;
 use rivven_metadata::{ClusterState, MetadataStateMachine};
 
 /// Publishes each new state of the metadata state machine. Readers do not wait for commands to be
@@ -10,12 +11,16 @@ use rivven_metadata::{ClusterState, MetadataStateMachine};
 #[derive(Debug, Clone)]
 pub struct StateWatch {
     sender: Arc<watch::Sender<Arc<ClusterState>>>,
+    /// The security metadata of the latest state. It changes far less often.
+    security: Arc<watch::Sender<Arc<SecurityState>>>,
 }
 
 impl Default for StateWatch {
     fn default() -> Self {
+        let state = ClusterState::default();
         Self {
-            sender: Arc::new(watch::Sender::new(Arc::new(ClusterState::default()))),
+            security: Arc::new(watch::Sender::new(Arc::clone(state.security()))),
+            sender: Arc::new(watch::Sender::new(Arc::new(state))),
         }
     }
 }
@@ -29,6 +34,14 @@ impl StateWatch {
     /// Subscribes to changes. A slow reader sees the latest state and may skip earlier ones.
     pub fn subscribe(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.sender.subscribe()
+    }
+
+    pub(crate) fn security(&self) -> Arc<SecurityState> {
+        Arc::clone(&self.security.borrow())
+    }
+
+    pub(crate) fn subscribe_to_security(&self) -> watch::Receiver<Arc<SecurityState>> {
+        self.security.subscribe()
     }
 
     /// A metadata state machine that publishes its states here.
@@ -46,6 +59,10 @@ impl StateWatch {
         self.sender.send_if_modified(|newest| {
             let is_newest = state.applied() >= newest.applied();
             if is_newest {
+                // This comes first: whoever sees a new topic must also see the ACLs before it.
+                if !Arc::ptr_eq(newest.security(), state.security()) {
+                    self.security.send_replace(Arc::clone(state.security()));
+                }
                 std::mem::swap(newest, &mut state);
             }
             is_newest

@@ -130,6 +130,15 @@ pub enum BrokerError {
     /// describes. Not retriable.
     #[error("internal error")]
     Internal,
+    /// A user name or a SCRAM credential is not allowed. Nothing changed.
+    #[error("unacceptable credential")]
+    UnacceptableCredential,
+    /// The request changes the same credential twice. Nothing changed.
+    #[error("duplicate resource")]
+    DuplicateResource,
+    /// The credential to delete does not exist. Nothing changed.
+    #[error("resource not found")]
+    ResourceNotFound,
 }
 
 impl BrokerError {
@@ -170,6 +179,9 @@ impl BrokerError {
             Self::EligibleLeadersNotAvailable,
             Self::PolicyViolation,
             Self::Internal,
+            Self::UnacceptableCredential,
+            Self::DuplicateResource,
+            Self::ResourceNotFound,
         ]
     }
 
@@ -207,6 +219,9 @@ impl BrokerError {
             Self::EligibleLeadersNotAvailable => Kafka::EligibleLeadersNotAvailable,
             Self::PolicyViolation => Kafka::PolicyViolation,
             Self::Internal => Kafka::UnknownServerError,
+            Self::UnacceptableCredential => Kafka::UnacceptableCredential,
+            Self::DuplicateResource => Kafka::DuplicateResource,
+            Self::ResourceNotFound => Kafka::ResourceNotFound,
         }
     }
 

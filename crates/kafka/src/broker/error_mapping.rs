@@ -7,6 +7,7 @@
 
 use rivven_coordinator::CoordinatorError;
 use rivven_coordinator::metadata::Rejection;
+use rivven_coordinator::metadata::security::SecurityError;
 use rivven_coordinator::placement::PlacementError;
 use rivven_coordinator::replication::ReplicationError;
 use rivven_core_types::{PartitionState, ProposeError};
@@ -28,6 +29,12 @@ pub(crate) enum Operation {
 /// Converts the error of an admin operation, and keeps its text for the client.
 pub(crate) fn admin_failure(error: &CoordinatorError, operation: Operation) -> TopicFailure {
     TopicFailure::new(coordinator_error(error, operation), error.to_string())
+}
+
+impl From<SecurityError> for TopicFailure {
+    fn from(error: SecurityError) -> Self {
+        Self::new(security_error(&error), error.to_string())
+    }
 }
 
 /// Converts the error of a fetch or a produce. `partition` is the affected partition's state in
@@ -112,6 +119,7 @@ fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
     use Rejection as E;
     match rejection {
         E::TopicExists { .. } | E::TopicIdExists { .. } => BrokerError::TopicExists,
+        E::Security(error) => security_error(error),
         E::TopicNameCollides { .. } => BrokerError::InvalidTopic,
         E::UnknownTopic { .. } | E::UnknownTopicId { .. } | E::UnknownPartition { .. } => {
             BrokerError::UnknownPartition
@@ -155,6 +163,18 @@ fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
             internal(rejection)
         }
         _ => internal(rejection),
+    }
+}
+
+fn security_error(error: &SecurityError) -> BrokerError {
+    use SecurityError as E;
+    match error {
+        E::Invalid { .. } => BrokerError::InvalidRequest,
+        E::UnacceptableCredential { .. } => BrokerError::UnacceptableCredential,
+        E::DuplicateCredential { .. } => BrokerError::DuplicateResource,
+        E::UnknownCredential { .. } => BrokerError::ResourceNotFound,
+        E::LimitExceeded { .. } => BrokerError::PolicyViolation,
+        _ => internal(error),
     }
 }
 

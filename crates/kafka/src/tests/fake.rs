@@ -9,9 +9,12 @@ use kafka_protocol::messages::{RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use rivven_coordinator::consumer_groups::GroupError;
 use rivven_coordinator::metadata::TopicChange;
+use rivven_coordinator::metadata::security::{
+    SecurityCommand, SecurityError, SecurityRequest, SecurityResult, SecurityState,
+};
 use rivven_core_types::{
-    BatchBuilder, BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch,
-    ProducerId, RecordBatch, TopicId, TopicName,
+    BatchBuilder, BoxFuture, BrokerId, EpochEnd, LeaderEpoch, LogIndex, Offset, OsEntropy,
+    PartitionId, ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
 };
 use tokio::sync::watch;
 
@@ -50,6 +53,7 @@ struct State {
     auto_create: bool,
     never_answers: bool,
     is_isolated: bool,
+    security_commands: u64,
     no_groups: Option<GroupError>,
 }
 
@@ -57,6 +61,7 @@ struct State {
 pub(crate) struct FakeBroker {
     state: Mutex<State>,
     appends: watch::Sender<usize>,
+    security: rivven_core_types::watch::Sender<Arc<SecurityState>>,
 }
 
 pub(crate) fn broker_info(id: i32) -> BrokerInfo {
@@ -116,6 +121,7 @@ impl FakeBroker {
         Arc::new(Self {
             state: Mutex::new(state),
             appends: watch::channel(0).0,
+            security: rivven_core_types::watch::Sender::new(Arc::default()),
         })
     }
 
@@ -125,6 +131,21 @@ impl FakeBroker {
 
     pub(crate) fn set_cluster(&self, cluster: Arc<ClusterSnapshot>) {
         self.with(|state| state.cluster = cluster);
+    }
+
+    /// Applies a command to the security state, even if the broker is set to fail.
+    pub(crate) fn apply_security(
+        &self,
+        command: SecurityCommand,
+    ) -> Result<SecurityResult, SecurityError> {
+        let request = SecurityRequest::new(command, &OsEntropy);
+        self.with(|state| {
+            state.security_commands += 1;
+            let index = LogIndex::new(state.security_commands);
+            let (next, result) = self.security.borrow().applying(index, request)?;
+            self.security.send_replace(Arc::new(next));
+            Ok(result)
+        })
     }
 
     pub(crate) fn fail(&self, error: Option<BrokerError>) {
@@ -250,6 +271,25 @@ impl FakeBroker {
 }
 
 impl Broker for Arc<FakeBroker> {
+    fn security(&self) -> Arc<SecurityState> {
+        Arc::clone(&self.security.borrow())
+    }
+
+    fn watch_security(&self) -> rivven_core_types::watch::Receiver<Arc<SecurityState>> {
+        self.security.subscribe()
+    }
+
+    fn change_security(
+        &self,
+        command: SecurityCommand,
+    ) -> BoxFuture<'static, Result<SecurityResult, TopicFailure>> {
+        let result = match self.with(|state| state.fail) {
+            Some(error) => Err(TopicFailure::new(error, error.to_string())),
+            None => self.apply_security(command).map_err(TopicFailure::from),
+        };
+        Box::pin(std::future::ready(result))
+    }
+
     fn is_isolated_leader(&self, _: PartitionId) -> bool {
         self.with(|state| state.is_isolated)
     }
