@@ -46,6 +46,10 @@ pub enum KafkaError {
         /// The server's address.
         listen: SocketAddr,
     },
+    /// A TLS or SASL setting, a certificate file or a client's certificate cannot be used. The text
+    /// names it.
+    #[error("{0}")]
+    Security(String),
     /// The node did not get the cluster metadata in time, or has stopped.
     #[error("cannot serve Kafka clients: {0}")]
     NodeNotReady(#[source] Box<CoordinatorError>),

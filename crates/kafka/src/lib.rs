@@ -9,13 +9,16 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod handlers;
+mod listener;
 mod metrics;
 mod protocol;
 mod quote;
 mod resources;
+pub mod scram;
 mod server;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 pub use broker::compat::NewTopic;
 pub use broker::error::{BrokerError, CurrentLeader};
@@ -31,6 +34,7 @@ pub use config::KafkaConfig;
 pub use coordinator_broker::CoordinatorBroker;
 pub use coordinator_broker::traffic::{TopicTraffic, Traffic};
 pub use error::KafkaError;
+pub use listener::{Listener, SaslMechanism};
 /// The cluster node, and the types of consumer groups and metadata that [`Broker`] uses.
 pub use rivven_coordinator as coordinator;
 pub use rivven_coordinator::ClusterCoordinator;
@@ -41,3 +45,5 @@ pub use rivven_core_types::{
     ProducerEpoch, ProducerId, RackId, RecordBatch, TopicId, TopicName,
 };
 pub use server::{KafkaServer, ReservedAddress};
+pub use tls::principal_rules::PrincipalRules;
+pub use tls::{ClientAuth, ServerTls, ServerTlsBuilder};

@@ -1,6 +1,8 @@
 //! All of the server's metrics.
 
-use std::time::Duration;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 
@@ -68,4 +70,50 @@ impl Drop for OpenConnection {
     fn drop(&mut self) {
         gauge!("rivven_kafka_connections").decrement(1.0);
     }
+}
+
+/// Counts a login or a re-authentication.
+pub(crate) fn login(listener: &Arc<str>, mechanism: &'static str, succeeded: bool) {
+    let (listener, outcome) = (
+        Arc::clone(listener),
+        if succeeded { "ok" } else { "failed" },
+    );
+    counter!(
+        "rivven_kafka_logins_total",
+        "listener" => listener, "mechanism" => mechanism, "outcome" => outcome
+    )
+    .increment(1);
+}
+
+/// Counts a connection as not yet authenticated until this is dropped.
+#[derive(Debug)]
+pub(crate) struct PendingLogin(());
+
+impl PendingLogin {
+    pub(crate) fn new() -> Self {
+        gauge!("rivven_kafka_pending_logins").increment(1.0);
+        Self(())
+    }
+}
+
+impl Drop for PendingLogin {
+    fn drop(&mut self) {
+        gauge!("rivven_kafka_pending_logins").decrement(1.0);
+    }
+}
+
+/// Counts a reload of the certificates for clients.
+pub(crate) fn certificate_reloaded(succeeded: bool) {
+    let outcome = if succeeded { "ok" } else { "failed" };
+    counter!("rivven_client_tls_reloads_total", "outcome" => outcome).increment(1);
+}
+
+/// Records when the certificate that was read from `file` expires.
+pub(crate) fn certificate_expires(file: &Path, at: SystemTime) {
+    let seconds = at
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    let file = file.display().to_string();
+    gauge!("rivven_client_tls_cert_expiry_timestamp_seconds", "file" => file)
+        .set(seconds.as_secs_f64());
 }
