@@ -74,7 +74,7 @@ const BENCHES: [Bench; 10] = [
     },
     Bench {
         name: "metadata",
-        about: "snapshot and apply of 300,000 partitions, and the memory they take",
+        about: "snapshot and apply of 300,000 partitions, their memory, and the authorizer",
         subject: "rivven-metadata",
         package: "rivven-metadata",
         target: Target::Bench("metadata"),

@@ -1,6 +1,9 @@
 //! Measures the metadata of a large cluster: the time to build and restore a snapshot, the memory
 //! used, and whether applying commands waits for a snapshot that is being built. Prints one JSON
 //! object per figure; `cargo xtask bench metadata` collects them.
+//!
+//! It also measures the authorizer. `cargo bench -p rivven-metadata --bench metadata -- authorizer`
+//! runs only that part.
 
 #![allow(
     clippy::panic,
@@ -10,6 +13,9 @@
     clippy::unwrap_used,
     reason = "a bench prints, and stops at the first thing that is wrong"
 )]
+
+#[path = "metadata/authorizer.rs"]
+mod authorizer;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -108,6 +114,13 @@ impl Run {
 }
 
 fn main() {
+    if !std::env::args().any(|argument| argument == "authorizer") {
+        large_cluster();
+    }
+    authorizer::run();
+}
+
+fn large_cluster() {
     // As in a node, a reader holds the newest state, and the previous one is dropped elsewhere.
     let newest = Arc::new(std::sync::Mutex::new(None));
     let publish = Arc::clone(&newest);

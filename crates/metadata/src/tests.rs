@@ -1,5 +1,6 @@
 //! Tests of the whole state machine, command by command.
 
+mod authorizer;
 mod brokers;
 mod bytes;
 mod configs;
@@ -14,6 +15,7 @@ mod model_world;
 mod reassignment;
 mod recovery;
 mod removal;
+mod security;
 mod support;
 mod topic_options;
 mod topics;

@@ -9,9 +9,11 @@ use rivven_core_types::test_util::golden::{self, hex, unhex};
 
 use super::configs::{alter, create, set};
 use super::levels::{later_command, raise, unformed, upgrade};
+use super::security::{request, samples};
 use super::support::{Cluster, b, ids, registration, topic_id, topic_name};
 use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
+use crate::security::SecurityCommand;
 use crate::{
     Command, CommandResult, ConfigChange, ConfigOperation, ConfigResource, LevelCommand,
     ReplicaClaim, TopicAction, TopicChange, TopicOption,
@@ -60,14 +62,22 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::CreateTopicWithOptions(..) => "CreateTopicWithOptions",
         Command::CreateTopicWithConfigs(..) => "CreateTopicWithConfigs",
         Command::AlterConfigs { .. } => "AlterConfigs",
+        Command::Security(request) => match request.command() {
+            SecurityCommand::CreateAcls(_) => "Security.CreateAcls",
+            SecurityCommand::DeleteAcls(_) => "Security.DeleteAcls",
+            SecurityCommand::AlterUser { .. } => "Security.AlterUser",
+            SecurityCommand::AlterQuotas(_) => "Security.AlterQuotas",
+            SecurityCommand::SetEndpoints { .. } => "Security.SetEndpoints",
+            SecurityCommand::Bootstrap { .. } => "Security.Bootstrap",
+        },
     }
 }
 
-pub(super) const COMMANDS: usize = 27;
+pub(super) const COMMANDS: usize = 33;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 4);
+    let mut c = unformed(1, 5);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -231,6 +241,20 @@ fn fourth(c: &mut Cluster) {
     c.run(&set(group(), "consumer.session.timeout.ms", "5"));
 }
 
+/// Users, ACLs, quotas and endpoints, then a repeated and a rejected request.
+fn fifth(c: &mut Cluster) {
+    for broker in 2..=5 {
+        c.ok(&upgrade(broker, 1, 1, 5));
+    }
+    c.ok(&raise(4, 5));
+    for command in samples(c, 4) {
+        c.ok(&request(c, command));
+    }
+    c.ok(&Command::decode(&c.history.last().unwrap().command).unwrap());
+    let [_, _, _, alter_user, ..] = samples(c, 4);
+    c.refused(&request(c, alter_user));
+}
+
 fn image(c: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
     c.machine.freeze().write_to(&mut bytes).unwrap();
@@ -242,7 +266,8 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 7] = [|_| (), later, raised, second, longest, third, fourth];
+    let more: [fn(&mut Cluster); 8] =
+        [|_| (), later, raised, second, longest, third, fourth, fifth];
     for more in more {
         more(&mut c);
         for (entry, result) in c.history.iter().zip(&c.results).skip(told) {
@@ -262,7 +287,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 4);
+    let mut c = unformed(1, 5);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

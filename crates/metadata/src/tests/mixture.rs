@@ -11,6 +11,7 @@ use rivven_core_types::{
 use super::configs::{create, set};
 use super::golden::{COMMANDS, name};
 use super::levels::{raise, upgrade};
+use super::security::{request, samples};
 use super::support::{Cluster, b, registration, topic_id, topic_name};
 use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
@@ -278,7 +279,7 @@ impl Draw<'_> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::unformed(1, 4);
+    let mut cluster = super::levels::unformed(1, 5);
     cluster.ok(&Command::FormCluster {
         cluster_id: rivven_core_types::ClusterId::from_bytes([1; 16]),
     });
@@ -286,23 +287,27 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
     }
-    // Few histories upgrade every broker by chance, so half of them start at the newest level.
+    // Few histories upgrade every broker by chance, so half of them start at level 4 or 5.
     if draws[0].is_multiple_of(2) {
+        let level = if draws[0].is_multiple_of(4) { 5 } else { 4 };
         for broker in 1..=4 {
-            cluster.ok(&upgrade(broker, 1, 1, 4));
+            cluster.ok(&upgrade(broker, 1, 1, level));
             cluster.unfence(broker);
         }
-        cluster.ok(&raise(1, 4));
+        cluster.ok(&raise(1, level));
     }
     cluster.topic(1, &[1, 2, 3], 2);
     cluster.topic(2, &[2, 1], 1);
     let mut accepted = BTreeSet::new();
     for seed in draws {
-        let draw = Draw {
-            cluster: &cluster,
-            rng: Rng::new(*seed),
-        }
-        .command();
+        let draw = match samples(&cluster, 1).get(usize::try_from(seed % 100).unwrap()) {
+            Some(command) => request(&cluster, command.clone()),
+            None => Draw {
+                cluster: &cluster,
+                rng: Rng::new(*seed),
+            }
+            .command(),
+        };
         if !matches!(cluster.run(&draw), CommandResult::Rejected(_)) {
             accepted.insert(name(&draw));
         }
