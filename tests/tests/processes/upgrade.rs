@@ -103,12 +103,12 @@ async fn write_keys(client: &KafkaClient) -> Result<CompactedLog, Failure> {
 }
 
 /// The level rises by itself. The old topic is then compacted, and keeps each key's latest record.
-async fn compacts_at_level_4(cluster: &mut ProcessCluster, mut log: CompactedLog) {
-    let raised = cluster.until("every node is at level 4", LIMIT, async |cluster| {
+async fn compacts_after_the_raise(cluster: &mut ProcessCluster, mut log: CompactedLog) {
+    let raised = cluster.until("every node is at level 5", LIMIT, async |cluster| {
         for node in cluster.nodes() {
             let status = http::get(node.ports.admin, "/status").await?.body;
             let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-            if status["metadata_level"] != 4 {
+            if status["metadata_level"] != 5 {
                 return Err(Failure::new(status.to_string()));
             }
         }
@@ -256,7 +256,7 @@ async fn rolling_upgrade_under_load_loses_nothing() {
     };
     let ((), commits) = tokio::join!(upgrade, commit_offsets(&client, &stop, &committed));
     pass(&cluster, commits);
-    compacts_at_level_4(&mut cluster, keyed).await;
+    compacts_after_the_raise(&mut cluster, keyed).await;
 
     let mut partitions = Vec::new();
     for (topic, writer) in TOPICS.into_iter().zip(writers) {
