@@ -12,8 +12,11 @@ use rivven_metadata::{Command, CommandResult, MetadataLevel, Rejection};
 use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;
 
-/// How long a change is retried. Kafka's requests for these changes carry no timeout.
-const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
+/// The deadline of one attempt. It is short, so that a controller that has gone silent leaves time
+/// to reach its successor.
+const ATTEMPT_DEADLINE: Duration = Duration::from_millis(2_500);
+/// How often a change is attempted. Kafka's requests for these changes carry no timeout.
+const ATTEMPTS: u32 = 4;
 /// How long a change waits for metadata level 5. A new cluster reaches it within this time.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
@@ -46,8 +49,14 @@ impl ClusterCoordinator {
         let request = SecurityRequest::new(command.clone(), &*self.ports().entropy);
         let (proposal, before) = (Command::Security(request), self.cluster_state());
         before.check_level(&proposal)?;
-        let committed = self.proposer().commit(&proposal, CHANGE_DEADLINE).await?;
-        match committed.result {
+        let attempt = || self.proposer().commit(&proposal, ATTEMPT_DEADLINE);
+        let mut outcome = attempt().await;
+        for _ in 1..ATTEMPTS {
+            if let Err(CoordinatorError::Propose(_) | CoordinatorError::RaftStore(_)) = outcome {
+                outcome = attempt().await;
+            }
+        }
+        match outcome?.result {
             CommandResult::Security(SecurityResult::Repeated) => {
                 Ok(lost_result(&command, before.security()))
             }

@@ -4,6 +4,7 @@ mod decoding;
 mod producing;
 mod quorum;
 mod reporting;
+mod security;
 mod topic_configs;
 
 use rivven_core_types::{BatchBuilder, PartitionId, RecordBatch, TopicName};

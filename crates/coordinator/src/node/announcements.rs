@@ -6,9 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, FencedState, NodeEpoch, NodeName};
-use rivven_metadata::security::{
-    DEFAULT_LISTENER, Endpoint, ScramCredential, SecurityCommand, SecurityError,
-};
+use rivven_metadata::security::{Endpoint, ScramCredential, SecurityCommand, SecurityError};
 use rivven_metadata::{ClusterState, MetadataLevel, Rejection};
 
 use super::{ClusterCoordinator, METADATA_POLL_INTERVAL};
@@ -69,21 +67,21 @@ impl ClusterCoordinator {
     ///
     /// # Errors
     /// Too many endpoints, or two of the same name.
-    pub fn advertise_endpoints(&self, mut endpoints: Vec<Endpoint>) -> Result<(), SecurityError> {
+    pub fn advertise_endpoints(&self, endpoints: Vec<Endpoint>) -> Result<(), SecurityError> {
         let command = SecurityCommand::SetEndpoints {
             broker: BrokerId::new(0),
             node_epoch: NodeEpoch::new(0),
             endpoints: endpoints.clone(),
         };
         command.validate()?;
-        if let [only] = endpoints.as_slice()
-            && only.listener() == DEFAULT_LISTENER
-            && *only.address() == self.config().node.client_addr
-        {
-            endpoints.clear();
-        }
         self.announce(|wanted| wanted.endpoints = Some(endpoints));
         Ok(())
+    }
+
+    /// The endpoints that were last passed to [`Self::advertise_endpoints`].
+    pub fn advertised_endpoints(&self) -> Vec<Endpoint> {
+        let wanted = lock(&self.inner.announcements.0);
+        wanted.endpoints.clone().unwrap_or_default()
     }
 
     /// Gives a user these credentials, unless the cluster has been given the same ones before. See

@@ -367,6 +367,7 @@ mod tests {
     use super::*;
     use crate::tests::builds::{Builds, registration};
     use rivven_core_types::{BrokerId, ClusterId, Incarnation, NodeEpoch};
+    use rivven_metadata::security::SecurityRequest;
     use rivven_metadata::{
         ConfigChange, ConfigResource, MetadataLevel, TopicAction, TopicOption, TopicSpec,
     };
@@ -425,6 +426,23 @@ mod tests {
         for command in [delete, register("node-2")] {
             assert!(admit(&peer(), &command.encode().unwrap(), &state).is_ok());
         }
+    }
+
+    #[test]
+    fn a_peer_sets_only_its_own_endpoints() {
+        let mut builds = Builds::new();
+        builds.register(1, 1, 5);
+        builds.register(2, 1, 5);
+        let may_set = |broker| {
+            let command = SecurityCommand::SetEndpoints {
+                broker: BrokerId::new(broker),
+                node_epoch: NodeEpoch::new(1),
+                endpoints: Vec::new(),
+            };
+            let request = SecurityRequest::new(command, &rivven_core_types::OsEntropy);
+            authorize(&peer(), &Command::Security(request), builds.state()).is_ok()
+        };
+        assert_eq!([1, 2].map(may_set), [false, true]);
     }
 
     #[test]

@@ -147,6 +147,19 @@ pub(super) fn created(
     })
 }
 
+/// The listeners as `NAME://host:port`. The only listener of a node that names none has the name
+/// that Kafka gives it.
+fn advertised_listeners(coordinator: &ClusterCoordinator) -> String {
+    let endpoints = coordinator.advertised_endpoints();
+    if endpoints.is_empty() {
+        return format!("PLAINTEXT://{}", coordinator.config().node.client_addr);
+    }
+    let endpoints = endpoints.iter();
+    let named =
+        endpoints.map(|endpoint| format!("{}://{}", endpoint.listener(), endpoint.address()));
+    named.collect::<Vec<_>>().join(",")
+}
+
 /// The node's settings under the names of Kafka's broker configs.
 pub(super) fn static_configs(coordinator: &ClusterCoordinator) -> Configs {
     let config = coordinator.config();
@@ -154,10 +167,7 @@ pub(super) fn static_configs(coordinator: &ClusterCoordinator) -> Configs {
         (&config.topic_defaults, &config.groups, &config.replication);
     let ms = |time: Duration| time.as_millis().to_string();
     let always = [
-        (
-            "advertised.listeners",
-            format!("PLAINTEXT://{}", config.node.client_addr),
-        ),
+        ("advertised.listeners", advertised_listeners(coordinator)),
         ("auto.create.topics.enable", topics.auto_create.to_string()),
         (
             "broker.heartbeat.interval.ms",

@@ -34,6 +34,15 @@ pub(super) fn address(n: usize) -> SocketAddr {
 
 impl Cluster {
     pub(super) async fn start(size: usize) -> Self {
+        let cluster = Self::launch(size).await;
+        for node in &cluster.nodes {
+            node.wait_for_brokers(size, DEADLINE).await.unwrap();
+        }
+        cluster
+    }
+
+    /// Starts the nodes, and does not wait for them to form the cluster.
+    pub(super) async fn launch(size: usize) -> Self {
         let (network, mut nodes) = (MemoryNetwork::new(1), Vec::new());
         let clock = Arc::new(PausedClock(Instant::now()));
         for n in 0..size {
@@ -50,10 +59,18 @@ impl Cluster {
             let node = ClusterCoordinator::start(config(n, size), ports).await;
             nodes.push(node.unwrap());
         }
-        for node in &nodes {
-            node.wait_for_brokers(size, DEADLINE).await.unwrap();
-        }
         Self { network, nodes }
+    }
+
+    /// Starts a crashed node again, on the same disk.
+    pub(super) async fn restart(&mut self, n: usize) {
+        let ports = CoordinatorPorts {
+            network: Arc::new(Host(self.network.host(address(n)))),
+            ..self.nodes[n].ports().clone()
+        };
+        let config = self.nodes.remove(n).config().clone();
+        let node = ClusterCoordinator::start(config, ports).await;
+        self.nodes.insert(n, node.unwrap());
     }
 
     pub(super) fn broker(&self, n: usize) -> BrokerId {
