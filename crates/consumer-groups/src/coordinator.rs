@@ -18,7 +18,9 @@ mod plan;
 mod requests;
 mod sessions;
 mod standalone;
+mod subscribed;
 mod timers;
+mod viewers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -46,6 +48,7 @@ pub use requests::{
     ClassicHeartbeat, HeartbeatAnswer, JoinRequest, Joined, LeaveRequest, Leaving, Request,
     Response, SyncRequest, Synced, Ticket,
 };
+pub use viewers::Viewer;
 
 /// Maximum number of operations that wait to be proposed.
 pub const MAX_QUEUED_OPS: usize = 100_000;
@@ -146,6 +149,7 @@ struct LocalGroup {
     /// includes their member.
     parked: BTreeMap<MemberId, (Ticket, Shared<Heartbeat>)>,
     plan: plan::Plan,
+    viewers: viewers::Viewers,
     flapping: flapping::Flapping,
     /// Whether the group's conversion to a classic group is being committed.
     is_downgrading: bool,
@@ -305,6 +309,7 @@ impl GroupCoordinator {
                 .push((ticket, request.refusal(GroupError::NotCoordinator)));
             return;
         }
+        let (request, viewer) = request.without_viewer();
         // Most heartbeats write nothing to the log.
         let is_heartbeat = matches!(
             request,
@@ -328,7 +333,9 @@ impl GroupCoordinator {
             Request::Sync(sync) => self.sync(view, ticket, sync),
             Request::ClassicHeartbeat(beat) => self.classic_heartbeat(view, ticket, &beat),
             Request::Leave(leave) => self.leave(view, ticket, leave),
-            Request::Heartbeat(beat) => self.heartbeat(view, ticket, Shared::new(*beat)),
+            Request::Heartbeat(beat) | Request::HeartbeatOf(beat, _) => {
+                self.heartbeat(view, ticket, Shared::new(*beat), viewer);
+            }
             Request::Propose(op) => self.propose_checked(view, ticket, op),
         }
     }
@@ -451,6 +458,7 @@ impl GroupCoordinator {
         let mut gone = std::mem::take(local);
         local.sessions = std::mem::take(&mut gone.sessions);
         local.plan = std::mem::take(&mut gone.plan);
+        local.viewers = std::mem::take(&mut gone.viewers);
         local.plan.lost();
         local.long_id = gone.long_id.take();
         gone.refuse_all(error, &mut self.replies);

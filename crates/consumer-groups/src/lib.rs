@@ -36,7 +36,7 @@ pub use command::{
 pub use coordinator::{
     ClassicHeartbeat, DEFAULT_MAX_STATE_BYTES, GroupConfig, GroupCoordinator, GroupOverrides,
     HeartbeatAnswer, JoinRequest, Joined, LeaveRequest, Leaving, MAX_QUEUED_OPS, Proposal, Request,
-    Response, SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View,
+    Response, SyncRequest, Synced, Ticket, TopicCatalog, TopicShape, View, Viewer,
 };
 #[cfg(feature = "tokio")]
 pub use driver::{ConsumerCoordinator, ConsumerCoordinatorBuilder, GroupPorts};

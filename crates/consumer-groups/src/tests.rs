@@ -23,4 +23,5 @@ mod rules;
 mod sizes;
 mod state;
 mod takeover;
+mod viewers;
 mod world;

@@ -7,6 +7,7 @@ use rivven_core_types::{RackId, TopicId, TopicName};
 use super::classic::embedded::consumer_topics;
 use super::config::GroupOverrides;
 use super::consumer::compile;
+use super::viewers::Viewer;
 use crate::ids::GroupId;
 use crate::state::{CONSUMERS, Group};
 
@@ -54,6 +55,17 @@ pub trait TopicCatalog: Send + Sync {
     /// Returns the settings in which a group differs from the coordinator's configuration.
     fn overrides(&self, _group: &GroupId) -> GroupOverrides {
         GroupOverrides::default()
+    }
+    /// Returns whether the client of a [`Request::HeartbeatOf`](crate::Request::HeartbeatOf) may
+    /// know of a topic. The default is `true`.
+    fn may_describe(&self, _viewer: &Viewer, _topic: &TopicName) -> bool {
+        true
+    }
+    /// Returns a number that changes whenever a result of [`TopicCatalog::may_describe`] may have
+    /// changed. [`TopicCatalog::version`] must change with it. The default, `None`, means that there
+    /// are no ACLs.
+    fn acl_version(&self) -> Option<u64> {
+        None
     }
 }
 

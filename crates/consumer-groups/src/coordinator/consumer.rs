@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::flapping::ClientIdentity;
 use super::requests::{HeartbeatAnswer, Response, Ticket};
 use super::timers::Timer;
+use super::viewers::Viewer;
 use super::{GroupCoordinator, View, Waiter};
 use crate::assignor::AssignorKind;
 use crate::command::{Heartbeat, Op, OpResult};
@@ -35,6 +36,7 @@ impl GroupCoordinator {
         view: View<'_>,
         ticket: Ticket,
         mut beat: Shared<Heartbeat>,
+        viewer: Option<Viewer>,
     ) {
         let group = view.state.group(&beat.group).and_then(Group::consumer);
         let member = group.and_then(|group| group.member(&beat.member));
@@ -46,6 +48,10 @@ impl GroupCoordinator {
         let mut trial = self.trial(view, &beat);
         if let (Ok(changes), Some(member)) = (&mut trial, member) {
             *changes &= !self.repeats_a_grant(member, &beat, *changes);
+        }
+        // A join that the applied state rejects may still succeed below.
+        if trial.is_ok() || beat.epoch == Epoch::JOIN && member.is_none() {
+            self.note_viewer(view, &beat, member.map(Arc::as_ref), viewer);
         }
         match trial {
             // Propose this join or leave although the applied state rejects it, because an earlier
@@ -189,6 +195,7 @@ impl GroupCoordinator {
             return;
         }
         self.arm_session(view, group, &beat.member);
+        self.note_static_join(view, &beat);
         let local = self.local(&beat.group);
         if beat.epoch == Epoch::JOIN
             && let Some((earlier, _)) = local.parked.remove(&beat.member)

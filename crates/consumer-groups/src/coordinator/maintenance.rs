@@ -9,6 +9,7 @@ use super::config::GroupConfig;
 use super::{GroupCoordinator, View, Waiter};
 use crate::command::Op;
 use crate::digest::{Kind, record_hash};
+use crate::ids::GroupId;
 use crate::state::{Group, GroupPhase};
 
 /// How often the coordinator checks for topic changes.
@@ -33,6 +34,10 @@ pub(super) struct Maintenance {
     /// check examine all groups.
     shapes_hash: Option<u64>,
     topics: BTreeSet<TopicId>,
+    /// The catalog's `acl_version` at the last check.
+    acl_version: Option<u64>,
+    /// The groups whose patterns may match other topics now, because a member's viewer has changed.
+    to_check: BTreeSet<GroupId>,
     /// The number of `TopicsChanged` operations that are queued or in flight, one per group.
     topic_changes_in_flight: usize,
     next_topics: MonoTime,
@@ -72,6 +77,11 @@ impl Maintenance {
         }
     }
 
+    /// Has the next check resolve the group's subscriptions again.
+    pub(super) fn check_again(&mut self, group: &GroupId) {
+        self.to_check.insert(group.clone());
+    }
+
     /// Schedules a no-op proposal, which reveals whether a failed proposal was committed after all.
     pub(super) fn lost(&mut self, now: MonoTime) {
         self.next_probe.get_or_insert(now + PROBE_DELAY);
@@ -82,6 +92,11 @@ impl Maintenance {
         let next = next.min(self.next_forget);
         self.next_probe.map_or(next, |probe| next.min(probe))
     }
+}
+
+fn has_patterns(group: &Group) -> bool {
+    let mut members = group.consumer().into_iter().flat_map(|c| c.members());
+    members.any(|member| !member.pattern.is_empty())
 }
 
 impl GroupCoordinator {
@@ -101,12 +116,24 @@ impl GroupCoordinator {
                     .iter()
                     .map(|topic| (topic.id, topic.partitions))
                     .collect();
+                let acl_version = view.topics.acl_version();
+                if std::mem::replace(&mut self.maintenance.acl_version, acl_version) != acl_version
+                {
+                    let groups = view.state.groups().filter(|group| has_patterns(group));
+                    (self.maintenance.to_check).extend(groups.map(|group| group.id().clone()));
+                }
                 // Most metadata changes do not affect topics.
                 let shapes_hash = record_hash(Kind::Head, &shapes);
                 if self.maintenance.shapes_hash != Some(shapes_hash) {
                     self.maintenance.shapes_hash = Some(shapes_hash);
                     self.topics_changed(view, false);
                     self.topics_deleted(shapes.into_iter().map(|(id, _)| id).collect());
+                }
+            }
+            if self.maintenance.topic_changes_in_flight == 0 {
+                let groups = std::mem::take(&mut self.maintenance.to_check);
+                for group in groups.iter().filter_map(|id| view.state.group(id)) {
+                    self.check_subscriptions(view, group);
                 }
             }
             let (of_topics, of_racks) = self.maintenance.racks_seen;
@@ -143,6 +170,7 @@ impl GroupCoordinator {
     fn forget_idle(&mut self, now: MonoTime) {
         self.groups.retain(|_, local| {
             local.flapping.forget(now);
+            (local.viewers).retain(|member| local.sessions.contains_key(member));
             !local.is_idle()
         });
     }

@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rivven_core_types::{MonoTime, RackId, TopicId, TopicName};
+use rivven_core_types::{MonoTime, TopicId};
 
-use super::catalog::{TopicCatalog, TopicShape};
-use super::consumer::compile;
+use super::subscribed::{SubscribedShapes, has_racks};
 use super::timers::Timer;
+use super::viewers::Viewers;
 use super::{GroupCoordinator, View, Waiter};
 use crate::assignor::{AssignorKind, GroupSpec, MemberSpec, TopicSpec};
 use crate::command::{Op, OpResult, SetTarget};
-use crate::digest;
 use crate::epoch::Epoch;
 use crate::error::{AssignError, GroupError};
 use crate::ids::{GroupId, MemberId};
-use crate::shared::Shared;
 use crate::state::{ConsumerGroup, Group};
 
 /// The schedule for computing a group's next target assignment.
@@ -130,7 +128,8 @@ impl GroupCoordinator {
             }
             left_out = members;
         }
-        match target(found, epoch, consumer, &left_out, view.topics) {
+        let wanted = SubscribedShapes::of(consumer, &local.viewers, view.topics);
+        match target(found, epoch, consumer, &left_out, &wanted) {
             Ok(target) => {
                 local.plan.in_flight = true;
                 let op = Op::SetTarget(Box::new(target));
@@ -183,94 +182,36 @@ impl GroupCoordinator {
     /// `racks` is true, only the racks of replicas may have changed.
     pub(super) fn topics_changed(&mut self, view: View<'_>, racks: bool) {
         for group in view.state.groups() {
-            let Some(consumer) = group.consumer().filter(|c| c.member_count() > 0) else {
-                continue;
-            };
-            if racks && !has_racks(consumer) {
-                continue;
-            }
-            // Also check groups that already await a target assignment. One in flight is based on
-            // the old topics, and one that is delayed for a flapping client would delay the new
-            // partitions too.
-            let fingerprint = SubscribedShapes::of(consumer, view.topics).fingerprint();
-            if fingerprint != consumer.fingerprint {
-                let op = Op::TopicsChanged {
-                    group: group.id().clone(),
-                    epoch: group.epoch,
-                    fingerprint,
-                };
-                self.maintenance.topic_change_queued();
-                self.push(op, Waiter::Nobody);
+            if !racks || group.consumer().is_some_and(has_racks) {
+                self.check_subscriptions(view, group);
             }
         }
     }
-}
 
-/// A group's subscriptions, resolved to the topics that exist.
-struct SubscribedShapes {
-    /// The existing topics that any member subscribes to, by id.
-    topics: BTreeMap<TopicId, TopicShape>,
-    /// The topics of each distinct subscription.
-    subscriptions: BTreeMap<(Vec<TopicName>, String), Vec<TopicId>>,
-    /// The racks of each topic's partitions, in the order of `topics`. `None` if no member has a
-    /// rack.
-    racks: Option<Vec<Vec<Vec<RackId>>>>,
-}
-
-fn has_racks(consumer: &ConsumerGroup) -> bool {
-    consumer.members().any(|m| m.rack.is_some())
-}
-
-impl SubscribedShapes {
-    fn of(consumer: &ConsumerGroup, catalog: &dyn TopicCatalog) -> Self {
-        let mut wanted = Self {
-            topics: BTreeMap::new(),
-            subscriptions: BTreeMap::new(),
-            racks: None,
+    /// Triggers a new target assignment if the group's subscribed topics have changed.
+    pub(super) fn check_subscriptions(&mut self, view: View<'_>, group: &Group) {
+        let Some(consumer) = group.consumer().filter(|c| c.member_count() > 0) else {
+            return;
         };
-        let mut last: Option<Subscription<'_>> = None;
-        for member in consumer.members() {
-            // Most members share the same subscription.
-            let subscription = (&member.topics, member.pattern.as_str());
-            if last == Some(subscription) {
-                continue;
-            }
-            last = Some(subscription);
-            let key = (member.topics.to_vec(), member.pattern.clone());
-            if wanted.subscriptions.contains_key(&key) {
-                continue;
-            }
-            let mut found: Vec<TopicShape> = member
-                .topics
-                .iter()
-                .filter_map(|name| catalog.by_name(name))
-                .collect();
-            // The pattern was validated when the member sent it.
-            if let Ok(Some(pattern)) = compile(&member.pattern) {
-                let matching = |topic: &TopicShape| pattern.is_match(topic.name.as_str());
-                found.extend(catalog.all().into_iter().filter(matching));
-            }
-            let mut ids: Vec<TopicId> = found.iter().map(|topic| topic.id).collect();
-            ids.sort_unstable();
-            ids.dedup();
-            wanted.topics.extend(found.into_iter().map(|t| (t.id, t)));
-            wanted.subscriptions.insert(key, ids);
+        let local = self.groups.get(group.id());
+        let viewers = local.map_or(Viewers::NONE, |local| &local.viewers);
+        if !viewers.are_known(consumer, view.topics) {
+            // A guess would rebalance the group after each failover. The member's next heartbeat
+            // repeats this check, and its removal causes a new target assignment.
+            return;
         }
-        if has_racks(consumer) {
-            let topics = wanted.topics.keys();
-            wanted.racks = Some(topics.map(|id| catalog.racks(*id)).collect());
-        }
-        wanted
-    }
-
-    /// Returns a hash of the topics and their partition counts. If members have racks, it also
-    /// covers the racks of the replicas (KIP-1101).
-    fn fingerprint(&self) -> u64 {
-        let shapes: Vec<(TopicId, u32)> =
-            self.topics.values().map(|t| (t.id, t.partitions)).collect();
-        match &self.racks {
-            None => digest::record_hash(digest::Kind::Head, &shapes),
-            Some(racks) => digest::record_hash(digest::Kind::Head, &(shapes, racks)),
+        // Also check groups that already await a target assignment. One in flight is based on
+        // the old topics, and one that is delayed for a flapping client would delay the new
+        // partitions too.
+        let fingerprint = SubscribedShapes::of(consumer, viewers, view.topics).fingerprint();
+        if fingerprint != consumer.fingerprint {
+            let op = Op::TopicsChanged {
+                group: group.id().clone(),
+                epoch: group.epoch,
+                fingerprint,
+            };
+            self.maintenance.topic_change_queued();
+            self.push(op, Waiter::Nobody);
         }
     }
 }
@@ -281,10 +222,9 @@ fn target(
     epoch: Epoch,
     consumer: &ConsumerGroup,
     left_out: &[MemberId],
-    catalog: &dyn TopicCatalog,
+    wanted: &SubscribedShapes,
 ) -> Result<SetTarget, AssignError> {
-    let wanted = SubscribedShapes::of(consumer, catalog);
-    let spec = spec(consumer, left_out, &wanted)?;
+    let spec = spec(consumer, left_out, wanted)?;
     let assignment = chosen_assignor(consumer).assign(&spec);
     let mut topics: Vec<TopicId> = Vec::new();
     let mut positions: BTreeMap<TopicId, u32> = BTreeMap::new();
@@ -326,9 +266,6 @@ pub fn chosen_assignor(consumer: &ConsumerGroup) -> AssignorKind {
         .unwrap_or_default()
 }
 
-/// A member's topic names and pattern.
-type Subscription<'a> = (&'a Shared<Vec<TopicName>>, &'a str);
-
 fn spec(
     consumer: &ConsumerGroup,
     left_out: &[MemberId],
@@ -348,27 +285,17 @@ fn spec(
         let found = topics.binary_search_by(|t| t.id.cmp(id)).ok()?;
         u32::try_from(found).ok()
     };
-    let resolved: BTreeMap<&(Vec<TopicName>, String), Arc<[u32]>> = wanted
-        .subscriptions
-        .iter()
-        .map(|(key, ids)| (key, ids.iter().filter_map(position).collect()))
+    let subscriptions = wanted.subscriptions.iter();
+    let resolved: Vec<Arc<[u32]>> = subscriptions
+        .map(|subscription| subscription.topics.iter().filter_map(position).collect())
         .collect();
-    let mut last: Option<(Subscription<'_>, Arc<[u32]>)> = None;
     let mut members = Vec::with_capacity(consumer.member_count());
-    for member in consumer
+    for (member, index) in consumer
         .members()
-        .filter(|m| left_out.binary_search(&m.id).is_err())
+        .zip(&wanted.of_members)
+        .filter(|(m, _)| left_out.binary_search(&m.id).is_err())
     {
-        let key = (&member.topics, member.pattern.as_str());
-        let topics = match &last {
-            Some((of, topics)) if *of == key => Arc::clone(topics),
-            _ => {
-                let owned = (member.topics.to_vec(), member.pattern.clone());
-                let topics = resolved.get(&owned).cloned().unwrap_or_default();
-                last = Some((key, Arc::clone(&topics)));
-                topics
-            }
-        };
+        let topics = resolved.get(*index).cloned().unwrap_or_default();
         members.push(MemberSpec {
             id: member.id.clone(),
             instance: member.instance.clone(),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::viewers::Viewer;
 use crate::command::{ClassicMember, ClientInfo, Heartbeat, Op};
 use crate::epoch::Epoch;
 use crate::error::GroupError;
@@ -28,6 +29,9 @@ pub enum Request {
     Heartbeat(Box<Heartbeat>),
     /// A standalone operation: committing offsets, deleting offsets, or deleting a group.
     Propose(Op),
+    /// Like [`Request::Heartbeat`], from a client that may describe only some topics. The member's
+    /// subscription pattern matches only those.
+    HeartbeatOf(Box<Heartbeat>, Viewer),
 }
 
 /// The response to a [`Request`].
@@ -191,10 +195,20 @@ impl Request {
     #[cfg(any(test, feature = "tokio"))]
     pub(crate) fn joins(&self) -> Option<(GroupId, MemberId)> {
         match self {
-            Self::Heartbeat(beat) if beat.epoch == Epoch::JOIN && beat.instance.is_none() => {
+            Self::Heartbeat(beat) | Self::HeartbeatOf(beat, _)
+                if beat.epoch == Epoch::JOIN && beat.instance.is_none() =>
+            {
                 Some((beat.group.clone(), beat.member.clone()))
             }
             _ => None,
+        }
+    }
+
+    /// Turns [`Request::HeartbeatOf`] into [`Request::Heartbeat`] and its viewer.
+    pub(super) fn without_viewer(self) -> (Self, Option<Viewer>) {
+        match self {
+            Self::HeartbeatOf(beat, viewer) => (Self::Heartbeat(beat), Some(viewer)),
+            other => (other, None),
         }
     }
 
@@ -205,7 +219,7 @@ impl Request {
             Self::Sync(sync) => Some(&sync.group),
             Self::ClassicHeartbeat(beat) => Some(&beat.group),
             Self::Leave(leave) => Some(&leave.group),
-            Self::Heartbeat(beat) => Some(&beat.group),
+            Self::Heartbeat(beat) | Self::HeartbeatOf(beat, _) => Some(&beat.group),
             Self::Propose(op) => op.group(),
         }
     }
@@ -216,7 +230,7 @@ impl Request {
             Self::Join(join) => Some((&join.group, join.member.as_ref()?)),
             Self::Sync(sync) => Some((&sync.group, &sync.member)),
             Self::ClassicHeartbeat(beat) => Some((&beat.group, &beat.member)),
-            Self::Heartbeat(beat) => Some((&beat.group, &beat.member)),
+            Self::Heartbeat(beat) | Self::HeartbeatOf(beat, _) => Some((&beat.group, &beat.member)),
             Self::Propose(Op::Commit { group, by, .. }) => Some((group, by.member.as_ref()?)),
             Self::Leave(_) | Self::Propose(_) => None,
         }
@@ -228,7 +242,7 @@ impl Request {
             Self::Join(_) => Response::Joined(Err(error)),
             Self::Sync(_) => Response::Synced(Err(error)),
             Self::Leave(_) => Response::Left(Err(error)),
-            Self::Heartbeat(_) => Response::Heartbeat(Err(error)),
+            Self::Heartbeat(_) | Self::HeartbeatOf(..) => Response::Heartbeat(Err(error)),
             Self::ClassicHeartbeat(_) | Self::Propose(_) => Response::Done(Err(error)),
         }
     }

@@ -12,7 +12,7 @@ use rivven_core_types::{
 use crate::{
     Batch, ConsumerMember, Group, GroupConfig, GroupCoordinator, GroupError, GroupId,
     GroupOverrides, GroupsState, GroupsStateMachine, GroupsWatch, MAX_OPS, MemberId, Op, Proposal,
-    Request, Response, Ticket, TopicCatalog, TopicShape, View, decode_results,
+    Request, Response, Ticket, TopicCatalog, TopicShape, View, Viewer, decode_results,
 };
 
 /// Maximum number of proposals in flight.
@@ -29,6 +29,9 @@ struct Inner {
     racks: BTreeMap<TopicId, Vec<Vec<RackId>>>,
     allows_extensions: bool,
     overrides: GroupOverrides,
+    /// Each user with a topic that it may not describe.
+    hidden: Vec<(&'static str, &'static str)>,
+    acl_version: Option<u64>,
 }
 
 impl Topics {
@@ -60,6 +63,14 @@ impl Topics {
         let topic = self.by_name(&TopicName::new(name).unwrap()).unwrap();
         let indexes = 0..topic.partitions;
         indexes.map(|n| PartitionId::new(topic.id, n)).collect()
+    }
+
+    /// Lets every user describe every topic, apart from these pairs of user and topic.
+    pub(super) fn hide(&self, hidden: &[(&'static str, &'static str)]) {
+        let mut inner = self.0.lock().unwrap();
+        inner.version += 1;
+        inner.acl_version = Some(inner.version);
+        inner.hidden = hidden.to_vec();
     }
 
     pub(super) fn allow_extensions(&self) {
@@ -99,6 +110,13 @@ impl TopicCatalog for Topics {
     }
     fn overrides(&self, _: &GroupId) -> GroupOverrides {
         self.0.lock().unwrap().overrides
+    }
+    fn acl_version(&self) -> Option<u64> {
+        self.0.lock().unwrap().acl_version
+    }
+    fn may_describe(&self, viewer: &Viewer, topic: &TopicName) -> bool {
+        let inner = self.0.lock().unwrap();
+        !inner.hidden.contains(&(viewer.user(), topic.as_str()))
     }
     fn racks_version(&self) -> u64 {
         self.version()
