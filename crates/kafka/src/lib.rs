@@ -1,6 +1,8 @@
 #![doc = include_str!("../README.md")]
 #![deny(clippy::print_stdout)]
 
+mod access;
+pub mod audit;
 mod broker;
 mod config;
 mod coordinator_broker;
@@ -9,6 +11,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod handlers;
+mod identity;
 mod listener;
 mod metrics;
 mod protocol;
@@ -20,6 +23,7 @@ mod server;
 mod tests;
 mod tls;
 
+pub use access::{AccessControl, CLUSTER_RESOURCE};
 pub use broker::compat::NewTopic;
 pub use broker::error::{BrokerError, CurrentLeader};
 pub use broker::groups::GroupBroker;
@@ -34,6 +38,7 @@ pub use config::KafkaConfig;
 pub use coordinator_broker::CoordinatorBroker;
 pub use coordinator_broker::traffic::{TopicTraffic, Traffic};
 pub use error::KafkaError;
+pub use identity::Identity;
 pub use listener::{Listener, SaslMechanism};
 /// The cluster node, and the types of consumer groups and metadata that [`Broker`] uses.
 pub use rivven_coordinator as coordinator;

@@ -300,6 +300,8 @@ const KAFKA: &[Metric] = &[
         "accept connections connections_per_source frame_length slow_frame memory evicted \
          isolated malformed unsupported_version slow_reader encode"))],
         "Kafka connections that were refused or closed"),
+    metric(Counter, "rivven_authorization_denials_total", &[Label("outcome", Words("denied would_deny"))],
+        "Operations that the ACLs do not allow"),
 ];
 
 #[rustfmt::skip]
