@@ -1,6 +1,7 @@
 //! Exposes the request decoders to the fuzzer. Requires the `fuzzing` feature.
 
 use bytes::Bytes;
+use rivven_coordinator::metadata::security::{ScramMechanism, SecurityState};
 
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
 use crate::protocol::reader::DecodeError;
@@ -14,6 +15,8 @@ use crate::protocol::requests::{
     OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
     SaslRequest, SyncGroupRequest,
 };
+use crate::scram::messages::{self, ClientFinal, ClientFirst, ServerFirst};
+use crate::scram::server::ServerExchange;
 
 /// Whether a request frame, without its length prefix, has an advertised version and can be
 /// decoded.
@@ -35,6 +38,26 @@ pub fn decodes(mut frame: Bytes) -> bool {
         correlation: header.correlation,
     };
     decode(call, frame).is_ok()
+}
+
+/// Whether `token` is a valid message of SCRAM or PLAIN, from either side.
+pub fn decodes_sasl(token: &[u8]) -> bool {
+    let state = SecurityState::default();
+    let start = |first| ServerExchange::start(&state, ScramMechanism::Sha256, first, "s").0;
+    if let Ok(first) = ClientFirst::decode(b"n,,n=a,r=c") {
+        let finished = start(first).finish(&state, token);
+        assert!(finished.is_err(), "a login without a user");
+    }
+    ClientFirst::decode(token).map(start).is_ok()
+        | ClientFinal::decode(token).is_ok()
+        | ServerFirst::decode(token).is_ok()
+        | messages::server_signature(token).is_ok()
+        | messages::plain(token).is_ok()
+}
+
+/// Whether `name` is the content of a certificate's subject.
+pub fn decodes_subject(name: &[u8]) -> bool {
+    crate::tls::subject::print(name).is_some()
 }
 
 fn decode(call: Call, rest: Bytes) -> Result<(), DecodeError> {

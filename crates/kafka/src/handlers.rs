@@ -26,6 +26,7 @@ use std::time::Duration;
 use kafka_protocol::protocol::Encodable;
 use rivven_core_types::{BoxFuture, PartitionId};
 
+use crate::access::AccessControl;
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
 use crate::protocol::api::{ApiKey, Call};
@@ -117,6 +118,7 @@ pub(crate) struct Context {
     pub(crate) config: Arc<KafkaConfig>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) client: Arc<Client>,
+    pub(crate) access: AccessControl,
 }
 
 impl Context {

@@ -4,5 +4,7 @@
 pub(crate) mod admission;
 pub(crate) mod client;
 pub(crate) mod fetch_sessions;
+pub(crate) mod logins;
 pub(crate) mod memory;
 pub(crate) mod sequences;
+pub(crate) mod sessions;

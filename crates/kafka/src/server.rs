@@ -1,28 +1,40 @@
-//! The server's listener and lifecycle. The submodules serve one connection, and start a server for
+//! The server's listeners and lifecycle. The submodules serve one connection, and start a server for
 //! an embedded node.
 
+mod close;
 mod connection;
 mod embedded;
 pub(crate) mod frame_reader;
+pub(crate) mod login;
+pub(crate) mod sasl;
+pub(crate) mod socket;
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use self::connection::Shared;
+use self::connection::{Entry, Shared};
+use crate::access::AccessControl;
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
 use crate::error::KafkaError;
+use crate::listener::Listener;
 use crate::metrics;
-use crate::resources::admission::{Admission, LogGate};
+use crate::resources::admission::{Admission, LogGate, Refused};
 
 /// Length of the kernel's queue of connections that have not been accepted yet.
-const BACKLOG: u32 = 1024;
+const BACKLOG: u32 = 4096;
+/// A listener with TLS or SASL lets other tasks run after accepting this many connections.
+const ACCEPT_BURST: usize = 4;
+/// The pause after a burst that displaced a pending connection. During a flood, it bounds the
+/// worker's time for accepting, and leaves each connection half a second or more to authenticate.
+const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 /// The pause after a failed accept. When file descriptors have run out, accept fails immediately
 /// and would otherwise spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -35,7 +47,7 @@ const STOP_MARGIN: Duration = Duration::from_secs(1);
 pub struct KafkaServer {
     local_addr: SocketAddr,
     stop: watch::Sender<bool>,
-    listener: JoinHandle<()>,
+    listeners: JoinHandle<()>,
 }
 
 /// An address that is bound but does not accept connections yet. See [`KafkaServer::reserve`].
@@ -97,27 +109,65 @@ impl KafkaServer {
         config: KafkaConfig,
         broker: Arc<dyn Broker>,
     ) -> Result<Self, KafkaError> {
+        let listeners = vec![(address, Listener::default())];
+        Self::serve_listeners(listeners, config, AccessControl::open(), broker)
+    }
+
+    /// Serves `broker` on several addresses, each with its own security, on the current tokio
+    /// runtime. The listeners share the limits of `config`. `access` decides what their clients may
+    /// do.
+    ///
+    /// `broker` must have loaded its users and ACLs. Its brokers must advertise an address under
+    /// each listener's name, except `default`.
+    ///
+    /// # Errors
+    /// [`KafkaError::Security`] if there is no listener, one is invalid, or two have the same name.
+    /// Otherwise those of [`KafkaServer::serve`]. Nothing is left running.
+    pub fn serve_listeners(
+        listeners: Vec<(ReservedAddress, Listener)>,
+        config: KafkaConfig,
+        access: AccessControl,
+        broker: Arc<dyn Broker>,
+    ) -> Result<Self, KafkaError> {
         config.validate()?;
-        let ReservedAddress { socket, local_addr } = address;
-        let listener = socket
-            .listen(BACKLOG)
-            .map_err(|source| cannot_bind(local_addr, source))?;
+        let first = listeners.first().map(|(address, _)| address.local_addr);
+        let missing = || KafkaError::Security("a Kafka server needs a listener".to_owned());
+        let first = first.ok_or_else(missing)?;
+        let mut names = BTreeSet::new();
+        for (_, listener) in &listeners {
+            listener.validate()?;
+            if !names.insert(listener.name()) {
+                return Err(listener.error("another listener has this name"));
+            }
+        }
+        let (admission, config) = (Arc::new(Admission::new(&config)), Arc::new(config));
+        let mut ports = Vec::new();
+        for (ReservedAddress { socket, local_addr }, listener) in listeners {
+            let port = socket
+                .listen(BACKLOG)
+                .map_err(|source| cannot_bind(local_addr, source))?;
+            let (name, protocol) = (listener.name(), listener.protocol());
+            tracing::info!(%local_addr, listener = name, protocol, "listening for Kafka clients");
+            let shared = Shared {
+                broker: Arc::clone(&broker),
+                config: Arc::clone(&config),
+                admission: Arc::clone(&admission),
+                access: access.clone(),
+                listener: Arc::new(listener),
+                gate: Arc::default(),
+                login_gate: Arc::default(),
+            };
+            ports.push((port, shared));
+        }
         let (stop, stopped) = watch::channel(false);
-        let shared = Shared {
-            broker,
-            admission: Arc::new(Admission::new(&config)),
-            config: Arc::new(config),
-            gate: Arc::default(),
-        };
-        tracing::info!(%local_addr, "listening for Kafka clients");
         Ok(Self {
-            local_addr,
+            local_addr: first,
             stop,
-            listener: tokio::spawn(listen(listener, shared, stopped)),
+            listeners: tokio::spawn(run(ports, stopped)),
         })
     }
 
-    /// The address that the server listens on.
+    /// The address of the first listener.
     pub const fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -126,7 +176,7 @@ impl KafkaServer {
     /// to [`KafkaConfig::shutdown_grace`], and closes all connections.
     pub async fn shutdown(self) {
         self.stop.send_replace(true);
-        if let Err(error) = self.listener.await {
+        if let Err(error) = self.listeners.await {
             tracing::error!(%error, "the Kafka listener failed");
         }
     }
@@ -140,10 +190,27 @@ fn cannot_bind(addr: SocketAddr, source: io::Error) -> KafkaError {
     }
 }
 
+/// Runs the listeners until they have stopped, and beside them the tasks that they need.
+async fn run(ports: Vec<(TcpListener, Shared)>, stop: watch::Receiver<bool>) {
+    let mut watchers = JoinSet::new();
+    let mut all = ports.iter().map(|(_, shared)| shared);
+    for tls in all.clone().filter_map(|s| s.listener.tls().cloned()) {
+        watchers.spawn(async move { tls.watch().await });
+    }
+    if let Some(shared) = all.find(|shared| shared.listener.has_sasl()).cloned() {
+        watchers.spawn(async move { shared.admission.sessions.watch(&*shared.broker).await });
+    }
+    let listen = |(port, shared)| listen(port, shared, stop.clone());
+    let listeners: JoinSet<()> = ports.into_iter().map(listen).collect();
+    listeners.join_all().await;
+    watchers.shutdown().await;
+}
+
 async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver<bool>) {
     let gate = LogGate::default();
     let mut connections = JoinSet::new();
     let stopped = stop.clone();
+    let mut pace = Pace::default();
     loop {
         tokio::select! {
             () = connection::stopped(&mut stop) => break,
@@ -155,7 +222,20 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
             }
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    admit(&shared, &gate, &mut connections, (stream, peer), &stopped);
+                    match admit(&shared, peer.ip(), &mut pace) {
+                        Ok(entry) => {
+                            let (shared, stop) = (shared.clone(), stopped.clone());
+                            connections.spawn(connection::serve(shared, (stream, peer), entry, stop));
+                        }
+                        Err(refused) => {
+                            let reason = refused.name();
+                            metrics::rejected(reason);
+                            if let Some(suppressed) = gate.pass() {
+                                tracing::warn!(%peer, reason, suppressed, "refused a Kafka connection");
+                            }
+                        }
+                    }
+                    pace.rest().await;
                 }
                 Err(error) => {
                     metrics::rejected("accept");
@@ -179,27 +259,34 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
     connections.shutdown().await;
 }
 
-fn admit(
-    shared: &Shared,
-    gate: &LogGate,
-    connections: &mut JoinSet<()>,
-    (stream, peer): (TcpStream, SocketAddr),
-    stop: &watch::Receiver<bool>,
-) {
-    match shared.admission.admit(peer.ip()) {
-        Ok(ticket) => {
-            let (shared, stop) = (shared.clone(), stop.clone());
-            connections.spawn(async move {
-                connection::serve(shared, stream, stop).await;
-                drop(ticket);
-            });
+fn admit(shared: &Shared, host: IpAddr, pace: &mut Pace) -> Result<Entry, Refused> {
+    let admission = &shared.admission;
+    if shared.listener.is_plaintext() {
+        return admission.admit(host).map(Entry::Admitted);
+    }
+    pace.accepted += 1;
+    let (place, has_displaced) = admission.logins.enter(host, admission.room(host)?);
+    pace.has_displaced |= has_displaced;
+    Ok(Entry::Pending(place))
+}
+
+/// The current burst of connections that have yet to authenticate.
+#[derive(Default)]
+struct Pace {
+    accepted: usize,
+    has_displaced: bool,
+}
+
+impl Pace {
+    /// Gives way to the clients that have authenticated, if the burst is complete.
+    async fn rest(&mut self) {
+        if self.accepted < ACCEPT_BURST {
+            return;
         }
-        Err(refused) => {
-            let reason = refused.name();
-            metrics::rejected(reason);
-            if let Some(suppressed) = gate.pass() {
-                tracing::warn!(%peer, reason, suppressed, "refused a Kafka connection");
-            }
+        if std::mem::take(self).has_displaced {
+            tokio::time::sleep(FLOOD_PAUSE).await;
+        } else {
+            tokio::task::yield_now().await;
         }
     }
 }

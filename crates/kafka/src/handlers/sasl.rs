@@ -1,5 +1,6 @@
-//! SaslHandshake and SaslAuthenticate. The port has no SASL, so both get the error of Kafka's
-//! PLAINTEXT listener, which clients report as a failed authentication.
+//! SaslHandshake and SaslAuthenticate on a listener without SASL. Both get the error of Kafka's
+//! PLAINTEXT listener, which clients report as a failed authentication. On a listener with SASL,
+//! `server/sasl.rs` handles them.
 
 use std::future::ready;
 
@@ -27,7 +28,7 @@ pub(super) fn handshake(call: Call, reader: &mut Reader) -> Result<Pending, Deco
 pub(super) fn authenticate(call: Call, reader: &mut Reader) -> Result<Pending, DecodeError> {
     SaslRequest::decode_authenticate(reader)?;
     let message =
-        StrBytes::from_static_str("this port has no SASL; use security.protocol=PLAINTEXT");
+        StrBytes::from_static_str("this port has no SASL; use security.protocol=PLAINTEXT or SSL");
     let response = SaslAuthenticateResponse::default()
         .with_error_code(CODE)
         .with_error_message(Some(message));

@@ -11,7 +11,9 @@ use tokio::time::Instant;
 use crate::config::KafkaConfig;
 use crate::metrics::OpenConnection;
 use crate::resources::fetch_sessions::FetchSessions;
+use crate::resources::logins::Logins;
 use crate::resources::memory::MemoryPool;
+use crate::resources::sessions::Sessions;
 
 /// Why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +52,9 @@ pub(crate) struct Admission {
     pub(crate) requests: Arc<MemoryPool>,
     pub(crate) responses: Arc<MemoryPool>,
     pub(crate) fetch_sessions: FetchSessions,
+    /// The connections that have not authenticated. `open` does not count them.
+    pub(crate) logins: Arc<Logins>,
+    pub(crate) sessions: Arc<Sessions>,
     /// Limits the warnings about batches that exceed the request budget.
     pub(crate) too_small: LogGate,
 }
@@ -71,6 +76,8 @@ impl Admission {
             requests: MemoryPool::new(requests),
             fetch_sessions: FetchSessions::new(&responses),
             responses,
+            logins: Logins::new(config.max_connections_per_source, processors),
+            sessions: Arc::default(),
             too_small: LogGate::default(),
             processors,
             max: config.max_connections,
@@ -104,20 +111,30 @@ impl Admission {
         permit
     }
 
+    /// How many more connections the server may have, if one from `source` could be admitted now.
+    pub(crate) fn room(&self, source: IpAddr) -> Result<usize, Refused> {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        self.room_in(&open, source.to_canonical())
+    }
+
+    fn room_in(&self, open: &Open, source: IpAddr) -> Result<usize, Refused> {
+        if open.total >= self.max {
+            Err(Refused::Total)
+        } else if open.sources.get(&source) >= Some(&self.max_per_source) {
+            Err(Refused::Source)
+        } else {
+            Ok(self.max - open.total)
+        }
+    }
+
     /// Admits a connection. It counts against the connection limits until the returned `Ticket` is
     /// dropped.
     pub(crate) fn admit(self: &Arc<Self>, source: IpAddr) -> Result<Ticket, Refused> {
         // On a dual-stack listener, an IPv4 address and its IPv6-mapped form are the same source.
         let source = source.to_canonical();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.total >= self.max {
-            return Err(Refused::Total);
-        }
-        let count = open.sources.entry(source).or_default();
-        if *count >= self.max_per_source {
-            return Err(Refused::Source);
-        }
-        *count += 1;
+        self.room_in(&open, source)?;
+        *open.sources.entry(source).or_default() += 1;
         open.total += 1;
         drop(open);
         Ok(Ticket {

@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::identity::Identity;
 use crate::resources::admission::Admission;
 use crate::resources::memory::Account;
 use crate::resources::sequences::Sequences;
@@ -24,16 +25,29 @@ pub(crate) struct Client {
     pub(crate) requests: Arc<Account>,
     pub(crate) responses: Arc<Account>,
     pub(crate) sequences: Sequences,
+    identity: Identity,
     opened: Instant,
+    /// The end of the throttle time, in microseconds since `opened`. Zero if there is none.
+    muted_until: AtomicU64,
     redirect: Notify,
     /// Whether the client's last fetch returned only a few bytes.
     is_caught_up: AtomicBool,
 }
 
 impl Client {
+    /// An anonymous client of the default listener.
+    #[cfg(test)]
     pub(crate) fn new(admission: &Admission, peer: Option<IpAddr>) -> Arc<Self> {
+        let host = peer.unwrap_or_else(|| IpAddr::from([0; 4]));
+        let identity = Identity::new(crate::security::Principal::anonymous(), host, "default");
+        Self::with_identity(admission, identity)
+    }
+
+    pub(crate) fn with_identity(admission: &Admission, identity: Identity) -> Arc<Self> {
         Arc::new(Self {
-            peer,
+            peer: Some(identity.host()).filter(|host| !host.is_unspecified()),
+            identity,
+            muted_until: AtomicU64::new(0),
             requests: Account::new(&admission.requests),
             responses: Account::new(&admission.responses),
             sequences: Sequences::default(),
@@ -41,6 +55,37 @@ impl Client {
             redirect: Notify::new(),
             is_caught_up: AtomicBool::new(false),
         })
+    }
+
+    /// Who the client is. Re-authentication cannot change it.
+    pub(crate) const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Starts no further request of this connection for `time` (KIP-219). A longer throttle time
+    /// that is already running stays.
+    pub(crate) fn mute_for(&self, time: Duration) {
+        let until = self.opened.elapsed().saturating_add(time).as_micros();
+        let until = u64::try_from(until).unwrap_or(u64::MAX);
+        self.muted_until.fetch_max(until, Ordering::Relaxed);
+    }
+
+    /// Waits until the throttle time is over.
+    pub(crate) async fn unmuted(&self) {
+        loop {
+            let until = self.muted_until.load(Ordering::Relaxed);
+            if until == 0 {
+                return;
+            }
+            let left = Duration::from_micros(until).saturating_sub(self.opened.elapsed());
+            tokio::time::sleep(left).await;
+            // This fails if a response has extended the time meanwhile.
+            let order = Ordering::Relaxed;
+            let cleared = self.muted_until.compare_exchange(until, 0, order, order);
+            if cleared.is_ok() {
+                return;
+            }
+        }
     }
 
     /// Whether other connections are waiting for memory that this one holds.
@@ -68,5 +113,26 @@ impl Client {
 
     pub(crate) fn set_caught_up(&self, is_caught_up: bool) {
         self.is_caught_up.store(is_caught_up, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::KafkaConfig;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_stays_muted_until_its_latest_throttle_time_ends() {
+        let client = Client::new(&Admission::new(&KafkaConfig::default()), None);
+        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        client.mute_for(seconds(3));
+        client.mute_for(seconds(1));
+        let extend = async {
+            tokio::time::advance(seconds(2)).await;
+            client.mute_for(seconds(2));
+        };
+        tokio::join!(client.unmuted(), extend);
+        client.unmuted().await;
+        assert_eq!(start.elapsed().as_secs(), 4);
     }
 }

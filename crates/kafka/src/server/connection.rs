@@ -5,28 +5,36 @@
 //! a slow response (a long poll, `acks=all`) delays the responses after it. It does not delay later
 //! appends, which are queued when their request starts.
 
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use rivven_coordinator::metadata::security::Principal;
+use rivven_core_types::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
 
+use super::close::Close;
+use super::frame_reader::{FrameReader, RequestFrame};
+use super::login::{LoggedIn, Stream, log_in};
+use super::sasl::Sasl;
+use crate::access::AccessControl;
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
 use crate::handlers::{self, Context, Pending};
+use crate::identity::Identity;
+use crate::listener::Listener;
 use crate::metrics::{self, ByteCounter, Requests};
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
-use crate::protocol::frame::{EncodeError, Frame};
-use crate::protocol::reader::DecodeError;
-use crate::resources::admission::{Admission, LogGate};
+use crate::protocol::frame::Frame;
+use crate::resources::admission::{Admission, LogGate, Ticket};
 use crate::resources::client::Client;
+use crate::resources::logins::Place;
 use crate::resources::memory::{Grant, ITEM_BYTES, Progress};
-use crate::server::frame_reader::{FrameReader, ReadError, RequestFrame};
 
 /// Small responses are buffered up to this many bytes, and written together, as long as the next
 /// response is ready too.
@@ -35,74 +43,39 @@ const MAX_BUFFERED_BYTES: usize = 16 * 1024;
 /// exhaust the shared memory budget by pipelining large requests.
 const BYTES_PER_PERMIT: usize = 128 * 1024;
 
-/// Why a connection ends.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Close {
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error("malformed {api} request: {error}")]
-    Malformed {
-        api: &'static str,
-        error: DecodeError,
-    },
-    #[error("version {version} of API {key} is not supported")]
-    Unsupported { key: i16, version: i16 },
-    #[error("a request failed, and the error can only be reported by closing the connection")]
-    Unacknowledged,
-    #[error("the client has not read its responses for {0:?}")]
-    SlowReader(Duration),
-    #[error("the connection makes no progress while other clients wait for its memory")]
-    Evicted,
-    #[error("this broker has lost the controller and cannot commit; the client should ask another")]
-    Isolated,
-    #[error("cannot write: {0}")]
-    Write(std::io::Error),
-    #[error("cannot encode the {api} response: {error}")]
-    Encode {
-        api: &'static str,
-        error: EncodeError,
-    },
-    #[error("the server is shutting down")]
-    Shutdown,
-    #[error("all responses have been sent")]
-    Drained,
+/// The state shared by all connections of a listener.
+#[derive(Clone)]
+pub(super) struct Shared {
+    pub(super) broker: Arc<dyn Broker>,
+    pub(super) config: Arc<KafkaConfig>,
+    pub(super) admission: Arc<Admission>,
+    pub(super) access: AccessControl,
+    pub(super) listener: Arc<Listener>,
+    /// Limits the warnings about closed connections. Those that never authenticated have their own
+    /// limit, so that strangers cannot hide the others.
+    pub(super) gate: Arc<LogGate>,
+    pub(super) login_gate: Arc<LogGate>,
 }
 
-impl Close {
-    /// The reason as a metric label, if it counts as a rejection.
-    const fn rejection(&self) -> Option<&'static str> {
-        match self {
-            Self::Read(ReadError::Length { .. }) => Some("frame_length"),
-            Self::Read(ReadError::Slow(_)) => Some("slow_frame"),
-            Self::Read(ReadError::Memory) => Some("memory"),
-            Self::Read(ReadError::Evicted) | Self::Evicted => Some("evicted"),
-            Self::Isolated => Some("isolated"),
-            Self::Read(ReadError::Malformed(_)) | Self::Malformed { .. } => Some("malformed"),
-            Self::Unsupported { .. } => Some("unsupported_version"),
-            Self::SlowReader(_) => Some("slow_reader"),
-            Self::Encode { .. } => Some("encode"),
-            Self::Read(ReadError::Closed | ReadError::Idle(_) | ReadError::Io(_))
-            | Self::Unacknowledged
-            | Self::Write(_)
-            | Self::Shutdown
-            | Self::Drained => None,
+impl Shared {
+    fn context(&self, principal: Principal, host: IpAddr) -> Context {
+        let identity = Identity::new(principal, host, Arc::clone(&self.listener.name));
+        Context {
+            client: Client::with_identity(&self.admission, identity),
+            broker: Arc::clone(&self.broker),
+            config: Arc::clone(&self.config),
+            admission: Arc::clone(&self.admission),
+            access: self.access.clone(),
         }
     }
-
-    /// Whether earlier requests still get their responses. They do not if the client has
-    /// disconnected.
-    const fn drains(&self) -> bool {
-        !matches!(self, Self::Read(ReadError::Closed | ReadError::Io(_)))
-    }
 }
 
-/// The state shared by all connections of a server.
-#[derive(Clone)]
-pub(crate) struct Shared {
-    pub(crate) broker: Arc<dyn Broker>,
-    pub(crate) config: Arc<KafkaConfig>,
-    pub(crate) admission: Arc<Admission>,
-    pub(crate) gate: Arc<LogGate>,
+/// What a new connection counts against.
+pub(super) enum Entry {
+    /// The connection limits. Its listener has neither TLS nor SASL.
+    Admitted(Ticket),
+    /// The limits on connections that have not authenticated.
+    Pending(Place),
 }
 
 /// A request in flight, with the memory and the permit that it holds until its response is sent.
@@ -122,37 +95,92 @@ pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
 }
 
 /// Serves one connection until it closes.
-pub(crate) async fn serve(shared: Shared, stream: TcpStream, stop: watch::Receiver<bool>) {
-    let peer = stream.peer_addr().ok();
-    let context = Context {
-        client: Client::new(&shared.admission, peer.map(|peer| peer.ip())),
-        broker: shared.broker,
-        config: shared.config,
-        admission: shared.admission,
-    };
+pub(super) async fn serve(
+    shared: Shared,
+    (stream, peer): (TcpStream, SocketAddr),
+    entry: Entry,
+    mut stop: watch::Receiver<bool>,
+) {
     // Without `TCP_NODELAY`, a small response may wait 40 ms for the client's delayed ACK.
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(?peer, %error, "cannot set TCP_NODELAY");
+        tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
     }
-    let close = run(&context, stream, stop).await;
+    let (host, listener) = (peer.ip(), &shared.listener);
+    let context = shared.context(Principal::anonymous(), host);
+    // The futures are boxed, so that a connection holds the memory of only its current phase.
+    let (close, gate) = match entry {
+        Entry::Admitted(_ticket) => {
+            let close = Box::pin(run(&context, stream.into_split(), None, stop)).await;
+            (close.explained(listener), &shared.gate)
+        }
+        Entry::Pending(place) => {
+            let login = tokio::select! {
+                login = Box::pin(log_in(&context, listener, stream, place)) => login,
+                () = stopped(&mut stop) => Err(Close::Shutdown),
+            };
+            drop(context);
+            match login {
+                Ok(login) => (
+                    run_logged_in(&shared, host, login, stop).await,
+                    &shared.gate,
+                ),
+                Err(close) => (close, &shared.login_gate),
+            }
+        }
+    };
+    let listener = listener.name();
     match close.rejection() {
         Some(reason) => {
             metrics::rejected(reason);
-            if let Some(suppressed) = shared.gate.pass() {
-                tracing::warn!(?peer, %close, suppressed, "closed a Kafka connection");
+            if let Some(suppressed) = gate.pass() {
+                tracing::warn!(%peer, listener, %close, suppressed, "closed a Kafka connection");
             }
         }
-        None => tracing::debug!(?peer, %close, "a Kafka connection ended"),
+        None => tracing::debug!(%peer, listener, %close, "a Kafka connection ended"),
     }
 }
 
-async fn run(context: &Context, stream: TcpStream, stop: watch::Receiver<bool>) -> Close {
+/// Serves a connection that has authenticated. Deleting its user ends it at once, without the
+/// responses to the requests in flight.
+async fn run_logged_in(
+    shared: &Shared,
+    host: IpAddr,
+    login: LoggedIn,
+    stop: watch::Receiver<bool>,
+) -> Close {
+    let _ticket = match shared.admission.admit(host) {
+        Ok(ticket) => ticket,
+        Err(refused) => return Close::Refused(refused),
+    };
+    let (context, sasl) = (shared.context(login.principal, host), login.sasl);
+    let user = sasl.as_ref().and_then(|sasl| sasl.user().cloned());
+    let served: BoxFuture<'_, Close> = match login.stream {
+        Stream::Plain(stream) => Box::pin(run(&context, stream.into_split(), sasl, stop)),
+        // These halves lock the stream only while one of them is polled.
+        Stream::Tls(stream) => Box::pin(run(&context, tokio::io::split(stream), sasl, stop)),
+    };
+    let Some(user) = user else {
+        return served.await;
+    };
+    let mut session = shared.admission.sessions.open(user, &*shared.broker);
+    tokio::select! {
+        biased;
+        () = session.revoked() => Close::UserDeleted,
+        close = served => close,
+    }
+}
+
+async fn run<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    context: &Context,
+    (input, output): (R, W),
+    sasl: Option<Box<Sasl>>,
+    stop: watch::Receiver<bool>,
+) -> Close {
     let config = &context.config;
-    let (input, output) = stream.into_split();
     let (queue, started) = mpsc::channel(config.max_in_flight);
     let mut writer = pin!(write(context, output, started));
     let close = {
-        let reader = pin!(read(context, input, queue, stop));
+        let reader = pin!(read(context, input, sasl, queue, stop));
         tokio::select! {
             close = reader => close,
             close = &mut writer => return close,
@@ -165,9 +193,10 @@ async fn run(context: &Context, stream: TcpStream, stop: watch::Receiver<bool>) 
 }
 
 /// Reads and starts requests until the connection has to close.
-async fn read(
+async fn read<R: AsyncRead + Unpin>(
     context: &Context,
-    input: OwnedReadHalf,
+    input: R,
+    mut sasl: Option<Box<Sasl>>,
     queue: mpsc::Sender<Started>,
     mut stop: watch::Receiver<bool>,
 ) -> Close {
@@ -188,13 +217,17 @@ async fn read(
             let permit = Arc::clone(&permits).acquire_owned().await;
             let mut permit = permit.map_err(|_| Close::Shutdown)?;
             let busy = || permits.available_permits() + 1 < config.max_in_flight;
+            // A throttle time may start while the socket is idle. The request waits for it unread,
+            // so that it holds no memory.
+            frames.first_byte(busy).await?;
+            context.client.unmuted().await;
             let frame = frames.next(busy).await?;
             let more = (frame.memory.bytes() / BYTES_PER_PERMIT).min(config.max_in_flight - 1);
             if let Ok(more @ 1..) = u32::try_from(more) {
                 let more = Arc::clone(&permits).acquire_many_owned(more).await;
                 permit.merge(more.map_err(|_| Close::Shutdown)?);
             }
-            start(context, frame, permit).await
+            start(context, sasl.as_deref_mut(), frame, permit).await
         };
         let started = tokio::select! {
             biased;
@@ -217,17 +250,19 @@ async fn read(
 
 async fn start(
     context: &Context,
+    sasl: Option<&mut Sasl>,
     frame: RequestFrame,
     permit: OwnedSemaphorePermit,
 ) -> Result<Started, Close> {
     let at = Instant::now();
     let mut memory = frame.memory;
     let (api, reply) = match frame.large {
-        Some((call, request)) => (
-            call.api,
-            handlers::produce::queue(context, call, request).await,
-        ),
-        None => decode_and_start(context, frame.bytes, &mut memory).await?,
+        Some((call, request)) => {
+            sasl.map_or(Ok(()), |sasl| sasl.permit(call.api))?;
+            let reply = handlers::produce::queue(context, call, request).await;
+            (call.api, reply)
+        }
+        None => dispatch(context, sasl, frame.bytes, Some(&mut memory)).await?,
     };
     Ok(Started {
         api,
@@ -238,10 +273,13 @@ async fn start(
     })
 }
 
-async fn decode_and_start(
+/// Decodes a request and starts its handler, if the connection's SASL state allows the request.
+/// `memory` is charged for the decoded items.
+pub(super) async fn dispatch(
     context: &Context,
+    sasl: Option<&mut Sasl>,
     mut rest: Bytes,
-    memory: &mut Grant,
+    memory: Option<&mut Grant>,
 ) -> Result<(ApiKey, Pending), Close> {
     let header = FixedHeader::split_from(&mut rest).map_err(|error| Close::Malformed {
         api: "unknown",
@@ -254,26 +292,32 @@ async fn decode_and_start(
     } = header;
     let unsupported = Close::Unsupported { key, version };
     let api = ApiKey::from_key(key).ok_or(unsupported)?;
-    let reply = if api.versions().contains(&version) {
-        let call = Call {
-            api,
-            version,
-            correlation,
-        };
-        let malformed = |error| Close::Malformed {
-            api: api.name(),
-            error,
-        };
-        let mut reader = call.open(rest).map_err(malformed)?;
-        let reply = handlers::start(context, call, &mut reader).await;
-        memory.add(reader.items_read() * ITEM_BYTES);
-        reply.map_err(malformed)?
-    } else if api == ApiKey::ApiVersions {
-        Box::pin(async move { handlers::unsupported_version(correlation) })
-    } else {
-        return Err(Close::Unsupported { key, version });
+    if let Some(sasl) = &sasl {
+        sasl.permit(api)?;
+    }
+    if !api.versions().contains(&version) {
+        if api != ApiKey::ApiVersions {
+            return Err(Close::Unsupported { key, version });
+        }
+        let reply = async move { handlers::unsupported_version(correlation) };
+        return Ok((api, Box::pin(reply)));
+    }
+    let call = Call {
+        api,
+        version,
+        correlation,
     };
-    Ok((api, reply))
+    let malformed = Close::malformed(api);
+    let mut reader = call.open(rest).map_err(malformed)?;
+    if let Some(sasl) = sasl.filter(|_| Sasl::handles(api)) {
+        let reply = Box::pin(sasl.request(call, &mut reader)).await?;
+        return Ok((api, Box::pin(std::future::ready(Ok(reply)))));
+    }
+    let reply = handlers::start(context, call, &mut reader).await;
+    if let Some(memory) = memory {
+        memory.add(reader.items_read() * ITEM_BYTES);
+    }
+    Ok((api, reply.map_err(malformed)?))
 }
 
 /// Awaits and writes the responses in order, until the queue closes or a write fails. Small
@@ -416,6 +460,14 @@ impl<W: AsyncWrite + Unpin> Output<'_, W> {
             }
             progress.advance(written);
         }
-        Ok(())
+        // TLS holds back the records that the socket has not taken yet. A plain socket is flushed
+        // at the first poll, before the timer exists.
+        let limit = self.timeout;
+        tokio::select! {
+            biased;
+            flushed = self.io.flush() => flushed.map_err(Close::Write),
+            () = async { tokio::time::sleep(limit).await } => Err(Close::SlowReader(limit)),
+            () = progress.evicted(|| self.client.blocks_others()) => Err(Close::Evicted),
+        }
     }
 }

@@ -55,7 +55,7 @@ impl KafkaServer {
             ready = node.ready(timeout) => {
                 ready.map_err(|error| KafkaError::NodeNotReady(Box::new(error)))?;
             }
-            () = node.wait_for_metadata() => {}
+            () = node.wait_for_security() => {}
         }
         let broker = CoordinatorBroker::new(node.clone());
         Self::serve(address, config, Arc::new(broker))

@@ -89,12 +89,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self
     }
 
-    /// Reads the next frame. `busy` reports whether requests are in flight, in which case the
-    /// connection is not idle.
-    pub(crate) async fn next(
-        &mut self,
-        busy: impl Fn() -> bool,
-    ) -> Result<RequestFrame, ReadError> {
+    /// Waits until the next frame starts. `busy` reports whether requests are in flight, in which
+    /// case the connection is not idle.
+    pub(crate) async fn first_byte(&mut self, busy: impl Fn() -> bool) -> Result<(), ReadError> {
         let idle = self.config.idle_timeout;
         while self.buffer.is_empty() {
             match timeout(idle, self.read_some(LENGTH_BYTES)).await {
@@ -103,6 +100,15 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 Err(_) => return Err(ReadError::Idle(idle)),
             }
         }
+        Ok(())
+    }
+
+    /// Reads the next frame. `busy` is that of [`Self::first_byte`].
+    pub(crate) async fn next(
+        &mut self,
+        busy: impl Fn() -> bool,
+    ) -> Result<RequestFrame, ReadError> {
+        self.first_byte(busy).await?;
         self.memory.wait_for_share().await;
         // A frame's deadline starts at its first byte. This limits how long a client can hold
         // memory by sending one byte at a time.

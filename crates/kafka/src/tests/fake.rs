@@ -567,6 +567,7 @@ pub(crate) fn context(broker: &Arc<FakeBroker>) -> Context {
     Context {
         broker: Arc::new(Arc::clone(broker)),
         client: Client::new(&admission, None),
+        access: crate::AccessControl::open(),
         admission,
         config: Arc::new(config),
     }

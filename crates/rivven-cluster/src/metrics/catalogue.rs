@@ -298,8 +298,18 @@ const KAFKA: &[Metric] = &[
     metric(Counter, "rivven_kafka_bytes_total", &[DIRECTION], "Bytes on the Kafka port"),
     metric(Counter, "rivven_kafka_rejected_total", &[Label("reason", Words(
         "accept connections connections_per_source frame_length slow_frame memory evicted \
-         isolated malformed unsupported_version slow_reader encode"))],
+         isolated malformed unsupported_version slow_reader encode wrong_protocol tls_handshake \
+         unauthenticated login_timeout login_too_long login_displaced session_expired user_deleted"))],
         "Kafka connections that were refused or closed"),
+    metric(Counter, "rivven_kafka_logins_total",
+        &[Label("listener", Any), Label("mechanism", Any), Label("outcome", Words("ok failed"))],
+        "Logins and re-authentications of Kafka clients"),
+    metric(Gauge, "rivven_kafka_pending_logins", &[],
+        "Connections of Kafka clients that have not authenticated yet"),
+    metric(Gauge, "rivven_client_tls_cert_expiry_timestamp_seconds", &[Label("file", Any)],
+        "When a certificate of the Kafka or admin port expires, in Unix time"),
+    metric(Counter, "rivven_client_tls_reloads_total", &[RELOAD],
+        "Reloads of the certificates of the Kafka and admin ports; the old ones stay after a failure"),
     metric(Counter, "rivven_authorization_denials_total", &[Label("outcome", Words("denied would_deny"))],
         "Operations that the ACLs do not allow"),
 ];

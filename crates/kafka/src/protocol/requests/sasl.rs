@@ -1,18 +1,22 @@
+use bytes::Bytes;
+use kafka_protocol::protocol::StrBytes;
+
 use crate::protocol::reader::{DecodeError, Reader};
 
-/// SaslHandshake or SaslAuthenticate. The port has no SASL, so their content is not kept.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct SaslRequest;
+/// SaslHandshake or SaslAuthenticate. Each has one field.
+#[derive(Debug)]
+pub(crate) enum SaslRequest {}
 
 impl SaslRequest {
-    pub(crate) fn decode_handshake(reader: &mut Reader) -> Result<Self, DecodeError> {
-        reader.string("mechanism")?;
-        Ok(Self)
+    /// Returns the name of the mechanism.
+    pub(crate) fn decode_handshake(reader: &mut Reader) -> Result<StrBytes, DecodeError> {
+        reader.string("mechanism")
     }
 
-    pub(crate) fn decode_authenticate(reader: &mut Reader) -> Result<Self, DecodeError> {
-        reader.nullable_bytes("auth bytes")?;
+    /// Returns the client's token, which may hold a password.
+    pub(crate) fn decode_authenticate(reader: &mut Reader) -> Result<Bytes, DecodeError> {
+        let token = reader.nullable_bytes("auth bytes")?;
         reader.skip_tags()?;
-        Ok(Self)
+        Ok(token.unwrap_or_default())
     }
 }
