@@ -3,33 +3,44 @@
 //! Liveness never depends on the cluster. Otherwise an orchestrator would kill the surviving nodes
 //! when the quorum is lost. docs/admin-api.md lists the routes.
 
+mod access;
 mod api;
 mod cluster;
 mod connections;
 mod guard;
+mod hosts;
 mod listing;
 mod names;
 mod page;
 mod parameters;
+mod passwords;
 mod placement;
 mod plan;
 mod probes;
 mod reply;
+mod routes;
+mod sites;
+#[cfg(test)]
+mod tests;
 
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use axum::extract::State;
-use axum::http::header::CONTENT_TYPE;
-use axum::response::IntoResponse as _;
-use axum::routing::{get, post};
-use axum::{Router, middleware};
+use axum::Router;
 use rivven_cluster::coordinator::ClusterCoordinator;
+use rivven_kafka::security::SecurityState;
 use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
 
 use crate::health::Monitor;
 use crate::telemetry::Exporter;
-use reply::{Refusal, Reply, render};
+pub(crate) use access::Access;
+use access::Gate;
+use connections::Port;
+use guard::Guard;
+use sites::Sites;
 
 /// The state that the admin port serves.
 #[derive(Clone, Debug)]
@@ -39,44 +50,70 @@ pub(crate) struct Admin {
     /// Whether the Kafka port is open.
     pub(crate) takes_clients: Arc<AtomicBool>,
     pub(crate) monitor: Monitor,
+    pub(crate) access: Access,
 }
 
 impl Admin {
-    /// Serves requests until aborted.
+    /// Serves requests until aborted. Spawn it on the control runtime.
     pub(crate) async fn serve(self, listener: TcpListener) {
-        connections::serve(listener, self.router()).await;
+        let (coordinator, tls) = (self.coordinator.clone(), self.access.tls.clone());
+        let is_loaded = Arc::new(AtomicBool::new(false));
+        let guard = self.guard(&listener, Arc::clone(&is_loaded));
+        let routes = routes::reads(Handle::current()).into_iter();
+        let add = |router: Router<Self>, (path, handler)| router.route(path, handler);
+        let router = routes.chain(routes::changes()).fold(Router::new(), add);
+        let has_tls = tls.is_some();
+        let port = Port::new(guard.protect(router.with_state(self)), tls);
+        let load = async {
+            coordinator.wait_for_security().await;
+            is_loaded.store(true, Ordering::Release);
+        };
+        let serve = async {
+            if !has_tls {
+                port.serve(listener).await;
+            } else if let Err(error) = serve_on_own_thread(port, listener).await {
+                tracing::error!(%error, "cannot serve the admin port");
+            }
+        };
+        tokio::join!(load, serve);
     }
 
-    fn router(self) -> Router {
-        Router::new()
-            .route("/livez", get(async || "ok\n"))
-            .route("/readyz", get(probes::readiness))
-            .route("/status", get(probes::status))
-            .route("/metrics", get(metrics))
-            .route("/cluster", get(cluster::show))
-            .route("/cluster/remove-node", post(cluster::remove_node))
-            .route("/cluster/transfer", post(cluster::transfer))
-            .route("/placement", get(placement::show))
-            .route("/placement/plan", get(plan::show))
-            .route("/placement/drain", post(placement::drain))
-            .route("/placement/rebalance", post(placement::rebalance))
-            .route("/placement/elect-preferred", post(placement::elect))
-            .route("/placement/reassign", post(placement::reassign))
-            .route("/placement/add-partitions", post(placement::add_partitions))
-            .merge(api::routes().with_state(self.monitor.clone()))
-            .merge(page::routes())
-            .method_not_allowed_fallback(guard::wrong_method)
-            .fallback(async || {
-                Refusal::not_found(
-                    "try /, /livez, /readyz, /status, /metrics, /cluster, /placement or /api/overview",
-                )
-            })
-            .layer(middleware::from_fn(guard::check))
-            .with_state(self)
+    fn guard(&self, listener: &TcpListener, is_loaded: Arc<AtomicBool>) -> Guard {
+        let mut own_hosts = self.access.own_hosts.clone();
+        own_hosts.push(rustix::system::uname().nodename().to_string_lossy().into());
+        let sites = Sites {
+            has_tls: self.access.tls.is_some(),
+            is_loopback: listener.local_addr().is_ok_and(|a| a.ip().is_loopback()),
+            own_hosts,
+            allowed_hosts: self.access.allowed_hosts.clone(),
+        };
+        let coordinator = self.coordinator.clone();
+        let gate = Gate::new(&self.access, move || {
+            let current = || SecurityState::clone(&coordinator.security());
+            is_loaded.load(Ordering::Acquire).then(current)
+        });
+        Guard { sites, gate }
     }
 }
 
-async fn metrics(State(admin): State<Admin>) -> Reply {
-    let kind = [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    render(move || Ok((kind, admin.metrics.render()).into_response())).await
+/// Serves `port` until the future is dropped. TLS handshakes then delay neither Raft and SWIM on
+/// the control runtime nor the Kafka clients on the data runtime.
+async fn serve_on_own_thread(port: Port, listener: TcpListener) -> io::Result<()> {
+    let listener = listener.into_std()?;
+    let (mut done, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("rivven-admin".to_owned());
+    thread.spawn(move || {
+        let serve = async {
+            let listener = TcpListener::from_std(listener)?;
+            tokio::select! {
+                () = port.serve(listener) => {}
+                () = done.closed() => {}
+            }
+            Ok(())
+        };
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let outcome = runtime.and_then(|runtime| runtime.block_on(serve));
+        drop(done.send(outcome));
+    })?;
+    result.await.map_err(io::Error::other)?
 }

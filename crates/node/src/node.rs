@@ -127,6 +127,7 @@ async fn serve(
                 metrics,
                 takes_clients: Arc::clone(&takes_clients),
                 monitor,
+                access: crate::admin::Access::default(),
             }
             .serve(listener),
         );

@@ -1,24 +1,32 @@
 //! `/api`: the monitor's view as JSON, for the status page and `rivven-node status`.
 
-use axum::Router;
-use axum::extract::State;
+use axum::extract::{FromRef, State};
 use axum::http::Uri;
 use axum::routing::get;
 use serde::Serialize;
 
+use super::Admin;
 use super::listing::{Column, Key, Row, Selection};
 use super::reply::{Refusal, Reply, json, render};
+use super::routes::Route;
 use crate::health::Monitor;
 use crate::health::model::{Group, Partition, PartitionHealth, PartitionLag, Sample, Topic};
 
-pub(super) fn routes() -> Router<Monitor> {
-    Router::new()
-        .route("/api/overview", get(overview))
-        .route("/api/history", get(history))
-        .route("/api/topics", get(topics))
-        .route("/api/partitions", get(partitions))
-        .route("/api/groups", get(groups))
-        .route("/api/lag", get(lag))
+pub(super) fn routes() -> [Route; 6] {
+    [
+        ("/api/overview", get(overview)),
+        ("/api/history", get(history)),
+        ("/api/topics", get(topics)),
+        ("/api/partitions", get(partitions)),
+        ("/api/groups", get(groups)),
+        ("/api/lag", get(lag)),
+    ]
+}
+
+impl FromRef<Admin> for Monitor {
+    fn from_ref(admin: &Admin) -> Self {
+        admin.monitor.clone()
+    }
 }
 
 /// The overview is small, so it does not queue behind other responses that are being rendered.

@@ -1,21 +1,27 @@
 //! The checks and headers that all routes share.
 
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS,
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use axum::middleware::Next;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Router};
+use rivven_kafka::security::{Principal, ResourceType};
+use rivven_kafka::{CLUSTER_RESOURCE, Identity, audit};
 use tokio::time::timeout;
 
-use super::connections::CONNECTION_TIMEOUT;
-use super::reply::{Refusal, Reply};
+use super::access::{Caller, Gate, LISTENER};
+use super::connections::{CONNECTION_TIMEOUT, Peer};
+use super::parameters::Parameters;
+use super::reply::{ERROR_HEADER, Refusal, Reply, json};
+use super::routes::Right;
+use super::sites::Sites;
 
 /// The timeout for computing a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,9 +35,60 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// Admits a request, bounds the time of its handler, and adds the common headers.
-pub(super) async fn check(request: Request, next: Next) -> Response {
-    let mut response = handle(request, next).await.into_response();
+/// Stands in front of every route and fallback.
+pub(super) struct Guard {
+    pub(super) sites: Sites,
+    pub(super) gate: Gate,
+}
+
+impl Guard {
+    /// Adds the responses for unknown paths and methods to `router`, and protects all of it.
+    pub(super) fn protect(self, router: Router) -> Router {
+        let paths =
+            "try /, /livez, /readyz, /status, /metrics, /cluster, /placement or /api/overview";
+        router
+            .method_not_allowed_fallback(wrong_method)
+            .fallback(async move || Refusal::not_found(paths))
+            .layer(middleware::from_fn_with_state(Arc::new(self), check))
+    }
+
+    async fn handle(&self, peer: &Peer, request: Request, next: Next) -> Reply {
+        let Some(right) = Right::needed(request.method(), request.uri().path()) else {
+            return run(request, next).await;
+        };
+        let (mut head, body) = request.into_parts();
+        if self.sites.has_tls && !peer.has_tls {
+            return Err(tls_required(&head.headers));
+        }
+        let name = format!("{} {}", head.method, head.uri.path());
+        // Before the login, so that another site cannot open the browser's password dialog.
+        if let Err(refusal) = self.sites.check(&head.headers, right) {
+            let principal = peer.principal.clone().unwrap_or_else(Principal::anonymous);
+            let identity = Identity::new(principal, peer.host, LISTENER);
+            let (detail, kind) = (format!("{name}: {}", refusal.text), ResourceType::Cluster);
+            audit::denied(&identity, &detail, right.into(), kind, CLUSTER_RESOURCE);
+            return Err(refusal);
+        }
+        let caller = self.gate.admit(peer, &head.headers, right, &name).await?;
+        head.headers.remove(AUTHORIZATION);
+        head.extensions.insert(caller.clone());
+        let request = Request::from_parts(head, Body::empty());
+        if request.method() == Method::POST {
+            change(&caller.identity, request, body, next).await
+        } else {
+            run(request, next).await
+        }
+    }
+}
+
+/// Admits a request, runs its handler, and adds the common headers.
+async fn check(
+    State(guard): State<Arc<Guard>>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = guard.handle(&peer, request, next).await.into_response();
     for (name, value) in [
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -43,43 +100,51 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
     response
 }
 
-async fn handle(mut request: Request, next: Next) -> Reply {
-    if request.method() == Method::POST {
-        check_sender(request.headers())?;
-        check_no_body(std::mem::take(request.body_mut())).await?;
-    }
+async fn run(request: Request, next: Next) -> Reply {
     let late = "the cluster did not respond in time";
     let response = timeout(RESPONSE_TIMEOUT, next.run(request)).await;
     response.map_err(|_| Refusal::new(StatusCode::GATEWAY_TIMEOUT, late))
 }
 
-/// Refuses a change that a foreign web page may have sent.
-///
-/// With DNS rebinding, a page points its own host name at this port. Its `Origin` then equals
-/// `Host` and no preflight protects the port. A browser sends `Origin` with every POST and other
-/// clients do not, so only browsers are restricted to hosts that DNS cannot move.
-fn check_sender(headers: &HeaderMap) -> Result<(), Refusal> {
-    let forbidden = |text: String| Err(Refusal::new(StatusCode::FORBIDDEN, text));
-    if !headers.contains_key(ADMIN_HEADER) {
-        return forbidden("the header Rivven-Admin: 1 is missing".to_owned());
+/// Runs a change and audits it. `/cluster/remove-node` is the operation `remove_node`.
+async fn change(identity: &Identity, request: Request, body: Body, next: Next) -> Reply {
+    if !request.headers().contains_key(ADMIN_HEADER) {
+        let text = "the header Rivven-Admin: 1 is missing";
+        return Err(Refusal::new(StatusCode::FORBIDDEN, text));
     }
-    let Some(origin) = headers.get(ORIGIN) else {
-        return Ok(());
-    };
-    let origin = String::from_utf8_lossy(origin.as_bytes());
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok());
-    if host.is_some_and(|host| origin.strip_prefix("http://") == Some(host) && is_fixed(host)) {
-        return Ok(());
+    check_no_body(body).await?;
+    let uri = request.uri();
+    let operation = uri.path().rsplit('/').next().unwrap_or_default();
+    let operation = operation.replace('-', "_");
+    let detail = uri.query().unwrap_or_default();
+    let change = audit::Change::begin(identity, &operation, resource(uri), detail);
+    let response = run(request, next).await?;
+    let status = response.status();
+    let is_unknown = [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&status);
+    if status.is_success() {
+        change.succeeded();
+    } else if is_unknown || response.headers().contains_key(ERROR_HEADER) {
+        change.refused();
     }
-    forbidden(format!("a web page at {origin} may not change the cluster"))
+    // After any other error a part of the change may have been made: the outcome is `unknown`.
+    Ok(response)
 }
 
-/// Whether `host`, with an optional port, is an IP address or `localhost`.
-fn is_fixed(host: &str) -> bool {
-    host.parse::<Authority>().is_ok_and(|authority| {
-        let name = authority.host().trim_matches(['[', ']']);
-        name == "localhost" || name.parse::<IpAddr>().is_ok()
-    })
+/// What a change is about, as the audit log names it.
+fn resource(uri: &Uri) -> String {
+    let named = Parameters::lenient(uri).ok().and_then(|parameters| {
+        let topic = parameters.get("topic").map(|name| format!("Topic:{name}"));
+        topic.or_else(|| parameters.get("node").map(|name| format!("Node:{name}")))
+    });
+    named.unwrap_or_else(|| format!("Cluster:{CLUSTER_RESOURCE}"))
+}
+
+fn tls_required(headers: &HeaderMap) -> Refusal {
+    let mut text = "this port needs TLS: use https:// instead of http://".to_owned();
+    if headers.contains_key(AUTHORIZATION) {
+        text += "; the password was sent unencrypted, so consider changing it";
+    }
+    Refusal::bad(text).with_header(ERROR_HEADER, "tls-required")
 }
 
 /// Refuses a body, because parameters in it would have no effect.
@@ -93,37 +158,14 @@ async fn check_no_body(body: Body) -> Result<(), Refusal> {
 }
 
 /// The response to a known path with another method. axum adds `Allow`.
-pub(super) async fn wrong_method(method: Method, uri: Uri) -> Refusal {
+async fn wrong_method(method: Method, uri: Uri) -> Refusal {
     let text = format!("{} does not accept {method}", uri.path());
     Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn is_admitted(host: &'static str, origin: Option<&'static str>) -> bool {
-        let mut headers = HeaderMap::new();
-        headers.insert(ADMIN_HEADER, HeaderValue::from_static("1"));
-        headers.insert(HOST, HeaderValue::from_static(host));
-        headers.extend(origin.map(|origin| (ORIGIN, HeaderValue::from_static(origin))));
-        check_sender(&headers).is_ok()
-    }
-
-    #[test]
-    fn a_foreign_page_cannot_change_the_cluster_and_tools_can_use_any_host_name() {
-        assert!(is_admitted("node-1.example:9094", None));
-        assert!(is_admitted("127.0.0.1:9094", Some("http://127.0.0.1:9094")));
-        assert!(is_admitted("[::1]:9094", Some("http://[::1]:9094")));
-        assert!(is_admitted("localhost:9094", Some("http://localhost:9094")));
-        for (host, origin) in [
-            ("page.example:9094", "http://page.example:9094"),
-            ("127.0.0.1.example", "http://127.0.0.1.example"),
-            ("127.0.0.1:9094", "http://127.0.0.1:8080"),
-            ("127.0.0.1:9094", "https://page.example"),
-            ("127.0.0.1:9094", "null"),
-        ] {
-            assert!(!is_admitted(host, Some(origin)), "{origin} to {host}");
-        }
-    }
+/// `GET /api/whoami`.
+pub(super) async fn whoami(Extension(caller): Extension<Caller>) -> Reply {
+    let principal = caller.identity.principal();
+    let principal = (*principal != Principal::anonymous()).then(|| principal.to_string());
+    json(&serde_json::json!({ "principal": principal, "may_change": caller.may_change }))
 }

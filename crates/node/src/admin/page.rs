@@ -1,8 +1,9 @@
 //! The files of the status page, embedded in the binary.
 
-use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+
+use super::routes::Route;
 
 const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
@@ -29,9 +30,6 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/page/table.js", SCRIPT, include_str!("page/table.js")),
 ];
 
-pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let add = |router: Router<S>, (path, kind, content)| {
-        router.route(path, get(([(CONTENT_TYPE, kind)], content)))
-    };
-    FILES.into_iter().fold(Router::new(), add)
+pub(super) fn routes() -> [Route; FILES.len()] {
+    FILES.map(|(path, kind, content)| (path, get(([(CONTENT_TYPE, kind)], content))))
 }

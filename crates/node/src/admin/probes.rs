@@ -1,4 +1,4 @@
-//! `/readyz` and `/status`: the state of this node.
+//! `/livez`, `/readyz` and `/status`: the state of this node.
 
 use std::sync::atomic::Ordering;
 
@@ -8,12 +8,20 @@ use rivven_cluster::coordinator::HealthState;
 use rivven_cluster::metadata::MetadataLevel;
 use rivven_cluster::types::{BrokerId, NodeEpoch};
 use serde::Serialize;
+use tokio::runtime::Handle;
 
 use super::Admin;
 use super::reply::{Reply, json, render};
 use crate::health::model::{Staleness, Verdict};
 
-/// `GET /readyz`. It does not queue behind other responses that are being rendered.
+/// `GET /livez`. The control runtime responds, so the probe fails if Raft's thread is stuck.
+pub(super) async fn liveness(control: Handle) -> Result<&'static str, StatusCode> {
+    let response = control.spawn(async { "ok\n" }).await;
+    response.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
+}
+
+/// `GET /readyz`. It needs no login, so it holds only fixed text: no name, count or address. It does
+/// not queue behind other responses that are being rendered.
 pub(super) async fn readiness(State(admin): State<Admin>) -> (StatusCode, String) {
     let health = admin.coordinator.health();
     let session = admin.coordinator.session();

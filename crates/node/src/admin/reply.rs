@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, Table};
@@ -16,7 +16,8 @@ use tokio::sync::Semaphore;
 /// Maximum number of responses that are rendered at once.
 const MAX_RENDERS: usize = 4;
 /// Marks a refusal that the request itself caused, whatever its status code.
-const ERROR_HEADER: &str = "rivven-error";
+pub(super) const ERROR_HEADER: HeaderName = HeaderName::from_static("rivven-error");
+const BAD_INPUT: &str = "bad-input";
 
 pub(super) type Reply = Result<Response, Refusal>;
 
@@ -25,7 +26,7 @@ pub(super) type Reply = Result<Response, Refusal>;
 pub(super) struct Refusal {
     status: StatusCode,
     pub(super) text: String,
-    is_bad_input: bool,
+    header: Option<(HeaderName, &'static str)>,
 }
 
 impl Refusal {
@@ -33,7 +34,7 @@ impl Refusal {
         Self {
             status,
             text: text.to_string(),
-            is_bad_input: status == StatusCode::BAD_REQUEST,
+            header: (status == StatusCode::BAD_REQUEST).then_some((ERROR_HEADER, BAD_INPUT)),
         }
     }
 
@@ -50,8 +51,14 @@ impl Refusal {
         Self {
             status,
             text,
-            is_bad_input: is_bad_input(error),
+            header: is_bad_input(error).then_some((ERROR_HEADER, BAD_INPUT)),
         }
+    }
+
+    /// Replaces the header that says how to react.
+    pub(super) fn with_header(mut self, name: HeaderName, value: &'static str) -> Self {
+        self.header = Some((name, value));
+        self
     }
 }
 
@@ -80,9 +87,9 @@ const fn is_bad_input(error: &CoordinatorError) -> bool {
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let mut response = (self.status, self.text + "\n").into_response();
-        if self.is_bad_input {
+        if let Some((name, value)) = self.header {
             let headers = response.headers_mut();
-            headers.insert(ERROR_HEADER, HeaderValue::from_static("bad-input"));
+            headers.insert(name, HeaderValue::from_static(value));
         }
         response
     }
@@ -107,8 +114,8 @@ pub(super) fn done(is_json: bool, message: impl Display) -> Reply {
     }
 }
 
-/// Runs `work` on a blocking thread. The port's runtime also runs Raft and the broker sessions, so
-/// it must not run anything that grows with the number of partitions.
+/// Runs `work` on a blocking thread. Without TLS, the port's runtime also runs Raft and the broker
+/// sessions, so it must not run anything that grows with the number of partitions.
 pub(super) async fn render(work: impl FnOnce() -> Reply + Send + 'static) -> Reply {
     static RENDERS: Semaphore = Semaphore::const_new(MAX_RENDERS);
     let permit = RENDERS.acquire().await.map_err(internal)?;
