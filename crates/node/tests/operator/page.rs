@@ -18,7 +18,7 @@ const ENTER: &str = "\u{e007}";
 const GROUP: &str = "<img src=x onerror=alert(1)>&a=#/..";
 const FOCUSED: &str = "document.activeElement.textContent";
 const ROWS: &str = "document.querySelectorAll('tbody tr').length";
-const HAS_NO_MARKUP: &str = "document.querySelector('main img') === null";
+const HAS_NO_MARKUP: &str = "document.querySelector('main img, #user img') === null";
 
 #[tokio::test]
 async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
@@ -29,6 +29,11 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     let client = KafkaClient::new(cluster.bootstrap());
     let admin = cluster.node(0).ports.admin;
     let empty = ["Healthy", "leader", "No topics yet", "No consumer groups"];
+    // The browser resolves this name to the loopback address, as after DNS rebinding.
+    browser.open(&format!("http://rebound.test:{}/status", admin.port()));
+    browser.wait_for_text(&["is not in admin.allowed_hosts"]);
+    browser.open("about:blank");
+    browser.console_errors();
     browser.page_with(admin, &empty);
 
     // The page is not reloaded.
@@ -80,7 +85,12 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     browser.devtools("Page.addScriptToEvaluateOnNewDocument", &script);
     browser.page_with(
         admin,
-        &["node_down", "under_min_isr", "7 partitions moving"],
+        &[
+            "node_down",
+            "under_min_isr",
+            "open_port",
+            "7 partitions moving",
+        ],
     );
     made_up_texts_stay_text_and_are_readable(&browser);
     an_update_keeps_the_users_place(&browser);
@@ -101,7 +111,9 @@ fn follow(browser: &Browser, text: &str) {
 
 fn made_up_texts_stay_text_and_are_readable(browser: &Browser) {
     let text = browser.text();
-    for field in ["client", "action", "rack", "address", "version", "topic"] {
+    for field in [
+        "client", "action", "rack", "address", "version", "topic", "user",
+    ] {
         assert!(text.contains(&format!("alert('{field}')>")), "{field}");
     }
     assert_eq!(browser.eval(HAS_NO_MARKUP), true);

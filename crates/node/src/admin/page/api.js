@@ -10,6 +10,7 @@
  * @property {string | null} controller
  * @property {Finding[]} findings
  * @property {number} more_findings
+ * @property {Finding[]} [notices]
  * @property {Totals} totals
  * @property {ClusterNode[]} nodes
  * @property {{rebalancing: boolean, count: number, running: Move[]}} moves
@@ -68,6 +69,7 @@
  *   records: number, records_per_second: number}} Topic
  * @typedef {{name: string, state: string, members: number, lag: number, is_lag_growing: boolean,
  *   topics: {topic: string, lag: number}[]}} Group
+ * @typedef {{principal: string | null, may_change: boolean}} Caller
  * @typedef {{topic: string, partition: number, committed: number, high_watermark: number | null,
  *   lag: number | null}} Position
  */
@@ -83,6 +85,18 @@ const TIMEOUT_MS = 5000;
 /** The node has responded that the request is wrong. */
 export class Refusal extends Error {}
 
+/** The node responds, but does not serve this user now. */
+export class Denial extends Error {
+  /**
+   * @param {number} status
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
 /**
  * The JSON of `api/PATH`. The URL is relative, so the page also works below a proxy's prefix.
  * @template T
@@ -90,8 +104,12 @@ export class Refusal extends Error {}
  * @returns {Promise<T>}
  */
 export async function get(path) {
-  const response = await fetch(`api/${path}`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  // Unlike the document's base URL, this has no user name and password, which fetch refuses.
+  const url = new URL(`api/${path}`, location.origin + location.pathname);
+  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
   if (response.ok) return response.json();
+  const { status, headers } = response;
   const text = (await response.text()).trim() || response.statusText;
-  throw response.status < 500 ? new Refusal(text) : new Error(text);
+  if ([401, 403, 429].includes(status) || headers.get("rivven-error") === "not-loaded") throw new Denial(status, text);
+  throw status < 500 ? new Refusal(text) : new Error(text);
 }

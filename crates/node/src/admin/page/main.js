@@ -1,6 +1,6 @@
 // Polls the node, shows the verdict and the current view, and handles input.
 
-import { get, Refusal } from "./api.js";
+import { Denial, get, Refusal } from "./api.js";
 import { h, show } from "./dom.js";
 import { clock, counted } from "./format.js";
 import { LISTS } from "./lists.js";
@@ -8,7 +8,7 @@ import { overview as overviewView } from "./overview.js";
 import { changed, currentRoute, href } from "./route.js";
 import { empty } from "./table.js";
 
-/** @import { Overview } from "./api.js" */
+/** @import { Caller, Overview } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { Route } from "./route.js" */
 
@@ -26,12 +26,21 @@ const MAX_AGE_MS = 30_000;
 const VIEWS = new Map([["", overviewView], ...LISTS]);
 const TABS = [["", "Overview"], ["topics", "Topics"], ["partitions", "Partitions"], ["groups", "Groups"]];
 const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["warning", "Degraded"], unhealthy: ["critical", "Unhealthy"] };
+/** The headline and the advice for each status code of a denial. */
+const DENIALS = new Map([
+  [401, ["Not logged in", "Reload the page to log in."]],
+  [403, ["Not allowed", "This page keeps trying."]],
+]);
 
 /** The last overview, when it was last received, and when it was first received. */
 let known = /** @type {{overview: Overview, at: number, since: number} | null} */ (null);
 /** Draws the data that was last received for the current view. */
 let draw = /** @type {Draw | null} */ (null);
 let shownView = currentRoute().view;
+/** Who is logged in. It is requested again after a failed refresh. */
+let caller = /** @type {Caller | null} */ (null);
+/** Why the node has refused the last refresh. */
+let denial = /** @type {Denial | null} */ (null);
 let isAnswering = true;
 let isPaused = false;
 /** Counts the refreshes, so that a late response cannot replace a newer one. */
@@ -48,6 +57,10 @@ function element(id) {
  * @returns {string[]}
  */
 function verdict() {
+  if (denial) {
+    const [headline, advice] = DENIALS.get(denial.status) ?? ["Waiting for the node", "This page keeps trying."];
+    return ["critical", headline, `The node says: ${denial.message}. ${advice}`];
+  }
   if (!isAnswering) {
     const age = known ? `What you see is from ${clock(known.at)}. ` : "";
     const advice = "Open the admin port of another node, or wait: this page keeps trying.";
@@ -76,6 +89,7 @@ function render() {
   const link = route.view !== "" && !!known?.overview.findings.length && h("a", { href: href("") }, "Show findings");
   show(element("verdict"), [h("div", { class: `verdict ${tone}` }, h("h1", {}, headline), h("p", {}, detail, " ", link))]);
   document.title = known ? `${headline} · ${known.overview.node} · Rivven` : "Rivven";
+  show(element("user"), [caller?.principal ? `${caller.principal.replace(/^User:/, "")}${caller.may_change ? "" : " (read only)"}` : null]);
   show(element("updated"), [known && `Updated ${clock(known.at)}`]);
   show(element("pause"), [isPaused ? "Resume" : "Pause"]);
 
@@ -107,16 +121,24 @@ async function refresh() {
   const mine = ++round;
   /** @type {Promise<Overview>} */
   const asked = get("overview");
-  const responses = await Promise.all([asked, load(currentRoute())]).catch(() => null);
+  /** @type {Caller | Promise<Caller>} */
+  const who = caller ?? get("whoami");
+  const responses = await Promise.all([asked, load(currentRoute()), who]).catch((error) => (error instanceof Denial ? error : null));
   if (mine !== round) return;
-  isAnswering = responses !== null;
-  if (responses) {
+  denial = responses instanceof Denial ? responses : null;
+  isAnswering = Array.isArray(responses);
+  caller = null;
+  // A user who has lost the right to read no longer sees the old data.
+  if (denial && DENIALS.has(denial.status)) known = null;
+  if (Array.isArray(responses)) {
     const [overview, drawn] = responses;
+    caller = responses[2];
     const at = Date.now();
     known = { overview, at, since: known?.overview.time_ms === overview.time_ms ? known.since : at };
     draw = drawn;
   }
-  if (!isPaused && !document.hidden) timer = setTimeout(refresh, REFRESH_MS);
+  // Each retry with an old password would be a failed login in the audit log.
+  if (!isPaused && !document.hidden && denial?.status !== 401) timer = setTimeout(refresh, REFRESH_MS);
   render();
 }
 

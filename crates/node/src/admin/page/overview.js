@@ -146,6 +146,11 @@ function findings({ findings, more_findings: more }) {
 }
 
 /** @param {Overview} overview */
+function security({ notices = [] }) {
+  return notices.length > 0 && card("Security", null, h("ul", { class: "findings" }, notices.map(findingItem)));
+}
+
+/** @param {Overview} overview */
 function totals({ nodes, totals }) {
   const up = nodes.filter((node) => node.state === "up").length;
   const tiles = [
@@ -192,6 +197,7 @@ export async function overview() {
   ]);
   return (overview) => [
     findings(overview),
+    security(overview),
     totals(overview),
     card("Nodes", null, overview.nodes.length ? table(NODES, overview.nodes) : empty("This node knows no members yet.")),
     overview.moves.count > 0 && moves(overview),

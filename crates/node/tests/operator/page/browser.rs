@@ -23,7 +23,7 @@ const FLAGS: [&str; 12] = [
     "--disable-sync",
     "--disable-dev-shm-usage",
     "--no-proxy-server",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*",
+    "--host-resolver-rules=MAP rebound.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.*",
     // Chromium exits when this pipe closes, so it cannot outlive chromedriver.
     "--remote-debugging-pipe",
     "--window-size=1280,900",

@@ -14,6 +14,7 @@ const problems = { offline_partitions: 0, under_min_isr_partitions: 0, under_rep
 const rates = (n) => ({ records_per_second: n, bytes_in_per_second: 1000 * n, bytes_out_per_second: 500 * n });
 
 globalThis.madeUp = {
+  whoami: { principal: `User:${markup("user")}`, may_change: false },
   overview: {
     node: "node-1",
     verdict: "unhealthy",
@@ -21,6 +22,7 @@ globalThis.madeUp = {
     controller: "node-1",
     findings: [finding("node_down", [finding("under_min_isr", [])])],
     more_findings: 0,
+    notices: [{ ...finding("open_port", []), severity: "warning" }],
     totals: { ...problems, topics: 1, partitions: 10_000, size_bytes: 2 ** 40 },
     nodes: ["up", "joining", "down"].map((state, index) => ({
       name: `node-${index + 1}`,
@@ -69,7 +71,7 @@ globalThis.madeUp = {
 };
 
 globalThis.fetch = async (url) => {
-  const [path, query] = url.replace("api/", "").split("?");
+  const [path, query] = String(url).split("/api/")[1].split("?");
   const data = globalThis.madeUp[path];
   if (!Array.isArray(data)) return Response.json({ time_ms: Date.now(), ...data });
   const parameters = new URLSearchParams(query);
