@@ -3,7 +3,10 @@
 //! A benchmark prints one JSON object per figure on standard output, and its progress on standard
 //! error. This command collects the figures into one report.
 
+mod kafka;
+
 use std::path::PathBuf;
+use std::process::Command as Process;
 
 use crate::args::Args;
 use crate::json::Json;
@@ -20,7 +23,17 @@ pub(crate) const COMMAND: Command = Command {
         that crate and its dependencies. --compare also runs the peers that are installed.\n\
         A figure that misses its target makes the exit code 1. Figures of a busy machine are noisy:\n\
         compare ratios within one run, and medians of several.\n\
-        Benches are built with the profile profiling; RIVVEN_NODE names another node binary.",
+        Benches are built with the profile profiling; RIVVEN_NODE names another node binary.\n\n\
+        The bench kafka needs a JDK 17, Maven and Python 3.11, and takes these options:\n  \
+        --loads A,B       small, bulk, consume, catch-up, steady, first, spread, hot-paced,\n                    \
+        hot-batched, hot, idle, failover (default all)\n  \
+        --systems A,B     kafka, replicated, fsync (default all)\n  \
+        --drivers A,B     native, tools (default both). Only kafka and tools need Java\n  \
+        --turns N         Turns of each system (default 3)\n  \
+        --seconds S       Length of each load (default 2.5)\n  \
+        --warm-seconds S  Bound of Kafka's warm-up (default 120)\n  \
+        --dir DIR         For data, logs and results.json (default target/bench-kafka)\n  \
+        --publish         Runs nothing, and writes the results in DIR into docs/benchmarks.md",
     passes_on: false,
     run,
 };
@@ -59,10 +72,12 @@ enum Target {
     Bench(&'static str),
     /// A program under `tests/` that starts processes.
     Program(&'static str),
+    /// The comparison with Apache Kafka in `tests/compat/bench`.
+    Kafka,
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 10] = [
+const BENCHES: [Bench; 11] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -157,6 +172,15 @@ const BENCHES: [Bench; 10] = [
         features: &[],
         peer: Peer::Feature("compare"),
     },
+    Bench {
+        name: "kafka",
+        about: "three nodes against three of Apache Kafka, with Kafka's tools and a native client",
+        subject: "rivven-kafka-bench",
+        package: "rivven-kafka-bench",
+        target: Target::Kafka,
+        features: &[],
+        peer: Peer::None,
+    },
 ];
 
 /// Pairs of a benchmark and another one that runs after it, as a part of it.
@@ -180,6 +204,10 @@ fn run(args: &Args) -> Result<Report, Failure> {
             "there is no bench {name:?}; there are: {known}"
         )));
     };
+    if matches!(bench.target, Target::Kafka) && !kafka::measures(rest) {
+        let ok = run_process(&mut kafka::command(rest)?)?;
+        return Ok(Report::single("publish", ok));
+    }
     let mut report = Report::new(bench.name);
     measure(bench, rest, &mut report)?;
     let parts = PARTS.iter().filter(|(whole, _)| *whole == bench.name);
@@ -216,14 +244,15 @@ fn run_for_crates(crates: &[&str], rest: &[String]) -> Result<Report, Failure> {
     Ok(report)
 }
 
-/// Runs one bench and adds its figures to the report.
-fn measure(bench: &Bench, rest: &[String], report: &mut Report) -> Result<(), Failure> {
+/// The command that runs one bench.
+fn command(bench: &Bench, rest: &[String]) -> Result<Process, Failure> {
     let mut command = cargo(&root()?);
     match bench.target {
         Target::Bench(target) => command.args(["bench", "--quiet", "--bench", target]),
         Target::Program(target) => {
             command.args(["run", "--quiet", "--bin", target, "--no-default-features"])
         }
+        Target::Kafka => return kafka::command(rest),
     };
     command.args(["--profile", "profiling", "--package", bench.package]);
     let mut features = bench.features.to_vec();
@@ -238,6 +267,12 @@ fn measure(bench: &Bench, rest: &[String], report: &mut Report) -> Result<(), Fa
     if let (Peer::Program(peer), true) = (&bench.peer, compares) {
         command.env(peer.variable, build(peer)?);
     }
+    Ok(command)
+}
+
+/// Runs one bench and adds its figures to the report.
+fn measure(bench: &Bench, rest: &[String], report: &mut Report) -> Result<(), Failure> {
+    let mut command = command(bench, rest)?;
     let before = report.cases.len();
     let mut odd = Vec::new();
     let ok = run_lines(&mut command, |line| match figure(line) {

@@ -25,7 +25,8 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
-pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+/// The command that runs a Python module, which may be one of `tests/compat`.
+pub(crate) fn python_module(module: &str) -> Result<Process, Failure> {
     let python = python();
     let version_check = "import sys; sys.exit(sys.version_info < (3, 11))";
     if !works(Process::new(&python).args(["-c", version_check])) {
@@ -33,9 +34,15 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
             "{python} is missing or older than Python 3.11; RIVVEN_PYTHON names another"
         )));
     }
-    let mut runner = Process::new(python);
-    runner.env("PYTHONPATH", root()?.join("tests/compat"));
-    runner.args(["-B", "-m", "runner"]).args(&args.rest);
+    let mut command = Process::new(python);
+    command.env("PYTHONPATH", root()?.join("tests/compat"));
+    command.args(["-B", "-m", module]);
+    Ok(command)
+}
+
+pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+    let mut runner = python_module("runner")?;
+    runner.args(&args.rest);
     let needs_no_node = |word: &String| matches!(word.as_str(), "--list" | "--kafka-only");
     if std::env::var_os("RIVVEN_NODE").is_none() && !args.rest.iter().any(needs_no_node) {
         runner.env("RIVVEN_NODE", test_tool("rivven-node")?);

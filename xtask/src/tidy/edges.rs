@@ -33,7 +33,7 @@ const TESTS: &str = "rivven-tests";
 fn may_depend_on(package: &str, other: &str) -> Option<bool> {
     let sibling = SIBLINGS.contains(&other);
     Some(match package {
-        CORE | "xtask" => false,
+        CORE | "xtask" | "rivven-kafka-bench" => false,
         sibling if SIBLINGS.contains(&sibling) => other == CORE,
         "rivven-coordinator" => other == CORE || sibling,
         "rivven-cluster" => other == CORE || sibling || other == "rivven-coordinator",

@@ -1,0 +1,116 @@
+"""The clusters of `cargo xtask compat`, set up as for production, and what they consume."""
+
+import dataclasses
+import signal
+import time
+from pathlib import Path
+
+from runner.clusters import NODES, Cluster, Kafka, Rivven
+from runner.processes import Command
+from runner.toolchain import JVM_FLAGS, java
+
+from . import machine
+
+# Tiered compilation up to C2, and G1 with short pauses. The regions are large so that a request of
+# 1 MiB is no humongous object.
+SERVER_FLAGS = [
+    "-Xms2g",
+    "-Xmx2g",
+    "-XX:+UseG1GC",
+    "-XX:MaxGCPauseMillis=20",
+    "-XX:InitiatingHeapOccupancyPercent=35",
+    "-XX:G1HeapRegionSize=16m",
+    "-XX:+ExplicitGCInvokesConcurrent",
+    # Keeps the compiler's threads alive, so that their CPU time can be read.
+    "-XX:-UseDynamicNumberOfCompilerThreads",
+]
+# Brokers are quiet if together they use less than this share of a core during one step.
+QUIET_SHARE = 0.3
+QUIET_STEP_SECONDS = 0.1
+
+
+def production_java(flags: list[str], main_class: str, *arguments: str | Path) -> Command:
+    """A JVM with `flags` instead of those for a quick start."""
+    program, *rest = (word for word in java(main_class, *arguments) if word not in JVM_FLAGS)
+    return [program, *flags, *rest]
+
+
+@dataclasses.dataclass(frozen=True)
+class Usage:
+    """Totals of the running brokers."""
+
+    at: float
+    cpu_seconds: float
+    compiler_seconds: float
+    disk_read_bytes: int
+
+
+class Brokers(Cluster):
+    @property
+    def pids(self) -> list[int]:
+        return [process.pid for process in self._running.values()]
+
+    @property
+    def data_folders(self) -> list[Path]:
+        return [self.folder / f"data-{node}" for node in NODES]
+
+    def suspend(self) -> None:
+        for process in self._running.values():
+            process.send_signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Continues the suspended nodes, and starts those that were killed."""
+        for node in NODES:
+            if node in self._running:
+                self._running[node].send_signal(signal.SIGCONT)
+            else:
+                self.start(node)
+
+    def cpu_seconds(self) -> float:
+        self.check_running()
+        return sum(map(machine.cpu_seconds, self.pids))
+
+    def usage(self) -> Usage:
+        self.check_running()
+        return Usage(
+            compiler_seconds=sum(map(machine.compiler_seconds, self.pids)),
+            disk_read_bytes=sum(map(machine.disk_read_bytes, self.pids)),
+            cpu_seconds=self.cpu_seconds(),
+            at=time.monotonic(),
+        )
+
+    def resident_bytes(self) -> int:
+        """Of the largest broker."""
+        return max(map(machine.resident_bytes, self.pids))
+
+    def count_files(self) -> int:
+        return sum(1 for folder in self.data_folders for _ in machine.files(folder))
+
+    def settle(self, seconds: float) -> None:
+        """Waits, for at most `seconds`, until the work that an earlier load left is done."""
+        for _ in range(round(seconds / QUIET_STEP_SECONDS)):
+            before = self.cpu_seconds()
+            time.sleep(QUIET_STEP_SECONDS)
+            if self.cpu_seconds() - before < QUIET_SHARE * QUIET_STEP_SECONDS:
+                return
+
+
+class KafkaBrokers(Brokers, Kafka):
+    # Otherwise the defaults. The last two remove a deleted topic's files before the next load.
+    SETTINGS = """
+offsets.topic.num.partitions=3
+group.initial.rebalance.delay.ms=0
+auto.create.topics.enable=false
+log.segment.delete.delay.ms=250
+log.initial.task.delay.ms=1000
+"""
+
+    def _command(self, node: int) -> Command:
+        return production_java(SERVER_FLAGS, "kafka.Kafka", self._file(node))
+
+
+class RivvenBrokers(Brokers, Rivven):
+    SETTINGS = """
+  security: { mode: shared_secret, secret_file: secret }
+  groups: { initial_rebalance_delay_ms: 0 }
+"""

@@ -1,0 +1,91 @@
+"""What Linux tells about processes, files and the hardware."""
+
+import contextlib
+import os
+import platform
+import re
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+DISK_PROBE_SECONDS = 0.75
+
+
+def field(text: str, name: str) -> str:
+    """The value of a line `name: value`, as in many files of /proc."""
+    found = re.search(rf"^{re.escape(name)}\s*:\s*(.*)$", text, re.MULTILINE)
+    return found[1] if found else ""
+
+
+def number(path: str, name: str) -> int:
+    return int((field(Path(path).read_text(), name) or "0").split()[0])
+
+
+def cpu_seconds(pid: int) -> float:
+    """Of all threads, also those that have ended, in nanosecond steps."""
+    # The clock that clock_getcpuclockid(3) returns, which Python does not offer.
+    return time.clock_gettime((~pid << 3) | 2)
+
+
+def compiler_seconds(pid: int) -> float:
+    """The CPU time of the JIT compiler's threads, if the process is a JVM."""
+    nanoseconds = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            if "CompilerThre" in (thread / "comm").read_text():
+                nanoseconds += int((thread / "schedstat").read_text().split()[0])
+    return nanoseconds / 1e9
+
+
+def resident_bytes(pid: int) -> int:
+    return number(f"/proc/{pid}/status", "VmRSS") * 1024
+
+
+def disk_read_bytes(pid: int) -> int:
+    return number(f"/proc/{pid}/io", "read_bytes")
+
+
+def files(folder: Path) -> Iterator[str]:
+    for parent, _, names in os.walk(folder):
+        yield from (os.path.join(parent, name) for name in names)
+
+
+def write_back(folder: Path, evict: bool) -> None:
+    """Syncs all files, and with `evict` drops them from the page cache."""
+    for path in files(folder):
+        with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
+            os.fdatasync(file)
+            if evict:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def synced_appends_per_second(folder: Path, size: int) -> float:
+    path, block = folder / "disk-probe", os.urandom(size)
+    try:
+        with path.open("wb", buffering=0) as file:
+            started, count = time.monotonic(), 0
+            while (elapsed := time.monotonic() - started) < DISK_PROBE_SECONDS:
+                file.write(block)
+                os.fdatasync(file)
+                count += 1
+        return count / elapsed
+    finally:
+        path.unlink(missing_ok=True)
+
+
+def disk(folder: Path) -> dict[str, float]:
+    large = 4 << 20
+    return {
+        "synced_4_kib_appends_per_s": round(synced_appends_per_second(folder, 4096)),
+        "synced_mb_per_s": round(synced_appends_per_second(folder, large) * large / 1e6),
+    }
+
+
+def hardware() -> dict[str, object]:
+    return {
+        "cpu": field(Path("/proc/cpuinfo").read_text(), "model name") or platform.machine(),
+        "cores": len(os.sched_getaffinity(0)),
+        "memory_gib": round(number("/proc/meminfo", "MemTotal") / 2**20),
+        "kernel": f"Linux {platform.release()}",
+        "load_average_at_start": round(os.getloadavg()[0], 2),
+    }

@@ -1,0 +1,181 @@
+"""Turns the results of a run into the table and the plots of docs/benchmarks.md."""
+
+from html import escape
+from pathlib import Path
+
+from runner.processes import Failure
+
+from .figures import (
+    DRIVERS,
+    LOADS,
+    METRICS,
+    RATES,
+    SYSTEMS,
+    Figure,
+    Figures,
+    Results,
+    failed,
+    show,
+    summarise,
+)
+
+PAGE = "benchmarks.md"
+BEGIN, END = "<!-- begin: bench kafka --publish -->", "<!-- end: bench kafka --publish -->"
+CLIENTS = {"native": "native", "tools": "Kafka's tools"}
+NAMES = {"kafka": "Apache Kafka", "replicated": "Rivven, replicated", "fsync": "Rivven, fsync"}
+# These differ in colour blindness too.
+COLOURS = {"kafka": "#8c8c8c", "replicated": "#0072b2", "fsync": "#e69f00"}
+# Each plot's file, title and metrics.
+PLOTS = [
+    ("throughput", "Throughput (more is better)", RATES),
+    ("latency", "Latency (less is better)", ("p50_ms", "p99_ms", "gap_ms")),
+    ("cost", "CPU and memory (less is better)", ("cpu_s_per_gb", "cpu_percent", "rss_mb")),
+]
+# In pixels.
+WIDTH, BARS_LEFT, BARS_WIDTH, BAR, GAP, TOP = 820, 330, 370, 15, 12, 64
+
+# A driver, a load and a metric.
+Row = tuple[str, str, str]
+
+
+def rows(results: Results) -> list[Row]:
+    ran = {(each["driver"], each["load"]) for each in results["measurements"]}
+    ran |= {(driver, load) for driver, load, _ in failed(results)}
+    return [
+        (driver, load, metric)
+        for load, (_, metrics) in LOADS.items()
+        for driver in DRIVERS
+        if (driver, load) in ran
+        for metric in metrics
+    ]
+
+
+def cell(figure: Figure) -> str:
+    text = show(figure.median)
+    if len(figure.turns) > 1:
+        text += f" ({show(min(figure.turns))} to {show(max(figure.turns))})"
+    return text if figure.ratio is None else f"{text}, **{show(figure.ratio)}×**"
+
+
+def verdict(figure: Figure) -> str:
+    if figure.target is None:
+        return ""
+    sense = "at least" if figure.metric in RATES else "at most"
+    unit = "×" if figure.target.is_ratio else f" {METRICS[figure.metric][1]}"
+    words = [f"`{figure.system}` {sense} {show(figure.target.bound)}{unit}"]
+    words += ["missed"] * (figure.ok is False) + [figure.note] * bool(figure.note)
+    return ", ".join(words)
+
+
+def table(results: Results, figures: Figures) -> list[str]:
+    lines = [
+        "| Load | Client | Measure | Kafka | `replicated` | `fsync` | Target |",
+        "|:--|:--|:--|--:|--:|--:|:--|",
+    ]
+    spoilt, previous = failed(results), None
+    for driver, load, metric in rows(results):
+        cells = ["", ""] if previous == (driver, load) else [LOADS[load][0], CLIENTS[driver]]
+        previous = (driver, load)
+        cells.append(", ".join(METRICS[metric]))
+        found = [figures.get((driver, load, metric, system)) for system in SYSTEMS]
+        for system, figure in zip(SYSTEMS, found, strict=True):
+            cells.append(cell(figure) if figure else "failed" * ((driver, load, system) in spoilt))
+        cells.append("; ".join(verdict(figure) for figure in found if figure and figure.target))
+        lines.append(f"| {' | '.join(cells)} |")
+    return lines
+
+
+def text(x: float, y: float, content: str, attributes: str = "") -> str:
+    return f'<text x="{x:.0f}" y="{y:.0f}" {attributes}>{escape(content)}</text>'
+
+
+def box(x: float, y: float, width: float, height: float, colour: str) -> str:
+    return f'<rect x="{x:.1f}" y="{y}" width="{width:.1f}" height="{height}" fill="{colour}"/>'
+
+
+def plot(title: str, groups: list[list[Figure]]) -> str:
+    """Bars at the medians, with a line over the range. Each group has its own scale from zero."""
+    parts = [text(12, 24, title, 'font-size="16" font-weight="bold"')]
+    for index, system in enumerate(SYSTEMS):
+        x = BARS_LEFT + 150 * index
+        parts += [box(x, 36, 12, 12, COLOURS[system]), text(x + 17, 46, NAMES[system])]
+    y = TOP
+    for group in groups:
+        first = group[0]
+        measure = f"{', '.join(METRICS[first.metric])}; client: {CLIENTS[first.driver]}"
+        parts += [text(12, y + 12, LOADS[first.load][0]), text(12, y + 27, measure, 'fill="#666"')]
+        scale = BARS_WIDTH / (max(max(figure.turns) for figure in group) or 1)
+        for figure in group:
+            low, high = (BARS_LEFT + scale * pick(figure.turns) for pick in (min, max))
+            ratio = "" if figure.ratio is None else f" ({show(figure.ratio)}×)"
+            parts += [
+                box(BARS_LEFT, y, max(1, scale * figure.median), BAR - 2, COLOURS[figure.system]),
+                box(low, y + BAR // 2 - 1, high - low, 1, "#000"),
+                text(high + 6, y + 11, show(figure.median) + ratio),
+            ]
+            y += BAR
+        y += GAP + BAR * (len(SYSTEMS) - len(group))
+    head = (
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{y}" '
+        f'viewBox="0 0 {WIDTH} {y}" font-family="sans-serif" font-size="12" fill="#222">'
+    )
+    background = box(0, 0, WIDTH, y, "#fff")
+    return "\n".join([head, f"<title>{escape(title)}</title>", background, *parts, "</svg>\n"])
+
+
+def plotted(results: Results, figures: Figures, metrics: tuple[str, ...]) -> list[list[Figure]]:
+    """For each load and driver, the first of `metrics` in its rows that the plot is meant for."""
+    groups: dict[tuple[str, str], list[Figure]] = {}
+    for driver, load, metric in rows(results):
+        is_latency_of_a_rate = metric.endswith("_ms") and LOADS[load][1][0] in RATES
+        keys = [(driver, load, metric, system) for system in SYSTEMS]
+        if metric in metrics and not is_latency_of_a_rate:
+            groups.setdefault((driver, load), [figures[key] for key in keys if key in figures])
+    return [group for group in groups.values() if group]
+
+
+def describe(results: Results) -> list[str]:
+    setup, warm_up = results["setup"], results["warm_up"]
+    hardware, versions, disk = setup["hardware"], setup["versions"], setup["disk"]
+    command = " ".join(["cargo xtask bench kafka", *setup["arguments"]])
+    commit = f" at commit {versions['commit']}" if "commit" in versions else ""
+    stable = "became" if warm_up["is_stable"] else "did not become"
+    jit = [
+        figure.median
+        for figure in summarise(results).values()
+        if figure.metric == "jit_percent" and "cpu_s_per_gb" in LOADS[figure.load][1]
+    ]
+    return [
+        f"Measured with `{command}`{commit}, against Kafka {versions['kafka']} on",
+        f"{versions['java']}. The machine has {hardware['cores']} cores ({hardware['cpu']}) and "
+        f"{hardware['memory_gib']} GiB of memory.",
+        f"Its disk does {show(disk['synced_4_kib_appends_per_s'])} synced 4 KiB appends per "
+        f"second, and {show(disk['synced_mb_per_s'])} MB/s in synced 4 MiB appends.",
+        f"Kafka {stable} stable in a warm-up of {warm_up['seconds']} s."
+        + (f" Its JIT compiler took up to {max(jit):.0f} % of its CPU per GB." if jit else ""),
+        f"A cell has the median of {setup['turns']} turns, their range, and in bold the ratio to "
+        "Kafka.",
+    ]
+
+
+def publish(results: Results, docs: Path) -> list[Path]:
+    """Replaces the marked part of the page, and returns the files that it wrote."""
+    if not results["is_complete"] or "warm_up" not in results:
+        raise Failure("only a run that included Kafka and came to its end can be published")
+    before, begin, rest = (docs / PAGE).read_text().partition(BEGIN)
+    _, end, after = rest.partition(END)
+    if not begin or not end:
+        raise Failure(f"{docs / PAGE} lacks the lines {BEGIN} and {END}")
+    figures = summarise(results)
+    lines = [*describe(results), "", *table(results, figures)]
+    files = {}
+    for name, title, metrics in PLOTS:
+        path = f"benchmarks/kafka-{name}.svg"
+        if groups := plotted(results, figures, metrics):
+            files[docs / path] = plot(title, groups)
+            lines += ["", f"![{title}]({path})"]
+    files[docs / PAGE] = "\n".join([before + BEGIN, "", *lines, "", END + after])
+    for file, content in files.items():
+        file.parent.mkdir(exist_ok=True)
+        file.write_text(content)
+    return list(files)

@@ -1,0 +1,131 @@
+"""Tests of the statistics, the parsers and the published page. A unit test of xtask runs them."""
+
+import tempfile
+import unittest
+from pathlib import Path
+from xml.etree import ElementTree
+
+from runner.processes import Failure
+
+from . import drivers, figures, publish
+
+PRODUCER_OUTPUT = """\
+1200 records sent, 240.0 records/sec (0.03 MB/sec), 9.1 ms avg latency, 80.0 ms max latency.
+5000 records sent, 2500.000000 records/sec (0.31 MB/sec), 8.20 ms avg latency, 80.00 ms max \
+latency, 4 ms 50th, 31 ms 95th, 62 ms 99th, 79 ms 99.9th.
+"""
+CONSUMER_OUTPUT = """\
+start.time, end.time, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, \
+rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec
+2026-01-01 10:00:00:000, 2026-01-01 10:00:02:000, 2.9297, 1.4648, 3000, 1500.0000, 500, 1500, \
+1.9531, 2000.0000
+"""
+
+
+def results(load, disk=1000, **turns):
+    """Each keyword is a system, with its metrics in each turn."""
+    return {
+        "setup": {
+            "arguments": [],
+            "turns": 3,
+            "hardware": {"cpu": "Z80", "cores": 2, "memory_gib": 8},
+            "versions": {"kafka": "4", "java": "17"},
+            "disk": {"synced_mb_per_s": disk, "synced_4_kib_appends_per_s": 5000},
+        },
+        "warm_up": {"is_stable": False, "seconds": 120},
+        "is_complete": True,
+        "measurements": [
+            {"driver": "native", "load": load, "system": system, "metrics": metrics}
+            for system, each in turns.items()
+            for metrics in each
+        ],
+        "errors": [],
+    }
+
+
+def rates(*values):
+    return [{"records_per_s": value, "mb_per_s": value} for value in values]
+
+
+def figure(run, metric, system):
+    load = run["measurements"][0]["load"]
+    return figures.summarise(run)["native", load, metric, system]
+
+
+class Statistics(unittest.TestCase):
+    def test_a_percentile_has_the_nearest_rank(self):
+        histogram = [[900, 1], [10, 50], [20, 49]]
+        self.assertEqual([figures.percentile(histogram, p) for p in (50, 99, 100)], [10, 20, 900])
+        self.assertEqual(figures.percentile([[7, 1]], 50), 7)
+        self.assertRaises(ValueError, figures.percentile, [], 50)
+
+    def test_warm_means_a_stable_rate_and_a_quiet_compiler(self):
+        self.assertTrue(figures.is_warm(rates(10, 95, 100, 109)))
+        self.assertFalse(figures.is_warm(rates(100, 100)))
+        self.assertFalse(figures.is_warm(rates(85, 100, 105)))
+        compiling = {"records_per_s": 100, "jit_percent": 30}
+        self.assertFalse(figures.is_warm([*rates(100, 100), compiling]))
+
+    def test_a_ratio_compares_medians(self):
+        run = results("small", kafka=rates(10, 90, 20), replicated=rates(50, 70, 1))
+        line = figure(run, "records_per_s", "replicated").to_json()
+        wanted = {"value": 50, "min": 1, "max": 70, "ratio": 2.5, "target_ratio": 3, "ok": False}
+        self.assertEqual({key: line[key] for key in wanted}, wanted)
+
+    def test_without_kafka_only_absolute_targets_are_judged(self):
+        self.assertIsNone(figure(results("small", fsync=rates(1)), "records_per_s", "fsync").ok)
+        for percent, ok in ((1.4, True), (1.6, False)):
+            run = results("idle", fsync=[{"cpu_percent": percent}])
+            self.assertIs(figure(run, "cpu_percent", "fsync").ok, ok)
+
+    def test_only_a_slow_disk_excuses_fsync(self):
+        for disk, ok in ((290, None), (310, False)):
+            run = results("bulk", disk, kafka=rates(100), fsync=rates(80))
+            self.assertIs(figure(run, "mb_per_s", "fsync").ok, ok)
+
+    def test_latency_counts_only_at_a_rate_that_both_sustain(self):
+        full = figures.STEADY_RATE
+        for theirs, ours, ok in ((full, full, True), (1, full, None), (full, 1, False)):
+            kafka = [{"records_per_s": theirs, "p99_ms": 9}]
+            run = results("steady", kafka=kafka, replicated=[{"records_per_s": ours, "p99_ms": 2}])
+            self.assertIs(figure(run, "p99_ms", "replicated").ok, ok)
+
+    def test_a_load_that_failed_once_has_no_figure(self):
+        run = results("small", kafka=rates(1, 1), fsync=rates(2))
+        run["errors"] = [{"driver": "native", "loads": ["small"], "system": "fsync", "error": "x"}]
+        lines = [line for line in figures.lines(run) if "fsync" in line["case"]]
+        self.assertEqual([(line["metric"], line["ok"]) for line in lines], [("passed", False)])
+        self.assertIn("| 1 (1 to 1) |  | failed |", publish.table(run, figures.summarise(run))[2])
+
+    def test_figures_have_three_significant_digits(self):
+        shown = [figures.show(value) for value in (1234567, 99.96, 12.345, 1 / 3, 0)]
+        self.assertEqual(shown, ["1,230,000", "100", "12.3", "0.333", "0"])
+
+
+class Parsers(unittest.TestCase):
+    def test_the_producers_total_is_read_and_not_its_progress(self):
+        wanted = drivers.Transfer(5000, 2, {"p50_ms": 4, "p99_ms": 62})
+        self.assertEqual(drivers.from_producer_tool(PRODUCER_OUTPUT), wanted)
+        self.assertRaises(Failure, drivers.from_producer_tool, PRODUCER_OUTPUT.splitlines()[0])
+
+    def test_the_consumers_time_excludes_the_rebalance(self):
+        wanted = drivers.Transfer(3000, 1.5, {})
+        self.assertEqual(drivers.from_consumer_tool(CONSUMER_OUTPUT), wanted)
+        self.assertRaises(Failure, drivers.from_consumer_tool, CONSUMER_OUTPUT + "WARNING: Exiting")
+
+
+class Page(unittest.TestCase):
+    def test_publishing_replaces_only_the_marked_part(self):
+        run = results("small", kafka=rates(10, 20, 40), replicated=rates(40))
+        with tempfile.TemporaryDirectory() as folder:
+            page = Path(folder, publish.PAGE)
+            page.write_text(f"before\n{publish.BEGIN}\nstale\n{publish.END}\nafter\n")
+            plot, _ = publish.publish(run, page.parent)
+            text = page.read_text()
+            bars = [box for box in ElementTree.parse(plot).iter() if box.get("height") == "13"]
+            self.assertRaises(Failure, publish.publish, run | {"is_complete": False}, page.parent)
+        self.assertTrue(text.startswith("before\n") and text.endswith("\nafter\n"))
+        self.assertNotIn("stale", text)
+        self.assertIn("| 20 (10 to 40) | 40, **2×** |  | `replicated` at least 3×, missed |", text)
+        widths = [float(bar.get("width")) / publish.BARS_WIDTH for bar in bars]
+        self.assertEqual(widths, [0.5, 1])

@@ -1,0 +1,100 @@
+//! A consumer without a group: one thread and one fetch in flight per leader.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use crate::cluster::{Cluster, by_leader};
+use crate::connection::Connection;
+use crate::tally::Tally;
+use crate::wire::{FETCH, check_batches};
+use crate::{PATIENCE, Result};
+
+/// The defaults of Kafka's Java consumer.
+const MAX_WAIT_MS: i32 = 500;
+const MAX_BYTES: usize = 50 << 20;
+const MAX_PARTITION_BYTES: usize = 1 << 20;
+
+/// Reads a topic from its start to its end, and again until `time` has passed.
+pub(crate) fn consume(cluster: &Cluster, topic: &str, time: Duration) -> Result<Tally> {
+    let ends = cluster.end_offsets(topic)?;
+    if ends.iter().all(|end| *end == 0) {
+        return Err(format!("{topic} is empty").into());
+    }
+    let led = by_leader(&cluster.leaders(topic)?);
+    let read = |broker: SocketAddr, partitions: &[usize]| -> Result<Tally> {
+        let mut connection = cluster.connector.open(broker)?;
+        let (started, mut tally) = (Instant::now(), Tally::default());
+        loop {
+            read_once(&mut connection, topic, partitions, &ends, &mut tally)?;
+            tally.elapsed = started.elapsed();
+            if tally.elapsed >= time || tally.records == 0 {
+                return Ok(tally);
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for (broker, partitions) in &led {
+            threads.push(scope.spawn(|| read(*broker, partitions)));
+        }
+        let mut total = Tally::default();
+        for thread in threads {
+            total.merge(thread.join().map_err(|_| "a consumer panicked")??);
+        }
+        Ok(total)
+    })
+}
+
+fn read_once(
+    connection: &mut Connection,
+    topic: &str,
+    partitions: &[usize],
+    ends: &[i64],
+    tally: &mut Tally,
+) -> Result<()> {
+    let written = partitions.iter().filter(|index| ends[**index] > 0);
+    let mut positions: BTreeMap<usize, i64> = written.map(|index| (*index, 0)).collect();
+    let mut progress = Instant::now();
+    while !positions.is_empty() {
+        let sent = Instant::now();
+        if sent - progress > PATIENCE {
+            return Err(format!("{topic} ends early, at {positions:?}").into());
+        }
+        let mut response = connection.call(FETCH, |out| {
+            out.i32(-1).i32(MAX_WAIT_MS).size(1).size(MAX_BYTES).i8(0);
+            out.size(1).string(topic).size(positions.len());
+            for (index, offset) in &positions {
+                out.size(*index).i64(*offset).size(MAX_PARTITION_BYTES);
+            }
+        })?;
+        tally.add_latency(sent.elapsed());
+        response.i32()?;
+        response.only_topic()?;
+        for _ in 0..response.size()? {
+            let (index, code) = (response.size()?, response.i16()?);
+            if code != 0 {
+                return Err(format!("fetching {topic}/{index}: error code {code}").into());
+            }
+            // The high watermark, the last stable offset and the aborted transactions.
+            response.take(16)?;
+            let aborted = response.size()?;
+            response.take(16 * aborted)?;
+            let length = response.size()?;
+            let position = positions.get_mut(&index).ok_or("an unknown partition")?;
+            let next = check_batches(response.take(length)?, *position)?;
+            if next > *position {
+                progress = sent;
+            }
+            tally.records += u64::try_from(next - std::mem::replace(position, next))?;
+            match next.cmp(&ends[index]) {
+                std::cmp::Ordering::Less => (),
+                std::cmp::Ordering::Equal => drop(positions.remove(&index)),
+                std::cmp::Ordering::Greater => {
+                    return Err(format!("{topic}/{index} has records beyond its end").into());
+                }
+            }
+        }
+    }
+    Ok(())
+}

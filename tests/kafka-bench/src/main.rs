@@ -1,0 +1,197 @@
+//! The native client of `cargo xtask bench kafka`. It sends only standard Kafka requests, and does
+//! not know which broker answers them.
+#![allow(clippy::print_stderr, reason = "a program prints its errors")]
+
+mod cluster;
+mod connection;
+mod consumer;
+mod producer;
+mod tally;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::process::ExitCode;
+use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use cluster::Cluster;
+use connection::Connector;
+use producer::{Pace, Plan};
+
+const HELP: &str = "\
+Usage: kafka-load IP:PORT[,IP:PORT...] COMMAND TOPIC [KEY=VALUE...]
+
+Prints one JSON object. Commands and their keys:
+
+  create    partitions=1, and durability if set. The topic has three replicas and min ISR 2
+  ready     Waits until all replicas are in sync and all leaders answer
+  delete
+  produce   seconds=3 value_bytes=128 batch_records=1 in_flight=5 batches_per_request max_records
+            depth=1  A closed loop with this many batches in flight per partition
+            rate     Records per second, instead of the closed loop
+  first     As produce, but writes one batch to each partition of a new topic
+  failover  As produce, until another broker leads. Prints the line `writing` first
+  consume   seconds=0  Reads the whole topic, and again until the time has passed
+  catch-up  Reads the whole topic once while it writes, as produce does, to the topic in `beside`
+";
+const KEYS: [&str; 11] = [
+    "partitions",
+    "durability",
+    "seconds",
+    "value_bytes",
+    "batch_records",
+    "in_flight",
+    "batches_per_request",
+    "max_records",
+    "depth",
+    "rate",
+    "beside",
+];
+
+/// The longest wait for any progress.
+const PATIENCE: Duration = Duration::from_secs(90);
+/// The timeout in requests.
+const TIMEOUT_MS: i32 = 60_000;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+type Result<T> = std::result::Result<T, Error>;
+
+#[expect(clippy::disallowed_methods, reason = "pacing and backoff are pauses")]
+fn pause(time: Duration) {
+    // sleep-ok: paces a load, or separates the attempts of a poll with a deadline
+    std::thread::sleep(time);
+}
+
+struct Settings<'a>(BTreeMap<&'a str, &'a str>);
+
+impl<'a> Settings<'a> {
+    fn parse(words: &'a [String]) -> Result<Self> {
+        let pairs = words.iter().map(|word| match word.split_once('=') {
+            Some(pair) if KEYS.contains(&pair.0) => Ok(pair),
+            _ => Err(format!("unknown setting {word:?}\n\n{HELP}").into()),
+        });
+        Ok(Self(pairs.collect::<Result<_>>()?))
+    }
+
+    fn get<T: FromStr>(&self, key: &str) -> Result<Option<T>> {
+        let parse = |text: &&str| {
+            text.parse()
+                .map_err(|_| format!("{key} cannot be {text:?}"))
+        };
+        Ok(self.0.get(key).map(parse).transpose()?)
+    }
+
+    fn positive(&self, key: &str, default: usize) -> Result<usize> {
+        Ok(self.get(key)?.map_or(default, NonZeroUsize::get))
+    }
+
+    fn time(&self, default: f64) -> Result<Duration> {
+        let seconds = self.get("seconds")?.unwrap_or(default);
+        Ok(Duration::try_from_secs_f64(seconds)?)
+    }
+
+    fn plan(&self, topic: &'a str) -> Result<Plan<'a>> {
+        Ok(Plan {
+            topic,
+            pace: match self.get::<NonZeroU64>("rate")? {
+                Some(rate) => Pace::Rate(rate.get()),
+                None => Pace::Closed(self.positive("depth", 1)?),
+            },
+            value_bytes: self.get("value_bytes")?.unwrap_or(128),
+            batch_records: self.positive("batch_records", 1)?,
+            in_flight: self.positive("in_flight", 5)?,
+            batches_per_request: self.positive("batches_per_request", usize::MAX)?,
+            time: self.time(3.0)?,
+            max_records: self.get("max_records")?.unwrap_or(u64::MAX),
+            failover: false,
+        })
+    }
+}
+
+fn main() -> ExitCode {
+    match run(&std::env::args().skip(1).collect::<Vec<_>>()) {
+        Ok(json) => {
+            println!("{json}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(words: &[String]) -> Result<String> {
+    let [bootstrap, command, topic, settings @ ..] = words else {
+        return Err(HELP.into());
+    };
+    let settings = Settings::parse(settings)?;
+    let address = |text: &str| {
+        text.parse()
+            .map_err(|_| format!("{text:?} is no IP:PORT").into())
+    };
+    let cluster = Cluster {
+        connector: Connector,
+        bootstrap: bootstrap.split(',').map(address).collect::<Result<_>>()?,
+    };
+    let produce = |plan: Plan<'_>| {
+        producer::produce(&cluster, &plan, &AtomicBool::new(false)).map(|tally| tally.to_string())
+    };
+    let plan = settings.plan(topic)?;
+    match command.as_str() {
+        "create" => {
+            let mut configs = vec![("min.insync.replicas", "2")];
+            configs.extend(settings.0.get("durability").map(|d| ("durability", *d)));
+            let started = Instant::now();
+            cluster.create(topic, settings.positive("partitions", 1)?, &configs)?;
+            Ok(format!(
+                r#"{{"seconds":{}}}"#,
+                started.elapsed().as_secs_f64()
+            ))
+        }
+        "ready" => {
+            cluster.wait_in_sync(topic)?;
+            let records: i64 = cluster.end_offsets(topic)?.iter().sum();
+            let leaders = cluster.leaders(topic)?;
+            let leaders: Vec<_> = leaders.iter().map(ToString::to_string).collect();
+            Ok(format!(r#"{{"records":{records},"leaders":{leaders:?}}}"#))
+        }
+        "delete" => cluster.delete(topic).map(|()| "{}".to_owned()),
+        "produce" => produce(plan),
+        "first" => produce(Plan {
+            pace: Pace::First,
+            ..plan
+        }),
+        "failover" => produce(Plan {
+            failover: true,
+            time: PATIENCE,
+            ..plan
+        }),
+        "consume" => Ok(consumer::consume(&cluster, topic, settings.time(0.0)?)?.to_string()),
+        "catch-up" => {
+            let beside = Plan {
+                topic: settings.0.get("beside").ok_or("catch-up needs `beside`")?,
+                time: Duration::MAX,
+                ..plan
+            };
+            catch_up(&cluster, topic, &beside)
+        }
+        other => Err(format!("there is no command {other:?}\n\n{HELP}").into()),
+    }
+}
+
+fn catch_up(cluster: &Cluster, topic: &str, beside: &Plan<'_>) -> Result<String> {
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let producer = scope.spawn(|| producer::produce(cluster, beside, &stop));
+        let consumed = consumer::consume(cluster, topic, Duration::ZERO);
+        stop.store(true, Ordering::Relaxed);
+        let produced = producer.join().map_err(|_| "the producer panicked")??;
+        Ok(format!(
+            r#"{{"consumed":{},"produced":{produced}}}"#,
+            consumed?
+        ))
+    })
+}
