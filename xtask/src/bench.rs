@@ -30,7 +30,7 @@ pub(crate) const COMMAND: Command = Command {
         --systems A,B     kafka, replicated, fsync (default all)\n  \
         --drivers A,B     native, tools (default both). Only kafka and tools need Java\n  \
         --turns N         Turns of each system (default 3)\n  \
-        --seconds S       Length of each load (default 2.5)\n  \
+        --seconds S       Length of each load (default 2)\n  \
         --warm-seconds S  Bound of Kafka's warm-up (default 120)\n  \
         --dir DIR         For data, logs and results.json (default target/bench-kafka)\n  \
         --publish         Runs nothing, and writes the results in DIR into docs/benchmarks.md",

@@ -34,7 +34,7 @@ def parse_options() -> argparse.Namespace:
     for name, known in (("--loads", LOADS), ("--systems", SYSTEMS), ("--drivers", DRIVERS)):
         parser.add_argument(name, type=some_of(known), default=list(known), help=",".join(known))
     parser.add_argument("--turns", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=2.5, help="of each load")
+    parser.add_argument("--seconds", type=float, default=2, help="of each load")
     parser.add_argument("--warm-seconds", type=float, default=120, help="bounds the warm-up")
     parser.add_argument("--dir", type=Path, default=ROOT / "target/bench-kafka")
     parser.add_argument("--publish", action="store_true", help="the results in --dir")

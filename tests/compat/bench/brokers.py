@@ -27,6 +27,7 @@ SERVER_FLAGS = [
 # Brokers are quiet if together they use less than this share of a core during one step.
 QUIET_SHARE = 0.3
 QUIET_STEP_SECONDS = 0.1
+TOPIC_PREFIX = "bench-"
 
 
 def production_java(flags: list[str], main_class: str, *arguments: str | Path) -> Command:
@@ -46,6 +47,9 @@ class Usage:
 
 
 class Brokers(Cluster):
+    # Patterns below a data folder.
+    LOGS: tuple[str, ...]
+
     @property
     def pids(self) -> list[int]:
         return [process.pid for process in self._running.values()]
@@ -83,8 +87,10 @@ class Brokers(Cluster):
         """Of the largest broker."""
         return max(map(machine.resident_bytes, self.pids))
 
-    def count_files(self) -> int:
-        return sum(1 for folder in self.data_folders for _ in machine.files(folder))
+    def stored_logs(self) -> set[Path]:
+        """The folders of the benchmark's partitions, and what is left of deleted ones."""
+        folders = self.data_folders
+        return {path for folder in folders for name in self.LOGS for path in folder.glob(name)}
 
     def settle(self, seconds: float) -> None:
         """Waits, for at most `seconds`, until the work that an earlier load left is done."""
@@ -96,6 +102,7 @@ class Brokers(Cluster):
 
 
 class KafkaBrokers(Brokers, Kafka):
+    LOGS = (f"{TOPIC_PREFIX}*",)
     # Otherwise the defaults. The last two remove a deleted topic's files before the next load.
     SETTINGS = """
 offsets.topic.num.partitions=3
@@ -110,6 +117,7 @@ log.initial.task.delay.ms=1000
 
 
 class RivvenBrokers(Brokers, Rivven):
+    LOGS = ("logs/*-*-*-*-*-*", "logs/deleted-*")
     SETTINGS = """
   security: { mode: shared_secret, secret_file: secret }
   groups: { initial_rebalance_delay_ms: 0 }

@@ -194,5 +194,7 @@ def lines(results: Results) -> Iterator[dict[str, object]]:
     for figure in summarise(results).values():
         yield figure.to_json()
     for error in results["errors"]:
-        case = f"{' and '.join(error['loads'])}, {error['driver']}, {error['system']}"
+        case = (
+            f"{' and '.join(error['loads']) or 'cleaning up'}, {error['driver']}, {error['system']}"
+        )
         yield {"case": case, **check, "value": 0, "ok": False, "error": error["error"]}

@@ -11,7 +11,7 @@ from runner.clusters import NODES
 from runner.processes import Failure, wait_until
 
 from . import machine
-from .brokers import Brokers, Usage
+from .brokers import TOPIC_PREFIX, Brokers, Usage
 from .drivers import Native, Tools, Transfer, from_native
 from .figures import HOT_RATE, SPREAD_RATE, STEADY_RATE, Metrics
 
@@ -25,9 +25,7 @@ DEPTH = 5
 MAX_BYTES = 250_000_000
 TOOL_SMALL_RECORDS, TOOL_BULK_RECORDS = 200_000, 60_000
 SETTLE_SECONDS = 1
-# Files that a cluster may gain while a topic exists, such as snapshots and checkpoints.
-OTHER_FILES = 12
-REMOVAL_SECONDS = 120
+REMOVAL_SECONDS = 90
 WRITING_BEFORE_KILL_SECONDS = 0.5
 ROUND_ROBIN = "partitioner.class=org.apache.kafka.clients.producer.RoundRobinPartitioner"
 
@@ -48,14 +46,14 @@ class Stage:
 
     def create(self, partitions: int) -> tuple[str, float]:
         """A new topic's name, and the time that its creation took."""
-        topic = f"bench-{next(_serial)}"
+        topic = f"{TOPIC_PREFIX}{next(_serial)}"
         keys: dict[str, Any] = {"partitions": partitions, **self.topic_configs}
         return topic, self.native.run("create", topic, **keys)["seconds"]
 
     @contextlib.contextmanager
     def new_topic(self, partitions: int) -> Iterator[tuple[str, float]]:
         """As `create`. Afterwards deletes the topic, and waits until its files are gone."""
-        most = self.brokers.count_files() + OTHER_FILES
+        others = self.brokers.stored_logs()
         topic, seconds = self.create(partitions)
         try:
             yield topic, seconds
@@ -65,7 +63,7 @@ class Stage:
             raise
         self.native.run("delete", topic)
         what = f"the files of {topic} are gone"
-        wait_until(what, lambda: self.brokers.count_files() <= most, REMOVAL_SECONDS)
+        wait_until(what, lambda: self.brokers.stored_logs() <= others, REMOVAL_SECONDS)
 
     @contextlib.contextmanager
     def topic(self, partitions: int, value_bytes: int = SMALL_BYTES) -> Iterator[str]:

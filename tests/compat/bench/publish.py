@@ -32,7 +32,7 @@ PLOTS = [
     ("cost", "CPU and memory (less is better)", ("cpu_s_per_gb", "cpu_percent", "rss_mb")),
 ]
 # In pixels.
-WIDTH, BARS_LEFT, BARS_WIDTH, BAR, GAP, TOP = 820, 330, 370, 15, 12, 64
+WIDTH, BARS_LEFT, BARS_WIDTH, BAR, GAP, TOP = 850, 330, 370, 15, 12, 64
 
 # A driver, a load and a metric.
 Row = tuple[str, str, str]
@@ -152,7 +152,9 @@ def describe(results: Results) -> list[str]:
         f"Its disk does {show(disk['synced_4_kib_appends_per_s'])} synced 4 KiB appends per "
         f"second, and {show(disk['synced_mb_per_s'])} MB/s in synced 4 MiB appends.",
         f"Kafka {stable} stable in a warm-up of {warm_up['seconds']} s."
-        + (f" Its JIT compiler took up to {max(jit):.0f} % of its CPU per GB." if jit else ""),
+        + (
+            f" Up to {max(jit):.0f} % of its CPU per GB below is the JIT compiler's." if jit else ""
+        ),
         f"A cell has the median of {setup['turns']} turns, their range, and in bold the ratio to "
         "Kafka.",
     ]

@@ -174,7 +174,6 @@ class Run:
 
     def _play(self, scene: Scene, stage: Stage, system: str, turn: int) -> None:
         place = {"driver": scene.driver, "system": system, "turn": turn}
-        label = f"turn {turn}, {system}, {scene.driver}"
         missing = [load for load in scene.loads if load in stage.wanted]
 
         def record(load: str, metrics: Metrics) -> None:
@@ -182,14 +181,32 @@ class Run:
             self.results["measurements"].append({**place, "load": load, "metrics": metrics})
             self._save()
             values = " ".join(f"{name}={show(value)}" for name, value in metrics.items())
-            self._say(f"{label}, {load}: {values}")
+            self._say(f"turn {turn}, {system}, {scene.driver}, {load}: {values}")
 
         try:
             scene.run(dataclasses.replace(stage, record=record))
         except (Failure, subprocess.TimeoutExpired) as failure:
-            self.results["errors"].append({**place, "loads": missing, "error": str(failure)})
-            self._save()
-            self._say(f"{label}: FAILED {' and '.join(missing) or 'afterwards'}: {failure}")
+            self._fail(scene, system, turn, missing, failure)
+
+    def _fail(self, scene: Scene, system: str, turn: int, lost: list[str], why: Exception) -> None:
+        place = {"driver": scene.driver, "system": system, "turn": turn}
+        self.results["errors"].append({**place, "loads": lost, "error": str(why)})
+        self._save()
+        what = " and ".join(lost) or "afterwards"
+        self._say(f"turn {turn}, {system}, {scene.driver}: FAILED {what}: {why}")
+
+    def _take_turn(self, scenes: list[Scene], system: str, turn: int) -> None:
+        try:
+            stage = self._enter(system)
+        except (Failure, subprocess.TimeoutExpired) as failure:
+            if (system == "kafka") not in self._clusters:
+                raise
+            for scene in scenes:
+                lost = [load for load in scene.loads if load in self._options.loads]
+                self._fail(scene, system, turn, lost, failure)
+            return
+        for scene in scenes:
+            self._play(scene, stage, system, turn)
 
     def measure(self) -> None:
         self._save()
@@ -199,8 +216,6 @@ class Run:
         for scenes in filter(None, (first, last)):
             for turn in range(1, self._options.turns + 1):
                 for system in self._options.systems:
-                    stage = self._enter(system)
-                    for scene in scenes:
-                        self._play(scene, stage, system, turn)
+                    self._take_turn(scenes, system, turn)
         self.results["is_complete"] = True
         self._save()
