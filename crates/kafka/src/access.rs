@@ -1,15 +1,18 @@
 //! Decides whether a client may perform an operation, from the cluster's ACLs and the node's super
 //! users.
 
+mod rights;
+
 use std::sync::Arc;
 
 use rivven_coordinator::metadata::security::{Operation, Principal, ResourceType, SecurityState};
 
+pub(crate) use self::rights::{Denied, Resource, Rights};
 use crate::audit;
-pub(crate) use crate::identity::Identity;
+use crate::identity::Identity;
 
 /// The name of the cluster as an ACL resource.
-pub const CLUSTER_RESOURCE: &str = "kafka-cluster";
+pub const CLUSTER_RESOURCE: &str = rivven_coordinator::metadata::security::CLUSTER_NAME;
 
 /// Whether a server applies the cluster's ACLs, and who is exempt. The default is
 /// [`AccessControl::open`].

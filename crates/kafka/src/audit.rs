@@ -84,8 +84,7 @@ pub(crate) fn denial(
 ) {
     let outcome = if is_enforced { "denied" } else { "would_deny" };
     metrics::counter!("rivven_authorization_denials_total", "outcome" => outcome).increment(1);
-    let resource = format_args!("{resource_type:?}:{name}");
-    let operation = format_args!("{operation:?}");
+    let resource = format_args!("{resource_type}:{name}");
     let record = Record::new("denied", identity, operation, resource, request);
     let principal = record.principal.clone();
     limited(&DENIALS, principal, Record { outcome, ..record });

@@ -6,14 +6,14 @@ use rivven_coordinator::metadata::security::{ScramMechanism, SecurityState};
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
 use crate::protocol::reader::DecodeError;
 use crate::protocol::requests::{
-    AbsentRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest, ApiVersionsRequest,
-    ClusterRequest, ConsumerHeartbeatRequest, CreatePartitionsRequest, CreateTopicsRequest,
-    DeleteRecordsRequest, DeleteTopicsRequest, DescribeConfigsRequest, ElectLeadersRequest,
-    FetchRequest, FindCoordinatorRequest, GroupIdsRequest, HeartbeatRequest, InitProducerIdRequest,
-    JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest, ListGroupsRequest,
-    ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest, OffsetCommitRequest,
-    OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
-    SaslRequest, SyncGroupRequest,
+    AbsentRequest, AclsRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest,
+    ApiVersionsRequest, ClusterRequest, ConsumerHeartbeatRequest, CreatePartitionsRequest,
+    CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
+    ElectLeadersRequest, FetchRequest, FindCoordinatorRequest, GroupIdsRequest, HeartbeatRequest,
+    InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest,
+    ListGroupsRequest, ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest,
+    OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest,
+    ProduceRequest, SaslRequest, SyncGroupRequest,
 };
 use crate::scram::messages::{self, ClientFinal, ClientFirst, ServerFirst};
 use crate::scram::server::ServerExchange;
@@ -91,10 +91,10 @@ fn decode(call: Call, rest: Bytes) -> Result<(), DecodeError> {
         | ApiKey::DescribeProducers
         | ApiKey::UnregisterBroker
         | ApiKey::DescribeTopicPartitions => ClusterRequest::decode(reader, call).map(drop),
-        ApiKey::DescribeAcls
-        | ApiKey::CreateAcls
-        | ApiKey::DeleteAcls
-        | ApiKey::CreateDelegationToken
+        ApiKey::DescribeAcls | ApiKey::CreateAcls | ApiKey::DeleteAcls => {
+            AclsRequest::decode(reader, call.api).map(drop)
+        }
+        ApiKey::CreateDelegationToken
         | ApiKey::RenewDelegationToken
         | ApiKey::ExpireDelegationToken
         | ApiKey::DescribeDelegationToken

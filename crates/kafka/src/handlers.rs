@@ -5,6 +5,8 @@
 //! happens when the connection polls the future to write the response.
 
 mod absent;
+mod acls;
+mod addresses;
 mod admin;
 mod api_versions;
 mod authorized;
@@ -187,10 +189,10 @@ pub(crate) async fn start(
         | ApiKey::DescribeProducers
         | ApiKey::UnregisterBroker
         | ApiKey::DescribeTopicPartitions => cluster::start(context, call, reader),
-        ApiKey::DescribeAcls
-        | ApiKey::CreateAcls
-        | ApiKey::DeleteAcls
-        | ApiKey::CreateDelegationToken
+        ApiKey::DescribeAcls | ApiKey::CreateAcls | ApiKey::DeleteAcls => {
+            acls::start(context, call, reader)
+        }
+        ApiKey::CreateDelegationToken
         | ApiKey::RenewDelegationToken
         | ApiKey::ExpireDelegationToken
         | ApiKey::DescribeDelegationToken
@@ -199,7 +201,7 @@ pub(crate) async fn start(
         | ApiKey::DescribeUserScramCredentials
         | ApiKey::AlterUserScramCredentials
         | ApiKey::DescribeTransactions
-        | ApiKey::ListTransactions => absent::start(call, reader),
+        | ApiKey::ListTransactions => absent::start(context, call, reader),
         ApiKey::FindCoordinator => groups::find_coordinator(context, call, reader),
         ApiKey::JoinGroup => groups::join(context, call, reader),
         ApiKey::SyncGroup => groups::sync(context, call, reader),

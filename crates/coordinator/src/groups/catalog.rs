@@ -1,10 +1,11 @@
-//! Shows the topics, racks, level and group configs of the cluster metadata to the group coordinator.
+//! Shows the topics, racks, level, ACLs and group configs of the cluster metadata to the group coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use rivven_consumer_groups::{GroupId, GroupOverrides, TopicCatalog, TopicShape};
+use rivven_consumer_groups::{GroupId, GroupOverrides, TopicCatalog, TopicShape, Viewer};
 use rivven_core_types::{RackId, TopicId, TopicName};
+use rivven_metadata::security::{Operation, Principal, ResourceType};
 use rivven_metadata::{MetadataLevel, TopicRecord};
 
 use crate::raft::state_watch::StateWatch;
@@ -49,6 +50,25 @@ impl TopicCatalog for Catalog {
         overrides.heartbeat_interval = options.heartbeat_interval;
         overrides.assignment_interval = options.assignment_interval;
         overrides
+    }
+
+    fn may_describe(&self, viewer: &Viewer, topic: &TopicName) -> bool {
+        let (state, principal) = (self.0.current(), Principal::user(viewer.user()));
+        let (operation, resource) = (Operation::Describe, ResourceType::Topic);
+        let acls = state.security().acls();
+        acls.allows(
+            &principal,
+            viewer.host(),
+            operation,
+            resource,
+            topic.as_str(),
+        )
+    }
+
+    fn acl_version(&self) -> Option<u64> {
+        let state = self.0.current();
+        let acls = state.security().acls();
+        (!acls.is_empty()).then(|| acls.version())
     }
 
     fn racks_version(&self) -> u64 {

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 
-use super::{Outcome, Pending, Reply};
-use crate::protocol::api::{ApiKey, Call};
+use super::{Context, Outcome, Pending, Reply};
+use crate::access::{Denied, Resource, Rights};
+use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::AbsentRequest;
 use crate::protocol::writer::Writer;
 
-const SECURITY_DISABLED: i16 = ResponseError::SecurityDisabled.code();
-const NO_AUTHORIZER: &str = "this broker has no authorizer, so it has no ACLs";
 const NOT_FOUND: i16 = ResponseError::ResourceNotFound.code();
 const NO_CREDENTIAL: &str = "the user has no SCRAM credential";
 /// Kafka's response to a token request on a connection without SASL.
@@ -31,32 +31,23 @@ const TRANSACTION_STATES: [&str; 8] = [
     "PrepareEpochFence",
 ];
 
-pub(super) fn start(call: Call, reader: &mut Reader) -> Result<Pending, DecodeError> {
+pub(super) fn start(
+    context: &Context,
+    call: Call,
+    reader: &mut Reader,
+) -> Result<Pending, DecodeError> {
     let request = AbsentRequest::decode(reader, call)?;
+    let rights = context.rights(call);
     Ok(Box::pin(async move {
         let mut out = Writer::new(call);
-        let failed = write(&mut out, call, &request);
+        let failed = write(&mut out, call, &rights, &request);
         Ok(Reply::write(out.finish()?, Outcome::of(failed)))
     }))
 }
 
 /// Writes the response, and returns whether it has an error.
-fn write(out: &mut Writer, call: Call, request: &AbsentRequest) -> bool {
+fn write(out: &mut Writer, call: Call, rights: &Rights, request: &AbsentRequest) -> bool {
     match request {
-        AbsentRequest::DescribeAcls => {
-            out.not_throttled();
-            out.error(SECURITY_DISABLED, NO_AUTHORIZER).count(0);
-            true
-        }
-        AbsentRequest::ChangeAcls(count) => {
-            out.not_throttled().structs(0..*count, |out, _| {
-                out.error(SECURITY_DISABLED, NO_AUTHORIZER);
-                if call.api == ApiKey::DeleteAcls {
-                    out.count(0);
-                }
-            });
-            *count > 0
-        }
         AbsentRequest::DescribeQuotas => {
             out.not_throttled().error(0, "").count(0);
             false
@@ -105,7 +96,9 @@ fn write(out: &mut Writer, call: Call, request: &AbsentRequest) -> bool {
         }
         AbsentRequest::DescribeTransactions(ids) => {
             out.not_throttled().structs(ids, |out, id| {
-                out.i16(ResponseError::TransactionalIdNotFound.code());
+                let allowed = rights.require(Operation::Describe, Resource::TransactionalId(id));
+                let unknown = ResponseError::TransactionalIdNotFound.code();
+                out.i16(allowed.err().map_or(unknown, Denied::code));
                 // The id, and then no state, timeout, start time, producer or topics.
                 out.string(id).string("").i32(0).i64(0);
                 out.i64(0).i16(0).count(0);

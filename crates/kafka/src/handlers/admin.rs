@@ -14,7 +14,9 @@ pub(super) mod reassignments;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
+use kafka_protocol::protocol::StrBytes;
 
+use super::authorized::Refused;
 use super::bounded_timeout;
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
@@ -43,9 +45,14 @@ fn topic_timeout(timeout_ms: i32) -> Duration {
 
 /// The error code of a failed creation. With a timeout of 0, librdkafka reports REQUEST_TIMED_OUT
 /// as success, so such a client gets another retriable code.
-fn creation_code(error: BrokerError, timeout_ms: i32) -> i16 {
-    if timeout_ms <= 0 && error.code() == ResponseError::RequestTimedOut.code() {
+fn creation_code(code: i16, timeout_ms: i32) -> i16 {
+    if timeout_ms <= 0 && code == ResponseError::RequestTimedOut.code() {
         return ResponseError::ThrottlingQuotaExceeded.code();
     }
-    error.code()
+    code
+}
+
+/// The error message of one item of a response.
+fn message(refused: Refused) -> Option<StrBytes> {
+    Some(StrBytes::from_string(refused.message))
 }

@@ -1,23 +1,85 @@
-//! The operations that a client may perform on a resource (KIP-430). There is no authorizer, so
-//! they are all that the resource's type has. Each is the bit at Kafka's `AclOperation` code.
+//! Connects the handlers to access control: a client's rights, the operations that a response
+//! reports as authorized (KIP-430), and the audit events of changes.
 
-const READ: i32 = 1 << 3;
-const WRITE: i32 = 1 << 4;
-const CREATE: i32 = 1 << 5;
-const DELETE: i32 = 1 << 6;
-const ALTER: i32 = 1 << 7;
-const DESCRIBE: i32 = 1 << 8;
-const CLUSTER_ACTION: i32 = 1 << 9;
-const DESCRIBE_CONFIGS: i32 = 1 << 10;
-const ALTER_CONFIGS: i32 = 1 << 11;
-const IDEMPOTENT_WRITE: i32 = 1 << 12;
+use std::fmt::Display;
 
-const COMMON: i32 = DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
-pub(crate) const GROUP: i32 = COMMON | READ | DELETE;
-pub(crate) const TOPIC: i32 = GROUP | WRITE | CREATE | ALTER;
-pub(crate) const CLUSTER: i32 = COMMON | CREATE | ALTER | CLUSTER_ACTION | IDEMPOTENT_WRITE;
+use rivven_coordinator::metadata::security::Operation::{
+    self, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,
+    IdempotentWrite, Read, Write,
+};
 
-/// The value of an authorized operations field: `all` if the client has asked, else "omitted".
-pub(crate) const fn operations(asked: bool, all: i32) -> i32 {
-    if asked { all } else { i32::MIN }
+use super::Context;
+use crate::access::{Denied, Resource, Rights};
+use crate::audit::Change;
+use crate::broker::TopicFailure;
+use crate::protocol::api::Call;
+
+/// The value of an authorized operations field that was not asked for.
+pub(super) const OMITTED: i32 = i32::MIN;
+
+impl Context {
+    /// The client's rights as of now.
+    pub(super) fn rights(&self, call: Call) -> Rights {
+        let state = || self.broker.security();
+        Rights::new(&self.access, self.client.identity(), call.api, state)
+    }
+
+    /// Starts the audit event of a change that the client makes.
+    pub(super) fn begin_change(
+        &self,
+        operation: &str,
+        resource: impl Display,
+        detail: impl Display,
+    ) -> Change {
+        Change::begin(self.client.identity(), operation, resource, detail)
+    }
+}
+
+/// Why one item of an admin request has failed: Kafka's error code, and a message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Refused {
+    pub(super) code: i16,
+    pub(super) message: String,
+}
+
+impl From<Denied> for Refused {
+    fn from(denied: Denied) -> Self {
+        let (code, message) = (denied.code(), denied.message());
+        Self { code, message }
+    }
+}
+
+impl From<TopicFailure> for Refused {
+    fn from(failure: TopicFailure) -> Self {
+        let (code, message) = (failure.error.code(), failure.message);
+        Self { code, message }
+    }
+}
+
+/// Ends the audit event of a change with the broker's result, and passes that on.
+pub(super) fn audited<T>(
+    change: Option<Change>,
+    result: Result<T, TopicFailure>,
+) -> Result<T, TopicFailure> {
+    if let Some(change) = change {
+        change.finish(result.as_ref().err().map(|failure| failure.error));
+    }
+    result
+}
+
+/// The value of an authorized operations field. Each operation is the bit at its code.
+pub(super) fn operations(asked: bool, rights: &Rights, resource: Resource<'_>) -> i32 {
+    let own: &[Operation] = match resource {
+        _ if !asked => return OMITTED,
+        // As in Kafka, the rights on the cluster are shown only with the right to describe it.
+        Resource::Cluster if !rights.allows(Describe, resource) => return 0,
+        Resource::Cluster => &[Create, Alter, ClusterAction, IdempotentWrite],
+        Resource::Topic(_) => &[Read, Write, Create, Delete, Alter],
+        Resource::Group(_) => &[Read, Delete],
+        // No response has the field for a transactional id.
+        Resource::TransactionalId(_) => return OMITTED,
+    };
+    let all = own.iter().chain(&[Describe, DescribeConfigs, AlterConfigs]);
+    let allowed = all.filter(|operation| rights.allows(**operation, resource));
+    allowed.fold(0, |bits, operation| bits | 1 << operation.code())
 }

@@ -9,8 +9,10 @@ mod quorum;
 mod topic_partitions;
 
 use rivven_coordinator::ClusterCoordinator;
+use rivven_coordinator::metadata::security::Operation;
 
 use super::{Context, Outcome, Pending, Reply};
+use crate::access::{Denied, Resource};
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::protocol::api::Call;
@@ -49,6 +51,11 @@ pub(super) fn start(
 
 fn reply(out: Writer, failed: bool) -> Response {
     Ok(Reply::write(out.finish()?, Outcome::of(failed)))
+}
+
+/// Checks that the client may perform `operation` on the cluster.
+fn require(context: &Context, call: Call, operation: Operation) -> Result<(), Denied> {
+    context.rights(call).require(operation, Resource::Cluster)
 }
 
 /// The node behind the broker, for a request that cannot be served without one.

@@ -6,12 +6,15 @@ mod describe;
 mod find_coordinator;
 mod offsets;
 
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::protocol::{Encodable, StrBytes};
 use rivven_coordinator::consumer_groups::{
     ClientInfo, Group, GroupError, GroupId, GroupsState, InstanceId, MemberId, Response,
 };
+use rivven_coordinator::metadata::security::Operation;
 
-use crate::handlers::Context;
+use crate::access::{Denied, Resource};
+use crate::handlers::{Context, Outcome, Pending, Reply};
+use crate::protocol::api::Call;
 use crate::protocol::reader::Reader;
 
 pub(super) use classic::{heartbeat, join, leave, sync};
@@ -22,6 +25,18 @@ pub(super) use offsets::{commit, delete as offset_delete, fetch as offset_fetch}
 
 /// Client ids are truncated to this many bytes.
 const MAX_CLIENT_ID_BYTES: usize = 255;
+
+/// Checks that the client may be a member of the group.
+fn require_read(context: &Context, call: Call, group: &str) -> Result<(), Denied> {
+    let rights = context.rights(call);
+    rights.require(Operation::Read, Resource::Group(group))
+}
+
+/// Responds with an error, without asking the coordinator.
+fn refuse(call: Call, response: &impl Encodable) -> Pending {
+    let reply = Reply::encode(call, response, Outcome::Error);
+    Box::pin(std::future::ready(reply))
+}
 
 fn group_id(text: &str) -> Result<GroupId, GroupError> {
     GroupId::new(text).map_err(|e| GroupError::InvalidGroupId(e.to_string()))

@@ -1,7 +1,9 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::InitProducerIdResponse;
+use rivven_coordinator::metadata::security::Operation;
 
 use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, within};
+use crate::access::Resource;
 use crate::broker::error::BrokerError;
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -18,9 +20,18 @@ pub(super) fn start(
     let request = InitProducerIdRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
+        let rights = context.rights(call);
+        let allowed = match &request.transactional_id {
+            Some(id) => rights.require(Operation::Write, Resource::TransactionalId(id)),
+            // A client that may write to some topic may do so idempotently (KIP-679).
+            None if rights.has_on_any_topic(Operation::Write) => Ok(()),
+            None => rights.require(Operation::IdempotentWrite, Resource::Cluster),
+        };
         // Transactions are not supported. FindCoordinator refuses them first, except to the clients
         // that would retry that refusal. For those this code is fatal.
-        let result = if request.transactional_id.is_some() {
+        let result = if let Err(denied) = allowed {
+            Err(denied.code())
+        } else if request.transactional_id.is_some() {
             Err(ResponseError::UnsupportedVersion.code())
         } else {
             // Never reuse the client's previous id. A new id has the same effect as an epoch bump,

@@ -5,9 +5,11 @@ use kafka_protocol::messages::ListOffsetsResponse;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{BoxFuture, LeaderEpoch, PartitionId};
 
 use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within, bounded_timeout};
+use crate::access::Resource;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{Broker, ListedOffset, OffsetQuery};
@@ -41,12 +43,14 @@ pub(super) fn start(
         let cluster = context.broker.cluster();
         let repeats = repeats(&request);
         let mut asked: Vec<BoxFuture<'static, Listed>> = Vec::new();
+        let rights = context.rights(call);
         for topic in &request.topics {
+            let allowed = rights.require(Operation::Describe, Resource::Topic(&topic.name));
             for partition in &topic.partitions {
-                if repeats.get(&(topic.name.as_str(), partition.index)) == Some(&true) {
-                    asked.push(Box::pin(async {
-                        Err(ResponseError::InvalidRequest.code())
-                    }));
+                let repeated = repeats.get(&(topic.name.as_str(), partition.index)) == Some(&true);
+                let invalid = repeated.then_some(ResponseError::InvalidRequest.code());
+                if let Some(code) = allowed.err().map(|denied| denied.code()).or(invalid) {
+                    asked.push(Box::pin(async move { Err(code) }));
                     continue;
                 }
                 let id = partition_id(&cluster, &topic.name, partition.index);

@@ -1,4 +1,4 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
@@ -7,16 +7,19 @@ use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{BrokerId, TopicId, TopicName};
 use uuid::Uuid;
 
+use super::addresses::Addresses;
 use super::{
     Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, SMALL_RESPONSE_BYTES, authorized, within,
 };
-use crate::broker::CreateTopics;
+use crate::access::{Resource, Rights};
 use crate::broker::compat::NewTopic;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
+use crate::broker::{CreateTopics, TopicFailure};
 use crate::protocol::api::Call;
 use crate::protocol::frame::EncodeError;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -30,6 +33,18 @@ const TOPIC_BYTES: usize = 64;
 const PARTITION_BYTES: usize = 48;
 /// The broker id that means "none".
 const NO_BROKER: i32 = -1;
+/// The first version whose clients know `LISTENER_NOT_FOUND`.
+const FIRST_WITH_LISTENER_ERROR: i16 = 6;
+const DENIED: i16 = ResponseError::TopicAuthorizationFailed.code();
+
+/// The cluster as one client sees it.
+struct View<'a> {
+    cluster: &'a ClusterSnapshot,
+    /// The brokers that have the client's listener.
+    brokers: BTreeMap<BrokerId, BrokerInfo>,
+    rights: &'a Rights,
+    version: i16,
+}
 
 pub(super) fn start(
     context: &Context,
@@ -39,7 +54,8 @@ pub(super) fn start(
     let request = MetadataRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
-        let failures = auto_create(&context, &request).await;
+        let rights = context.rights(call);
+        let failures = auto_create(&context, &rights, &request).await;
         let cluster = context.broker.latest_cluster();
         let size = |topic: &Arc<TopicInfo>| TOPIC_BYTES + topic.partitions.len() * PARTITION_BYTES;
         let bytes = match &request.topics {
@@ -57,11 +73,12 @@ pub(super) fn start(
             }
         };
         // A large response may have to wait, so it uses the metadata as of when it is built.
-        let broker = Arc::clone(&context.broker);
+        let builder = context.clone();
         let cluster = (bytes <= SMALL_RESPONSE_BYTES).then_some(cluster);
         let build = move || {
-            let cluster = cluster.unwrap_or_else(|| broker.latest_cluster());
-            respond(call, &cluster, &request, &failures)
+            let cluster = cluster.unwrap_or_else(|| builder.broker.latest_cluster());
+            let client = (&rights, &builder.addresses());
+            respond(call, &cluster, client, &request, &failures)
         };
         context.respond(bytes, build).await
     }))
@@ -70,18 +87,34 @@ pub(super) fn start(
 fn respond(
     call: Call,
     cluster: &ClusterSnapshot,
+    (rights, addresses): (&Rights, &Addresses),
     request: &MetadataRequest,
     failures: &[(StrBytes, i16)],
 ) -> Result<Reply, EncodeError> {
+    let view = View {
+        cluster,
+        brokers: addresses.all(cluster),
+        rights,
+        version: call.version,
+    };
     let mut topics = match &request.topics {
-        None => cluster.topics().map(|t| describe(cluster, t)).collect(),
-        Some(asked) => lookup(cluster, call.version, asked, failures),
+        None => {
+            let visible = cluster
+                .topics()
+                .filter(|t| rights.sees_topic(t.name.as_str()));
+            visible.map(|topic| describe(&view, topic)).collect()
+        }
+        Some(asked) => lookup(&view, asked, failures),
     };
     let asked = request.include_topic_authorized_operations;
-    for topic in &mut topics {
-        topic.topic_authorized_operations = authorized::operations(asked, authorized::TOPIC);
+    for topic in topics.iter_mut().filter(|topic| topic.error_code != DENIED) {
+        if let Some(name) = &topic.name {
+            let operations = authorized::operations(asked, rights, Resource::Topic(name));
+            topic.topic_authorized_operations = operations;
+        }
     }
     let asked = request.include_cluster_authorized_operations;
+    let operations = authorized::operations(asked, rights, Resource::Cluster);
     let failed = topics.iter().any(|topic| topic.error_code != 0);
     // An admin client asks for no topics before it sends a request to every broker, so it is not
     // told of the dead ones. They are listed only to help producers and consumers fail over.
@@ -90,14 +123,15 @@ fn respond(
         .as_ref()
         .is_none_or(|asked| !asked.is_empty());
     let is_listed = |id: &BrokerId| has_topics || !cluster.is_dead(*id);
-    let brokers = cluster.brokers().filter(|b| is_listed(&b.id));
-    let controller = cluster.controller().filter(is_listed);
+    let brokers = view.brokers.values().filter(|b| is_listed(&b.id));
+    let first = brokers.clone().next().map(|broker| broker.id);
+    let controller = addresses.controller(cluster, first).filter(is_listed);
     let controller = controller.map_or(NO_BROKER, BrokerId::get);
     let response = MetadataResponse::default()
         .with_brokers(brokers.map(broker).collect())
         .with_cluster_id(Some(text(cluster.cluster_id())))
         .with_controller_id(controller.into())
-        .with_cluster_authorized_operations(authorized::operations(asked, authorized::CLUSTER))
+        .with_cluster_authorized_operations(operations)
         .with_topics(topics);
     Reply::encode(call, &response, Outcome::of(failed))
 }
@@ -105,21 +139,38 @@ fn respond(
 /// Creates the requested topics that are unknown, if auto-creation is allowed. Returns, for each of
 /// them, the error code to report if it is still missing from the metadata. `LEADER_NOT_AVAILABLE`
 /// (5) makes the client retry.
-async fn auto_create(context: &Context, request: &MetadataRequest) -> Vec<(StrBytes, i16)> {
+async fn auto_create(
+    context: &Context,
+    rights: &Rights,
+    request: &MetadataRequest,
+) -> Vec<(StrBytes, i16)> {
     if !(request.allow_auto_topic_creation && context.broker.auto_create_topics()) {
         return Vec::new();
     }
     let cluster = context.broker.latest_cluster();
     let asked = request.topics.iter().flatten();
-    let missing: BTreeSet<TopicName> = asked
+    let unknown = asked
         .filter_map(|topic| topic.name.as_ref())
-        .filter(|name| cluster.topic(name).is_none())
-        .filter_map(|name| TopicName::new(name.as_str()).ok())
-        .take(MAX_AUTO_CREATED)
-        .collect();
-    if missing.is_empty() {
-        return Vec::new();
+        .filter(|name| cluster.topic(name).is_none() && rights.sees_topic(name));
+    let (mut missing, mut failures) = (BTreeSet::new(), Vec::new());
+    for name in unknown {
+        if let Err(denied) = rights.require_on_cluster_or(Operation::Create, name) {
+            failures.push((name.clone(), denied.code()));
+        } else if missing.len() < MAX_AUTO_CREATED {
+            missing.extend(TopicName::new(name.as_str()));
+        }
     }
+    if !missing.is_empty() {
+        failures.extend(create(context, &missing).await);
+    }
+    failures.sort_unstable_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
+    failures
+}
+
+async fn create(context: &Context, missing: &BTreeSet<TopicName>) -> Vec<(StrBytes, i16)> {
+    let detail = "created by a Metadata request";
+    let begin = |name| context.begin_change("create_topic", format_args!("Topic:{name}"), detail);
+    let changes: Vec<_> = missing.iter().map(begin).collect();
     let topics = missing.iter().cloned().map(NewTopic::with_defaults);
     let create = CreateTopics {
         topics: topics.collect(),
@@ -130,9 +181,13 @@ async fn auto_create(context: &Context, request: &MetadataRequest) -> Vec<(StrBy
     let mut results = results.unwrap_or_default().into_iter();
     missing
         .iter()
-        .map(|name| {
-            let code = match results.next() {
-                Some(Err(failure)) if !may_exist_later(failure.error) => failure.error.code(),
+        .zip(changes)
+        .map(|(name, change)| {
+            let result = results
+                .next()
+                .unwrap_or_else(|| Err(TopicFailure::timed_out()));
+            let code = match authorized::audited(Some(change), result) {
+                Err(failure) if !may_exist_later(failure.error) => failure.error.code(),
                 _ => ResponseError::LeaderNotAvailable.code(),
             };
             (text(name.as_str()), code)
@@ -161,8 +216,7 @@ fn find<'a>(
 }
 
 fn lookup(
-    cluster: &ClusterSnapshot,
-    version: i16,
+    view: &View<'_>,
     asked: &[MetadataTopicRequest],
     failures: &[(StrBytes, i16)],
 ) -> Vec<MetadataResponseTopic> {
@@ -170,12 +224,26 @@ fn lookup(
     let (mut described, mut unknown) = (BTreeSet::new(), BTreeSet::new());
     let mut topics = Vec::with_capacity(asked.len());
     for topic in asked {
-        if let Some(found) = find(cluster, version, topic) {
-            topics.extend(described.insert(found.id).then(|| describe(cluster, found)));
+        let found = find(view.cluster, view.version, topic);
+        let is_by_id = is_by_id(view.version, topic);
+        let given = topic.name.as_deref().filter(|_| !is_by_id);
+        let name = found.map(|found| found.name.as_str()).or(given);
+        let require = |name| {
+            view.rights
+                .require(Operation::Describe, Resource::Topic(name))
+        };
+        let is_denied = name.is_some_and(|name| require(name).is_err());
+        if let Some(found) = found.filter(|_| !is_denied) {
+            topics.extend(described.insert(found.id).then(|| describe(view, found)));
             continue;
         }
+        // A denial repeats only what the client has sent, whether or not the topic exists.
         let reply = match &topic.name {
-            _ if is_by_id(version, topic) => unknown_id(topic.id),
+            _ if is_by_id && is_denied => unknown_id(topic.id).with_error_code(DENIED),
+            _ if is_by_id => unknown_id(topic.id),
+            Some(name) if is_denied => MetadataResponseTopic::default()
+                .with_error_code(DENIED)
+                .with_name(Some(name.clone().into())),
             Some(name) => unknown_name(name, failures),
             // Before version 12, the response cannot have a null name.
             None => MetadataResponseTopic::default()
@@ -196,39 +264,39 @@ fn unknown_id(id: [u8; 16]) -> MetadataResponseTopic {
 }
 
 fn unknown_name(name: &StrBytes, failures: &[(StrBytes, i16)]) -> MetadataResponseTopic {
-    let code = if TopicName::new(name.as_str()).is_err() {
-        ResponseError::InvalidTopicException.code()
-    } else {
-        failures
-            .binary_search_by(|(failed, _)| failed.as_str().cmp(name.as_str()))
-            .ok()
-            .and_then(|at| failures.get(at))
-            .map_or(BrokerError::UnknownPartition.code(), |(_, code)| *code)
+    let at = failures.binary_search_by(|(failed, _)| failed.as_str().cmp(name.as_str()));
+    let code = match at.ok().and_then(|at| failures.get(at)) {
+        Some((_, code)) => *code,
+        None if TopicName::new(name.as_str()).is_err() => BrokerError::InvalidTopic.code(),
+        None => BrokerError::UnknownPartition.code(),
     };
     MetadataResponseTopic::default()
         .with_error_code(code)
         .with_name(Some(name.clone().into()))
 }
 
-fn describe(cluster: &ClusterSnapshot, topic: &TopicInfo) -> MetadataResponseTopic {
+fn describe(view: &View<'_>, topic: &TopicInfo) -> MetadataResponseTopic {
     let partitions = (0i32..).zip(&topic.partitions);
     MetadataResponseTopic::default()
         .with_name(Some(text(topic.name.as_str()).into()))
         .with_topic_id(Uuid::from_bytes(*topic.id.as_bytes()))
-        .with_partitions(partitions.map(|(i, p)| partition(cluster, i, p)).collect())
+        .with_partitions(partitions.map(|(i, p)| partition(view, i, p)).collect())
 }
 
 /// Describes a partition. A leader that is missing from the response's broker list is reported as
 /// no leader, because clients would raise an error to the application. A partition without a leader
-/// has `LEADER_NOT_AVAILABLE` (5).
-fn partition(
-    cluster: &ClusterSnapshot,
-    index: i32,
-    partition: &PartitionInfo,
-) -> MetadataResponsePartition {
-    let listed = |id: &BrokerId| cluster.broker(*id).is_some();
+/// has `LEADER_NOT_AVAILABLE` (5), or `LISTENER_NOT_FOUND` (72) if its leader lacks the listener.
+fn partition(view: &View<'_>, index: i32, partition: &PartitionInfo) -> MetadataResponsePartition {
+    let listed = |id: &BrokerId| view.brokers.contains_key(id);
     let leader = partition.leader.filter(listed);
-    let error = leader.map_or(ResponseError::LeaderNotAvailable.code(), |_| 0);
+    let lacks_listener = |id| view.cluster.broker(id).is_some();
+    let error = match partition.leader {
+        _ if leader.is_some() => 0,
+        Some(id) if lacks_listener(id) && view.version >= FIRST_WITH_LISTENER_ERROR => {
+            ResponseError::ListenerNotFound.code()
+        }
+        _ => ResponseError::LeaderNotAvailable.code(),
+    };
     let offline = partition
         .replicas
         .iter()

@@ -2,10 +2,12 @@ use kafka_protocol::messages::OffsetForLeaderEpochResponse;
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{BoxFuture, EpochEnd, LeaderEpoch};
 
 use super::list_offsets::partition_id;
 use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within};
+use crate::access::Resource;
 use crate::broker::Broker;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
@@ -13,7 +15,7 @@ use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{EpochPartition, OffsetForLeaderEpochRequest};
 
-type Found = Result<Option<EpochEnd>, BrokerError>;
+type Found = Result<Option<EpochEnd>, i16>;
 
 /// Reports where leader epochs end, so that a consumer can detect whether records that it has read
 /// were truncated after a leader change (KIP-320).
@@ -26,13 +28,20 @@ pub(super) fn start(
     let context = context.clone();
     Ok(Box::pin(async move {
         let cluster = context.broker.cluster();
+        let rights = context.rights(call);
+        let is_broker = rights.has(Operation::ClusterAction, Resource::Cluster);
         let asked = request.topics.iter().flat_map(|(name, partitions)| {
-            let one = |p| look_up(context.broker.as_ref(), &cluster, name, p);
+            let require = || rights.require(Operation::Describe, Resource::Topic(name));
+            let allowed = if is_broker { Ok(()) } else { require() };
+            let one = |p| match allowed {
+                Ok(()) => look_up(context.broker.as_ref(), &cluster, name, p),
+                Err(denied) => Box::pin(async move { Err(denied.code()) }),
+            };
             partitions.iter().map(one).collect::<Vec<_>>()
         });
         let asked = asked.collect();
         drop(cluster);
-        let late = Err(BrokerError::TimedOut);
+        let late = Err(code(BrokerError::TimedOut));
         let mut replies = all_within(DEFAULT_TIMEOUT, asked, late).await.into_iter();
         let mut failed = false;
         let mut topics = Vec::with_capacity(request.topics.len());
@@ -60,7 +69,7 @@ fn look_up(
     partition: &EpochPartition,
 ) -> BoxFuture<'static, Found> {
     let Some(id) = partition_id(cluster, name, partition.index) else {
-        return Box::pin(async { Err(BrokerError::UnknownPartition) });
+        return Box::pin(async { Err(code(BrokerError::UnknownPartition)) });
     };
     // A negative value means "no epoch", which has no end offset.
     if partition.asked < 0 {
@@ -68,14 +77,19 @@ fn look_up(
     }
     let current = partition.current_leader_epoch;
     let current = (current >= 0).then(|| LeaderEpoch::new(current));
-    broker.epoch_end(id, LeaderEpoch::new(partition.asked), current)
+    let found = broker.epoch_end(id, LeaderEpoch::new(partition.asked), current);
+    Box::pin(async move { found.await.map_err(code) })
+}
+
+/// Consumers handle the same codes here as in Fetch.
+const fn code(error: BrokerError) -> i16 {
+    error.fetch_code(false)
 }
 
 fn result(index: i32, reply: Found) -> EpochEndOffset {
     let result = EpochEndOffset::default().with_partition(index);
     match reply {
-        // Consumers handle the same codes here as in Fetch.
-        Err(error) => result.with_error_code(error.fetch_code(false)),
+        Err(code) => result.with_error_code(code),
         Ok(None) => result,
         Ok(Some(found)) => result
             .with_leader_epoch(found.epoch.get())

@@ -1,6 +1,7 @@
 //! Decoded requests: one structure per API with the fields of all advertised versions.
 
 mod absent;
+mod acls;
 mod api_versions;
 mod cluster;
 mod configs;
@@ -20,6 +21,7 @@ mod reassignments;
 mod sasl;
 
 pub(crate) use absent::AbsentRequest;
+pub(crate) use acls::{AclFields, AclsRequest};
 pub(crate) use api_versions::ApiVersionsRequest;
 pub(crate) use cluster::{
     BROKER_ENDPOINT, ClusterRequest, DescribeClusterRequest, DescribeTopicPartitionsRequest,

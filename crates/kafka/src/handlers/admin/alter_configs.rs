@@ -7,18 +7,20 @@ use kafka_protocol::messages::{
     AlterConfigsResponse, IncrementalAlterConfigsResponse, alter_configs_response,
     incremental_alter_configs_response,
 };
-use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::metadata::{
-    ConfigChange, ConfigOperation, ConfigResource, TopicChange, TopicOption,
+    ConfigChange, ConfigOperation, ConfigResource, TopicChange, TopicOption, security,
 };
 use rivven_core_types::BoxFuture;
 
-use super::config_resources::{Resource, TopicView, View};
-use super::too_many;
+use super::config_resources::{Resource, TopicView, View, protected_by};
+use super::{message, too_many};
+use crate::access;
+use crate::audit::Change;
 use crate::broker::error::BrokerError;
 use crate::broker::error_mapping::{Operation, admin_failure};
 use crate::broker::snapshot::TopicInfo;
 use crate::broker::{TopicFailure, topic_config};
+use crate::handlers::authorized::{Refused, audited};
 use crate::handlers::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within};
 use crate::protocol::api::{ApiKey, Call};
 use crate::protocol::frame::EncodeError;
@@ -31,6 +33,7 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
+type Altered = BoxFuture<'static, Result<(), Refused>>;
 type Altering = BoxFuture<'static, Result<(), TopicFailure>>;
 
 pub(in crate::handlers) fn start(
@@ -46,26 +49,58 @@ pub(in crate::handlers) fn start(
             *repeats.entry((resource.kind, &resource.name)).or_default() += 1;
         }
         let view = View::new(&context);
-        let begin = |resource: &AlterResource| {
+        let rights = context.rights(call);
+        let begin = |resource: &AlterResource| -> Result<Altered, Refused> {
             too_many(request.resources.len(), "resources")?;
             if repeats.get(&(resource.kind, resource.name.as_str())) != Some(&1) {
-                return Err(invalid(
-                    "the resource is named more than once in the request",
-                ));
+                return Err(invalid("the resource is named more than once in the request").into());
             }
             let change = read(resource, request.replace)?;
-            alter(&context, &view, resource, change, request.validate_only)
+            if let Some(protected) = protected_by(resource.kind, &resource.name) {
+                rights.require(security::Operation::AlterConfigs, protected)?;
+            }
+            let altering = alter(&context, &view, resource, change, request.validate_only)?;
+            // Only a validated change gets here, so the event holds only known configs.
+            let audit =
+                (!request.validate_only).then(|| begin_change(&context, resource, request.replace));
+            Ok(Box::pin(async move { Ok(audited(audit, altering.await)?) }))
         };
-        let refuse = |failure| -> Altering { Box::pin(ready(Err(failure))) };
+        let refuse = |failure| -> Altered { Box::pin(ready(Err(failure))) };
         let changes = request
             .resources
             .iter()
             .map(|resource| begin(resource).unwrap_or_else(refuse))
             .collect();
         drop(view);
-        let results = all_within(DEFAULT_TIMEOUT, changes, Err(TopicFailure::timed_out())).await;
+        let results = all_within(
+            DEFAULT_TIMEOUT,
+            changes,
+            Err(TopicFailure::timed_out().into()),
+        )
+        .await;
         respond(call, &request, results)
     }))
+}
+
+fn begin_change(context: &Context, resource: &AlterResource, replace: bool) -> Change {
+    let kind = match protected_by(resource.kind, "") {
+        Some(access::Resource::Topic(_)) => "Topic",
+        Some(access::Resource::Group(_)) => "Group",
+        _ => "Broker",
+    };
+    let changes = resource.changes.iter().map(|(key, operation, value)| {
+        let (key, value) = (key.as_str(), value.as_deref().unwrap_or_default());
+        match *operation {
+            SET => format!("{key}={value}"),
+            APPEND => format!("{key}+={value}"),
+            SUBTRACT => format!("{key}-={value}"),
+            _ => format!("delete {key}"),
+        }
+    });
+    let others = replace.then(|| "delete all others".to_owned());
+    let detail = changes.chain(others).collect::<Vec<_>>().join(", ");
+    let resource = format_args!("{kind}:{}", resource.name.as_str());
+    context.begin_change("alter_configs", resource, detail)
 }
 
 fn invalid(message: impl Into<String>) -> TopicFailure {
@@ -178,19 +213,19 @@ fn fit(
 fn respond(
     call: Call,
     request: &AlterConfigsRequest,
-    results: Vec<Result<(), TopicFailure>>,
+    results: Vec<Result<(), Refused>>,
 ) -> Result<Reply, EncodeError> {
     let outcome = Outcome::of(results.iter().any(Result::is_err));
     // The two APIs have the same response under different types.
     macro_rules! encode {
         ($response:ident, $module:ident) => {{
-            let one = |(resource, result): (&AlterResource, Result<(), TopicFailure>)| {
+            let one = |(resource, result): (&AlterResource, Result<(), Refused>)| {
                 let failure = result.err();
                 $module::AlterConfigsResourceResponse::default()
                     .with_resource_type(resource.kind)
                     .with_resource_name(resource.name.clone())
-                    .with_error_code(failure.as_ref().map_or(0, |f| f.error.code()))
-                    .with_error_message(failure.map(|f| StrBytes::from_string(f.message)))
+                    .with_error_code(failure.as_ref().map_or(0, |f| f.code))
+                    .with_error_message(failure.and_then(message))
             };
             let responses = request.resources.iter().zip(results).map(one).collect();
             Reply::encode(

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::{ListConfigResourcesResponse, list_config_resources_response};
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_coordinator::metadata::{ConfigResource, Configs, TopicConfig};
 use rivven_core_types::{BrokerId, PartitionId, TopicName};
 
+use crate::access::{self, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{ClusterSnapshot, TopicInfo};
 use crate::broker::{Reassigning, TopicFailure};
@@ -34,6 +36,16 @@ pub(super) enum Resource<'a> {
     Cluster,
     Logger,
     Group(&'a str),
+}
+
+/// The resource whose ACLs protect the configs of a resource, unless its type is unknown.
+pub(super) const fn protected_by(kind: i8, name: &str) -> Option<access::Resource<'_>> {
+    match kind {
+        TOPIC => Some(access::Resource::Topic(name)),
+        GROUP => Some(access::Resource::Group(name)),
+        BROKER | BROKER_LOGGER | CLIENT_METRICS => Some(access::Resource::Cluster),
+        _ => None,
+    }
 }
 
 /// The cluster as one config request sees it.
@@ -141,6 +153,11 @@ pub(in crate::handlers) fn list(
     Ok(Box::pin(async move {
         let known = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
         let response = ListConfigResourcesResponse::default();
+        let rights = context.rights(call);
+        if let Err(denied) = rights.require(Operation::DescribeConfigs, access::Resource::Cluster) {
+            let response = response.with_error_code(denied.code());
+            return Reply::encode(call, &response, Outcome::Error);
+        }
         if !kinds.iter().all(|kind| known.contains(kind)) {
             let response = response.with_error_code(BrokerError::UnsupportedVersion.code());
             return Reply::encode(call, &response, Outcome::Error);
@@ -150,7 +167,9 @@ pub(in crate::handlers) fn list(
         let build = move || {
             let wanted = known.into_iter().filter(|kind| kinds.contains(kind));
             let resources = wanted.flat_map(|kind| {
-                names(&cluster, kind).into_iter().map(move |name| {
+                let mut names = names(&cluster, kind);
+                names.retain(|name| is_visible(&rights, kind, name));
+                names.into_iter().map(move |name| {
                     list_config_resources_response::ConfigResource::default()
                         .with_resource_type(kind)
                         .with_resource_name(StrBytes::from_string(name))
@@ -161,6 +180,14 @@ pub(in crate::handlers) fn list(
         };
         context.respond(bytes, build).await
     }))
+}
+
+/// Whether the client could learn of the resource by asking for it or for its configs.
+fn is_visible(rights: &Rights, kind: i8, name: &str) -> bool {
+    protected_by(kind, name).is_some_and(|resource| {
+        rights.allows(Operation::Describe, resource)
+            || rights.allows(Operation::DescribeConfigs, resource)
+    })
 }
 
 fn names(cluster: &ClusterSnapshot, kind: i8) -> Vec<String> {

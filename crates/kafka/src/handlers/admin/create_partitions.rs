@@ -3,12 +3,15 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::CreatePartitionsResponse;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::BrokerId;
 
-use super::{creation_code, too_many, topic_timeout};
+use super::{creation_code, message, too_many, topic_timeout};
+use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{MorePartitions, TopicFailure};
+use crate::handlers::authorized::{Refused, audited};
 use crate::handlers::{Context, Outcome, Pending, Reply, within};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -30,12 +33,19 @@ pub(in crate::handlers) fn start(
         let timeout = topic_timeout(request.timeout_ms);
         let cluster = context.broker.latest_cluster();
         let mut slots = Vec::with_capacity(request.topics.len());
-        let mut topics = Vec::new();
+        let (mut topics, rights) = (Vec::new(), context.rights(call));
         for topic in &request.topics {
             let repeated = repeats.get(&topic.name).is_some_and(|count| *count > 1);
             let checked = too_many(request.topics.len(), "topics")
-                .and_then(|()| check(&cluster, topic, repeated));
-            slots.push(checked.map(|more| topics.push(more)));
+                .map_err(Refused::from)
+                .and_then(|()| check(&cluster, &rights, topic, repeated));
+            slots.push(checked.map(|more| {
+                let resource = format!("Topic:{}", more.topic);
+                let detail = format!("to {} partitions", more.total);
+                topics.push(more);
+                let begin = || context.begin_change("create_partitions", resource, detail);
+                (!request.validate_only).then(begin)
+            }));
         }
         drop(cluster);
         let mut added = if topics.is_empty() {
@@ -51,18 +61,19 @@ pub(in crate::handlers) fn start(
         let mut failed = false;
         let mut results = Vec::with_capacity(slots.len());
         for (topic, slot) in request.topics.into_iter().zip(slots) {
-            let result = slot.and_then(|()| {
-                added
+            let result = slot.and_then(|change| {
+                let added = added
                     .next()
-                    .unwrap_or_else(|| Err(TopicFailure::timed_out()))
+                    .unwrap_or_else(|| Err(TopicFailure::timed_out()));
+                Ok(audited(change, added)?)
             });
             failed |= result.is_err();
             let response = CreatePartitionsTopicResult::default().with_name(topic.name.into());
             results.push(match result {
                 Ok(()) => response.with_error_message(None),
-                Err(failure) => response
-                    .with_error_code(creation_code(failure.error, request.timeout_ms))
-                    .with_error_message(Some(StrBytes::from_string(failure.message))),
+                Err(refused) => response
+                    .with_error_code(creation_code(refused.code, request.timeout_ms))
+                    .with_error_message(message(refused)),
             });
         }
         let response = CreatePartitionsResponse::default().with_results(results);
@@ -74,15 +85,18 @@ pub(in crate::handlers) fn start(
 /// others.
 fn check(
     cluster: &ClusterSnapshot,
+    rights: &Rights,
     topic: &PartitionsRequest,
     repeated: bool,
-) -> Result<MorePartitions, TopicFailure> {
+) -> Result<MorePartitions, Refused> {
     if repeated {
         return Err(TopicFailure::new(
             BrokerError::InvalidRequest,
             "the topic is named more than once in the request",
-        ));
+        )
+        .into());
     }
+    rights.require(Operation::Alter, Resource::Topic(&topic.name))?;
     let found = cluster.topic(&topic.name).ok_or_else(|| {
         let message = format!("there is no topic {}", Quoted(topic.name.as_str()));
         TopicFailure::new(BrokerError::UnknownPartition, message)

@@ -1,10 +1,11 @@
 use std::collections::BTreeMap;
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::CreateTopicsResponse;
 use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
-use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation::{Create, DescribeConfigs};
 use rivven_coordinator::metadata::{
     ConfigChange, ConfigResource, Configs, Rejection, TopicLayout, TopicOptions,
 };
@@ -12,13 +13,16 @@ use rivven_core_types::{BrokerId, InvalidId, LogConfig, TopicId, TopicName};
 use uuid::Uuid;
 
 use super::describe_configs::RESOURCE_BYTES;
-use super::{config_entries, creation_code, too_many, topic_timeout};
+use super::{config_entries, creation_code, message, too_many, topic_timeout};
+use crate::access::{Resource, Rights};
+use crate::audit::Change;
 use crate::broker::compat::NewTopic;
 use crate::broker::error::BrokerError;
 use crate::broker::error_mapping::{Operation, admin_failure};
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::topic_config;
 use crate::broker::{CreateTopics, CreatedTopic, TopicFailure};
+use crate::handlers::authorized::{Refused, audited};
 use crate::handlers::{Context, Outcome, Pending, Reply, within};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -41,23 +45,26 @@ pub(in crate::handlers) fn start(
         for topic in &request.topics {
             *repeats.entry(&topic.name).or_default() += 1;
         }
-        let read = |topic: &TopicRequest| {
+        let rights = context.rights(call);
+        let read = |topic: &TopicRequest| -> Result<Checked, Refused> {
             too_many(request.topics.len(), "topics")?;
             if repeats.get(topic.name.as_str()) != Some(&1) {
                 let message = "the topic is named more than once in the request";
-                return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
+                return Err(TopicFailure::new(BrokerError::InvalidRequest, message).into());
             }
+            rights.require_on_cluster_or(Create, &topic.name)?;
             let checked = check(topic).and_then(|new| with_configs(new, topic, &cluster));
             // As in Kafka, a taken name is reported before any other fault.
-            checked.map_err(|failure| match cluster.topic(&topic.name) {
+            let checked = checked.map_err(|failure| match cluster.topic(&topic.name) {
                 Some(taken) => refusal(Rejection::TopicExists {
                     name: taken.name.clone(),
                 }),
                 None => failure,
-            })
+            });
+            Ok(checked?)
         };
         let checked: Vec<_> = request.topics.iter().map(read).collect();
-        let results = create(&context, &request, checked).await;
+        let results = create(&context, &rights, &request, checked).await;
         let (bytes, min_isr) = (
             results.len() * RESOURCE_BYTES,
             context.broker.default_min_isr(),
@@ -69,12 +76,14 @@ pub(in crate::handlers) fn start(
                 .into_iter()
                 .zip(results)
                 .map(|(topic, result)| {
+                    let may_see = rights.allows(DescribeConfigs, Resource::Topic(&topic.name));
                     let response = CreatableTopicResult::default().with_name(topic.name.into());
                     match result {
-                        Ok(created) => describe(response, created, &cluster, min_isr),
-                        Err(failure) => response
-                            .with_error_code(creation_code(failure.error, request.timeout_ms))
-                            .with_error_message(Some(StrBytes::from_string(failure.message))),
+                        Ok(created) if may_see => describe(response, created, &cluster, min_isr),
+                        Ok((created, _)) => without_configs(response, created),
+                        Err(refused) => response
+                            .with_error_code(creation_code(refused.code, request.timeout_ms))
+                            .with_error_message(message(refused)),
                     }
                 });
             let response = CreateTopicsResponse::default().with_topics(topics.collect());
@@ -95,9 +104,10 @@ struct Checked {
 /// Has the broker create the checked topics. Returns each with its overrides, in request order.
 async fn create(
     context: &Context,
+    rights: &Rights,
     request: &CreateTopicsRequest,
-    checked: Vec<Result<Checked, TopicFailure>>,
-) -> Vec<Result<(CreatedTopic, Configs), TopicFailure>> {
+    checked: Vec<Result<Checked, Refused>>,
+) -> Vec<Result<(CreatedTopic, Configs), Refused>> {
     let timeout = topic_timeout(request.timeout_ms);
     let empty = || CreateTopics {
         topics: Vec::new(),
@@ -105,7 +115,9 @@ async fn create(
         timeout,
     };
     let (mut older, mut options, mut newer, mut configs) = (empty(), vec![], empty(), vec![]);
+    let mut changes = Vec::new();
     for checked in checked.iter().flatten() {
+        changes.extend((!request.validate_only).then(|| begin_change(context, checked)));
         if let Some(its) = checked.options {
             older.topics.push(checked.topic.clone());
             options.push(its);
@@ -129,19 +141,45 @@ async fn create(
             .unwrap_or_default()
             .into_iter();
     }
-    let result = |checked: Result<Checked, TopicFailure>| {
+    let mut changes = changes.into_iter();
+    let result = |checked: Result<Checked, Refused>| {
         let checked = checked?;
         let created = if checked.options.is_some() {
             of_older.next()
         } else {
             of_newer.next()
         };
-        Ok((
-            created.ok_or_else(TopicFailure::timed_out)??,
-            checked.overrides,
-        ))
+        let created = created.unwrap_or_else(|| Err(TopicFailure::timed_out()));
+        match audited(changes.next(), created) {
+            Ok(created) => Ok((created, checked.overrides)),
+            // The name is valid, so it collides with another, which the cluster's message reveals.
+            Err(failure) if failure.error == BrokerError::InvalidTopic && rights.are_limited() => {
+                let name = &checked.topic.name;
+                let message = format!(
+                    "topic {name} collides with an existing topic: names must differ in more than \
+                     '.' and '_'"
+                );
+                Err(TopicFailure::new(failure.error, message).into())
+            }
+            Err(failure) => Err(failure.into()),
+        }
     };
     checked.into_iter().map(result).collect()
+}
+
+fn begin_change(context: &Context, checked: &Checked) -> Change {
+    let resource = format_args!("Topic:{}", checked.topic.name);
+    let configs = checked.overrides.iter().map(|(k, v)| format!("{k}={v}"));
+    let detail = configs.collect::<Vec<_>>().join(", ");
+    context.begin_change("create_topic", resource, detail)
+}
+
+/// Reports a new topic to a client that may not describe its configs (KIP-525).
+fn without_configs(response: CreatableTopicResult, topic: CreatedTopic) -> CreatableTopicResult {
+    response
+        .with_topic_id(Uuid::from_bytes(*topic.id.as_bytes()))
+        .with_error_message(None)
+        .with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code())
 }
 
 fn describe(

@@ -1,10 +1,16 @@
+use std::future::ready;
+use std::time::Duration;
+
 use kafka_protocol::messages::DeleteRecordsResponse;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{BoxFuture, Offset};
 
+use crate::access::Resource;
 use crate::broker::error::BrokerError;
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::protocol::api::Call;
@@ -16,6 +22,9 @@ const HIGH_WATERMARK: i64 = -1;
 /// The low watermark reported for a failed partition.
 const UNKNOWN: i64 = -1;
 
+/// Yields the new log start offset, or an error code.
+type Deletion = BoxFuture<'static, Result<Offset, i16>>;
+
 pub(in crate::handlers) fn start(
     context: &Context,
     call: Call,
@@ -26,30 +35,21 @@ pub(in crate::handlers) fn start(
     Ok(Box::pin(async move {
         let timeout = bounded_timeout(request.timeout_ms);
         let cluster = context.broker.cluster();
-        let mut deletions: Vec<BoxFuture<'static, Result<Offset, BrokerError>>> = Vec::new();
+        let rights = context.rights(call);
+        let mut deletions: Vec<Deletion> = Vec::new();
         for topic in &request.topics {
+            let allowed = rights.require(Operation::Delete, Resource::Topic(&topic.name));
             for (index, before) in &topic.partitions {
-                let before = match *before {
-                    HIGH_WATERMARK => Ok(None),
-                    offset => Offset::new(offset)
-                        .map(Some)
-                        .map_err(|_| BrokerError::OffsetOutOfRange),
-                };
-                let id = partition_id(&cluster, &topic.name, *index);
-                let cleanup = id.map(|id| cluster.topic_options(&id.topic).cleanup);
-                deletions.push(match (id, before) {
-                    // As in Kafka, a topic that is only compacted keeps the last value of each key.
-                    _ if cleanup.is_some_and(|policy| policy.compact && !policy.delete) => {
-                        Box::pin(async { Err(BrokerError::PolicyViolation) })
-                    }
-                    (Some(id), Ok(before)) => context.broker.delete_records(id, before, timeout),
-                    (None, _) => Box::pin(async { Err(BrokerError::UnknownPartition) }),
-                    (_, Err(error)) => Box::pin(async move { Err(error) }),
+                let partition = (topic.name.as_str(), *index);
+                let started = allowed.map_err(|denied| denied.code()).and_then(|()| {
+                    delete(&context, &cluster, partition, *before, timeout)
+                        .map_err(BrokerError::code)
                 });
+                deletions.push(started.unwrap_or_else(|code| Box::pin(ready(Err(code)))));
             }
         }
         drop(cluster);
-        let late = Err(BrokerError::TimedOut);
+        let late = Err(BrokerError::TimedOut.code());
         let mut results = all_within(timeout, deletions, late).await.into_iter();
         let mut failed = false;
         let mut topics = Vec::with_capacity(request.topics.len());
@@ -58,7 +58,7 @@ pub(in crate::handlers) fn start(
             for ((index, _), result) in topic.partitions.iter().zip(&mut results) {
                 failed |= result.is_err();
                 let low_watermark = result.map_or(UNKNOWN, Offset::get);
-                let code = result.err().map_or(0, BrokerError::code);
+                let code = result.err().unwrap_or(0);
                 partitions.push(
                     DeleteRecordsPartitionResult::default()
                         .with_partition_index(*index)
@@ -74,5 +74,37 @@ pub(in crate::handlers) fn start(
         }
         let response = DeleteRecordsResponse::default().with_topics(topics);
         Reply::encode(call, &response, Outcome::of(failed))
+    }))
+}
+
+/// Validates the deletion from one partition, and starts it.
+fn delete(
+    context: &Context,
+    cluster: &ClusterSnapshot,
+    (name, index): (&str, i32),
+    offset: i64,
+    timeout: Duration,
+) -> Result<Deletion, BrokerError> {
+    let id = partition_id(cluster, name, index).ok_or(BrokerError::UnknownPartition)?;
+    let policy = cluster.topic_options(&id.topic).cleanup;
+    // As in Kafka, a topic that is only compacted keeps the last value of each key.
+    if policy.compact && !policy.delete {
+        return Err(BrokerError::PolicyViolation);
+    }
+    let (before, detail) = if offset == HIGH_WATERMARK {
+        (None, format!("partition {index} before its high watermark"))
+    } else {
+        let before = Offset::new(offset).map_err(|_| BrokerError::OffsetOutOfRange)?;
+        (
+            Some(before),
+            format!("partition {index} before offset {offset}"),
+        )
+    };
+    let change = context.begin_change("delete_records", format_args!("Topic:{name}"), detail);
+    let deleted = context.broker.delete_records(id, before, timeout);
+    Ok(Box::pin(async move {
+        let deleted = deleted.await;
+        change.finish(deleted.err());
+        deleted.map_err(BrokerError::code)
     }))
 }

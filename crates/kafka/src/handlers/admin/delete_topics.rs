@@ -2,21 +2,21 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::DeleteTopicsResponse;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{BoxFuture, TopicId, TopicName};
 use uuid::Uuid;
 
-use super::{too_many, topic_timeout};
+use super::{message, too_many, topic_timeout};
+use crate::access::{Resource, Rights};
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
+use crate::handlers::authorized::{Refused, audited};
 use crate::handlers::{Context, Outcome, Pending, Reply, all_within};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{DeleteTopic, DeleteTopicsRequest};
 use crate::quote::Quoted;
-
-/// Why a topic cannot be deleted: a Kafka error code and a message.
-type Refused = (i16, String);
 
 pub(in crate::handlers) fn start(
     context: &Context,
@@ -31,9 +31,12 @@ pub(in crate::handlers) fn start(
         let cluster = context.broker.latest_cluster();
         let mut deletions: Vec<BoxFuture<'static, Result<(), Refused>>> = Vec::new();
         let mut named = Vec::with_capacity(request.topics.len());
-        let allowed = too_many(request.topics.len(), "topics").map_err(refused);
+        let allowed = too_many(request.topics.len(), "topics").map_err(Refused::from);
+        let rights = context.rights(call);
         for topic in request.topics {
-            let found = allowed.clone().and_then(|()| find(&cluster, &topic));
+            let found = allowed
+                .clone()
+                .and_then(|()| find(&cluster, &rights, &topic));
             let (name, id) = match &found {
                 Ok((name, id)) => (Some(name.to_string()), *id.as_bytes()),
                 Err(_) => (topic.name.map(|n| n.to_string()), topic.id),
@@ -41,17 +44,16 @@ pub(in crate::handlers) fn start(
             named.push((name, id));
             deletions.push(match found {
                 Ok((name, id)) => {
+                    let change =
+                        context.begin_change("delete_topic", format_args!("Topic:{name}"), "");
                     let deleted = context.broker.delete_topic(name, id, timeout);
-                    Box::pin(async move { deleted.await.map_err(refused) })
+                    Box::pin(async move { Ok(audited(Some(change), deleted.await)?) })
                 }
                 Err(refused) => Box::pin(async move { Err(refused) }),
             });
         }
         drop(cluster);
-        let late = (
-            BrokerError::TimedOut.code(),
-            "the cluster did not respond in time".to_owned(),
-        );
+        let late = TopicFailure::timed_out().into();
         let results = all_within(timeout, deletions, Err(late)).await;
         let failed = results.iter().any(Result::is_err);
         let responses = named.into_iter().zip(results).map(|((name, id), result)| {
@@ -60,9 +62,9 @@ pub(in crate::handlers) fn start(
                 .with_topic_id(Uuid::from_bytes(id));
             match result {
                 Ok(()) => response.with_error_message(None),
-                Err((code, message)) => response
-                    .with_error_code(code)
-                    .with_error_message(Some(StrBytes::from_string(message))),
+                Err(refused) => response
+                    .with_error_code(refused.code)
+                    .with_error_message(message(refused)),
             }
         });
         let response = DeleteTopicsResponse::default().with_responses(responses.collect());
@@ -70,26 +72,40 @@ pub(in crate::handlers) fn start(
     }))
 }
 
-fn refused(failure: TopicFailure) -> Refused {
-    (failure.error.code(), failure.message)
-}
-
-/// Finds the requested topic. An unknown id has its own error code (KIP-516).
-fn find(cluster: &ClusterSnapshot, topic: &DeleteTopic) -> Result<(TopicName, TopicId), Refused> {
-    if let Some(name) = &topic.name {
-        if topic.id != [0; 16] {
-            let message = "give either the name or the id of a topic, not both".to_owned();
-            return Err((BrokerError::InvalidRequest.code(), message));
+/// Finds the requested topic, and checks that the client may delete it. An unknown id has its own
+/// error code (KIP-516).
+fn find(
+    cluster: &ClusterSnapshot,
+    rights: &Rights,
+    topic: &DeleteTopic,
+) -> Result<(TopicName, TopicId), Refused> {
+    let found = match &topic.name {
+        Some(_) if topic.id != [0; 16] => {
+            let message = "give either the name or the id of a topic, not both";
+            return Err(TopicFailure::new(BrokerError::InvalidRequest, message).into());
         }
-        let found = cluster.topic(name);
-        return found.map(|t| (t.name.clone(), t.id)).ok_or_else(|| {
-            let message = format!("there is no topic {}", Quoted(name.as_str()));
-            (BrokerError::UnknownPartition.code(), message)
-        });
-    }
-    let found = cluster.topic_by_id(&TopicId::from_bytes(topic.id));
-    found.map(|t| (t.name.clone(), t.id)).ok_or_else(|| {
-        let message = "there is no topic with this id".to_owned();
-        (ResponseError::UnknownTopicId.code(), message)
-    })
+        Some(name) => {
+            let resource = Resource::Topic(name);
+            // Only a client that may describe the topic learns whether it exists.
+            if !rights.has(Operation::Delete, Resource::Cluster)
+                && !rights.has(Operation::Describe, resource)
+            {
+                rights.require(Operation::Delete, resource)?;
+                rights.require(Operation::Describe, resource)?;
+            }
+            cluster.topic(name).ok_or_else(|| {
+                let message = format!("there is no topic {}", Quoted(name.as_str()));
+                TopicFailure::new(BrokerError::UnknownPartition, message)
+            })?
+        }
+        None => {
+            let found = cluster.topic_by_id(&TopicId::from_bytes(topic.id));
+            found.ok_or_else(|| Refused {
+                code: ResponseError::UnknownTopicId.code(),
+                message: "there is no topic with this id".to_owned(),
+            })?
+        }
+    };
+    rights.require_on_cluster_or(Operation::Delete, found.name.as_str())?;
+    Ok((found.name.clone(), found.id))
 }

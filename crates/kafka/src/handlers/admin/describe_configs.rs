@@ -6,11 +6,15 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::metadata::Configs;
+use rivven_coordinator::metadata::security::Operation;
 
 use super::config_entries::{self, Entry, Synonym};
-use super::config_resources::{Resource, View};
+use super::config_resources::{Resource, View, protected_by};
+use super::message;
+use crate::access::Rights;
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
+use crate::handlers::authorized::Refused;
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -35,16 +39,16 @@ pub(in crate::handlers) fn start(
             View::new(&builder),
             config_entries::static_configs(&builder),
         );
-        let mut used = 0;
+        let (rights, mut used) = (builder.rights(call), 0);
         let describe = |resource: &DescribeResource| {
             let result = DescribeConfigsResult::default()
                 .with_resource_type(resource.kind)
                 .with_resource_name(resource.name.clone());
             let entries = if used < MAX_RESPONSE_BYTES {
-                entries(&view, &node, resource)
+                entries(&view, &rights, &node, resource)
             } else {
                 let message = "the response is full; describe fewer resources per request";
-                Err(TopicFailure::new(BrokerError::PolicyViolation, message))
+                Err(TopicFailure::new(BrokerError::PolicyViolation, message).into())
             };
             match entries {
                 Ok(entries) => {
@@ -55,9 +59,9 @@ pub(in crate::handlers) fn start(
                     used += configs.iter().map(memory).sum::<usize>();
                     result.with_error_message(None).with_configs(configs)
                 }
-                Err(failure) => result
-                    .with_error_code(failure.error.code())
-                    .with_error_message(Some(StrBytes::from_string(failure.message))),
+                Err(refused) => result
+                    .with_error_code(refused.code)
+                    .with_error_message(message(refused)),
             }
         };
         let results: Vec<_> = request.resources.iter().map(describe).collect();
@@ -70,9 +74,13 @@ pub(in crate::handlers) fn start(
 
 fn entries(
     view: &View,
+    rights: &Rights,
     node: &Configs,
     resource: &DescribeResource,
-) -> Result<Vec<Entry>, TopicFailure> {
+) -> Result<Vec<Entry>, Refused> {
+    if let Some(protected) = protected_by(resource.kind, &resource.name) {
+        rights.require(Operation::DescribeConfigs, protected)?;
+    }
     let store = view.cluster.configs();
     let mut entries = match view.find(resource.kind, &resource.name)? {
         Resource::Topic(topic) => {
@@ -82,7 +90,7 @@ fn entries(
         Resource::Broker(id) => {
             if let Some(own) = node.get("node.id").filter(|own| **own != id.to_string()) {
                 let message = format!("this is broker {own}; ask broker {id} for its configs");
-                return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
+                return Err(TopicFailure::new(BrokerError::InvalidRequest, message).into());
             }
             config_entries::of_broker(store, id, node, view.default_min_isr)
         }

@@ -5,17 +5,23 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ElectLeadersResponse;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST;
 use rivven_core_types::{BoxFuture, PartitionId};
 
+use super::message;
+use crate::access::{Denied, Resource};
+use crate::audit::Change;
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{ClusterSnapshot, PartitionInfo, TopicInfo};
+use crate::handlers::authorized::{Refused, audited};
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Context, Outcome, Pending, Reply, all_within, bounded_timeout, within};
 use crate::protocol::api::Call;
+use crate::protocol::frame::EncodeError;
 use crate::protocol::reader::{DecodeError, Reader};
-use crate::protocol::requests::ElectLeadersRequest;
+use crate::protocol::requests::{ElectLeadersRequest, TopicPartitions};
 
 /// The election type. By requesting an unclean election, the operator accepts that committed
 /// records may be lost.
@@ -57,6 +63,12 @@ pub(in crate::handlers) fn start(
     let request = ElectLeadersRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
+        if let Err(denied) = context
+            .rights(call)
+            .require(Operation::Alter, Resource::Cluster)
+        {
+            return deny(call, denied, request.topics.unwrap_or_default());
+        }
         let timeout = bounded_timeout(request.timeout_ms);
         let cluster = context.broker.cluster();
         let Some(election) = Election::of(request.election_type) else {
@@ -74,32 +86,61 @@ pub(in crate::handlers) fn start(
         if named && ids.len() > MAX_PARTITIONS_PER_REQUEST {
             return refuse(call);
         }
-        let mut results = elect(&context, election, &ids, timeout).await.into_iter();
-        let mut failed = false;
-        let mut replies = Vec::with_capacity(topics.len());
-        for (name, partitions) in topics {
-            let mut elected = Vec::with_capacity(partitions.len());
-            for (index, result) in partitions.iter().zip(&mut results) {
-                failed |= result.is_err();
-                let response = PartitionResult::default().with_partition_id(*index);
-                elected.push(match result {
-                    Ok(()) => response.with_error_message(None),
-                    Err(failure) => response
-                        .with_error_code(failure.error.code())
-                        .with_error_message(Some(StrBytes::from_string(failure.message))),
-                });
-            }
-            let reply = ReplicaElectionResult::default().with_topic(name.into());
-            replies.push(reply.with_partition_result(elected));
-        }
-        let response = ElectLeadersResponse::default().with_replica_election_results(replies);
-        Reply::encode(call, &response, Outcome::of(failed))
+        let changes = begin_changes(&context, election, &topics);
+        let results = elect(&context, election, &ids, timeout).await;
+        let results = changes.into_iter().zip(results);
+        let results = results.map(|(change, result)| Ok(audited(Some(change), result)?));
+        let response = response(topics, results);
+        let mut results = response
+            .replica_election_results
+            .iter()
+            .flat_map(|t| &t.partition_result);
+        let outcome = Outcome::of(results.any(|result| result.error_code != 0));
+        Reply::encode(call, &response, outcome)
     }))
+}
+
+fn begin_changes(context: &Context, election: Election, topics: &TopicPartitions) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for (name, indexes) in topics {
+        for index in indexes {
+            let resource = format_args!("Topic:{}", name.as_str());
+            let detail = format_args!("{election:?} election for partition {index}");
+            changes.push(context.begin_change("elect_leader", resource, detail));
+        }
+    }
+    changes
+}
+
+fn response(
+    topics: TopicPartitions,
+    mut results: impl Iterator<Item = Result<(), Refused>>,
+) -> ElectLeadersResponse {
+    let replies = topics.into_iter().map(|(name, partitions)| {
+        let elected = partitions.iter().zip(&mut results).map(|(index, result)| {
+            let refused = result.err();
+            PartitionResult::default()
+                .with_partition_id(*index)
+                .with_error_code(refused.as_ref().map_or(0, |refused| refused.code))
+                .with_error_message(refused.and_then(message))
+        });
+        let reply = ReplicaElectionResult::default().with_topic(name.into());
+        reply.with_partition_result(elected.collect())
+    });
+    ElectLeadersResponse::default().with_replica_election_results(replies.collect())
+}
+
+fn deny(call: Call, denied: Denied, topics: TopicPartitions) -> Result<Reply, EncodeError> {
+    let mut response = response(topics, std::iter::repeat(Err(denied.into())));
+    if call.version >= 1 {
+        response.error_code = denied.code();
+    }
+    Reply::encode(call, &response, Outcome::Error)
 }
 
 /// The response for an unknown election type or too many partitions. Version 0 has no top-level
 /// error code.
-fn refuse(call: Call) -> Result<Reply, crate::protocol::frame::EncodeError> {
+fn refuse(call: Call) -> Result<Reply, EncodeError> {
     let mut response = ElectLeadersResponse::default();
     if call.version >= 1 {
         response.error_code = ResponseError::InvalidRequest.code();

@@ -12,14 +12,20 @@ use kafka_protocol::messages::{
     AlterPartitionReassignmentsResponse, ListPartitionReassignmentsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST;
 use rivven_core_types::{BrokerId, PartitionId, TopicId};
 
+use super::message;
+use crate::access::Resource;
+use crate::audit::Change;
 use crate::broker::error::BrokerError;
 use crate::broker::{Reassigning, ReplicaChange, TopicFailure};
+use crate::handlers::authorized::{Refused, audited};
 use crate::handlers::list_offsets::partition_id;
 use crate::handlers::{Context, Outcome, Pending, Reply, bounded_timeout, within};
 use crate::protocol::api::Call;
+use crate::protocol::frame::EncodeError;
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{
     AlterPartitionReassignmentsRequest, ListPartitionReassignmentsRequest,
@@ -38,6 +44,15 @@ pub(in crate::handlers) fn alter(
             response.allow_replication_factor_change = request.allow_replication_factor_change;
         }
         let count: usize = request.topics.iter().map(|(_, p)| p.len()).sum();
+        let allowed = context
+            .rights(call)
+            .require(Operation::Alter, Resource::Cluster);
+        if let Err(denied) = allowed {
+            response.error_code = denied.code();
+            response.error_message = message(denied.into());
+            let results = std::iter::repeat(Err(denied.into()));
+            return respond(call, response, request, results);
+        }
         if count > MAX_PARTITIONS_PER_REQUEST {
             let message = format!(
                 "{count} partitions in one request; at most {MAX_PARTITIONS_PER_REQUEST} are allowed"
@@ -57,7 +72,10 @@ pub(in crate::handlers) fn alter(
                 let found = partition_id(&cluster, name, *index);
                 let free = request.allow_replication_factor_change;
                 let checked = check(found, target.as_deref(), twice, free);
-                slots.push(checked.map(|change| changes.push(change)));
+                slots.push(checked.map(|change| {
+                    changes.push(change);
+                    begin_change(&context, name, *index, target.as_deref())
+                }));
             }
         }
         drop(cluster);
@@ -69,31 +87,51 @@ pub(in crate::handlers) fn alter(
             received.unwrap_or_default()
         };
         let mut received = received.into_iter();
-        let mut slots = slots.into_iter();
-        let mut failed = false;
-        for (name, partitions) in request.topics {
-            let mut results = Vec::with_capacity(partitions.len());
-            for ((index, _), slot) in partitions.iter().zip(&mut slots) {
-                let result = slot.and_then(|()| {
-                    received
-                        .next()
-                        .unwrap_or_else(|| Err(TopicFailure::timed_out()))
-                });
-                failed |= result.is_err();
-                let result_of =
-                    ReassignablePartitionResponse::default().with_partition_index(*index);
-                results.push(match result {
-                    Ok(()) => result_of.with_error_message(None),
-                    Err(failure) => result_of
-                        .with_error_code(failure.error.code())
-                        .with_error_message(Some(StrBytes::from_string(failure.message))),
-                });
-            }
-            let topic = ReassignableTopicResponse::default().with_name(name.into());
-            response.responses.push(topic.with_partitions(results));
-        }
-        Reply::encode(call, &response, Outcome::of(failed))
+        let results = slots.into_iter().map(|slot| {
+            let change = slot?;
+            let result = received
+                .next()
+                .unwrap_or_else(|| Err(TopicFailure::timed_out()));
+            Ok(audited(Some(change), result)?)
+        });
+        respond(call, response, request, results)
     }))
+}
+
+fn begin_change(context: &Context, topic: &str, index: i32, target: Option<&[i32]>) -> Change {
+    let detail = match target {
+        Some(brokers) => format!("partition {index} to brokers {brokers:?}"),
+        None => format!("cancel for partition {index}"),
+    };
+    context.begin_change("reassign_partition", format_args!("Topic:{topic}"), detail)
+}
+
+/// Adds the result of each requested partition to `response`.
+fn respond(
+    call: Call,
+    mut response: AlterPartitionReassignmentsResponse,
+    request: AlterPartitionReassignmentsRequest,
+    mut results: impl Iterator<Item = Result<(), Refused>>,
+) -> Result<Reply, EncodeError> {
+    let mut failed = response.error_code != 0;
+    for (name, partitions) in request.topics {
+        let partitions = partitions
+            .iter()
+            .zip(&mut results)
+            .map(|((index, _), result)| {
+                let refused = result.err();
+                failed |= refused.is_some();
+                ReassignablePartitionResponse::default()
+                    .with_partition_index(*index)
+                    .with_error_code(refused.as_ref().map_or(0, |refused| refused.code))
+                    .with_error_message(refused.and_then(message))
+            });
+        let topic = ReassignableTopicResponse::default().with_name(name.into());
+        response
+            .responses
+            .push(topic.with_partitions(partitions.collect()));
+    }
+    Reply::encode(call, &response, Outcome::of(failed))
 }
 
 /// The partitions that a request names more than once. Their target is ambiguous.
@@ -150,6 +188,13 @@ pub(in crate::handlers) fn list(
     let request = ListPartitionReassignmentsRequest::decode(reader)?;
     let context = context.clone();
     Ok(Box::pin(async move {
+        let rights = context.rights(call);
+        if let Err(denied) = rights.require(Operation::Describe, Resource::Cluster) {
+            let response = ListPartitionReassignmentsResponse::default()
+                .with_error_code(denied.code())
+                .with_error_message(message(denied.into()));
+            return Reply::encode(call, &response, Outcome::Error);
+        }
         let cluster = context.broker.cluster();
         let in_progress = context.broker.reassignments();
         // As in Kafka, omit partitions that do not exist or are not being reassigned.
@@ -168,7 +213,9 @@ pub(in crate::handlers) fn list(
             }
         }
         let replies = topics.into_iter().filter_map(|(id, partitions)| {
-            let name = StrBytes::from_string(cluster.topic_by_id(&id)?.name.to_string());
+            let topic = cluster.topic_by_id(&id);
+            let topic = topic.filter(|topic| rights.sees_topic(topic.name.as_str()))?;
+            let name = StrBytes::from_string(topic.name.to_string());
             let topic = OngoingTopicReassignment::default().with_name(name.into());
             Some(topic.with_partitions(partitions))
         });

@@ -1,11 +1,12 @@
 //! DescribeCluster (KIP-700, KIP-919, KIP-1073) and UnregisterBroker (KIP-631).
 
 use kafka_protocol::ResponseError;
-use rivven_coordinator::metadata::{ClusterState, Rejection};
+use rivven_coordinator::metadata::{ClusterState, Rejection, security};
 use rivven_coordinator::{CoordinatorError, MemberRole};
 use rivven_core_types::{BrokerId, FencedState};
 
-use super::{NO_BROKER, Response, node, reply};
+use super::{NO_BROKER, Response, node, reply, require};
+use crate::access::Resource;
 use crate::broker::error_mapping::{Operation, admin_failure};
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot};
 use crate::handlers::{Context, authorized};
@@ -32,10 +33,15 @@ pub(super) fn describe(context: &Context, call: Call, request: DescribeClusterRe
         ),
     };
     let cluster = context.broker.latest_cluster();
-    let mut brokers = registered(context, &cluster);
+    let addresses = context.addresses();
+    let at_listener = |(broker, is_fenced)| Some((addresses.at_listener(&broker)?, is_fenced));
+    let brokers = registered(context, &cluster).into_iter();
+    let mut brokers: Vec<(BrokerInfo, bool)> = brokers.filter_map(at_listener).collect();
     brokers.retain(|(_, is_fenced)| code == 0 && (request.include_fenced_brokers || !is_fenced));
     let is_listed = |id: &BrokerId| brokers.iter().any(|(broker, _)| broker.id == *id);
-    let controller = cluster.controller().filter(is_listed);
+    let active = brokers.iter().find(|(_, is_fenced)| !is_fenced);
+    let controller = addresses.controller(&cluster, active.map(|(broker, _)| broker.id));
+    let controller = controller.filter(is_listed);
     let mut out = Writer::new(call);
     out.not_throttled().error(code, &message);
     if call.version >= 1 {
@@ -52,7 +58,8 @@ pub(super) fn describe(context: &Context, call: Call, request: DescribeClusterRe
         }
     });
     let asked = request.include_authorized_operations;
-    out.i32(authorized::operations(asked, authorized::CLUSTER));
+    let rights = context.rights(call);
+    out.i32(authorized::operations(asked, &rights, Resource::Cluster));
     reply(out, code != 0)
 }
 
@@ -68,7 +75,10 @@ fn registered(context: &Context, cluster: &ClusterSnapshot) -> Vec<(BrokerInfo, 
 }
 
 pub(super) async fn unregister(context: &Context, call: Call, broker: i32) -> Response {
-    let removed = remove(context, BrokerId::new(broker)).await;
+    let removed = match require(context, call, security::Operation::Alter) {
+        Ok(()) => remove(context, BrokerId::new(broker)).await,
+        Err(denied) => Err((denied.code(), denied.message())),
+    };
     let (code, message) = removed.err().unwrap_or_default();
     let mut out = Writer::new(call);
     out.not_throttled().error(code, &message);
@@ -90,12 +100,17 @@ async fn remove(context: &Context, id: BrokerId) -> Result<(), (i16, String)> {
         let code = ResponseError::BrokerIdNotRegistered.code();
         return Err((code, format!("broker {id} is not registered")));
     };
-    let removed = node.remove_node(broker.info.name.clone(), false, REMOVAL_TIMEOUT);
-    removed.await.map_err(|error| {
-        let failure = admin_failure(&error, Operation::Change);
-        let message = loss_of_records(&error, &state).unwrap_or(failure.message);
-        (failure.error.code(), message)
-    })
+    let name = &broker.info.name;
+    let detail = format!("broker {id}");
+    let change = context.begin_change("remove_node", format_args!("Node:{name}"), detail);
+    let Err(error) = node.remove_node(name.clone(), false, REMOVAL_TIMEOUT).await else {
+        change.succeeded();
+        return Ok(());
+    };
+    let failure = admin_failure(&error, Operation::Change);
+    change.finish(Some(failure.error));
+    let message = loss_of_records(&error, &state).unwrap_or(failure.message);
+    Err((failure.error.code(), message))
 }
 
 /// Explains a refusal that protects records, with the topic's name and the way out.

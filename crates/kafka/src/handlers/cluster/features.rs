@@ -9,9 +9,10 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::messages::api_versions_response::{FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_coordinator::metadata::{LevelRange, MetadataLevel};
 
-use super::{Response, reply, signed};
+use super::{Response, reply, require, signed};
 use crate::handlers::Context;
 use crate::protocol::api::Call;
 use crate::protocol::writer::Writer;
@@ -75,13 +76,15 @@ pub(in crate::handlers) fn add_to(response: &mut ApiVersionsResponse, context: &
 pub(super) fn update(context: &Context, call: Call, updates: &[(StrBytes, i16)]) -> Response {
     let (features, _) = features(context);
     let mut refusals = updates.iter();
-    let refusal = refusals.find_map(|(name, level)| refusal(&features, name, *level));
+    let refusal = match require(context, call, Operation::Alter) {
+        Err(denied) => Some((denied.code(), denied.message())),
+        Ok(()) => refusals
+            .find_map(|(name, level)| refusal(&features, name, *level))
+            .map(|message| (ResponseError::InvalidUpdateVersion.code(), message)),
+    };
     let mut out = Writer::new(call);
     match &refusal {
-        Some(message) => {
-            let code = ResponseError::InvalidUpdateVersion.code();
-            out.not_throttled().error(code, message)
-        }
+        Some((code, message)) => out.not_throttled().error(*code, message),
         None => out.not_throttled().error(0, ""),
     };
     if call.version < 2 {

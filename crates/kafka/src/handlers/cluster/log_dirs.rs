@@ -7,10 +7,11 @@ use std::path::Path;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_coordinator::replication::{PartitionStatus, ReplicaRole, ReplicationManager};
 use rivven_core_types::PartitionId;
 
-use super::{Response, node, reply, signed};
+use super::{Response, node, reply, require, signed};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::Context;
@@ -27,22 +28,23 @@ pub(super) async fn describe(
     call: Call,
     topics: Option<TopicPartitions>,
 ) -> Response {
-    let node = node(context).map_err(|failure| failure.error);
+    let allowed = require(context, call, Operation::Describe).map_err(|denied| denied.code());
+    let node = allowed.and_then(|()| node(context).map_err(|failure| failure.error.code()));
     let found = node.and_then(|node| {
-        let replication = node.replication().ok_or(BrokerError::Unavailable)?;
+        let replication = node.replication().ok_or(BrokerError::Unavailable.code())?;
         let count = node.cluster_state().replica_count(replication.node_id());
         Ok((replication, node.log_dir(), count))
     });
     let mut out = Writer::new(call);
     out.not_throttled();
     if call.version >= 3 {
-        out.i16(found.as_ref().err().map_or(0, |error| error.code()));
+        out.i16(found.as_ref().err().map_or(0, |code| *code));
     }
     let Ok((replication, dir, count)) = found else {
         out.count(0);
         return reply(out, true);
     };
-    let cluster = context.broker.latest_cluster();
+    let (cluster, rights) = (context.broker.latest_cluster(), context.rights(call));
     let build = move || {
         // A failed disk fails the whole directory. A corrupt log does not.
         let has_failed = replication
@@ -52,7 +54,8 @@ pub(super) async fn describe(
         let (code, logs, room) = if has_failed {
             (BrokerError::Storage.code(), BTreeMap::new(), None)
         } else {
-            let logs = by_topic(&cluster, &replication, topics.as_ref());
+            let mut logs = by_topic(&cluster, &replication, topics.as_ref());
+            logs.retain(|name, _| rights.sees_topic(name));
             (0, logs, replication.disk_room())
         };
         out.count(1).i16(code).string(&dir.to_string_lossy());
@@ -114,6 +117,7 @@ pub(super) async fn alter(
     call: Call,
     dirs: Vec<(StrBytes, TopicPartitions)>,
 ) -> Response {
+    let allowed = require(context, call, Operation::Alter);
     let own_dir = context.broker.node().map(|node| node.log_dir());
     let replication = context.broker.node().and_then(|node| node.replication());
     let cluster = context.broker.latest_cluster();
@@ -121,6 +125,9 @@ pub(super) async fn alter(
     let count: usize = topics.map(|(_, indexes)| indexes.len() + 1).sum();
     let build = move || {
         let code = |dir: &str, name: &str, index: i32| {
+            if let Err(denied) = allowed {
+                return denied.code();
+            }
             if own_dir.as_deref() != Some(Path::new(dir)) {
                 return ResponseError::LogDirNotFound.code();
             }

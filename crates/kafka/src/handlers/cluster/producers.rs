@@ -1,11 +1,13 @@
 //! DescribeProducers (KIP-664).
 
 use kafka_protocol::ResponseError;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_coordinator::replication::ActiveProducer;
 use rivven_core_types::{PartitionId, TopicName};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Response, node, reply};
+use crate::access::Resource;
 use crate::broker::error::BrokerError;
 use crate::broker::error_mapping::replication_error;
 use crate::handlers::list_offsets::partition_id;
@@ -19,14 +21,23 @@ const MAX_PRODUCERS: usize = 100_000;
 
 pub(super) async fn describe(context: &Context, call: Call, topics: TopicPartitions) -> Response {
     let cluster = context.broker.latest_cluster();
+    let rights = context.rights(call);
     let deadline = Instant::now() + DEFAULT_TIMEOUT;
     let (mut out, mut failed, mut count) = (Writer::new(call), false, 0);
     out.not_throttled().count(topics.len());
     for (name, indexes) in &topics {
         out.string(name).count(indexes.len());
         let is_valid = TopicName::new(name.as_str()).is_ok();
+        let require = || rights.require(Operation::Read, Resource::Topic(name));
+        let allowed = if is_valid { require() } else { Ok(()) };
         for index in indexes {
             out.i32(*index);
+            if let Err(denied) = allowed {
+                failed = true;
+                out.error(denied.code(), &denied.message());
+                out.count(0).end_struct();
+                continue;
+            }
             let found = match partition_id(&cluster, name, *index) {
                 None if is_valid => Err(BrokerError::UnknownPartition),
                 None => Err(BrokerError::InvalidTopic),

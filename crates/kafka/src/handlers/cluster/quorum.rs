@@ -6,14 +6,17 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rivven_coordinator::metadata::BrokerRecord;
+use rivven_coordinator::metadata::security::{self, DEFAULT_LISTENER};
 use rivven_coordinator::{CoordinatorError, QuorumMember, QuorumStatus};
 use rivven_core_types::{LogIndex, RpcError};
 
-use super::{NO_BROKER, Response, node, reply, signed};
+use super::{NO_BROKER, Response, node, reply, require, signed};
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::broker::error_mapping::{Operation, admin_failure};
+use crate::broker::snapshot::BrokerInfo;
 use crate::handlers::Context;
+use crate::handlers::authorized::Refused;
 use crate::protocol::api::Call;
 use crate::protocol::requests::TopicPartitions;
 use crate::protocol::writer::Writer;
@@ -28,13 +31,17 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn describe(context: &Context, call: Call, topics: &TopicPartitions) -> Response {
     let has_messages = call.version >= 2;
     let mut out = Writer::new(call);
-    let (status, members) = match quorum(context, topics).await {
+    let found = match require(context, call, security::Operation::Describe) {
+        Ok(()) => quorum(context, topics).await.map_err(Refused::from),
+        Err(denied) => Err(denied.into()),
+    };
+    let (status, members) = match found {
         Ok(found) => found,
-        Err(TopicFailure { error, message }) => {
+        Err(Refused { code, message }) => {
             if has_messages {
-                out.error(error.code(), &message).count(0).count(0);
+                out.error(code, &message).count(0).count(0);
             } else {
-                out.i16(error.code()).count(0);
+                out.i16(code).count(0);
             }
             return reply(out, true);
         }
@@ -72,14 +79,38 @@ pub(super) async fn describe(context: &Context, call: Call, topics: &TopicPartit
     }
     out.end_struct().end_struct();
     if call.version >= 2 {
-        out.structs(&voters, |out, (_, broker)| {
-            let address = &broker.info.cluster_addr;
-            out.i32(broker.id.get()).count(1).string(LISTENER);
-            out.string(address.host());
-            out.raw(&address.port().to_be_bytes()).end_struct();
-        });
+        write_nodes(&mut out, context, voters.iter().map(|(_, broker)| broker));
     }
     reply(out, false)
+}
+
+/// Writes the voters' addresses. A client of the default listener gets the addresses for other
+/// nodes, as Kafka gives those of its controller listener. Any other client learns only the
+/// addresses of its own listener.
+fn write_nodes<'a>(
+    out: &mut Writer,
+    context: &Context,
+    voters: impl Iterator<Item = &'a BrokerRecord>,
+) {
+    let (asked, addresses) = (context.client.identity().listener(), context.addresses());
+    let node = |broker: &BrokerRecord| {
+        if asked == DEFAULT_LISTENER {
+            let address = &broker.info.cluster_addr;
+            return Some((
+                broker.id,
+                LISTENER,
+                address.host().to_owned(),
+                address.port(),
+            ));
+        }
+        let found = addresses.at_listener(&BrokerInfo::of(broker))?;
+        Some((found.id, asked, found.host, found.port))
+    };
+    let nodes: Vec<_> = voters.filter_map(node).collect();
+    out.structs(&nodes, |out, (id, listener, host, port)| {
+        out.i32(id.get()).count(1).string(listener).string(host);
+        out.raw(&port.to_be_bytes()).end_struct();
+    });
 }
 
 /// The leader's view, and its members by broker id. A node has no id until it has registered, and is

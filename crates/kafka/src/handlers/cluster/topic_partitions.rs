@@ -1,16 +1,18 @@
 //! DescribeTopicPartitions (KIP-966): the partitions of topics in pages, with their eligible leader
 //! replicas.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::metadata::ClusterState;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{BrokerId, PartitionId, PartitionState, TopicName};
 
 use super::{NO_BROKER, Response, reply};
+use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
-use crate::broker::snapshot::{ClusterSnapshot, PartitionInfo, TopicInfo};
+use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 use crate::handlers::{Context, authorized};
 use crate::protocol::api::Call;
 use crate::protocol::requests::DescribeTopicPartitionsRequest as Request;
@@ -21,20 +23,29 @@ const MAX_PAGE_PARTITIONS: usize = 2_000;
 /// Approximate size of a topic or a partition in a response, in bytes.
 const ENTRY_BYTES: usize = 48;
 
-/// One topic of a response, with the range of its partitions.
-type Entry<'a> = (&'a str, Result<(&'a TopicInfo, Range<usize>), BrokerError>);
+/// One topic of a response, with the range of its partitions or an error code.
+type Entry<'a> = (&'a str, Result<(&'a TopicInfo, Range<usize>), i16>);
 
 pub(super) async fn describe(context: &Context, call: Call, request: Request) -> Response {
     let cluster = context.broker.latest_cluster();
     let state = context.broker.node().map(|node| node.cluster_state());
     // A page of partitions is built quickly, but each unknown topic adds an entry to it.
     let bytes = request.topics.len() * ENTRY_BYTES;
+    let (rights, addresses) = (context.rights(call), context.addresses());
     let build = move || {
-        let (entries, next) = page(&cluster, &request);
+        let (entries, next) = page(&cluster, &rights, &request);
+        let brokers = addresses.all(&cluster);
         let failed = entries.iter().any(|(_, found)| found.is_err());
         let mut out = Writer::new(call);
         out.not_throttled().structs(entries, |out, entry| {
-            write_topic(out, &cluster, state.as_deref(), entry);
+            let (name, is_found) = (entry.0, entry.1.is_ok());
+            write_topic(out, &brokers, state.as_deref(), entry);
+            let asked = is_found || rights.sees_topic(name);
+            out.i32(authorized::operations(
+                asked,
+                &rights,
+                Resource::Topic(name),
+            ));
         });
         match next {
             Some((name, index)) => out.i8(1).string(name).i32(signed(index)).end_struct(),
@@ -48,6 +59,7 @@ pub(super) async fn describe(context: &Context, call: Call, request: Request) ->
 /// The topics of the response in the order of their names, and the cursor of the next page.
 fn page<'a>(
     cluster: &'a ClusterSnapshot,
+    rights: &Rights,
     request: &'a Request,
 ) -> (Vec<Entry<'a>>, Option<(&'a str, usize)>) {
     let named: BTreeSet<&str> = request.topics.iter().map(StrBytes::as_str).collect();
@@ -55,11 +67,14 @@ fn page<'a>(
     let (first, index) = cursor.map_or(("", 0), |(name, index)| (name.as_str(), *index));
     let is_named = cursor.is_none() || named.is_empty() || named.contains(first);
     let Some(first_index) = usize::try_from(index).ok().filter(|_| is_named) else {
-        let refused = |name| (name, Err(BrokerError::InvalidRequest));
+        let refused = |name| (name, Err(BrokerError::InvalidRequest.code()));
         return (named.into_iter().map(refused).collect(), None);
     };
     let all = cluster.topics().take_while(|_| named.is_empty());
-    let names = all.map(|t| t.name.as_str()).chain(named.iter().copied());
+    let all = all.map(|topic| topic.name.as_str());
+    let names = all
+        .filter(|name| rights.sees_topic(name))
+        .chain(named.iter().copied());
     let limit = usize::try_from(request.partition_limit).unwrap_or(0);
     let mut left = limit.clamp(1, MAX_PAGE_PARTITIONS);
     let mut entries = Vec::new();
@@ -67,12 +82,18 @@ fn page<'a>(
         if left == 0 {
             return (entries, Some((name, 0)));
         }
+        let require = || rights.require(Operation::Describe, Resource::Topic(name));
+        // The topics of a complete list are not requested, so none of them counts as denied.
+        if let Some(Err(denied)) = named.contains(name).then(require) {
+            entries.push((name, Err(denied.code())));
+            continue;
+        }
         let Some(topic) = cluster.topic(name) else {
             let error = match TopicName::new(name) {
                 Ok(_) => BrokerError::UnknownPartition,
                 Err(_) => BrokerError::InvalidTopic,
             };
-            entries.push((name, Err(error)));
+            entries.push((name, Err(error.code())));
             continue;
         };
         let count = topic.partitions.len();
@@ -89,11 +110,11 @@ fn page<'a>(
 
 fn write_topic(
     out: &mut Writer,
-    cluster: &ClusterSnapshot,
+    brokers: &BTreeMap<BrokerId, BrokerInfo>,
     state: Option<&ClusterState>,
     (name, found): Entry<'_>,
 ) {
-    out.i16(found.as_ref().err().map_or(0, |error| error.code()));
+    out.i16(found.as_ref().err().map_or(0, |code| *code));
     let id = found.as_ref().map_or(&[0; 16], |(t, _)| t.id.as_bytes());
     // No topic is internal.
     out.string(name).raw(id).bool(false);
@@ -106,23 +127,22 @@ fn write_topic(
                 out.i16(0).i32(signed(index));
                 write_partition(
                     out,
-                    cluster,
+                    brokers,
                     partition,
                     state.and_then(|s| s.partition(&id)),
                 );
             })
         }
     };
-    out.i32(authorized::TOPIC);
 }
 
 fn write_partition(
     out: &mut Writer,
-    cluster: &ClusterSnapshot,
+    brokers: &BTreeMap<BrokerId, BrokerInfo>,
     partition: &PartitionInfo,
     state: Option<&PartitionState>,
 ) {
-    let is_listed = |id: &BrokerId| cluster.broker(*id).is_some();
+    let is_listed = |id: &BrokerId| brokers.contains_key(id);
     let leader = partition.leader.filter(is_listed);
     out.i32(leader.map_or(NO_BROKER, BrokerId::get));
     out.i32(partition.leader_epoch.get());

@@ -12,7 +12,7 @@ use rivven_coordinator::consumer_groups::{
 };
 use rivven_core_types::BoxFuture;
 
-use super::{client, done, fresh_id, group_id, instance_id, member_id, text};
+use super::{client, done, fresh_id, group_id, instance_id, member_id, refuse, require_read, text};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -37,6 +37,10 @@ pub(in crate::handlers) fn join(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = JoinGroupRequest::decode(reader, call.version)?;
+    if let Err(denied) = require_read(context, call, &request.group) {
+        let response = join_error(call.version, denied.code(), StrBytes::default());
+        return Ok(refuse(call, &response));
+    }
     let requested_member = request.member.clone();
     let random = context.broker.groups().random_id();
     let asked =
@@ -119,14 +123,18 @@ fn join_response(
                 GroupError::MemberIdRequired(id) => text(id.as_str()),
                 _ => requested_member,
             };
-            // Before version 7 the protocol name must not be null.
-            response
-                .with_error_code(error.code())
-                .with_generation_id(-1)
-                .with_protocol_name((version < 7).then(StrBytes::default))
-                .with_member_id(member)
+            join_error(version, error.code(), member)
         }
     }
+}
+
+fn join_error(version: i16, code: i16, member: StrBytes) -> JoinGroupResponse {
+    // Before version 7 the protocol name must not be null.
+    JoinGroupResponse::default()
+        .with_error_code(code)
+        .with_generation_id(-1)
+        .with_protocol_name((version < 7).then(StrBytes::default))
+        .with_member_id(member)
 }
 
 pub(in crate::handlers) fn sync(
@@ -135,6 +143,10 @@ pub(in crate::handlers) fn sync(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = SyncGroupRequest::decode(reader, call.version)?;
+    if let Err(denied) = require_read(context, call, &request.group) {
+        let response = SyncGroupResponse::default().with_error_code(denied.code());
+        return Ok(refuse(call, &response));
+    }
     let asked = sync_request(request).map(Request::Sync);
     let reply = call_if_valid(context, asked);
     Ok(Box::pin(async move {
@@ -196,6 +208,10 @@ pub(in crate::handlers) fn heartbeat(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = HeartbeatRequest::decode(reader, call.version)?;
+    if let Err(denied) = require_read(context, call, &request.group) {
+        let response = HeartbeatResponse::default().with_error_code(denied.code());
+        return Ok(refuse(call, &response));
+    }
     let asked = || {
         Ok(Request::ClassicHeartbeat(ClassicHeartbeat {
             group: group_id(&request.group)?,
@@ -222,6 +238,10 @@ pub(in crate::handlers) fn leave(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = LeaveGroupRequest::decode(reader, call.version)?;
+    if let Err(denied) = require_read(context, call, &request.group) {
+        let response = LeaveGroupResponse::default().with_error_code(denied.code());
+        return Ok(refuse(call, &response));
+    }
     let asked = || {
         let leaving = |(member, instance): &(StrBytes, Option<StrBytes>)| {
             Ok(Leaving {

@@ -5,10 +5,13 @@ use kafka_protocol::messages::consumer_group_heartbeat_response::{Assignment, To
 use rivven_coordinator::consumer_groups::{
     ClientInfo, Epoch, GroupError, Heartbeat, HeartbeatAnswer, Partitions, Request, Response,
 };
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{PartitionId, TopicId, TopicName};
 use uuid::Uuid;
 
-use super::{client, fresh_id, group_id, instance_id, member_id, text};
+use super::{client, fresh_id, group_id, instance_id, member_id, refuse, text};
+use crate::access::{Denied, Resource, Rights};
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -21,20 +24,53 @@ pub(in crate::handlers) fn heartbeat(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = ConsumerHeartbeatRequest::decode(reader, call.version)?;
+    let rights = context.rights(call);
+    if let Err(denied) = authorize(&rights, &request) {
+        let response = ConsumerGroupHeartbeatResponse::default()
+            .with_error_code(denied.code())
+            .with_error_message(Some(text(&denied.message())));
+        return Ok(refuse(call, &response));
+    }
     let groups = context.broker.groups();
     let asked = heartbeat_request(request, client(context, reader), groups.random_id());
-    let reply = asked.map(|beat| groups.call(Request::Heartbeat(Box::new(beat))));
+    let reply = asked.map(|beat| match rights.viewer() {
+        Some(viewer) => groups.call(Request::HeartbeatOf(Box::new(beat), viewer)),
+        None => groups.call(Request::Heartbeat(Box::new(beat))),
+    });
+    let limited = rights.are_limited().then(|| context.clone());
     Ok(Box::pin(async move {
-        let outcome = match reply {
+        let mut outcome = match reply {
             Err(error) => Err(error),
             Ok(reply) => match reply.await {
                 Response::Heartbeat(outcome) => outcome,
                 _ => Err(GroupError::LoadInProgress),
             },
         };
+        let assignment = outcome.as_mut().ok().and_then(|r| r.assignment.as_mut());
+        if let Some((assignment, context)) = assignment.zip(limited) {
+            // The coordinator has used the current rights, which may have grown during a join.
+            let cluster = context.broker.latest_cluster();
+            *assignment = visible(assignment, &context.rights(call), &cluster);
+        }
         let failed = outcome.is_err();
         Reply::encode(call, &response(outcome), Outcome::of(failed))
     }))
+}
+
+fn authorize(rights: &Rights, request: &ConsumerHeartbeatRequest) -> Result<(), Denied> {
+    rights.require(Operation::Read, Resource::Group(&request.group))?;
+    let mut topics = request.topics.iter().flatten();
+    topics.try_for_each(|name| rights.require(Operation::Describe, Resource::Topic(name)))
+}
+
+/// The partitions of the topics that the client may describe. An assignment has others only if it
+/// was computed for a client with more rights, such as a static member's predecessor.
+fn visible(assignment: &Partitions, rights: &Rights, cluster: &ClusterSnapshot) -> Partitions {
+    let is_visible = |partition: &&PartitionId| {
+        let topic = cluster.topic_by_id(&partition.topic);
+        topic.is_none_or(|topic| rights.sees_topic(topic.name.as_str()))
+    };
+    assignment.iter().filter(is_visible).copied().collect()
 }
 
 fn heartbeat_request(

@@ -1,5 +1,6 @@
 //! ListGroups, DescribeGroups, ConsumerGroupDescribe, DeleteGroups.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kafka_protocol::messages::consumer_group_describe_response as cgd;
@@ -14,12 +15,14 @@ use rivven_coordinator::consumer_groups::{
     ClassicMember, ConsumerMember, Group, GroupError, GroupsState, MemberState, Op, Partitions,
     Request, chosen_assignor,
 };
+use rivven_coordinator::metadata::security::Operation;
 use uuid::Uuid;
 
 use super::{done, group_id, size_of_groups, text};
+use crate::access::{Denied, Resource, Rights};
 use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
-use crate::handlers::authorized::{GROUP, operations};
+use crate::handlers::authorized::operations;
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -47,6 +50,11 @@ pub(in crate::handlers) fn list(
         let read = groups.read().await;
         let all = read.iter().flat_map(|state| state.groups());
         let bytes = all.map(|g| LISTED_BYTES + g.id().as_str().len()).sum();
+        let rights = context.rights(call);
+        let sees_all = rights.allows(Operation::Describe, Resource::Cluster);
+        let is_visible = move |group: &&Group| {
+            sees_all || rights.allows(Operation::Describe, Resource::Group(group.id().as_str()))
+        };
         let build = move || {
             let response = ListGroupsResponse::default();
             let response = match read {
@@ -57,7 +65,7 @@ pub(in crate::handlers) fn list(
                     let matches = |filter: &[StrBytes], is: &str| {
                         filter.is_empty() || filter.iter().any(|f| f.eq_ignore_ascii_case(is))
                     };
-                    let listed = state.groups().filter_map(|group| {
+                    let listed = state.groups().filter(is_visible).filter_map(|group| {
                         let phase = groups.phase(group).name();
                         let kind = if is_consumer(group) {
                             "consumer"
@@ -112,16 +120,21 @@ pub(in crate::handlers) fn describe(
         let bytes = read
             .as_ref()
             .map_or(0, |state| size_of_groups(state, request.groups.iter()));
+        let rights = context.rights(call);
         let build = move || {
             let described = request.groups.into_iter().map(|name| {
                 let group = DescribedGroup::default().with_group_id(name.clone().into());
+                let resource = Resource::Group(&name);
+                if let Err(denied) = rights.require(Operation::Describe, resource) {
+                    return group.with_error_code(denied.code());
+                }
                 match &read {
                     Err(error) => group.with_error_code(error.code()),
                     Ok(state) => {
                         let group =
                             describe_one(call.version, group, &name, state, groups.as_ref());
                         let asked = request.include_operations && group.error_code == 0;
-                        group.with_authorized_operations(operations(asked, GROUP))
+                        group.with_authorized_operations(operations(asked, &rights, resource))
                     }
                 }
             });
@@ -195,9 +208,14 @@ pub(in crate::handlers) fn consumer_describe(
         let bytes = read
             .as_ref()
             .map_or(0, |state| size_of_groups(state, request.groups.iter()));
+        let rights = context.rights(call);
         let build = move || {
             let described = request.groups.into_iter().map(|name| {
                 let described = cgd::DescribedGroup::default().with_group_id(name.clone().into());
+                let resource = Resource::Group(&name);
+                if let Err(denied) = rights.require(Operation::Describe, resource) {
+                    return described.with_error_code(denied.code());
+                }
                 let found = match &read {
                     Err(error) => Err(error.clone()),
                     Ok(state) => group_id(&name).and_then(|id| {
@@ -210,10 +228,17 @@ pub(in crate::handlers) fn consumer_describe(
                         .with_error_code(error.code())
                         .with_error_message(Some(text(shorten(&error.to_string())))),
                     Ok(group) => {
+                        if let Err(denied) = require_assigned(group, &rights, &cluster) {
+                            let message =
+                                "the group reads a topic that the client may not describe";
+                            return described
+                                .with_error_code(denied.code())
+                                .with_error_message(Some(text(message)));
+                        }
                         let phase = groups.phase(group).name();
-                        let operations = operations(request.include_operations, GROUP);
+                        let operations = operations(request.include_operations, &rights, resource);
                         let described = described.with_authorized_operations(operations);
-                        consumer_one(call.version, described, group, phase, &cluster)
+                        consumer_one(call.version, described, group, phase, (&cluster, &rights))
                     }
                 }
             });
@@ -226,18 +251,37 @@ pub(in crate::handlers) fn consumer_describe(
     }))
 }
 
+/// Checks that the client may describe every topic that is assigned in the group.
+fn require_assigned(
+    group: &Group,
+    rights: &Rights,
+    cluster: &ClusterSnapshot,
+) -> Result<(), Denied> {
+    let members = group.consumer().into_iter().flat_map(|c| c.members());
+    let partitions = members.flat_map(|m| {
+        m.assigned
+            .iter()
+            .chain(m.revoking.iter())
+            .chain(m.target.iter())
+    });
+    let ids: BTreeSet<_> = partitions.map(|partition| partition.topic).collect();
+    let mut topics = ids.iter().filter_map(|id| cluster.topic_by_id(id));
+    topics.try_for_each(|t| rights.require(Operation::Describe, Resource::Topic(t.name.as_str())))
+}
+
 fn consumer_one(
     version: i16,
     described: cgd::DescribedGroup,
     group: &Group,
     phase: &str,
-    cluster: &ClusterSnapshot,
+    (cluster, rights): (&ClusterSnapshot, &Rights),
 ) -> cgd::DescribedGroup {
     let Some(consumer) = group.consumer() else {
         return described;
     };
     let member = |m: &Arc<ConsumerMember>| {
-        let topics = m.topics.iter().map(|t| text(t.as_str()).into());
+        let topics = m.topics.iter().filter(|t| rights.sees_topic(t.as_str()));
+        let topics = topics.map(|t| text(t.as_str()).into());
         let own = cgd::Member::default()
             .with_member_id(text(m.id.as_str()))
             .with_instance_id(m.instance.as_ref().map(|i| text(i.as_str())))
@@ -292,12 +336,16 @@ pub(in crate::handlers) fn delete(
 ) -> Result<Pending, DecodeError> {
     let request = GroupIdsRequest::decode(reader, false)?;
     let groups = context.broker.groups();
+    let rights = context.rights(call);
     let calls: Vec<_> = request
         .groups
         .into_iter()
         .map(|name| {
-            let call = group_id(&name)
-                .map(|group| groups.call(Request::Propose(Op::DeleteGroup { group })));
+            let allowed = rights.require(Operation::Delete, Resource::Group(&name));
+            let group = allowed
+                .map_err(Denied::code)
+                .and_then(|()| group_id(&name).map_err(|e| e.code()));
+            let call = group.map(|group| groups.call(Request::Propose(Op::DeleteGroup { group })));
             (name, call)
         })
         .collect();
@@ -305,12 +353,12 @@ pub(in crate::handlers) fn delete(
         let mut results = Vec::with_capacity(calls.len());
         for (name, call) in calls {
             let outcome = match call {
-                Err(error) => Err(error),
-                Ok(call) => done(call.await),
+                Err(code) => Err(code),
+                Ok(call) => done(call.await).map_err(|error| error.code()),
             };
             let result = DeletableGroupResult::default()
                 .with_group_id(name.into())
-                .with_error_code(outcome.err().map_or(0, |e| e.code()));
+                .with_error_code(outcome.err().unwrap_or(0));
             results.push(result);
         }
         let failed = results.iter().any(|r| r.error_code != 0);

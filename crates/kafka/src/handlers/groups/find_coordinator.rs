@@ -2,9 +2,11 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FindCoordinatorResponse;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::BrokerId;
 
 use super::text;
+use crate::access::{Denied, Resource, Rights};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::reader::{DecodeError, Reader};
@@ -23,45 +25,66 @@ pub(in crate::handlers) fn start(
     let request = FindCoordinatorRequest::decode(reader, call.version)?;
     let context = context.clone();
     Ok(Box::pin(async move {
+        let rights = context.rights(call);
+        let keys = request.keys.iter();
+        let allowed: Vec<_> = keys
+            .map(|key| authorize(&rights, request.key_type, key))
+            .collect();
         let refusal = refusal(request.key_type, call.version);
         // One node coordinates all groups.
         let found = match refusal {
-            None => context.broker.groups().coordinator().await,
-            Some(_) => None,
+            None if allowed.iter().any(Result::is_ok) => {
+                context.broker.groups().coordinator().await
+            }
+            _ => None,
         };
         let cluster = context.broker.cluster();
-        let broker = found.and_then(|id| cluster.broker(id));
-        let (id, host, port) = match broker {
-            Some(b) => (b.id, text(&b.host), i32::from(b.port)),
-            None => (NO_BROKER, StrBytes::default(), -1),
+        let broker = found.and_then(|id| context.addresses().of(&cluster, id));
+        let nowhere = Coordinator::default()
+            .with_node_id(NO_BROKER.get().into())
+            .with_port(-1)
+            .with_error_message(None);
+        let failure = |code, message: &str| {
+            let failed = nowhere.clone().with_error_code(code);
+            failed.with_error_message(Some(text(message)))
         };
-        let (code, message) = match (refusal, broker) {
-            (Some((error, message)), _) => (error.code(), Some(text(&message))),
-            (None, Some(_)) => (0, None),
-            (None, None) => (ResponseError::CoordinatorNotAvailable.code(), None),
+        let found = match (refusal, broker) {
+            (Some((error, message)), _) => failure(error.code(), &message),
+            (None, Some(broker)) => (nowhere.clone())
+                .with_node_id(broker.id.get().into())
+                .with_host(text(&broker.host))
+                .with_port(broker.port.into()),
+            (None, None) => {
+                (nowhere.clone()).with_error_code(ResponseError::CoordinatorNotAvailable.code())
+            }
         };
+        let one = |(key, allowed): (StrBytes, Result<(), Denied>)| match allowed {
+            Ok(()) => found.clone().with_key(key),
+            Err(denied) => failure(denied.code(), &denied.message()).with_key(key),
+        };
+        let mut coordinators: Vec<_> = request.keys.into_iter().zip(allowed).map(one).collect();
+        let outcome = Outcome::of(coordinators.iter().any(|c| c.error_code != 0));
         let response = FindCoordinatorResponse::default();
-        let response = if call.version >= 4 {
-            let coordinator = |key: StrBytes| {
-                Coordinator::default()
-                    .with_key(key)
-                    .with_node_id(id.get().into())
-                    .with_host(host.clone())
-                    .with_port(port)
-                    .with_error_code(code)
-                    .with_error_message(message.clone())
-            };
-            response.with_coordinators(request.keys.into_iter().map(coordinator).collect())
-        } else {
-            response
-                .with_node_id(id.get().into())
-                .with_host(host)
-                .with_port(port)
-                .with_error_code(code)
-                .with_error_message(message)
+        let response = match coordinators.pop_if(|_| call.version < 4) {
+            None => response.with_coordinators(coordinators),
+            Some(only) => response
+                .with_node_id(only.node_id)
+                .with_host(only.host)
+                .with_port(only.port)
+                .with_error_code(only.error_code)
+                .with_error_message(only.error_message),
         };
-        Reply::encode(call, &response, Outcome::of(code != 0))
+        Reply::encode(call, &response, outcome)
     }))
+}
+
+fn authorize(rights: &Rights, key_type: i8, key: &str) -> Result<(), Denied> {
+    match key_type {
+        GROUP => rights.require(Operation::Describe, Resource::Group(key)),
+        TRANSACTION => rights.require(Operation::Describe, Resource::TransactionalId(key)),
+        SHARE => rights.require(Operation::ClusterAction, Resource::Cluster),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the error for a kind of coordinator that does not exist here. Each version gets the answer

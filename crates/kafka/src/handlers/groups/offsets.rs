@@ -16,13 +16,15 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{OffsetCommitResponse, OffsetDeleteResponse, OffsetFetchResponse};
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::consumer_groups::{
-    CommittedOffset, Committer, Epoch, GroupError, GroupsState, MAX_OFFSET_METADATA_BYTES,
+    CommittedOffset, Committer, Epoch, GroupError, GroupId, GroupsState, MAX_OFFSET_METADATA_BYTES,
     OffsetToCommit, Op, Request, SubscribedTopics,
 };
+use rivven_coordinator::metadata::security::Operation;
 use rivven_core_types::{PartitionId, TopicId};
 use uuid::Uuid;
 
-use super::{done, group_id, instance_id, member_id, size_of_groups, text};
+use super::{done, group_id, instance_id, member_id, refuse, size_of_groups, text};
+use crate::access::{Denied, Resource, Rights};
 use crate::broker::snapshot::{ClusterSnapshot, TopicInfo};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
@@ -50,6 +52,22 @@ impl OffsetTopic {
         let exists = usize::try_from(index).is_ok_and(|index| index < topic.partitions.len());
         let id = exists.then(|| PartitionId::new(topic.id, index.unsigned_abs()));
         id.ok_or(unknown)
+    }
+
+    /// Checks the client's right on the topic. The error is a code. An unknown id has no name to
+    /// check, and is reported as unknown later.
+    fn require(
+        &self,
+        cluster: &ClusterSnapshot,
+        rights: &Rights,
+        operation: Operation,
+    ) -> Result<(), i16> {
+        let name = match self {
+            Self::Name(name) => Some(name.as_str()),
+            Self::Id(_) => self.find(cluster).map(|topic| topic.name.as_str()),
+        };
+        let require = |name| rights.require(operation, Resource::Topic(name));
+        name.map_or(Ok(()), require).map_err(Denied::code)
     }
 
     /// The name and id for a response. Each version encodes only one of them.
@@ -85,10 +103,14 @@ pub(in crate::handlers) fn commit(
         })
     };
     let mut checked: Vec<(OffsetTopic, Vec<(i32, i16)>)> = Vec::new();
+    let rights = context.rights(call);
+    let in_group = rights.require(Operation::Read, Resource::Group(&request.group));
     for (topic, partitions) in &request.topics {
+        let allowed = in_group.map_err(Denied::code);
+        let allowed = allowed.and_then(|()| topic.require(&cluster, &rights, Operation::Read));
         let mut codes = Vec::with_capacity(partitions.len());
         for partition in partitions {
-            match check(topic, partition) {
+            match allowed.and_then(|()| check(topic, partition)) {
                 Ok(offset) => {
                     offsets.push(offset);
                     codes.push((partition.index, 0));
@@ -126,22 +148,30 @@ pub(in crate::handlers) fn commit(
             Err(GroupError::StateFull(_)) => ResponseError::InvalidCommitOffsetSize.code(),
             Err(error) => error.code(),
         };
-        let topics = checked.into_iter().map(|(topic, codes)| {
-            let (name, id) = topic.into_fields();
-            let partitions = codes.into_iter().map(|(index, own)| {
-                let code = if own == 0 { code } else { own };
-                OffsetCommitResponsePartition::default()
-                    .with_partition_index(index)
-                    .with_error_code(code)
-            });
-            OffsetCommitResponseTopic::default()
-                .with_topic_id(id)
-                .with_name(name.into())
-                .with_partitions(partitions.collect())
-        });
-        let response = OffsetCommitResponse::default().with_topics(topics.collect());
-        Reply::encode(call, &response, Outcome::of(outcome.is_err()))
+        let failed = outcome.is_err() || in_group.is_err();
+        Reply::encode(call, &commit_response(checked, code), Outcome::of(failed))
     }))
+}
+
+/// `code` is the result of the partitions that have no error code of their own.
+fn commit_response(
+    checked: Vec<(OffsetTopic, Vec<(i32, i16)>)>,
+    code: i16,
+) -> OffsetCommitResponse {
+    let topics = checked.into_iter().map(|(topic, codes)| {
+        let (name, id) = topic.into_fields();
+        let partitions = codes.into_iter().map(|(index, own)| {
+            let code = if own == 0 { code } else { own };
+            OffsetCommitResponsePartition::default()
+                .with_partition_index(index)
+                .with_error_code(code)
+        });
+        OffsetCommitResponseTopic::default()
+            .with_topic_id(id)
+            .with_name(name.into())
+            .with_partitions(partitions.collect())
+    });
+    OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
 /// The first version of OffsetFetch with a top-level error code.
@@ -157,9 +187,17 @@ pub(in crate::handlers) fn fetch(
 ) -> Result<Pending, DecodeError> {
     let request = OffsetFetchRequest::decode(reader, call.version)?;
     let context = context.clone();
-    let read = context.broker.groups().read();
+    let rights = context.rights(call);
+    let require =
+        |(group, _): &(StrBytes, _)| rights.require(Operation::Describe, Resource::Group(group));
+    let allowed: Vec<_> = request.groups.iter().map(require).collect();
+    let is_all_denied = !allowed.is_empty() && allowed.iter().all(Result::is_err);
+    let read = (!is_all_denied).then(|| context.broker.groups().read());
     Ok(Box::pin(async move {
-        let state = read.await;
+        let state = match read {
+            Some(read) => read.await,
+            None => Ok(Arc::default()),
+        };
         if matches!(state, Err(GroupError::NotCoordinator)) {
             // There is no error code on which all clients look up the coordinator again, and
             // clients outside a group have no heartbeat that would trigger a lookup. They would
@@ -180,15 +218,21 @@ pub(in crate::handlers) fn fetch(
             .as_ref()
             .map_or(0, |state| size_of_groups(state, names));
         let build = move || {
-            let found = request.groups.into_iter().map(|(group, asked)| {
-                let found = match &state {
-                    Ok(state) => find(call.version, state, &cluster, &group, asked),
-                    Err(_) => unknown(call.version, asked),
+            let groups = request.groups.into_iter().zip(allowed);
+            let found = groups.map(|((group, asked), allowed)| {
+                let (code, found) = match (allowed, &state) {
+                    (Err(denied), _) => (denied.code(), unknown(call.version, asked)),
+                    (_, Ok(state)) => (
+                        0,
+                        find(call.version, state, (&cluster, &rights), &group, asked),
+                    ),
+                    (_, Err(_)) => (code, unknown(call.version, asked)),
                 };
-                (group, found)
+                (group, code, found)
             });
-            let response = fetch_response(call.version, found.collect(), code);
-            Reply::encode(call, &response, Outcome::of(code != 0))
+            let found: Vec<_> = found.collect();
+            let outcome = Outcome::of(found.iter().any(|(_, code, _)| *code != 0));
+            Reply::encode(call, &fetch_response(call.version, found), outcome)
         };
         context.respond(bytes, build).await
     }))
@@ -209,7 +253,7 @@ fn unknown(version: i16, asked: Option<NamedPartitions>) -> Found {
 fn find(
     version: i16,
     state: &Arc<GroupsState>,
-    cluster: &ClusterSnapshot,
+    (cluster, rights): (&ClusterSnapshot, &Rights),
     group: &str,
     asked: Option<NamedPartitions>,
 ) -> Found {
@@ -220,6 +264,13 @@ fn find(
             group?.offset(&id).cloned()
         };
         let topics = asked.into_iter().map(|(topic, indexes)| {
+            if let Err(code) = topic.require(cluster, rights, Operation::Describe) {
+                return (
+                    topic,
+                    code,
+                    indexes.into_iter().map(|i| (i, None)).collect(),
+                );
+            }
             let offsets = indexes
                 .into_iter()
                 .map(|i| (i, offset(&topic, i)))
@@ -236,7 +287,8 @@ fn find(
     let mut found: Found = Vec::new();
     let mut last: Option<TopicId> = None;
     for (partition, offset) in group.into_iter().flat_map(|g| g.offsets()) {
-        let Some(topic) = cluster.topic_by_id(&partition.topic) else {
+        let topic = cluster.topic_by_id(&partition.topic);
+        let Some(topic) = topic.filter(|topic| rights.sees_topic(topic.name.as_str())) else {
             continue;
         };
         if last != Some(partition.topic) {
@@ -256,10 +308,11 @@ fn find(
     found
 }
 
-fn fetch_response(version: i16, found: Vec<(StrBytes, Found)>, code: i16) -> OffsetFetchResponse {
+/// `found` has each group with its error code. Before version 8 there is one group.
+fn fetch_response(version: i16, found: Vec<(StrBytes, i16, Found)>) -> OffsetFetchResponse {
     let response = OffsetFetchResponse::default();
     if version >= 8 {
-        let groups = found.into_iter().map(|(group, topics)| {
+        let groups = found.into_iter().map(|(group, code, topics)| {
             let topics = topics.into_iter().map(|(topic, own, partitions)| {
                 let (name, id) = topic.into_fields();
                 let partitions = partitions.into_iter().map(|(index, offset)| {
@@ -284,17 +337,19 @@ fn fetch_response(version: i16, found: Vec<(StrBytes, Found)>, code: i16) -> Off
         });
         return response.with_groups(groups.collect());
     }
-    let topics = found.into_iter().flat_map(|(_, topics)| topics);
-    let topics = topics.map(|(topic, _, partitions)| {
+    let code = found.first().map_or(0, |(_, code, _)| *code);
+    let topics = found.into_iter().flat_map(|(.., topics)| topics);
+    let topics = topics.map(|(topic, own, partitions)| {
         let (name, _) = topic.into_fields();
         let partitions = partitions.into_iter().map(|(index, offset)| {
             let partition = OffsetFetchResponsePartition::default().with_partition_index(index);
             let offset = offset.as_ref();
             let partition = partition
+                .with_error_code(own)
                 .with_committed_offset(offset.map_or(-1, |o| o.offset))
                 .with_metadata(Some(text(offset.map_or("", |o| &o.metadata))));
             match version {
-                ..FIRST_WITH_ERROR => partition.with_error_code(code),
+                ..FIRST_WITH_ERROR if code != 0 => partition.with_error_code(code),
                 5.. => partition.with_committed_leader_epoch(offset.map_or(-1, |o| o.leader_epoch)),
                 _ => partition,
             }
@@ -317,22 +372,16 @@ pub(in crate::handlers) fn delete(
     reader: &mut Reader,
 ) -> Result<Pending, DecodeError> {
     let request = OffsetDeleteRequest::decode(reader)?;
+    let rights = context.rights(call);
+    if let Err(denied) = rights.require(Operation::Delete, Resource::Group(&request.group)) {
+        let response = OffsetDeleteResponse::default().with_error_code(denied.code());
+        return Ok(refuse(call, &response));
+    }
     let context = context.clone();
     let groups = context.broker.groups();
     Ok(Box::pin(async move {
         let cluster = context.broker.latest_cluster();
-        let read = groups.read().await;
-        let checked = read.and_then(|state| {
-            let id = group_id(&request.group)?;
-            let group = state
-                .group(&id)
-                .ok_or_else(|| GroupError::GroupNotFound(id.clone()))?;
-            match SubscribedTopics::of(group) {
-                // The members' subscriptions are unknown.
-                None if group.member_count() > 0 => Err(GroupError::NonEmptyGroup(id)),
-                subscribed => Ok((id, group.epoch(), subscribed.unwrap_or_default())),
-            }
-        });
+        let checked = (groups.read().await).and_then(|state| subscriptions(&state, &request.group));
         let mut code = checked.as_ref().err().map_or(0, GroupError::code);
         let mut wanted: Vec<PartitionId> = Vec::new();
         let mut topics = Vec::new();
@@ -341,8 +390,9 @@ pub(in crate::handlers) fn delete(
             let subscribed = checked
                 .as_ref()
                 .is_ok_and(|(_, _, s)| s.contains(name.as_str()));
+            let allowed = topic.require(&cluster, &rights, Operation::Read);
             let partitions = indexes.into_iter().map(|index| {
-                let own = match topic.partition(&cluster, index) {
+                let own = match allowed.and_then(|()| topic.partition(&cluster, index)) {
                     Err(code) => code,
                     Ok(_) if subscribed => GroupError::SubscribedToTopic.code(),
                     Ok(id) => {
@@ -379,4 +429,20 @@ pub(in crate::handlers) fn delete(
         };
         Reply::encode(call, &response, Outcome::of(code != 0))
     }))
+}
+
+/// A group with its epoch and the topics that its members subscribe to.
+fn subscriptions(
+    state: &GroupsState,
+    name: &str,
+) -> Result<(GroupId, Epoch, SubscribedTopics), GroupError> {
+    let id = group_id(name)?;
+    let group = state
+        .group(&id)
+        .ok_or_else(|| GroupError::GroupNotFound(id.clone()))?;
+    match SubscribedTopics::of(group) {
+        // The members' subscriptions are unknown.
+        None if group.member_count() > 0 => Err(GroupError::NonEmptyGroup(id)),
+        subscribed => Ok((id, group.epoch(), subscribed.unwrap_or_default())),
+    }
 }

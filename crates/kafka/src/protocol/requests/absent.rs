@@ -1,4 +1,4 @@
-//! The requests about features that this broker lacks: ACLs, client quotas, SCRAM credentials,
+//! The requests about features that this broker lacks: client quotas, SCRAM credentials,
 //! delegation tokens and the listing of transactions. Only what the response repeats is kept.
 
 use kafka_protocol::protocol::StrBytes;
@@ -12,9 +12,6 @@ type Result<T> = std::result::Result<T, DecodeError>;
 /// A request about a feature that this broker lacks.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AbsentRequest {
-    DescribeAcls,
-    /// CreateAcls or DeleteAcls, with the number of entries.
-    ChangeAcls(usize),
     DescribeQuotas,
     AlterQuotas(Vec<QuotaChange>),
     /// The users, or none for all.
@@ -44,9 +41,6 @@ impl AbsentRequest {
     /// Decodes a request of one of the APIs above.
     pub(crate) fn decode(reader: &mut Reader, call: Call) -> Result<Self> {
         let request = match call.api {
-            ApiKey::CreateAcls | ApiKey::DeleteAcls => {
-                Self::ChangeAcls(structs(reader, "ACLs", acl)?.len())
-            }
             ApiKey::DescribeClientQuotas => {
                 structs(reader, "components", |reader| {
                     reader.string("entity type")?;
@@ -93,11 +87,11 @@ impl AbsentRequest {
                 reader.i64("period")?;
                 Self::ChangeToken
             }
-            ApiKey::DescribeDelegationToken => {
+            // DescribeDelegationToken.
+            _ => {
                 structs(reader, "owners", principal)?;
                 Self::DescribeTokens
             }
-            _ => acl(reader).map(|()| Self::DescribeAcls)?,
         };
         reader.skip_tags()?;
         Ok(request)
@@ -115,17 +109,6 @@ fn structs<T>(
         reader.skip_tags().map(|()| item)
     });
     Ok(items?.unwrap_or_default())
-}
-
-/// Skips an ACL or an ACL filter.
-fn acl(reader: &mut Reader) -> Result<()> {
-    reader.i8("resource type")?;
-    reader.nullable_string("resource name")?;
-    reader.i8("pattern type")?;
-    reader.nullable_string("principal")?;
-    reader.nullable_string("host")?;
-    reader.i8("operation")?;
-    reader.i8("permission type").map(drop)
 }
 
 fn principal(reader: &mut Reader) -> Result<()> {
