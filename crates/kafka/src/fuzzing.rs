@@ -6,9 +6,10 @@ use rivven_coordinator::metadata::security::{ScramMechanism, SecurityState};
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
 use crate::protocol::reader::DecodeError;
 use crate::protocol::requests::{
-    AbsentRequest, AclsRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest,
-    ApiVersionsRequest, ClusterRequest, ConsumerHeartbeatRequest, CreatePartitionsRequest,
-    CreateTopicsRequest, DeleteRecordsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
+    AbsentRequest, AclsRequest, AlterConfigsRequest, AlterCredentialsRequest,
+    AlterPartitionReassignmentsRequest, AlterQuotasRequest, ApiVersionsRequest, ClusterRequest,
+    ConsumerHeartbeatRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteRecordsRequest,
+    DeleteTopicsRequest, DescribeConfigsRequest, DescribeCredentialsRequest, DescribeQuotasRequest,
     ElectLeadersRequest, FetchRequest, FindCoordinatorRequest, GroupIdsRequest, HeartbeatRequest,
     InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest,
     ListGroupsRequest, ListOffsetsRequest, ListPartitionReassignmentsRequest, MetadataRequest,
@@ -98,12 +99,14 @@ fn decode(call: Call, rest: Bytes) -> Result<(), DecodeError> {
         | ApiKey::RenewDelegationToken
         | ApiKey::ExpireDelegationToken
         | ApiKey::DescribeDelegationToken
-        | ApiKey::DescribeClientQuotas
-        | ApiKey::AlterClientQuotas
-        | ApiKey::DescribeUserScramCredentials
-        | ApiKey::AlterUserScramCredentials
         | ApiKey::DescribeTransactions
         | ApiKey::ListTransactions => AbsentRequest::decode(reader, call).map(drop),
+        ApiKey::DescribeClientQuotas => DescribeQuotasRequest::decode(reader).map(drop),
+        ApiKey::AlterClientQuotas => AlterQuotasRequest::decode(reader).map(drop),
+        ApiKey::DescribeUserScramCredentials => {
+            DescribeCredentialsRequest::decode(reader).map(drop)
+        }
+        ApiKey::AlterUserScramCredentials => AlterCredentialsRequest::decode(reader).map(drop),
         ApiKey::ElectLeaders => ElectLeadersRequest::decode(reader, version).map(drop),
         ApiKey::IncrementalAlterConfigs => AlterConfigsRequest::decode(reader, false).map(drop),
         ApiKey::AlterConfigs => AlterConfigsRequest::decode(reader, true).map(drop),

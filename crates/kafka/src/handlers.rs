@@ -11,6 +11,7 @@ mod admin;
 mod api_versions;
 mod authorized;
 mod cluster;
+mod credentials;
 mod fetch;
 mod groups;
 mod init_producer_id;
@@ -18,7 +19,10 @@ mod list_offsets;
 mod metadata;
 mod offset_for_leader_epoch;
 pub(crate) mod produce;
+mod quotas;
 mod sasl;
+mod security_change;
+pub(crate) mod throttle;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -154,7 +158,7 @@ impl Context {
 }
 
 /// Decodes the request in `reader` and starts its handler. Only Produce may wait before it returns
-/// its future, for decompression or backpressure.
+/// its future, for a quota, decompression or backpressure.
 pub(crate) async fn start(
     context: &Context,
     call: Call,
@@ -196,12 +200,12 @@ pub(crate) async fn start(
         | ApiKey::RenewDelegationToken
         | ApiKey::ExpireDelegationToken
         | ApiKey::DescribeDelegationToken
-        | ApiKey::DescribeClientQuotas
-        | ApiKey::AlterClientQuotas
-        | ApiKey::DescribeUserScramCredentials
-        | ApiKey::AlterUserScramCredentials
         | ApiKey::DescribeTransactions
         | ApiKey::ListTransactions => absent::start(context, call, reader),
+        ApiKey::DescribeClientQuotas => quotas::describe(context, call, reader),
+        ApiKey::AlterClientQuotas => quotas::alter(context, call, reader),
+        ApiKey::DescribeUserScramCredentials => credentials::describe(context, call, reader),
+        ApiKey::AlterUserScramCredentials => credentials::alter(context, call, reader),
         ApiKey::FindCoordinator => groups::find_coordinator(context, call, reader),
         ApiKey::JoinGroup => groups::join(context, call, reader),
         ApiKey::SyncGroup => groups::sync(context, call, reader),

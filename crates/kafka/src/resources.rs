@@ -6,5 +6,6 @@ pub(crate) mod client;
 pub(crate) mod fetch_sessions;
 pub(crate) mod logins;
 pub(crate) mod memory;
+pub(crate) mod rates;
 pub(crate) mod sequences;
 pub(crate) mod sessions;

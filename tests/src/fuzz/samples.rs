@@ -1,5 +1,7 @@
 //! Valid messages, made by the encoders.
 
+mod quotas;
+
 use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::net::SocketAddr;
@@ -378,6 +380,7 @@ pub(super) fn requests() -> Samples {
     }
     samples.extend(admin_requests()?);
     samples.extend(group_requests()?);
+    samples.extend(quotas::requests()?);
     Ok(samples)
 }
 

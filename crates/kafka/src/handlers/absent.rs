@@ -2,8 +2,6 @@
 //! get the responses of a Kafka cluster that does not use the feature: empty lists, and refusals of
 //! changes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::metadata::security::Operation;
@@ -15,8 +13,6 @@ use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::AbsentRequest;
 use crate::protocol::writer::Writer;
 
-const NOT_FOUND: i16 = ResponseError::ResourceNotFound.code();
-const NO_CREDENTIAL: &str = "the user has no SCRAM credential";
 /// Kafka's response to a token request on a connection without SASL.
 const NO_TOKENS: i16 = ResponseError::DelegationTokenRequestNotAllowed.code();
 /// The states that a transaction can have in Kafka.
@@ -48,42 +44,6 @@ pub(super) fn start(
 /// Writes the response, and returns whether it has an error.
 fn write(out: &mut Writer, call: Call, rights: &Rights, request: &AbsentRequest) -> bool {
     match request {
-        AbsentRequest::DescribeQuotas => {
-            out.not_throttled().error(0, "").count(0);
-            false
-        }
-        AbsentRequest::AlterQuotas(changes) => {
-            out.not_throttled().structs(changes, |out, change| {
-                let refusal = ResponseError::InvalidRequest.code();
-                let code = if change.sets_quota { refusal } else { 0 };
-                out.error(code, "client quotas are not supported");
-                out.structs(&change.entity, |out, (kind, name)| {
-                    out.string(kind).nullable_string(name.as_deref());
-                });
-            });
-            changes.iter().any(|change| change.sets_quota)
-        }
-        AbsentRequest::DescribeCredentials(users) => {
-            let users: BTreeSet<&str> = users.iter().map(StrBytes::as_str).collect();
-            out.not_throttled().error(0, "");
-            out.structs(&users, |out, user| {
-                out.string(user).error(NOT_FOUND, NO_CREDENTIAL).count(0);
-            });
-            !users.is_empty()
-        }
-        AbsentRequest::AlterCredentials(changes) => {
-            let users = changes.iter().map(|(user, sets)| (user.as_str(), *sets));
-            let users: BTreeMap<&str, bool> = users.collect();
-            out.not_throttled().structs(users, |out, (user, sets)| {
-                if sets {
-                    let code = ResponseError::UnsupportedSaslMechanism.code();
-                    out.string(user).error(code, "SCRAM is not supported");
-                } else {
-                    out.string(user).error(NOT_FOUND, NO_CREDENTIAL);
-                }
-            });
-            !changes.is_empty()
-        }
         AbsentRequest::ListTransactions(states) => {
             let is_unknown = |state: &&StrBytes| !TRANSACTION_STATES.contains(&state.as_str());
             let unknown = states.iter().filter(is_unknown);

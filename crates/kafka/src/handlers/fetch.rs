@@ -7,11 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError as Kafka;
+use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::metadata::TopicCompression;
+use rivven_coordinator::metadata::security::{Operation, QuotaKey};
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
+use super::throttle::{self, Verdict};
 use super::{Context, Outcome, Pending, Reply};
+use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
 use crate::broker::{FetchPartition, FetchRequest as BrokerFetch, Fetched};
@@ -20,6 +24,7 @@ use crate::protocol::api::Call;
 use crate::protocol::fetch_response::{FetchResponse, PartitionResponse, TopicResponse};
 use crate::protocol::reader::{DecodeError, Reader};
 use crate::protocol::requests::{FetchRequest, FetchTopicRequest};
+use crate::resources::fetch_sessions::FetchKind;
 use crate::resources::memory::ITEM_BYTES;
 
 /// The first version that names topics by id (KIP-516).
@@ -28,6 +33,7 @@ const FIRST_WITH_IDS: i16 = 13;
 const FIRST_WITH_ZSTD: i16 = 10;
 /// The isolation level `read_committed`.
 const READ_COMMITTED: i8 = 1;
+const DENIED: i16 = Kafka::TopicAuthorizationFailed.code();
 
 /// The validation result of one requested partition. `Err` is the error code to respond with. `Ok`
 /// means that the partition was passed to `Broker::fetch`, whose results are in the same order.
@@ -40,9 +46,10 @@ pub(super) fn start(
 ) -> Result<Pending, DecodeError> {
     let request = FetchRequest::decode(reader, call.version)?;
     tracing::trace!(replica = ?request.replica, rack = %request.rack, "Fetch");
+    let client_id = reader.client_id().cloned().unwrap_or_default();
     let context = context.clone();
     Ok(Box::pin(async move {
-        let response = serve(&context, call, request).await;
+        let response = serve(&context, call, request, &client_id).await;
         let response = response.unwrap_or_else(|error| FetchResponse {
             error: error.code(),
             ..FetchResponse::default()
@@ -58,24 +65,107 @@ async fn serve(
     context: &Context,
     call: Call,
     mut request: FetchRequest,
+    client_id: &StrBytes,
 ) -> Result<FetchResponse, Kafka> {
     let count = |request: &FetchRequest| -> usize {
         request.topics.iter().map(|t| t.partitions.len()).sum()
     };
     let (sessions, decoded) = (&context.admission.fetch_sessions, count(&request));
-    let kind = sessions.begin(&mut request, call.version >= FIRST_WITH_IDS)?;
+    let principal = context.client.identity().principal();
+    let kind = sessions.begin(&mut request, call.version >= FIRST_WITH_IDS, principal)?;
+    let find_quota = || throttle::find(context, QuotaKey::ConsumerByteRate, client_id);
+    let quota = find_quota();
+    let verdict = quota
+        .as_ref()
+        .map(|quota| throttle::may_fetch(context, quota));
+    if let Some(verdict) = verdict.filter(|verdict| !verdict.is_served) {
+        return Ok(throttled(&kind, &request, verdict));
+    }
     let from_session = count(&request).saturating_sub(decoded);
     let _memory = context.client.requests.charge(from_session * ITEM_BYTES);
+    let (planned, rights) = (context.broker.cluster(), context.rights(call));
     let (slots, mut fetch, max_batch_bytes) =
-        plan(&context.broker.cluster(), &context.config, call, &request);
+        plan(&planned, &context.config, &rights, call, &request);
+    drop((planned, rights));
     let share = context
         .admission
         .fetch_share(context.config.max_fetch_bytes);
     fetch.max_bytes = fetch.max_bytes.min(share);
+    if let Some(limit) = quota.as_ref().map(throttle::max_fetch_bytes) {
+        fetch.max_bytes = fetch.max_bytes.min(limit);
+        // Half, because whole batches seldom add up to the limit.
+        fetch.min_bytes = fetch.min_bytes.min(limit.div_ceil(2));
+    }
     let fetched = reading::read(context, fetch, max_batch_bytes).await;
-    let mut response = assemble(&context.broker.cluster(), call, &request, slots, fetched);
+    // The rights and the quota may have changed during a long poll.
+    let cluster = context.broker.cluster();
+    let mut response = assemble(context, &cluster, call, &request, slots, fetched);
+    if !context.access.is_open() {
+        withhold_revoked(
+            &cluster,
+            &context.rights(call),
+            call,
+            &request,
+            &mut response,
+        );
+    }
+    if let Some(quota) = find_quota() {
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let bytes = partitions.map(|partition| partition.records.len()).sum();
+        let verdict = throttle::fetched(context, &quota, bytes);
+        if !verdict.is_served {
+            return Ok(throttled(&kind, &request, verdict));
+        }
+        response.throttle_time_ms = verdict.throttle_time_ms;
+    }
     sessions.finish(kind, &request, &mut response)?;
     Ok(response)
+}
+
+/// The response to a fetch above the quota. As in Kafka it has no partitions, and it continues a
+/// session but opens none.
+fn throttled(kind: &FetchKind, request: &FetchRequest, verdict: Verdict) -> FetchResponse {
+    let is_incremental = matches!(kind, FetchKind::Incremental { .. });
+    FetchResponse {
+        throttle_time_ms: verdict.throttle_time_ms,
+        session_id: if is_incremental {
+            request.session_id
+        } else {
+            0
+        },
+        ..FetchResponse::default()
+    }
+}
+
+/// The right that `request` needs for a topic. As in Kafka, a fetch that names a replica needs a
+/// broker's right instead of a consumer's. It is served like any other.
+const fn needed<'a>(request: &FetchRequest, topic: &'a str) -> (Operation, Resource<'a>) {
+    if request.replica.0 >= 0 {
+        (Operation::ClusterAction, Resource::Cluster)
+    } else {
+        (Operation::Read, Resource::Topic(topic))
+    }
+}
+
+/// Replaces what was read from topics that the client may no longer read.
+fn withhold_revoked(
+    cluster: &ClusterSnapshot,
+    rights: &Rights,
+    call: Call,
+    request: &FetchRequest,
+    response: &mut FetchResponse,
+) {
+    for (asked, topic) in request.topics.iter().zip(&mut response.topics) {
+        let Some(name) = name_of(cluster, call.version, asked) else {
+            continue;
+        };
+        let (operation, resource) = needed(request, name);
+        if !rights.allows(operation, resource) {
+            for partition in &mut topic.partitions {
+                *partition = PartitionResponse::failed(partition.index, DENIED, None);
+            }
+        }
+    }
 }
 
 /// Resolves the requested partitions. If any of them is invalid, the fetch does not wait, so that
@@ -83,6 +173,7 @@ async fn serve(
 fn plan(
     cluster: &ClusterSnapshot,
     config: &KafkaConfig,
+    rights: &Rights,
     call: Call,
     request: &FetchRequest,
 ) -> (Vec<Slot>, BrokerFetch, usize) {
@@ -90,7 +181,16 @@ fn plan(
     let mut slots = Vec::new();
     let mut partitions = Vec::new();
     for topic in &request.topics {
-        let found = find(cluster, call.version, topic).and_then(|info| {
+        // Authorize first, so that a topic that exists gets the same error as one that does not.
+        let name = name_of(cluster, call.version, topic);
+        let (operation, resource) = needed(request, name.unwrap_or_default());
+        let is_checked = name.is_some() || operation == Operation::ClusterAction;
+        let found = if is_checked && rights.require(operation, resource).is_err() {
+            Err(DENIED)
+        } else {
+            find(cluster, call.version, topic)
+        };
+        let found = found.and_then(|info| {
             let options = cluster.topic_options(&info.id);
             if options.compression == TopicCompression::Zstd && call.version < FIRST_WITH_ZSTD {
                 return Err(Kafka::UnsupportedCompressionType.code());
@@ -141,6 +241,23 @@ fn rack_brokers(cluster: &ClusterSnapshot, rack: &str) -> Arc<[BrokerId]> {
     cluster.brokers().filter(is_there).map(|b| b.id).collect()
 }
 
+/// The name of a requested topic, or `None` for an unknown id.
+fn name_of<'a>(
+    cluster: &'a ClusterSnapshot,
+    version: i16,
+    topic: &'a FetchTopicRequest,
+) -> Option<&'a str> {
+    if version < FIRST_WITH_IDS {
+        return Some(&topic.name);
+    }
+    Some(
+        cluster
+            .topic_by_id(&TopicId::from_bytes(topic.id))?
+            .name
+            .as_str(),
+    )
+}
+
 fn find<'a>(
     cluster: &'a ClusterSnapshot,
     version: i16,
@@ -162,6 +279,7 @@ fn size(bytes: i32) -> usize {
 }
 
 fn assemble(
+    context: &Context,
     cluster: &ClusterSnapshot,
     call: Call,
     request: &FetchRequest,
@@ -175,19 +293,22 @@ fn assemble(
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for (asked, slot) in topic.partitions.iter().zip(&mut slots) {
-            let reply = match slot {
+            let mut reply = match slot {
                 Err(code) => PartitionResponse::failed(asked.index, code, None),
                 Ok(()) => {
                     let late = || Fetched {
                         result: Err(BrokerError::TimedOut),
                     };
                     let fetched = fetched.next().unwrap_or_else(late);
-                    reply(cluster, call.version, asked.index, fetched)
+                    reply(call.version, asked.index, fetched)
                 }
             };
-            let leader = reply.leader.and_then(|l| cluster.broker(l.broker));
-            if let Some(broker) = leader {
-                leaders.insert(broker.id, broker.clone());
+            if let Some(leader) = reply.leader {
+                // Omit the leader hint if the response cannot include the leader's address.
+                match context.addresses().of(cluster, leader.broker) {
+                    Some(broker) => drop(leaders.insert(broker.id, broker)),
+                    None => reply.leader = None,
+                }
             }
             partitions.push(reply);
         }
@@ -198,6 +319,7 @@ fn assemble(
         });
     }
     FetchResponse {
+        throttle_time_ms: 0,
         error: 0,
         session_id: 0,
         read_committed: request.isolation_level == READ_COMMITTED,
@@ -206,12 +328,7 @@ fn assemble(
     }
 }
 
-fn reply(
-    cluster: &ClusterSnapshot,
-    version: i16,
-    index: i32,
-    fetched: Fetched,
-) -> PartitionResponse {
+fn reply(version: i16, index: i32, fetched: Fetched) -> PartitionResponse {
     match fetched.result {
         Ok(read) => PartitionResponse {
             index,
@@ -224,11 +341,7 @@ fn reply(
         },
         Err(error) => {
             let code = error.fetch_code(version >= FIRST_WITH_IDS);
-            // Omit the leader hint if the response cannot include the leader's address.
-            let leader = error
-                .current_leader()
-                .filter(|leader| cluster.broker(leader.broker).is_some());
-            PartitionResponse::failed(index, code, leader)
+            PartitionResponse::failed(index, code, error.current_leader())
         }
     }
 }

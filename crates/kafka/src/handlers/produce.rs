@@ -14,12 +14,15 @@ use kafka_protocol::messages::produce_response::{
     TopicProduceResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::{Operation, QuotaKey};
 use rivven_core_types::{BatchHeader, BoxFuture, BrokerId, PartitionId, RecordBatch, TopicId};
 use uuid::Uuid;
 
 use self::refusal::Refusal;
 use self::validation::Validator;
+use super::throttle::{self, Verdict};
 use super::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
+use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
 use crate::broker::{Acks, Produced};
@@ -51,7 +54,23 @@ pub(super) async fn start(
 /// Starts a Produce request. The appends are queued before this returns, which keeps a connection's
 /// records in order.
 pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest) -> Pending {
-    let acks = check_request(&request);
+    let silent = request.acks == 0;
+    let verdict = match throttle::find(context, QuotaKey::ProducerByteRate, &request.client_id) {
+        // Boxed, so that the future of every request does not grow.
+        Some(quota) => {
+            Box::pin(throttle::produce(
+                context,
+                &quota,
+                request.record_bytes(),
+                silent,
+            ))
+            .await
+        }
+        None => Verdict::UNLIMITED,
+    };
+    let rights = context.rights(call);
+    let allowed = check_transactional_id(&rights, &request);
+    let acks = check_request(&request, verdict);
     let mut timeout = bounded_timeout(request.timeout_ms);
     if !matches!(acks, Ok(Acks::All)) {
         timeout = timeout.max(MIN_LEADER_TIMEOUT);
@@ -64,6 +83,9 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     let mut shape = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let found = find_topic(&cluster, call.version, &topic);
+        let allowed = allowed
+            .clone()
+            .and_then(|()| authorize(&rights, call.version, &topic, found));
         let mut indexes = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
             indexes.push(partition.index);
@@ -73,6 +95,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
                 context.client.sequences.sent(target, &header)
             });
             let checked = async {
+                allowed.clone()?;
                 let acks = acks.clone()?;
                 let (id, may_resume) = resolve(found, call, partition.index, sent)?;
                 let options = cluster.topic_options(&id.topic);
@@ -99,7 +122,6 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     for pause in pauses {
         pause.await;
     }
-    let silent = request.acks == 0;
     let context = context.clone();
     Box::pin(async move {
         let late = Err(Refusal::from(BrokerError::TimedOut));
@@ -120,7 +142,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
             Outcome::Ok => cluster,
             Outcome::Error => context.broker.cluster(),
         };
-        let frame = respond(call, &cluster, shape, results)?;
+        let frame = respond(&context, call, &cluster, shape, results, verdict)?;
         Ok(Reply::write(frame, outcome))
     })
 }
@@ -136,6 +158,45 @@ pub(crate) fn find_topic<'a>(
         cluster.topic(&topic.name)
     };
     found.map(Arc::as_ref)
+}
+
+/// Whether the client may write to `topic`. It audits nothing.
+pub(crate) fn may_write(context: &Context, call: Call, topic: &TopicInfo) -> bool {
+    let resource = Resource::Topic(topic.name.as_str());
+    context.rights(call).allows(Operation::Write, resource)
+}
+
+/// The name that ACLs know the topic by, or `None` for an unknown id.
+fn topic_name<'a>(
+    version: i16,
+    topic: &'a ProduceTopic,
+    found: Option<&'a TopicInfo>,
+) -> Option<&'a str> {
+    if version >= FIRST_PRODUCE_WITH_IDS {
+        found.map(|found| found.name.as_str())
+    } else {
+        Some(&topic.name)
+    }
+}
+
+/// Checks the right to write. The error is the same whether or not the topic exists, and does not
+/// give away the name of a topic id.
+fn authorize(
+    rights: &Rights,
+    version: i16,
+    topic: &ProduceTopic,
+    found: Option<&TopicInfo>,
+) -> Result<(), Refusal> {
+    let Some(name) = topic_name(version, topic, found) else {
+        return Ok(());
+    };
+    let allowed = rights.require(Operation::Write, Resource::Topic(name));
+    allowed.map_err(|_| {
+        Refusal::new(
+            Kafka::TopicAuthorizationFailed,
+            "not authorized to write to the topic",
+        )
+    })
 }
 
 /// Returns the partition, and whether it may take the batch as the first of its producer whatever
@@ -192,12 +253,28 @@ fn append(
     })
 }
 
-/// Validates the fields that apply to all partitions of a request.
-fn check_request(request: &ProduceRequest) -> Result<Acks, Refusal> {
-    if request.transactional_id.is_some() {
+/// Refuses every transactional id. The right is still checked, for the audit log.
+fn check_transactional_id(rights: &Rights, request: &ProduceRequest) -> Result<(), Refusal> {
+    let Some(id) = &request.transactional_id else {
+        return Ok(());
+    };
+    let message = match rights.require(Operation::Write, Resource::TransactionalId(id)) {
+        Ok(()) => "transactions are not supported",
+        Err(_) => "not authorized to use the transactional id",
+    };
+    Err(Refusal::new(
+        Kafka::TransactionalIdAuthorizationFailed,
+        message,
+    ))
+}
+
+/// Validates what applies to all partitions of a request.
+fn check_request(request: &ProduceRequest, verdict: Verdict) -> Result<Acks, Refusal> {
+    if !verdict.is_served {
+        // Not all clients retry after THROTTLING_QUOTA_EXCEEDED, which Kafka never gives a producer.
         return Err(Refusal::new(
-            Kafka::TransactionalIdAuthorizationFailed,
-            "transactions are not supported",
+            Kafka::RequestTimedOut,
+            "the producer_byte_rate quota is exceeded; retry after the throttle time",
         ));
     }
     match request.acks {
@@ -212,20 +289,22 @@ fn check_request(request: &ProduceRequest) -> Result<Acks, Refusal> {
 }
 
 fn respond(
+    context: &Context,
     call: Call,
     cluster: &ClusterSnapshot,
     shape: Vec<(TopicProduceResponse, Vec<i32>)>,
     results: Vec<AppendResult>,
+    verdict: Verdict,
 ) -> Result<Frame, EncodeError> {
     let mut results = results.into_iter();
-    let mut leaders: BTreeMap<BrokerId, &BrokerInfo> = BTreeMap::new();
+    let mut leaders: BTreeMap<BrokerId, BrokerInfo> = BTreeMap::new();
     let mut topics = Vec::with_capacity(shape.len());
     for (topic, indexes) in shape {
         let mut partitions = Vec::with_capacity(indexes.len());
         for (index, result) in indexes.into_iter().zip(&mut results) {
             let mut response = partition_response(index, &result);
             let leader = result.err().and_then(|refusal| refusal.leader);
-            let broker = leader.and_then(|leader| cluster.broker(leader.broker));
+            let broker = leader.and_then(|leader| context.addresses().of(cluster, leader.broker));
             if let (Some(leader), Some(broker)) = (leader, broker)
                 && call.version >= FIRST_WITH_LEADER
             {
@@ -239,8 +318,9 @@ fn respond(
         topics.push(topic.with_partition_responses(partitions));
     }
     let response = ProduceResponse::default()
+        .with_throttle_time_ms(verdict.throttle_time_ms)
         .with_responses(topics)
-        .with_node_endpoints(leaders.into_values().map(endpoint).collect());
+        .with_node_endpoints(leaders.values().map(endpoint).collect());
     Frame::encode(call, &response)
 }
 

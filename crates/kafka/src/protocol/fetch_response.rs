@@ -58,6 +58,7 @@ pub(crate) struct TopicResponse {
 /// A Fetch response.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FetchResponse {
+    pub(crate) throttle_time_ms: i32,
     pub(crate) error: i16,
     /// The client's fetch session (KIP-227), or 0 if it has none.
     pub(crate) session_id: i32,
@@ -95,7 +96,7 @@ struct Writer {
 
 impl Writer {
     fn response(&mut self, response: FetchResponse) -> Result<(), EncodeError> {
-        self.head.put_i32(0); // throttle time
+        self.head.put_i32(response.throttle_time_ms);
         if self.version >= 7 {
             self.head.put_i16(response.error);
             self.head.put_i32(response.session_id);

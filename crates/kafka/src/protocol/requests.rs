@@ -7,6 +7,7 @@ mod cluster;
 mod configs;
 mod create_partitions;
 mod create_topics;
+mod credentials;
 mod delete_records;
 mod delete_topics;
 mod elect_leaders;
@@ -17,6 +18,7 @@ mod list_offsets;
 mod metadata;
 mod offset_for_leader_epoch;
 mod produce;
+mod quotas;
 mod reassignments;
 mod sasl;
 
@@ -33,6 +35,9 @@ pub(crate) use configs::{
 };
 pub(crate) use create_partitions::{CreatePartitionsRequest, PartitionsRequest};
 pub(crate) use create_topics::{CreateTopicsRequest, TopicRequest};
+pub(crate) use credentials::{
+    AlterCredentialsRequest, CredentialChange, DescribeCredentialsRequest, Upsertion,
+};
 pub(crate) use delete_records::DeleteRecordsRequest;
 pub(crate) use delete_topics::{DeleteTopic, DeleteTopicsRequest};
 pub(crate) use elect_leaders::ElectLeadersRequest;
@@ -47,6 +52,7 @@ pub(crate) use list_offsets::{ListOffsetsPartitionRequest, ListOffsetsRequest};
 pub(crate) use metadata::{MetadataRequest, MetadataTopicRequest};
 pub(crate) use offset_for_leader_epoch::{EpochPartition, OffsetForLeaderEpochRequest};
 pub(crate) use produce::{FIRST_PRODUCE_WITH_IDS, ProducePartition, ProduceRequest, ProduceTopic};
+pub(crate) use quotas::{AlterQuotasRequest, DescribeQuotasRequest, QuotaEntry};
 pub(crate) use reassignments::{
     AlterPartitionReassignmentsRequest, ListPartitionReassignmentsRequest,
 };

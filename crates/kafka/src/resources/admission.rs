@@ -13,6 +13,7 @@ use crate::metrics::OpenConnection;
 use crate::resources::fetch_sessions::FetchSessions;
 use crate::resources::logins::Logins;
 use crate::resources::memory::MemoryPool;
+use crate::resources::rates::RateTrackers;
 use crate::resources::sessions::Sessions;
 
 /// Why a connection was rejected.
@@ -52,6 +53,7 @@ pub(crate) struct Admission {
     pub(crate) requests: Arc<MemoryPool>,
     pub(crate) responses: Arc<MemoryPool>,
     pub(crate) fetch_sessions: FetchSessions,
+    pub(crate) rates: RateTrackers,
     /// The connections that have not authenticated. `open` does not count them.
     pub(crate) logins: Arc<Logins>,
     pub(crate) sessions: Arc<Sessions>,
@@ -78,6 +80,7 @@ impl Admission {
             responses,
             logins: Logins::new(config.max_connections_per_source, processors),
             sessions: Arc::default(),
+            rates: RateTrackers::default(),
             too_small: LogGate::default(),
             processors,
             max: config.max_connections,

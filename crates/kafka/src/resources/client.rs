@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::identity::Identity;
 use crate::resources::admission::Admission;
 use crate::resources::memory::Account;
+use crate::resources::rates::Throttles;
 use crate::resources::sequences::Sequences;
 
 /// A connection younger than this is not closed to redirect its client. This limits the
@@ -25,6 +26,7 @@ pub(crate) struct Client {
     pub(crate) requests: Arc<Account>,
     pub(crate) responses: Arc<Account>,
     pub(crate) sequences: Sequences,
+    pub(crate) throttles: Throttles,
     identity: Identity,
     opened: Instant,
     /// The end of the throttle time, in microseconds since `opened`. Zero if there is none.
@@ -51,6 +53,7 @@ impl Client {
             requests: Account::new(&admission.requests),
             responses: Account::new(&admission.responses),
             sequences: Sequences::default(),
+            throttles: Throttles::default(),
             opened: Instant::now(),
             redirect: Notify::new(),
             is_caught_up: AtomicBool::new(false),
@@ -68,6 +71,11 @@ impl Client {
         let until = self.opened.elapsed().saturating_add(time).as_micros();
         let until = u64::try_from(until).unwrap_or(u64::MAX);
         self.muted_until.fetch_max(until, Ordering::Relaxed);
+    }
+
+    /// Ends the throttle time early.
+    pub(crate) fn unmute(&self) {
+        self.muted_until.store(0, Ordering::Relaxed);
     }
 
     /// Waits until the throttle time is over.

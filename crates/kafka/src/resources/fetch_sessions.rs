@@ -3,6 +3,9 @@
 //! A session remembers a client's partitions, so that its requests name only the changes, and the
 //! responses only the partitions with news. The handler sees every request as a full one. A client
 //! that gets no session, or loses it, continues with full fetches.
+//!
+//! A session belongs to the principal that opened it. To all others it does not exist, because its
+//! responses would name its topics.
 
 mod session;
 
@@ -12,6 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError as Kafka;
+use rivven_coordinator::metadata::security::Principal;
 use tokio::time::Instant;
 
 use self::session::Session;
@@ -38,6 +42,7 @@ const FINAL_EPOCH: i32 = -1;
 pub(crate) enum FetchKind {
     Sessionless,
     Opening {
+        owner: Principal,
         by_id: bool,
     },
     /// `epoch` is the one that the session expects next.
@@ -95,21 +100,22 @@ impl FetchSessions {
         &self,
         request: &mut FetchRequest,
         by_id: bool,
+        principal: &Principal,
     ) -> Result<FetchKind, Kafka> {
         let id = request.session_id;
         if matches!(request.session_epoch, INITIAL_EPOCH | FINAL_EPOCH) {
-            if id != 0 {
+            if id != 0 && self.find(id, principal).is_some() {
                 lock(&self.0).remove(id);
             }
             return Ok(match request.session_epoch {
-                INITIAL_EPOCH => FetchKind::Opening { by_id },
+                INITIAL_EPOCH => FetchKind::Opening {
+                    owner: principal.clone(),
+                    by_id,
+                },
                 _ => FetchKind::Sessionless,
             });
         }
-        let found = lock(&self.0)
-            .entries
-            .get(&id)
-            .map(|e| Arc::clone(&e.session));
+        let found = self.find(id, principal);
         let session = found.ok_or(Kafka::FetchSessionIdNotFound)?;
         let mut state = lock(&session);
         if state.epoch != request.session_epoch {
@@ -137,6 +143,12 @@ impl FetchSessions {
         Ok(FetchKind::Incremental { session, epoch })
     }
 
+    fn find(&self, id: i32, principal: &Principal) -> Option<Arc<Mutex<Session>>> {
+        let session = Arc::clone(&lock(&self.0).entries.get(&id)?.session);
+        let is_owner = lock(&session).owner == *principal;
+        is_owner.then_some(session)
+    }
+
     /// Turns the full response to `request` into the one that the client expects.
     pub(crate) fn finish(
         &self,
@@ -146,8 +158,8 @@ impl FetchSessions {
     ) -> Result<(), Kafka> {
         match kind {
             FetchKind::Sessionless => {}
-            FetchKind::Opening { by_id } => {
-                let mut session = Session::new(by_id);
+            FetchKind::Opening { owner, by_id } => {
+                let mut session = Session::new(owner, by_id);
                 session.update(request);
                 // A request that repeats or forgets one of its partitions gets no session.
                 let asked: usize = request.topics.iter().map(|t| t.partitions.len()).sum();

@@ -25,6 +25,7 @@ use super::sasl::Sasl;
 use crate::access::AccessControl;
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
+use crate::handlers::throttle::Gate;
 use crate::handlers::{self, Context, Pending};
 use crate::identity::Identity;
 use crate::listener::Listener;
@@ -207,7 +208,8 @@ async fn read<R: AsyncRead + Unpin>(
         Arc::clone(config),
         Arc::clone(&context.client.requests),
     )
-    .with_broker(Arc::clone(&context.broker));
+    .with_context(context.clone());
+    let mut throttle = Gate::new(context);
     let mut stopped = pin!(stopped(&mut stop));
     let mut redirected = pin!(context.client.redirected());
     loop {
@@ -220,7 +222,7 @@ async fn read<R: AsyncRead + Unpin>(
             // A throttle time may start while the socket is idle. The request waits for it unread,
             // so that it holds no memory.
             frames.first_byte(busy).await?;
-            context.client.unmuted().await;
+            throttle.pass(context).await;
             let frame = frames.next(busy).await?;
             let more = (frame.memory.bytes() / BYTES_PER_PERMIT).min(config.max_in_flight - 1);
             if let Ok(more @ 1..) = u32::try_from(more) {

@@ -10,8 +10,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::broker::Broker;
 use crate::config::KafkaConfig;
+use crate::handlers::Context;
 use crate::metrics::ByteCounter;
 use crate::protocol::api::{Call, FIXED_HEADER_BYTES};
 use crate::protocol::reader::DecodeError;
@@ -60,8 +60,9 @@ pub(crate) struct FrameReader<R> {
     buffer: BytesMut,
     config: Arc<KafkaConfig>,
     memory: Arc<Account>,
-    /// Supplies the topics' limits for a Produce request above the frame limit.
-    broker: Option<Arc<dyn Broker>>,
+    /// Supplies the topics' limits and the client's rights for a Produce request above the frame
+    /// limit.
+    context: Option<Context>,
     waits_for_memory: bool,
     /// Length of the previous frame. The client really sent that many bytes, so the buffer may grow
     /// by as much in one step.
@@ -76,16 +77,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             buffer: BytesMut::new(),
             config,
             memory,
-            broker: None,
+            context: None,
             waits_for_memory: false,
             last_frame: 0,
             counter: ByteCounter::new("in"),
         }
     }
 
-    /// Accepts Produce requests above the frame limit, for the topics of `broker`.
-    pub(crate) fn with_broker(mut self, broker: Arc<dyn Broker>) -> Self {
-        self.broker = Some(broker);
+    /// Accepts Produce requests above the frame limit, for the topics that the client may write.
+    pub(crate) fn with_context(mut self, context: Context) -> Self {
+        self.context = Some(context);
         self
     }
 

@@ -33,47 +33,6 @@ async fn acls_are_refused_as_by_a_kafka_without_an_authorizer() {
 }
 
 #[tokio::test]
-async fn there_are_no_quotas_and_none_can_be_set() {
-    use kp::alter_client_quotas_request::{EntityData, EntryData, OpData};
-    let describe =
-        kp::DescribeClientQuotasRequest::default().with_components(vec![Default::default()]);
-    for response in at_every_version(describe).await {
-        assert_eq!((response.error_code, response.entries), (0, Some(vec![])));
-    }
-    let entry = |remove| {
-        EntryData::default()
-            .with_entity(vec![EntityData::default().with_entity_type(text("user"))])
-            .with_ops(vec![OpData::default().with_remove(remove)])
-    };
-    let alter =
-        kp::AlterClientQuotasRequest::default().with_entries(vec![entry(true), entry(false)]);
-    for response in at_every_version(alter).await {
-        let codes: Vec<i16> = response.entries.iter().map(|e| e.error_code).collect();
-        assert_eq!(codes, [0, 42]);
-        assert_eq!(response.entries[1].entity[0].entity_type.as_str(), "user");
-    }
-}
-
-#[tokio::test]
-async fn there_are_no_credentials_and_none_can_be_set() {
-    use kp::alter_user_scram_credentials_request::ScramCredentialUpsertion;
-    for count in [0, 1] {
-        let users = (count > 0).then(|| vec![Default::default()]);
-        let describe = kp::DescribeUserScramCredentialsRequest::default().with_users(users);
-        let response = at_every_version(describe).await.remove(0);
-        let codes: Vec<i16> = response.results.iter().map(|r| r.error_code).collect();
-        assert_eq!((response.error_code, codes), (0, vec![91; count]));
-    }
-    let upsertion = ScramCredentialUpsertion::default().with_name(text("bob"));
-    let alter = kp::AlterUserScramCredentialsRequest::default()
-        .with_deletions(vec![Default::default()])
-        .with_upsertions(vec![upsertion]);
-    let response = at_every_version(alter).await.remove(0);
-    let codes: Vec<i16> = response.results.iter().map(|r| r.error_code).collect();
-    assert_eq!(codes, [91, 33]);
-}
-
-#[tokio::test]
 async fn there_are_no_transactions() {
     let states = vec![text("Ongoing"), text("Odd")];
     let list = kp::ListTransactionsRequest::default().with_state_filters(states);

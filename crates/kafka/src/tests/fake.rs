@@ -53,6 +53,7 @@ struct State {
     auto_create: bool,
     never_answers: bool,
     is_isolated: bool,
+    obeys_max_bytes: bool,
     security_commands: u64,
     no_groups: Option<GroupError>,
 }
@@ -150,6 +151,11 @@ impl FakeBroker {
 
     pub(crate) fn fail(&self, error: Option<BrokerError>) {
         self.with(|state| state.fail = error);
+    }
+
+    /// Makes a fetch stop at its size limit. Otherwise it returns the whole log.
+    pub(crate) fn obey_max_bytes(&self) {
+        self.with(|state| state.obeys_max_bytes = true);
     }
 
     pub(crate) fn auto_create(&self) {
@@ -252,8 +258,14 @@ impl FakeBroker {
                 let preferred_read_replica = request.rack_brokers.first().copied();
                 let mut records = BytesMut::new();
                 if preferred_read_replica.is_none() {
-                    rest.iter()
-                        .for_each(|batch| records.put_slice(batch.bytes()));
+                    // The first batch is returned whatever its size.
+                    for bytes in rest.iter().map(RecordBatch::bytes) {
+                        let is_full = records.len() + bytes.len() > request.max_bytes;
+                        if state.obeys_max_bytes && is_full && !records.is_empty() {
+                            break;
+                        }
+                        records.put_slice(bytes);
+                    }
                 }
                 Ok(FetchedRecords {
                     high_watermark: Offset::new(end).unwrap(),

@@ -52,6 +52,7 @@ fn generated(call: Call, ours: &FetchResponse) -> Bytes {
             )
     };
     let mut response = kp::FetchResponse::default()
+        .with_throttle_time_ms(ours.throttle_time_ms)
         .with_error_code(ours.error)
         .with_session_id(if call.version >= 7 {
             ours.session_id
@@ -111,6 +112,7 @@ prop_compose! {
     fn responses()(
         error in any::<i16>(),
         session_id in any::<i32>(),
+        throttle_time_ms in any::<i32>(),
         read_committed in any::<bool>(),
         topics in prop::collection::vec(
             ("[a-z]{0,200}", any::<[u8; 16]>(), prop::collection::vec(partitions(), 0..4)), 0..4),
@@ -120,6 +122,7 @@ prop_compose! {
             name: StrBytes::from_string(name), id, partitions,
         });
         FetchResponse {
+            throttle_time_ms,
             error,
             session_id,
             read_committed,

@@ -245,7 +245,10 @@ async fn the_number_of_sessions_is_bounded() {
         crate::protocol::requests::FetchRequest::decode(&mut call.open(rest).unwrap(), 12);
     let opened = (0..=MAX_SESSIONS).filter(|_| {
         let (kind, mut response) = (
-            FetchKind::Opening { by_id: false },
+            FetchKind::Opening {
+                owner: crate::security::Principal::anonymous(),
+                by_id: false,
+            },
             FetchResponse::default(),
         );
         sessions

@@ -94,7 +94,7 @@ async fn a_batch_that_is_too_large_takes_no_memory() {
     });
     let memory = Account::new(&MemoryPool::new(64 * MIB));
     let reader = FrameReader::new(server, Arc::default(), memory);
-    let mut reader = reader.with_broker(Arc::new(FakeBroker::new()));
+    let mut reader = reader.with_context(context(&FakeBroker::new()));
     let frame = reader.next(|| false).await.unwrap();
     assert!(frame.memory.bytes() + reader.capacity() < 100_000);
     let (_, request) = frame.large.unwrap();
@@ -145,7 +145,7 @@ proptest! {
         let whole = call.open(rest).and_then(|mut reader| ProduceRequest::decode(&mut reader, version));
         let whole = whole.ok().map(|request| (request.acks, request.timeout_ms, request.topics));
         let streamed = large_produce::decode(&frame);
-        // The streaming decoder does not check the transactional id, which is refused anyway.
+        // The streaming decoder takes any bytes as a transactional id, which is refused anyway.
         prop_assume!(streamed.as_ref().is_none_or(|request| request.transactional_id.is_none()));
         prop_assert_eq!(streamed.map(|request| (request.acks, request.timeout_ms, request.topics)), whole);
     }

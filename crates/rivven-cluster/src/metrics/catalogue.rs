@@ -296,6 +296,10 @@ const KAFKA: &[Metric] = &[
     metric(Histogram, "rivven_kafka_request_seconds", &[API],
         "Time from the end of a Kafka request until its response is ready"),
     metric(Counter, "rivven_kafka_bytes_total", &[DIRECTION], "Bytes on the Kafka port"),
+    metric(Counter, "rivven_kafka_throttled_requests_total", &[API],
+        "Produce and Fetch requests that exceeded a quota"),
+    metric(Counter, "rivven_kafka_throttle_milliseconds_total", &[API],
+        "Throttle time given to clients that exceeded a quota"),
     metric(Counter, "rivven_kafka_rejected_total", &[Label("reason", Words(
         "accept connections connections_per_source frame_length slow_frame memory evicted \
          isolated malformed unsupported_version slow_reader encode wrong_protocol tls_handshake \

@@ -1,5 +1,5 @@
-//! The requests about features that this broker lacks: client quotas, SCRAM credentials,
-//! delegation tokens and the listing of transactions. Only what the response repeats is kept.
+//! The requests about features that this broker lacks: delegation tokens and the listing of
+//! transactions. Only what the response repeats is kept.
 
 use kafka_protocol::protocol::StrBytes;
 
@@ -12,12 +12,6 @@ type Result<T> = std::result::Result<T, DecodeError>;
 /// A request about a feature that this broker lacks.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AbsentRequest {
-    DescribeQuotas,
-    AlterQuotas(Vec<QuotaChange>),
-    /// The users, or none for all.
-    DescribeCredentials(Vec<StrBytes>),
-    /// Each user, with whether a credential is set rather than deleted.
-    AlterCredentials(Vec<(StrBytes, bool)>),
     /// The states to list.
     ListTransactions(Vec<StrBytes>),
     /// The transactional ids.
@@ -28,37 +22,10 @@ pub(crate) enum AbsentRequest {
     DescribeTokens,
 }
 
-/// One entry of AlterClientQuotas.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct QuotaChange {
-    /// The types and names that identify the client.
-    pub(crate) entity: Vec<(StrBytes, Option<StrBytes>)>,
-    /// Whether any quota is set rather than removed.
-    pub(crate) sets_quota: bool,
-}
-
 impl AbsentRequest {
     /// Decodes a request of one of the APIs above.
     pub(crate) fn decode(reader: &mut Reader, call: Call) -> Result<Self> {
         let request = match call.api {
-            ApiKey::DescribeClientQuotas => {
-                structs(reader, "components", |reader| {
-                    reader.string("entity type")?;
-                    reader.i8("match type")?;
-                    reader.nullable_string("match").map(drop)
-                })?;
-                reader.bool("strict")?;
-                Self::DescribeQuotas
-            }
-            ApiKey::AlterClientQuotas => {
-                let changes = structs(reader, "entries", quota_change)?;
-                reader.bool("validate_only")?;
-                Self::AlterQuotas(changes)
-            }
-            ApiKey::DescribeUserScramCredentials => {
-                Self::DescribeCredentials(structs(reader, "users", |r| r.string("user"))?)
-            }
-            ApiKey::AlterUserScramCredentials => Self::AlterCredentials(credentials(reader)?),
             ApiKey::ListTransactions => {
                 let states = reader.array("states", MAX_CONFIGS, 1, |r| r.string("state"))?;
                 reader.array("producer ids", MAX_ENTRIES, 8, |r| r.i64("producer id"))?;
@@ -114,33 +81,4 @@ fn structs<T>(
 fn principal(reader: &mut Reader) -> Result<()> {
     reader.nullable_string("principal type")?;
     reader.nullable_string("principal name").map(drop)
-}
-
-fn quota_change(reader: &mut Reader) -> Result<QuotaChange> {
-    let entity = structs(reader, "entity", |reader| {
-        let kind = reader.string("entity type")?;
-        Ok((kind, reader.nullable_string("entity name")?))
-    })?;
-    let removals = structs(reader, "operations", |reader| {
-        reader.string("quota key")?;
-        reader.i64("quota value")?;
-        reader.bool("remove")
-    })?;
-    let sets_quota = removals.contains(&false);
-    Ok(QuotaChange { entity, sets_quota })
-}
-
-fn credentials(reader: &mut Reader) -> Result<Vec<(StrBytes, bool)>> {
-    let mut users = structs(reader, "deletions", |reader| {
-        let user = reader.string("user")?;
-        reader.i8("mechanism").map(|_| (user, false))
-    })?;
-    users.extend(structs(reader, "upsertions", |reader| {
-        let user = reader.string("user")?;
-        reader.i8("mechanism")?;
-        reader.i32("iterations")?;
-        reader.nullable_bytes("salt")?;
-        reader.nullable_bytes("password").map(|_| (user, true))
-    })?);
-    Ok(users)
 }

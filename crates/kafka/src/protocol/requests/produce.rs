@@ -27,6 +27,8 @@ pub(crate) struct ProduceTopic {
 /// Produce.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ProduceRequest {
+    /// From the header. Empty if it is null.
+    pub(crate) client_id: StrBytes,
     pub(crate) transactional_id: Option<StrBytes>,
     pub(crate) acks: i16,
     pub(crate) timeout_ms: i32,
@@ -34,6 +36,15 @@ pub(crate) struct ProduceRequest {
 }
 
 impl ProduceRequest {
+    /// The size of all records, including those that were discarded.
+    pub(crate) fn record_bytes(&self) -> usize {
+        let kept = |p: &ProducePartition| p.records.as_ref().map_or(0, Bytes::len);
+        let partitions = self.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions
+            .map(|p| p.discarded.unwrap_or_else(|| kept(p)))
+            .sum()
+    }
+
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let transactional_id = reader.nullable_string("transactional id")?;
         let acks = reader.i16("acks")?;
@@ -63,6 +74,7 @@ impl ProduceRequest {
         })?;
         reader.skip_tags()?;
         Ok(Self {
+            client_id: reader.client_id().cloned().unwrap_or_default(),
             transactional_id,
             acks,
             timeout_ms,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::Principal;
 
 use crate::protocol::fetch_response::{FetchResponse, PartitionResponse};
 use crate::protocol::requests::{FetchPartitionRequest, FetchRequest, FetchTopicRequest};
@@ -12,6 +13,8 @@ const SESSION_BYTES: usize = 512;
 
 #[derive(Debug)]
 pub(crate) struct Session {
+    /// Only this principal can use or close the session.
+    pub(super) owner: Principal,
     /// The epoch of the next request.
     pub(super) epoch: i32,
     /// Whether the requests name topics by id.
@@ -30,8 +33,9 @@ struct Cached {
 }
 
 impl Session {
-    pub(super) const fn new(by_id: bool) -> Self {
+    pub(super) const fn new(owner: Principal, by_id: bool) -> Self {
         Self {
+            owner,
             epoch: 1,
             by_id,
             partitions: Vec::new(),
@@ -45,7 +49,10 @@ impl Session {
     /// The estimated memory, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let names: usize = self.partitions.iter().map(|p| p.name.len()).sum();
-        SESSION_BYTES + self.partitions.capacity() * size_of::<Cached>() + names
+        SESSION_BYTES
+            + self.partitions.capacity() * size_of::<Cached>()
+            + names
+            + self.owner.as_str().len()
     }
 
     /// Adds or changes the request's partitions, and removes those that it forgets.

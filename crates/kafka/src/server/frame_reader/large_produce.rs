@@ -1,6 +1,8 @@
 //! Decodes a Produce request above the frame limit as its bytes arrive.
 //!
-//! A batch is kept if its topic allows its size, and discarded without being buffered otherwise.
+//! A batch is kept if the client may write to its topic and the topic allows its size. Otherwise it
+//! is discarded without being buffered.
+//!
 //! A topic can therefore allow batches above the frame limit, and a client that sends a batch that
 //! is too large gets that error instead of a closed connection, which it would retry.
 
@@ -11,8 +13,8 @@ use rivven_core_types::limits::MAX_TOPIC_NAME_BYTES;
 use tokio::io::AsyncRead;
 
 use super::{CHUNK_BYTES, FrameReader, LENGTH_BYTES, ReadError, RequestFrame};
-use crate::handlers::produce::find_topic;
 use crate::handlers::produce::validation::max_batch_bytes;
+use crate::handlers::produce::{find_topic, may_write};
 use crate::protocol::api::{ApiKey, Call};
 use crate::protocol::reader::{DecodeError, MAX_ITEMS_PER_REQUEST, MAX_TAGGED_FIELDS};
 use crate::protocol::requests::{
@@ -25,19 +27,22 @@ use crate::resources::memory::{Grant, ITEM_BYTES, Progress};
 const MAX_REQUEST_BYTES: usize = 1 << 30;
 /// Maximum total size of the batches that are kept: Kafka's `socket.request.max.bytes`.
 const MAX_KEPT_BYTES: usize = 100 << 20;
+/// Maximum length of a client id or a transactional id, in bytes, as for any string in Kafka.
+const MAX_ID_BYTES: usize = i16::MAX.unsigned_abs() as usize;
 
 /// Reads a frame of `size` bytes. Returns `None` if it is not a Produce request that may be so large.
 pub(super) async fn read<R: AsyncRead + Unpin>(
     frames: &mut FrameReader<R>,
     size: usize,
 ) -> Result<Option<RequestFrame>, ReadError> {
-    let Some(broker) = frames.broker.clone().filter(|_| size <= MAX_REQUEST_BYTES) else {
+    let Some(context) = frames.context.clone().filter(|_| size <= MAX_REQUEST_BYTES) else {
         return Ok(None);
     };
     let config = frames.config.clone();
-    let limit = move |version, topic: &ProduceTopic| {
-        let cluster = broker.cluster();
-        let found = find_topic(&cluster, version, topic);
+    let limit = move |call: Call, topic: &ProduceTopic| {
+        let cluster = context.broker.cluster();
+        let found =
+            find_topic(&cluster, call.version, topic).filter(|t| may_write(&context, call, t));
         found.map_or(0, |t| {
             max_batch_bytes(&config, &cluster.topic_options(&t.id))
         })
@@ -91,10 +96,10 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
         }
     }
 
-    /// `limit` gives the size of the largest batch to keep, by request version and topic.
+    /// `limit` gives the size of the largest batch to keep, by request and topic.
     async fn request(
         mut self,
-        limit: impl Fn(i16, &ProduceTopic) -> usize,
+        limit: impl Fn(Call, &ProduceTopic) -> usize,
     ) -> Result<Option<RequestFrame>, ReadError> {
         let api = ApiKey::Produce;
         let key = i16::from_be_bytes(self.fixed("API key").await?);
@@ -103,19 +108,25 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
             return Ok(None);
         }
         let correlation = i32::from_be_bytes(self.fixed("correlation id").await?);
-        self.skip_string("client id").await?;
+        let call = Call {
+            api,
+            version,
+            correlation,
+        };
+        let client_id = self.lossy_string("client id").await?.unwrap_or_default();
         self.flexible = api.is_flexible(version);
         self.skip_tags().await?;
-        let is_transactional = self.skip_string("transactional id").await?;
+        let transactional_id = self.lossy_string("transactional id").await?;
         let mut request = ProduceRequest {
-            transactional_id: is_transactional.then(StrBytes::default),
+            client_id,
+            transactional_id,
             acks: i16::from_be_bytes(self.fixed("acks").await?),
             timeout_ms: i32::from_be_bytes(self.fixed("timeout_ms").await?),
             topics: Vec::new(),
         };
         for _ in 0..self.count("topics").await? {
             let mut topic = self.topic(version).await?;
-            let max_bytes = limit(version, &topic);
+            let max_bytes = limit(call, &topic);
             for _ in 0..self.count("partitions").await? {
                 topic.partitions.push(self.partition(max_bytes).await?);
             }
@@ -124,11 +135,6 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
         }
         self.skip_tags().await?;
         self.skip("trailing bytes", self.remaining).await?;
-        let call = Call {
-            api,
-            version,
-            correlation,
-        };
         Ok(Some(RequestFrame {
             bytes: Bytes::new(),
             large: Some((call, request)),
@@ -270,11 +276,14 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
         Ok(count)
     }
 
-    /// Returns whether the string is not null.
-    async fn skip_string(&mut self, what: &'static str) -> Result<bool, ReadError> {
-        let length = self.length(what, false).await?;
-        self.skip(what, length.unwrap_or(0)).await?;
-        Ok(length.is_some())
+    /// Reads a nullable string up to [`MAX_ID_BYTES`]. Bytes that are not UTF-8 become U+FFFD.
+    async fn lossy_string(&mut self, what: &'static str) -> Result<Option<StrBytes>, ReadError> {
+        let Some(length) = self.length(what, false).await? else {
+            return Ok(None);
+        };
+        let kept = self.take(what, length.min(MAX_ID_BYTES)).await?;
+        self.skip(what, length - kept.len()).await?;
+        Ok(Some(String::from_utf8_lossy(&kept).into_owned().into()))
     }
 
     async fn skip_tags(&mut self) -> Result<(), ReadError> {

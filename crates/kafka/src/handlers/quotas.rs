@@ -1,0 +1,299 @@
+//! DescribeClientQuotas and AlterClientQuotas (KIP-546).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::ResponseError as Kafka;
+use kafka_protocol::protocol::StrBytes;
+use rivven_coordinator::metadata::security::{
+    Operation, QuotaChange, QuotaEntity, QuotaKey, QuotaName, SecurityCommand,
+};
+
+use super::authorized::Refused;
+use super::security_change;
+use super::{Context, Outcome, Pending, Reply};
+use crate::access::Resource;
+use crate::protocol::api::Call;
+use crate::protocol::reader::{DecodeError, Reader};
+use crate::protocol::requests::{AlterQuotasRequest, DescribeQuotasRequest, QuotaEntry};
+use crate::protocol::writer::Writer;
+use crate::quote::Quoted;
+
+const USER: &str = "user";
+const CLIENT_ID: &str = "client-id";
+/// An entity type of Kafka for connection rates. Filters may name it, and find nothing.
+const IP: &str = "ip";
+const MATCH_EXACT: i8 = 0;
+const MATCH_DEFAULT: i8 = 1;
+const MATCH_ANY: i8 = 2;
+/// The estimated size of an entity in a response, without its names, in bytes.
+const ENTITY_BYTES: usize = 96;
+
+fn invalid(message: String) -> Refused {
+    Refused::new(Kafka::InvalidRequest, message)
+}
+
+/// The entity types that a filter names, each with the name that it must have, if any.
+struct Filter {
+    types: BTreeMap<&'static str, Option<QuotaName>>,
+    strict: bool,
+}
+
+impl Filter {
+    fn new(request: &DescribeQuotasRequest) -> Result<Self, Refused> {
+        let mut types = BTreeMap::new();
+        for component in &request.components {
+            let asked = component.entity_type.as_str();
+            let Some(entity_type) = [USER, CLIENT_ID, IP].into_iter().find(|t| *t == asked) else {
+                let code = if asked.is_empty() {
+                    Kafka::InvalidRequest
+                } else {
+                    Kafka::UnsupportedVersion
+                };
+                return Err(Refused::new(code, unknown_type(asked)));
+            };
+            let name = match (component.match_type, &component.name) {
+                (MATCH_EXACT, Some(name)) => Some(QuotaName::Named(name.as_str().into())),
+                (MATCH_DEFAULT, None) => Some(QuotaName::Default),
+                (MATCH_ANY, None) => None,
+                (match_type, _) => {
+                    return Err(invalid(format!(
+                        "match type {match_type} does not fit: 0 takes a name, and 1 and 2 take none"
+                    )));
+                }
+            };
+            if types.insert(entity_type, name).is_some() {
+                return Err(invalid(format!("the filter names {entity_type} twice")));
+            }
+        }
+        if types.contains_key(IP) && types.len() > 1 {
+            return Err(invalid(
+                "a filter cannot combine ip with user or client-id".to_owned(),
+            ));
+        }
+        Ok(Self {
+            types,
+            strict: request.strict,
+        })
+    }
+
+    fn matches(&self, entity: &QuotaEntity) -> bool {
+        let fits = |(entity_type, name): (&str, &QuotaName)| match self.types.get(entity_type) {
+            Some(Some(wanted)) => wanted == name,
+            Some(None) => *name != QuotaName::Absent,
+            None => !self.strict || *name == QuotaName::Absent,
+        };
+        !self.types.contains_key(IP) && parts(entity).into_iter().all(fits)
+    }
+}
+
+const fn parts(entity: &QuotaEntity) -> [(&'static str, &QuotaName); 2] {
+    [(USER, entity.user()), (CLIENT_ID, entity.client_id())]
+}
+
+/// The entity as the protocol writes it, where `None` is the default.
+fn named_parts(entity: &QuotaEntity) -> Vec<(&str, Option<&str>)> {
+    let parts = parts(entity).into_iter();
+    let named = parts.filter_map(|(entity_type, name)| match name {
+        QuotaName::Absent => None,
+        QuotaName::Default => Some((entity_type, None)),
+        QuotaName::Named(name) => Some((entity_type, Some(&**name))),
+    });
+    named.collect()
+}
+
+fn unknown_type(entity_type: &str) -> String {
+    let entity_type = Quoted(entity_type);
+    format!("the entity type {entity_type} is not supported; use {USER} or {CLIENT_ID}")
+}
+
+pub(super) fn describe(
+    context: &Context,
+    call: Call,
+    reader: &mut Reader,
+) -> Result<Pending, DecodeError> {
+    let request = DescribeQuotasRequest::decode(reader)?;
+    let context = context.clone();
+    Ok(Box::pin(async move {
+        let allowed = context
+            .rights(call)
+            .require(Operation::DescribeConfigs, Resource::Cluster);
+        let mut out = Writer::new(call);
+        out.not_throttled();
+        let filter = match allowed
+            .map_err(Refused::from)
+            .and_then(|()| Filter::new(&request))
+        {
+            Ok(filter) => filter,
+            Err(refusal) => {
+                out.error(refusal.code, &refusal.message).count(0);
+                return Ok(Reply::write(out.finish()?, Outcome::Error));
+            }
+        };
+        let security = context.broker.security();
+        let found = security
+            .quotas()
+            .iter()
+            .filter(|(entity, _)| filter.matches(entity));
+        let found: Vec<_> = found
+            .map(|(entity, rates)| (entity.clone(), rates))
+            .collect();
+        let names = found.iter().flat_map(|(entity, _)| named_parts(entity));
+        let bytes = names
+            .map(|(_, name)| ENTITY_BYTES + name.map_or(0, str::len))
+            .sum();
+        let build = move || {
+            out.error(0, "").structs(&found, |out, (entity, rates)| {
+                out.structs(named_parts(entity), |out, (entity_type, name)| {
+                    out.string(entity_type).nullable_string(name);
+                });
+                out.structs(Vec::from_iter(rates.iter()), |out, (key, rate)| {
+                    #[expect(
+                        clippy::cast_precision_loss,
+                        reason = "the protocol has only doubles"
+                    )]
+                    out.string(key.name()).raw(&(rate as f64).to_be_bytes());
+                });
+            });
+            Ok(Reply::write(out.finish()?, Outcome::Ok))
+        };
+        context.respond(bytes, build).await
+    }))
+}
+
+pub(super) fn alter(
+    context: &Context,
+    call: Call,
+    reader: &mut Reader,
+) -> Result<Pending, DecodeError> {
+    let request = AlterQuotasRequest::decode(reader)?;
+    let context = context.clone();
+    Ok(Box::pin(async move {
+        let results = match context
+            .rights(call)
+            .require(Operation::AlterConfigs, Resource::Cluster)
+        {
+            Ok(()) => apply(&context, &request).await,
+            Err(denied) => vec![Err(denied.into()); request.entries.len()],
+        };
+        let mut out = Writer::new(call);
+        let entries = request.entries.iter().zip(&results);
+        out.not_throttled()
+            .structs(entries, |out, (entry, result)| {
+                security_change::write_result(out, result);
+                out.structs(&entry.entity, |out, (entity_type, name)| {
+                    out.string(entity_type).nullable_string(name.as_deref());
+                });
+            });
+        let outcome = Outcome::of(results.iter().any(Result::is_err));
+        Ok(Reply::write(out.finish()?, outcome))
+    }))
+}
+
+/// Makes the changes of all valid entries in one command. Returns the result of each entry.
+async fn apply(context: &Context, request: &AlterQuotasRequest) -> Vec<Result<(), Refused>> {
+    let entities: Vec<_> = request.entries.iter().map(|e| entity(&e.entity)).collect();
+    let mut seen = BTreeSet::new();
+    let repeated: BTreeSet<_> = entities
+        .iter()
+        .flatten()
+        .filter(|e| !seen.insert(*e))
+        .collect();
+    let (mut results, mut all, mut audits) = (Vec::new(), Vec::new(), Vec::new());
+    for (entry, entity) in request.entries.iter().zip(&entities) {
+        let checked = entity.as_ref().map_err(Refused::clone).and_then(|entity| {
+            if repeated.contains(entity) {
+                return Err(invalid("the request names this entity twice".to_owned()));
+            }
+            Ok((entity, changes(entity, entry)?))
+        });
+        results.push(checked.map(|(entity, changes)| {
+            if !request.validate_only && !changes.is_empty() {
+                audits.push(context.begin_change("alter_quotas", entity, detail(&changes)));
+                all.extend(changes);
+            }
+        }));
+    }
+    if all.is_empty() {
+        return results;
+    }
+    let applied = security_change::run(context, SecurityCommand::AlterQuotas(all), audits).await;
+    let results = results.into_iter();
+    results
+        .map(|result| result.and_then(|()| applied.clone()))
+        .collect()
+}
+
+fn entity(parts: &[(StrBytes, Option<StrBytes>)]) -> Result<QuotaEntity, Refused> {
+    let (mut user, mut client_id) = (QuotaName::Absent, QuotaName::Absent);
+    for (entity_type, name) in parts {
+        let part = match entity_type.as_str() {
+            USER => &mut user,
+            CLIENT_ID => &mut client_id,
+            other => return Err(invalid(unknown_type(other))),
+        };
+        if *part != QuotaName::Absent {
+            return Err(invalid(format!("the entity names {entity_type} twice")));
+        }
+        *part = name
+            .as_deref()
+            .map_or(QuotaName::Default, |name| QuotaName::Named(name.into()));
+    }
+    Ok(QuotaEntity::new(user, client_id)?)
+}
+
+fn changes(entity: &QuotaEntity, entry: &QuotaEntry) -> Result<Vec<QuotaChange>, Refused> {
+    let (mut seen, mut changes) = (BTreeSet::new(), Vec::new());
+    for (name, value) in &entry.values {
+        if !seen.insert(name) {
+            return Err(invalid(format!(
+                "the quota {} is changed twice",
+                Quoted(name)
+            )));
+        }
+        match (
+            QuotaKey::VARIANTS
+                .iter()
+                .find(|key| key.name() == name.as_str()),
+            value,
+        ) {
+            (Some(&key), value) => {
+                let rate = value.map(|value| rate(key, value)).transpose()?;
+                changes.push(QuotaChange::new(entity.clone(), key, rate)?);
+            }
+            // As in Kafka, removing what is not set succeeds.
+            (None, None) => {}
+            (None, Some(_)) => {
+                return Err(invalid(format!(
+                    "the quota {} is not supported; use producer_byte_rate or consumer_byte_rate",
+                    Quoted(name)
+                )));
+            }
+        }
+    }
+    Ok(changes)
+}
+
+/// Converts a value to a whole number, with Kafka's tolerance.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_precision_loss,
+    reason = "the conversion saturates, and is checked by converting back"
+)]
+fn rate(key: QuotaKey, value: f64) -> Result<u64, Refused> {
+    let whole = value.round() as i64;
+    if whole >= 1 && (whole as f64 - value).abs() <= 1e-6 {
+        return Ok(whole.unsigned_abs());
+    }
+    let max = i64::MAX;
+    Err(invalid(format!(
+        "{key} must be a whole number from 1 to {max}, not {value:?}"
+    )))
+}
+
+fn detail(changes: &[QuotaChange]) -> String {
+    let texts = changes.iter().map(|change| match change.rate() {
+        Some(rate) => format!("set {}={rate}", change.key()),
+        None => format!("delete {}", change.key()),
+    });
+    Vec::from_iter(texts).join(", ")
+}

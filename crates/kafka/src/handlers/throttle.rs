@@ -1,0 +1,228 @@
+//! Applies the byte rate quotas to Produce and Fetch.
+//!
+//! As in Kafka, a client pays afterwards: its request is served, and its connection is then muted
+//! for the throttle time (KIP-219). That alone would let a client go on with a new connection. So
+//! while a tracker is in debt, only a connection that has waited out a throttle time is served at
+//! once.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Wake, Waker};
+use std::time::Duration;
+
+use kafka_protocol::protocol::StrBytes;
+use metrics::counter;
+use rivven_coordinator::metadata::security::{QuotaKey, QuotaName};
+use rivven_core_types::BoxFuture;
+use tokio::time::sleep;
+
+use super::Context;
+use crate::resources::memory::Progress;
+use crate::resources::rates::{BURST, Quota};
+
+/// The longest that a Produce request waits for its turn. It is well below the clients' request
+/// timeouts, after which they would send the same records again on another connection.
+pub(crate) const MAX_HOLD: Duration = Duration::from_secs(10);
+/// The longest that a connection is not read. Its client may have left unnoticed.
+const MAX_MUTE: Duration = Duration::from_secs(300);
+
+/// The decision about a request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Verdict {
+    pub(super) is_served: bool,
+    pub(super) throttle_time_ms: i32,
+}
+
+impl Verdict {
+    pub(super) const UNLIMITED: Self = Self {
+        is_served: true,
+        throttle_time_ms: 0,
+    };
+}
+
+/// Returns the quota of this connection's user with `client_id`, if there is one.
+pub(super) fn find(context: &Context, key: QuotaKey, client_id: &StrBytes) -> Option<Quota> {
+    if context.client.throttles.has_no_quotas() {
+        return None;
+    }
+    let security = context.broker.security();
+    let user = context.client.identity().principal().name();
+    let (entity, rate) = security.quotas().lookup(user, client_id, key)?;
+    let by_user = (*entity.user() != QuotaName::Absent).then_some(user);
+    let by_id = (*entity.client_id() != QuotaName::Absent).then_some(client_id.as_str());
+    // With the rate in its name, a changed quota starts with a new tracker.
+    let rates = &context.admission.rates;
+    Some(Quota {
+        key,
+        client_id: client_id.clone(),
+        rate,
+        tracker: rates.id((key, rate, by_user, by_id), (key, rate, user)),
+    })
+}
+
+/// The most record bytes that one fetch should read, so that throttle times stay short.
+pub(super) fn max_fetch_bytes(quota: &Quota) -> usize {
+    usize::try_from(quota.rate.saturating_mul(BURST.as_secs())).unwrap_or(usize::MAX)
+}
+
+/// Decides whether a fetch may read. It counts nothing.
+pub(super) fn may_fetch(context: &Context, quota: &Quota) -> Verdict {
+    let rates = &context.admission.rates;
+    let debt = rates
+        .charge(quota.tracker, Duration::ZERO, Duration::ZERO)
+        .debt;
+    if debt.is_zero() || context.client.throttles.has_waited(quota) {
+        return Verdict::UNLIMITED;
+    }
+    throttle(context, quota, false, debt)
+}
+
+/// Counts the records that a fetch has read. They are refused if other connections have used up the
+/// quota meanwhile, as when one append wakes many long polls.
+pub(super) fn fetched(context: &Context, quota: &Quota, bytes: usize) -> Verdict {
+    if bytes == 0 {
+        return Verdict::UNLIMITED;
+    }
+    let has_waited = context.client.throttles.has_waited(quota);
+    let max_debt = if has_waited {
+        Duration::MAX
+    } else {
+        Duration::ZERO
+    };
+    let charge = context
+        .admission
+        .rates
+        .charge(quota.tracker, cost(quota, bytes), max_debt);
+    throttle(context, quota, charge.is_counted, charge.debt)
+}
+
+/// Counts the records of a Produce request, and waits for its turn. A request without a response
+/// (`is_silent`) cannot be told to retry, so it waits longer than [`MAX_HOLD`].
+pub(super) async fn produce(
+    context: &Context,
+    quota: &Quota,
+    bytes: usize,
+    is_silent: bool,
+) -> Verdict {
+    let has_waited = context.client.throttles.has_waited(quota);
+    let max_debt = match (has_waited, is_silent) {
+        (true, _) => Duration::MAX,
+        (false, true) => MAX_MUTE,
+        (false, false) => MAX_HOLD,
+    };
+    let charge = context
+        .admission
+        .rates
+        .charge(quota.tracker, cost(quota, bytes), max_debt);
+    if has_waited || !charge.is_counted || charge.debt_before.is_zero() {
+        return throttle(context, quota, charge.is_counted, charge.debt);
+    }
+    let (progress, memory) = (Progress::new(), &context.client.requests);
+    let is_served = tokio::select! {
+        biased;
+        () = sleep(charge.debt_before) => true,
+        () = changed(context, quota) => return Verdict::UNLIMITED,
+        () = progress.evicted(|| memory.blocks_others()), if is_silent => false,
+    };
+    throttle(
+        context,
+        quota,
+        is_served,
+        charge.debt.saturating_sub(charge.debt_before),
+    )
+}
+
+/// The time that `bytes` take at the quota's rate.
+fn cost(quota: &Quota, bytes: usize) -> Duration {
+    let nanos = (bytes as u128 * 1_000_000_000).div_ceil(u128::from(quota.rate.max(1)));
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+}
+
+/// Mutes the connection for `time`, which may be zero.
+fn throttle(context: &Context, quota: &Quota, is_served: bool, time: Duration) -> Verdict {
+    context.client.throttles.record(quota, time);
+    // Rounded up, because clients take an empty fetch without a throttle time for an error.
+    let millis = u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+    if millis > 0 {
+        context.client.mute_for(time.min(MAX_MUTE));
+        let is_produce = quota.key == QuotaKey::ProducerByteRate;
+        let api = if is_produce { "produce" } else { "fetch" };
+        counter!("rivven_kafka_throttled_requests_total", "api" => api).increment(1);
+        counter!("rivven_kafka_throttle_milliseconds_total", "api" => api).increment(millis);
+    }
+    Verdict {
+        is_served,
+        throttle_time_ms: i32::try_from(millis).unwrap_or(i32::MAX),
+    }
+}
+
+/// Waits until `quota` no longer applies.
+async fn changed(context: &Context, quota: &Quota) {
+    let mut security = context.broker.watch_security();
+    while find(context, quota.key, &quota.client_id).is_some_and(|q| q.tracker == quota.tracker) {
+        if security.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+}
+
+/// Holds back a connection's requests while it is throttled.
+pub(crate) struct Gate {
+    /// Tells the handlers whether the cluster has any quota. It is polled only after a change,
+    /// because polling takes a lock that all connections share.
+    follow: BoxFuture<'static, Infallible>,
+    is_stale: Arc<Flag>,
+}
+
+/// A waker that sets a flag.
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+impl Gate {
+    pub(crate) fn new(context: &Context) -> Self {
+        let (client, mut security) = (Arc::clone(&context.client), context.broker.watch_security());
+        let follow = async move {
+            loop {
+                let is_empty = security.borrow_and_update().quotas().is_empty();
+                client.throttles.set_no_quotas(is_empty);
+                if security.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        Self {
+            follow: Box::pin(follow),
+            is_stale: Arc::new(Flag(AtomicBool::new(true))),
+        }
+    }
+
+    /// Waits until the throttle time is over, or its quota has changed. Without quotas it costs two
+    /// atomic operations, and spares the handlers their search for one.
+    pub(crate) async fn pass(&mut self, context: &Context) {
+        let client = &context.client;
+        let lifted = async {
+            match client.throttles.longest() {
+                Some(quota) => changed(context, &quota).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = client.unmuted() => {}
+            () = lifted => client.unmute(),
+        }
+        if self.is_stale.0.swap(false, Ordering::Acquire) {
+            let waker = Waker::from(Arc::clone(&self.is_stale));
+            let Poll::Pending = self
+                .follow
+                .as_mut()
+                .poll(&mut std::task::Context::from_waker(&waker));
+        }
+    }
+}
