@@ -45,7 +45,7 @@ const DECODERS: [fn(&[u8]) -> bool; 27] = [
     is::<FetchRequest>,
     is::<FetchReply>,
     is::<ReportRequest>,
-    is::<ReportReply>,
+    |bytes| ReportReply::decode(bytes).is_ok(),
     |bytes| !bytes.is_empty() && Changes::decode(bytes).is_ok(),
     |bytes| MemberRequest::decode(bytes).is_ok(),
     |bytes| MemberResponse::decode(bytes).is_ok(),

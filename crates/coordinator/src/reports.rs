@@ -42,6 +42,12 @@ pub struct NodeReport {
     /// What the node's program has set with
     /// [`set_client_port_report`](crate::ClusterCoordinator::set_client_port_report).
     pub client_port: ClientPortReport,
+    /// What the node's program has set with
+    /// [`set_access_report`](crate::ClusterCoordinator::set_access_report). `None` if it has not, or
+    /// if its build has no such report.
+    // It travels after the other fields, and only to callers that ask for it.
+    #[serde(skip)]
+    pub access: Option<AccessReport>,
 }
 
 impl Default for NodeReport {
@@ -57,6 +63,7 @@ impl Default for NodeReport {
             certificate_expires: None,
             rejected_peers: Vec::new(),
             client_port: ClientPortReport::default(),
+            access: None,
         }
     }
 }
@@ -71,6 +78,21 @@ pub struct ClientPortReport {
     pub bytes_out: u64,
     /// Why the advertised client address does not seem to lead to this node.
     pub address_fault: Option<String>,
+}
+
+/// How a node protects the ports of its clients. The coordinator does not own those ports.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AccessReport {
+    /// The Kafka listeners that other hosts can use without authentication, as `NAME (ADDRESS)`.
+    pub open_listeners: Vec<String>,
+    /// The address of the admin port, if other hosts can use it without authentication.
+    pub open_admin_port: Option<String>,
+    /// What the node does with ACLs, as the value of `access.acls`.
+    pub acls: String,
+    /// When the first of the certificates that the node shows to clients expires, in seconds since
+    /// 1970.
+    pub certificate_expires: Option<u64>,
 }
 
 /// A partition's log, as its leader last reported it.

@@ -5,11 +5,13 @@
 
 mod addresses;
 mod checker;
+mod client_access;
 mod deserialize;
 #[cfg(feature = "yaml")]
 mod document;
 mod error;
 mod lenient;
+mod listeners;
 mod memory_limit;
 mod origin;
 mod resolve;
@@ -31,6 +33,10 @@ use crate::config::ClusterMode;
 
 #[doc(hidden)]
 pub use addresses::{DEFAULT_CLIENT_ADDR, parse_address, parse_peer_address};
+pub use client_access::{
+    AccessSettings, AclMode, AdminSettings, AuditSettings, ClientAuthKind, ListenerProtocol,
+    ListenerSettings, TlsSettings,
+};
 #[cfg(feature = "yaml")]
 #[doc(hidden)]
 pub use document::{YamlNode, YamlValue};
@@ -42,9 +48,10 @@ pub use resolve::{Host, Resolved, ResolvedQuic};
 #[doc(hidden)]
 pub use secret_file::{SecretFiles, SecretVariables, Secrets};
 pub use sections::{
-    ClientSettings, CompressionKind, GroupSettings, LimitSettings, LogFormatKind, MemberSettings,
-    MetricsSettings, PlacementSettings, RaftConfig, ReplicationSettings, SecurityKind,
-    SecuritySettings, SessionSettings, SwimSettings, TopicSettings, TransportKind,
+    ClientSettings, CompressionKind, GossipEncryptionKind, GroupSettings, LimitSettings,
+    LogFormatKind, MemberSettings, MetricsSettings, PlacementSettings, RaftConfig,
+    ReplicationSettings, SecurityKind, SecuritySettings, SessionSettings, SwimSettings,
+    TopicSettings, TransportKind,
 };
 
 /// The configuration of one node: the `cluster` section of a YAML file.
@@ -137,6 +144,21 @@ pub struct ClusterConfig {
     /// The metrics of `rivven-node`. An embedded node ignores them.
     #[serde(skip_serializing_if = "MetricsSettings::is_default")]
     pub metrics: MetricsSettings,
+    /// The Kafka listeners of `rivven-node`, in place of `client_addr`. An embedded node refuses them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub listeners: Vec<ListenerSettings>,
+    /// The certificate that `rivven-node` shows to clients. An embedded node ignores it.
+    #[serde(skip_serializing_if = "client_access::is_default")]
+    pub tls: TlsSettings,
+    /// What the clients of `rivven-node` may do. An embedded node refuses ACLs and an admin user.
+    #[serde(skip_serializing_if = "client_access::is_default")]
+    pub access: AccessSettings,
+    /// Who may use the admin port of `rivven-node`. An embedded node ignores it.
+    #[serde(skip_serializing_if = "client_access::is_default")]
+    pub admin: AdminSettings,
+    /// The audit log of `rivven-node`. An embedded node ignores it.
+    #[serde(skip_serializing_if = "client_access::is_default")]
+    pub audit: AuditSettings,
     #[serde(skip)]
     origin: origin::Origin,
 }
@@ -156,7 +178,15 @@ impl ClusterConfig {
     #[doc(hidden)]
     pub fn paths_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
         let security = self.security.iter_mut().flat_map(|s| s.files_mut());
-        let paths = security.chain([("data_dir", &mut self.data_dir)]);
+        let listeners = self.listeners.iter_mut().flat_map(|l| l.files_mut());
+        let paths = security.chain(listeners).chain([
+            ("data_dir", &mut self.data_dir),
+            ("tls.certificate_file", &mut self.tls.certificate_file),
+            ("tls.key_file", &mut self.tls.key_file),
+            ("access.admin_user_file", &mut self.access.admin_user_file),
+            ("admin.client_ca_file", &mut self.admin.client_ca_file),
+            ("audit.file", &mut self.audit.file),
+        ]);
         paths.filter_map(|(key, path)| Some((key, path.as_mut()?)))
     }
 }

@@ -12,14 +12,14 @@ use crate::cli::console::Console;
 use crate::cli::failure::Failure;
 
 /// The default validity of a node's certificate, in days.
-const DEFAULT_DAYS: u32 = 365;
+pub(crate) const DEFAULT_DAYS: u32 = 365;
 /// Validity of a CA, in days.
-const CA_DAYS: u32 = 3650;
-const CA: &str = "ca.pem";
-const CA_KEY: &str = "ca.key";
-const GOSSIP: &str = "gossip.secret";
+pub(crate) const CA_DAYS: u32 = 3650;
+pub(crate) const CA: &str = "ca.pem";
+pub(crate) const CA_KEY: &str = "ca.key";
+pub(crate) const GOSSIP: &str = "gossip.secret";
 /// The size of the gossip secret in bytes, before hex encoding.
-const GOSSIP_BYTES: usize = 32;
+pub(crate) const GOSSIP_BYTES: usize = 32;
 
 /// The certificates to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub struct CertsOptions {
     pub out: PathBuf,
     /// The name or id of the cluster, which every certificate carries.
     pub cluster: String,
-    /// The nodes that get a certificate.
+    /// The nodes that get a certificate. With `NAME=HOST,HOST`, it also names those hosts.
     pub nodes: Vec<String>,
     /// Validity of the nodes' certificates, in days.
     pub days: u32,
@@ -37,11 +37,13 @@ pub struct CertsOptions {
 /// Create a CA, node certificates and the gossip secret
 ///
 /// Writes the files for `mode: mutual_tls`: ca.pem with ca.key and gossip.secret (unless they exist),
-/// and NAME.pem with NAME.key for each node. Nothing is overwritten. Keep ca.key away from the nodes.
+/// and NAME.pem with NAME.key for each node and client. Nothing is overwritten. Keep ca.key away from
+/// the nodes. For a new cluster, `rivven-node setup` writes these files and the configurations.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 #[command(after_help = "Examples:
-  rivven-node certs --out certs --cluster orders --node node-1 --node node-2 --node node-3")]
+  rivven-node certs --out certs --cluster orders --node node-1 --node node-2 --node node-3
+  rivven-node certs --out certs --cluster orders --node node-4=kafka-4.example.com --client alice")]
 pub(crate) struct CertsArgs {
     /// The directory for the files
     #[arg(long, value_name = "DIR")]
@@ -49,15 +51,26 @@ pub(crate) struct CertsArgs {
     /// The name or id of the cluster, which every certificate carries
     #[arg(long, value_name = "NAME")]
     cluster: String,
-    /// A node that gets a certificate; may be repeated
-    #[arg(long = "node", value_name = "NAME", required = true)]
+    /// A node that gets a certificate; may be repeated. With hosts, it also serves clients there
+    #[arg(
+        long = "node",
+        value_name = "NAME[=HOST,...]",
+        required_unless_present = "clients"
+    )]
     nodes: Vec<String>,
-    /// How long the nodes' certificates are valid
+    /// A client that gets a certificate with the subject CN=NAME; may be repeated
+    #[arg(long = "client", value_name = "NAME")]
+    clients: Vec<String>,
+    /// How long the certificates are valid
     #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS)]
     days: u32,
 }
 
 impl CertsArgs {
+    pub(crate) const fn has_clients(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
     pub(crate) fn into_options(self) -> CertsOptions {
         CertsOptions {
             out: self.out,
@@ -69,7 +82,9 @@ impl CertsArgs {
 }
 
 pub(crate) fn execute(args: CertsArgs, console: Console) -> Result<(), Failure> {
-    let files = prepare(&args.into_options()).map_err(|e| Failure::BadInput(e.to_string()))?;
+    let clients = args.clients.clone();
+    let files =
+        prepare(&args.into_options(), &clients).map_err(|e| Failure::BadInput(e.to_string()))?;
     let written = files.iter().try_for_each(NewFile::write);
     written.map_err(|e| Failure::Failed(e.to_string()))?;
     let paths = files.iter().map(|file| file.path.display().to_string());
@@ -101,6 +116,15 @@ pub enum CertsError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A client name is invalid.
+    #[error("--client {name:?}: {reason}")]
+    #[non_exhaustive]
+    Client {
+        /// The name.
+        name: String,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// The CA cannot be used.
     #[error(transparent)]
     Certificate(#[from] TransportError),
@@ -109,7 +133,7 @@ pub enum CertsError {
 /// Creates the node certificates, and the CA and gossip secret unless they exist. An existing CA in
 /// the directory signs the new certificates. Returns the paths written, one per line.
 pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
-    let files = prepare(options)?;
+    let files = prepare(options, &[])?;
     files.iter().try_for_each(NewFile::write)?;
     Ok(files
         .iter()
@@ -119,14 +143,17 @@ pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
 
 /// Makes the contents of all files, and then the directory, so that bad options leave nothing
 /// behind.
-fn prepare(options: &CertsOptions) -> Result<Vec<NewFile>, CertsError> {
+fn prepare(options: &CertsOptions, clients: &[String]) -> Result<Vec<NewFile>, CertsError> {
     let mut files = Vec::new();
     let authority = authority(options, &mut files)?;
-    for name in &options.nodes {
-        let refused = |reason: String| CertsError::Name {
-            name: name.clone(),
-            reason,
+    let nodes = options.nodes.iter().map(|node| (node, false));
+    for (given, is_client) in nodes.chain(clients.iter().map(|client| (client, true))) {
+        let refused = |reason: String| match (given.clone(), is_client) {
+            (name, true) => CertsError::Client { name, reason },
+            (name, false) => CertsError::Name { name, reason },
         };
+        let with_hosts = given.split_once('=').filter(|_| !is_client);
+        let name = with_hosts.map_or(given.as_str(), |(name, _)| name);
         let node = NodeName::new(name).map_err(|e| refused(e.to_string()))?;
         let certificate = options.out.join(format!("{node}.pem"));
         let key = options.out.join(format!("{node}.key"));
@@ -136,22 +163,33 @@ fn prepare(options: &CertsOptions) -> Result<Vec<NewFile>, CertsError> {
         if files.iter().any(|file| file.path == key) {
             return Err(refused(format!("{} would be written twice", key.display())));
         }
-        let issued = authority.issue(&node, options.days)?;
+        let issued = match with_hosts {
+            Some((_, hosts)) => {
+                let hosts: Vec<_> = hosts.split(',').collect();
+                authority.issue_with_hosts(&node, &hosts, options.days)?
+            }
+            None if is_client => authority.issue_client(name, options.days)?,
+            None => authority.issue(&node, options.days)?,
+        };
         files.push(NewFile::private(key, &issued.key_pem));
         files.push(NewFile::public(certificate, &issued.certificate_pem));
     }
     let gossip = options.out.join(GOSSIP);
     if !gossip.exists() {
-        let mut bytes = [0; GOSSIP_BYTES];
-        OsEntropy.fill(&mut bytes);
-        let text = bytes.map(|byte| format!("{byte:02x}")).concat() + "\n";
-        files.push(NewFile::private(gossip, &text));
+        files.push(NewFile::private(gossip, &(random_hex(GOSSIP_BYTES) + "\n")));
     }
     fs::create_dir_all(&options.out).map_err(|source| CertsError::File {
         path: options.out.clone(),
         source,
     })?;
     Ok(files)
+}
+
+/// So many random bytes from the operating system, in hex.
+pub(crate) fn random_hex(bytes: usize) -> String {
+    let mut bytes = vec![0; bytes];
+    OsEntropy.fill(&mut bytes);
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn authority(
@@ -181,14 +219,14 @@ fn read(path: &Path) -> Result<String, CertsError> {
 }
 
 /// A file that is yet to be written.
-struct NewFile {
-    path: PathBuf,
+pub(crate) struct NewFile {
+    pub(crate) path: PathBuf,
     text: String,
     is_private: bool,
 }
 
 impl NewFile {
-    fn public(path: PathBuf, text: &str) -> Self {
+    pub(crate) fn public(path: PathBuf, text: &str) -> Self {
         Self {
             path,
             text: text.to_owned(),
@@ -196,7 +234,7 @@ impl NewFile {
         }
     }
 
-    fn private(path: PathBuf, text: &str) -> Self {
+    pub(crate) fn private(path: PathBuf, text: &str) -> Self {
         Self {
             is_private: true,
             ..Self::public(path, text)
@@ -204,7 +242,7 @@ impl NewFile {
     }
 
     /// A private file is created with mode 600, so other users can never read it.
-    fn write(&self) -> Result<(), CertsError> {
+    pub(crate) fn write(&self) -> Result<(), CertsError> {
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
         if self.is_private {

@@ -15,6 +15,7 @@ mod progress;
 pub mod raft;
 mod reach;
 pub mod recover;
+mod setup;
 mod status;
 mod time;
 mod topic;
@@ -42,6 +43,7 @@ Usage: rivven-node [--config FILE] [flags for keys] [--check]
 
 Start:
   dev              Run a node or a small cluster on this machine, without a configuration
+  setup            Write the certificates, admin user and configurations of a secure cluster
   config           Print the effective configuration; `config --help` lists every key
   certs            Create a CA, node certificates and the gossip secret
   completions      Print a completion script for a shell
@@ -200,6 +202,7 @@ fn request(cli: Cli, matches: &ArgMatches) -> Result<Request, Failure> {
         Command::Placement(args) => args.to_call(json).map(Request::Placement),
         Command::Raft(args) => args.into_command(json).map(Request::Raft),
         Command::Certs(_) | Command::Log(_) if json => Err(beyond_request("--json")),
+        Command::Certs(args) if args.has_clients() => Err(beyond_request("--client")),
         Command::Certs(args) => Ok(Request::Certs(args.into_options())),
         Command::Log(args) => {
             let (data_dir, verify) = args.into_parts();

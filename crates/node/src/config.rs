@@ -4,6 +4,8 @@
 //! its default. This module merges those layers and reads units and variables in them.
 //! `rivven-coordinator` validates the result. One error reports all problems, each with its source.
 
+mod access;
+pub(crate) mod admin_user;
 mod effective;
 mod environment;
 mod error;
@@ -11,20 +13,26 @@ mod host;
 pub(crate) mod keys;
 mod layers;
 mod limits;
+mod listener_list;
+mod listeners;
 mod options;
+mod ports;
 mod resolve;
 mod value;
 
 pub use error::ConfigError;
 pub use options::{AdminOptions, NodeOptions, QuicOptions, SecretFiles};
 
+pub(crate) use access::ClientAccess;
 pub(crate) use effective::Effective;
 pub(crate) use environment::{CONFIG_VARIABLE, Environment};
 pub(crate) use limits::{LogFormat, NodeLimits};
+pub(crate) use ports::Port;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use rivven_cluster::coordinator::CoordinatorConfig;
 use rivven_cluster::types::Address;
 use rivven_coordinator::settings::{self, ClusterConfig, YamlNode};
 
@@ -32,15 +40,45 @@ use layers::Layers;
 
 /// Reads and validates the file at `path`, with the `RIVVEN_*` variables of this process applied.
 /// Binds no socket and changes nothing in the data directory.
+///
+/// [`NodeOptions`] describe open ports. A file with `listeners`, ACLs or a protected admin port is
+/// therefore refused: pass it to [`check`] or [`crate::run`].
 pub fn load(path: &Path) -> Result<NodeOptions, ConfigError> {
-    Ok(Input::of_process(Some(path))?.load()?.options)
+    let (options, _) = load_for_start(path)?;
+    without_protection(options, path)
+}
+
+/// Like [`load`], but returns no options, and accepts every file that a node can start from.
+pub fn check(path: &Path) -> Result<(), ConfigError> {
+    load_for_start(path).map(drop)
+}
+
+/// The options of the cluster node that the file at `path` configures.
+pub(crate) fn coordinator(path: &Path) -> Result<CoordinatorConfig, ConfigError> {
+    load_for_start(path).map(|((options, _), _)| options.coordinator)
+}
+
+/// Keeps a program from opening a port without the protection that the file asks for.
+fn without_protection(
+    (options, limits): (NodeOptions, NodeLimits),
+    path: &Path,
+) -> Result<NodeOptions, ConfigError> {
+    let Some(key) = limits.access.protecting_key() else {
+        return Ok(options);
+    };
+    Err(ConfigError::Malformed {
+        path: path.to_owned(),
+        reason: format!(
+            "NodeOptions cannot express cluster.{key}; use rivven_node::run or config::check"
+        ),
+    })
 }
 
 /// Validates the text of a configuration file. Errors name `path`, and relative paths are relative
 /// to its directory. It expands `${NAME}` like [`load`], but applies no `RIVVEN_*` variables and does
-/// not lower the default limits to fit the memory of this machine.
+/// not lower the default limits to fit the memory of this machine. It refuses the same files.
 pub fn parse(text: &str, path: &Path) -> Result<NodeOptions, ConfigError> {
-    parse_with_limits(text, path, None).map(|(options, _)| options)
+    without_protection(parse_with_limits(text, path, None)?, path)
 }
 
 fn parse_with_limits(
@@ -67,7 +105,14 @@ pub(crate) fn load_for_start(
 /// The addresses at which a command on this machine reaches the node of the file at `path`: its
 /// admin port, if it has one, and its Kafka port. Reads no secret.
 pub(crate) fn addresses(path: &Path) -> Result<(Option<Address>, Address), ConfigError> {
-    resolve::addresses(Layers::read(&Input::of_process(Some(path))?)?)
+    let (admin, kafka) = ports(path)?;
+    Ok((admin.map(|port| port.address), kafka.address))
+}
+
+/// How a command on this machine reaches the node of the file at `path`: its admin port, if it has
+/// one, and the Kafka listener that it registers. Reads no secret.
+pub(crate) fn ports(path: &Path) -> Result<(Option<Port>, Port), ConfigError> {
+    ports::find(Layers::read(&Input::of_process(Some(path))?)?)
 }
 
 /// Everything that a configuration is made from.

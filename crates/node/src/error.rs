@@ -37,6 +37,15 @@ pub enum NodeError {
         /// The cause.
         source: std::io::Error,
     },
+    /// The audit file cannot be opened.
+    #[error("cannot open {}, the audit.file: {source}", path.display())]
+    #[non_exhaustive]
+    AuditFile {
+        /// The file.
+        path: std::path::PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
     /// The cluster node could not start.
     #[error(transparent)]
     Coordinator(#[from] CoordinatorError),

@@ -13,7 +13,6 @@ mod observer;
 mod snapshot;
 mod tables;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +20,7 @@ use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::coordinator::reports::{ClientPortReport, ReportCollector};
 use tokio::sync::watch;
 
+pub(crate) use address::{ClientPort, Reach};
 use contact::Contacts;
 use observer::Observer;
 pub(crate) use snapshot::Snapshot;
@@ -42,7 +42,7 @@ const MAX_DELAY: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Monitor {
     coordinator: ClusterCoordinator,
-    client_listen: SocketAddr,
+    client_port: ClientPort,
     traffic: Arc<dyn Fn() -> (u64, u64) + Send + Sync>,
     /// The latest snapshot, and when it expires.
     latest: watch::Sender<(Arc<Snapshot>, Option<Instant>)>,
@@ -55,17 +55,17 @@ impl std::fmt::Debug for Monitor {
 }
 
 impl Monitor {
-    /// `client_listen` is the address that the Kafka port is bound to. `traffic` returns the
+    /// `client_port` is the listener whose address the broker registers. `traffic` returns the
     /// record bytes that this node has received from clients and sent to them since it started.
     pub(crate) fn new(
         coordinator: ClusterCoordinator,
-        client_listen: SocketAddr,
+        client_port: ClientPort,
         traffic: impl Fn() -> (u64, u64) + Send + Sync + 'static,
     ) -> Self {
         let first = Snapshot::starting(coordinator.config().node.name.to_string(), now_ms());
         Self {
             coordinator,
-            client_listen,
+            client_port,
             traffic: Arc::new(traffic),
             latest: watch::Sender::new((Arc::new(first), None)),
         }
@@ -84,7 +84,7 @@ impl Monitor {
     /// not block. The work that grows with the number of partitions runs on blocking threads.
     pub(crate) async fn run(self) {
         let (fault, faults) = watch::channel(None);
-        let check = address::keep_checking(&self.coordinator, self.client_listen, fault);
+        let check = address::keep_checking(&self.coordinator, self.client_port, fault);
         tokio::join!(check, self.refresh(faults));
     }
 

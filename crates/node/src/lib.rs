@@ -17,7 +17,7 @@ pub use error::NodeError;
 use std::path::Path;
 
 /// Loads the configuration at `path` and runs a node until it receives SIGTERM or SIGINT, or fails
-/// permanently. SIGHUP reloads the secret and certificate files.
+/// permanently. SIGHUP reloads the secret and certificate files, and reopens the audit file.
 ///
 /// It blocks the calling thread and creates its own tokio runtimes. It installs a global Prometheus
 /// recorder, and a log subscriber unless one is already set.
@@ -31,8 +31,21 @@ fn start(
     options: (config::NodeOptions, config::NodeLimits),
     notices: &[config::Notice],
 ) -> Result<(), NodeError> {
-    telemetry::install_logging(options.1.log_format);
+    let (node, access) = (&options.0.coordinator.node.name, &options.1.access);
+    let file = access.audit_file.as_deref();
+    let audit = telemetry::AuditLog::start(node.as_str(), file, access.audit_max_bytes);
+    let audit = audit.map_err(|source| match file {
+        Some(path) => NodeError::AuditFile {
+            path: path.to_owned(),
+            source,
+        },
+        None => NodeError::Runtime(source),
+    })?;
+    telemetry::install_logging(options.1.log_format, &audit);
     notices.iter().for_each(config::Notice::log);
     let metrics = rivven_cluster::metrics::install().map_err(NodeError::Metrics)?;
-    node::run(options, metrics)
+    let outcome = node::run(options, metrics, &audit);
+    rivven_kafka::audit::flush();
+    audit.flush();
+    outcome
 }

@@ -1,6 +1,7 @@
 //! Assembles a node: two runtimes, the coordinator, the Kafka port, the admin port and signal
 //! handling.
 
+mod client_ports;
 mod reload;
 
 use std::net::SocketAddr;
@@ -12,18 +13,19 @@ use rivven_cluster::coordinator::{ClusterCoordinator, CoordinatorPorts, SocketNe
 use rivven_cluster::metrics::PrometheusHandle;
 use rivven_cluster::transport::{QuicConfig, QuicListen, TransportRuntimes};
 use rivven_cluster::types::Address;
-use rivven_kafka::{CoordinatorBroker, KafkaServer, Traffic};
+use rivven_kafka::Traffic;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 
+use self::client_ports::ClientPorts;
 use crate::admin::Admin;
 use crate::config::{NodeLimits, NodeOptions};
 use crate::descriptors;
 use crate::error::NodeError;
-use crate::health::Monitor;
-use crate::telemetry::{self, Exporter};
+use crate::health::{ClientPort, Monitor};
+use crate::telemetry::{self, AuditLog, Exporter};
 
 /// Worker threads of the control runtime, which runs Raft, SWIM, broker sessions, and the
 /// connections between nodes that carry no records.
@@ -35,12 +37,19 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(2);
 pub(crate) fn run(
     options: (NodeOptions, NodeLimits),
     metrics: PrometheusHandle,
+    audit: &AuditLog,
 ) -> Result<(), NodeError> {
     let control = runtime("rivven-control", CONTROL_THREADS)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     // Use no more workers than cores: an extra worker would only take a core from another one.
     let data = runtime("rivven-data", cores.saturating_sub(CONTROL_THREADS).max(1))?;
-    let outcome = control.block_on(serve(options, metrics, control.handle(), data.handle()));
+    let outcome = control.block_on(serve(
+        options,
+        metrics,
+        audit,
+        control.handle(),
+        data.handle(),
+    ));
     data.shutdown_timeout(RUNTIME_GRACE);
     control.shutdown_timeout(RUNTIME_GRACE);
     outcome
@@ -58,6 +67,7 @@ fn runtime(name: &str, threads: usize) -> Result<Runtime, NodeError> {
 async fn serve(
     (mut options, limits): (NodeOptions, NodeLimits),
     metrics: PrometheusHandle,
+    audit: &AuditLog,
     control: &Handle,
     data: &Handle,
 ) -> Result<(), NodeError> {
@@ -67,7 +77,6 @@ async fn serve(
     tasks.spawn(telemetry::report_suppressed_lines());
     let log_files = &mut options.coordinator.max_open_log_files;
     descriptors::apply_limit(&mut options.kafka, log_files);
-    let client_listen = resolve(&options.client_listen).await?;
     let cluster_listen = resolve(&options.cluster_listen).await?;
     let quic = match options.quic {
         Some(quic) => Some(QuicListen {
@@ -84,7 +93,8 @@ async fn serve(
         Some(address) => Some(listen(resolve(address).await?).await?),
         None => None,
     };
-    let client_port = KafkaServer::reserve(client_listen)?;
+    let client_ports = ClientPorts::reserve(limits.access.clone()).await?;
+    let client_port = client_ports.registered();
     let security = options.security.clone();
     let runtimes = TransportRuntimes {
         control: control.clone(),
@@ -99,7 +109,10 @@ async fn serve(
         ClusterCoordinator::start_with_limits(options.coordinator, ports, limits.state).await?;
     let takes_clients = Arc::new(AtomicBool::new(false));
     let traffic = Traffic::default();
-    let monitor = monitor(&coordinator, client_listen, traffic.clone());
+    let admin_listen = admin_listener.as_ref().and_then(|l| l.local_addr().ok());
+    tasks.spawn(client_ports.announce(&coordinator, admin_listen)?);
+    tasks.spawn(telemetry::audit_members(coordinator.clone()));
+    let monitor = monitor(&coordinator, client_port, traffic.clone());
     tasks.spawn(monitor.clone().run());
     tasks.spawn(telemetry::feed(
         coordinator.clone(),
@@ -110,9 +123,13 @@ async fn serve(
         hangup,
         options.secrets,
         security,
+        (limits.access.certificates(), audit.clone()),
         coordinator.clone(),
     ));
     if let Some(listener) = admin_listener {
+        if let Some(tls) = limits.access.admin.tls.clone() {
+            tasks.spawn(async move { tls.watch().await });
+        }
         let max_series = limits.max_labelled_series;
         let metrics = Exporter::new(
             metrics,
@@ -127,14 +144,14 @@ async fn serve(
                 metrics,
                 takes_clients: Arc::clone(&takes_clients),
                 monitor,
-                access: crate::admin::Access::default(),
+                access: limits.access.admin,
             }
             .serve(listener),
         );
     }
     tracing::info!(
         node = %coordinator.config().node.name,
-        clients = %client_listen,
+        clients = %client_port.listen,
         peers = %cluster_listen,
         memory_bytes = limits.memory_bytes,
         max_partitions = limits.state.max_partitions,
@@ -143,16 +160,12 @@ async fn serve(
     );
     let mut kafka = None;
     let serve_clients = async {
-        // Incomplete metadata would make clients believe that topics or brokers are gone.
-        // librdkafka forgets every broker that a response omits, and then has none left to ask.
-        // Waiting for this node's new registration would take too long: it follows the recovery of
-        // all logs, and by then this node may already be the group coordinator.
-        coordinator.wait_for_metadata().await;
-        let broker = Arc::new(CoordinatorBroker::new(coordinator.clone()).with_traffic(traffic));
-        let _data = data.enter();
-        kafka = Some(KafkaServer::serve(client_port, options.kafka, broker)?);
+        kafka = Some(
+            client_ports
+                .serve(&coordinator, options.kafka, traffic, data)
+                .await?,
+        );
         takes_clients.store(true, Ordering::Relaxed);
-        tracing::info!(listen = %client_listen, "clients are served");
         Ok::<(), NodeError>(())
     };
     let outcome = tokio::select! {
@@ -180,12 +193,8 @@ async fn serve(
     outcome
 }
 
-fn monitor(
-    coordinator: &ClusterCoordinator,
-    client_listen: SocketAddr,
-    traffic: Traffic,
-) -> Monitor {
-    Monitor::new(coordinator.clone(), client_listen, move || {
+fn monitor(coordinator: &ClusterCoordinator, client_port: ClientPort, traffic: Traffic) -> Monitor {
+    Monitor::new(coordinator.clone(), client_port, move || {
         let total = traffic.total();
         (total.bytes_in, total.bytes_out)
     })

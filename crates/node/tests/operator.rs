@@ -24,6 +24,10 @@ mod dev;
 mod faults;
 #[path = "operator/page.rs"]
 mod page;
+#[path = "operator/secure_cluster.rs"]
+mod secure_cluster;
+#[path = "operator/secure_setup.rs"]
+mod secure_setup;
 #[path = "operator/telemetry.rs"]
 mod telemetry;
 #[path = "operator/tools.rs"]

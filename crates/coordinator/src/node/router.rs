@@ -126,7 +126,7 @@ impl RpcHandler for Router {
             RpcKind::CLIENT_GROUP => {
                 self.handle_client(|node| serve::handle_group(node, &peer.name, &request))
             }
-            RpcKind::NODE_REPORT => self.handle_client(|node| reports::handle(node, &request.meta)),
+            RpcKind::NODE_REPORT => self.handle_client(|node| reports::handle(node, &request)),
             kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
         }
     }

@@ -13,7 +13,7 @@ use rivven_core_types::{
 use rivven_metadata::ClusterState;
 use tokio::time::{Instant, timeout};
 
-use super::messages::{Changes, Cursor, ReportReply, ReportRequest};
+use super::messages::{Changes, Cursor, ReportReply, ReportRequest, WANTS_ACCESS};
 use super::{ClusterReport, GroupsReport, LogReport, NodeReport, PeerReport, server};
 use crate::messages;
 use crate::node::ClusterCoordinator;
@@ -200,10 +200,11 @@ impl ReportCollector {
         deadline: Duration,
     ) -> Result<(ReportReply, Bytes), RpcError> {
         let context = self.node.context();
-        let encoded = messages::request(RpcKind::NODE_REPORT, &request, deadline)?;
+        let mut encoded = messages::request(RpcKind::NODE_REPORT, &request, deadline)?;
+        encoded.body = Bytes::from_static(WANTS_ACCESS);
         let RpcResponse { meta, body } = match target.name.as_ref().filter(|_| target.is_member) {
             Some(name) if name == context.name() => {
-                server::respond(self.node.clone(), request).await?
+                server::respond(self.node.clone(), request, true).await?
             }
             Some(name) => context.network.rpc.call(name, encoded).await?,
             None => {
@@ -211,7 +212,7 @@ impl ReportCollector {
                 call.await?.1
             }
         };
-        Ok((messages::decode(&meta)?, body))
+        Ok((ReportReply::decode(&meta)?, body))
     }
 }
 

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use rivven_core_types::{PartitionId, RpcError, wire};
 use serde::{Deserialize, Serialize};
 
-use super::{GroupsReport, LogReport, NodeReport};
+use super::{AccessReport, GroupsReport, LogReport, NodeReport};
+use crate::messages;
 
 /// Maximum number of logs in one response.
 pub(super) const MAX_LOGS: usize = 5_000;
@@ -13,6 +14,8 @@ pub(super) const MAX_GROUP_BYTES: usize = 4 << 20;
 /// Maximum size of a response's body, in bytes.
 const MAX_BODY_BYTES: usize = MAX_GROUP_BYTES + (1 << 20);
 const BODY_VERSION: u8 = 1;
+/// The body of a request whose sender can read an [`AccessReport`]. Older builds ignore the body.
+pub(super) const WANTS_ACCESS: &[u8] = &[1];
 
 /// How much of a node's sequence of log changes the caller has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -39,6 +42,25 @@ pub(crate) struct ReportReply {
     pub(crate) has_more: bool,
 }
 
+impl ReportReply {
+    /// With `wants_access`, the access report follows the other fields. Older builds would refuse
+    /// those bytes.
+    pub(super) fn encode(&self, wants_access: bool) -> Result<Bytes, RpcError> {
+        match &self.node.access {
+            Some(access) if wants_access => messages::encode(&(self, access)),
+            _ => messages::encode(self),
+        }
+    }
+
+    pub(crate) fn decode(meta: &[u8]) -> Result<Self, RpcError> {
+        let Ok((mut reply, access)) = messages::decode::<(Self, AccessReport)>(meta) else {
+            return messages::decode(meta);
+        };
+        reply.node.access = Some(access);
+        Ok(reply)
+    }
+}
+
 /// The body of a response. It takes no bytes if nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Changes {
@@ -62,5 +84,29 @@ impl Changes {
         }
         wire::decode(BODY_VERSION, body, MAX_BODY_BYTES)
             .map_err(|e| RpcError::Malformed(e.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_access_report_reaches_only_callers_that_ask_for_it() {
+        let without = ReportReply {
+            node: NodeReport::default(),
+            seen: Cursor::default(),
+            has_more: false,
+        };
+        let mut with = without.clone();
+        with.node.access = Some(AccessReport {
+            open_listeners: vec!["default (0.0.0.0:9092)".to_owned()],
+            ..AccessReport::default()
+        });
+        let older = messages::encode(&without).unwrap();
+        assert_eq!(with.encode(false).unwrap(), older);
+        assert_eq!(ReportReply::decode(&older).unwrap(), without);
+        let newer = with.encode(true).unwrap();
+        assert_eq!(ReportReply::decode(&newer).unwrap(), with);
     }
 }

@@ -5,13 +5,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use rivven_consumer_groups::GroupsState;
-use rivven_core_types::{MonoTime, NodeName, PartitionId, Reply, RpcError, RpcResponse};
+use rivven_core_types::{
+    MonoTime, NodeName, PartitionId, Reply, RpcError, RpcRequest, RpcResponse,
+};
 use rivven_isr::{ReplicaRole, ReplicationManager};
 use rivven_raft_store::RaftState;
 
 use super::led_logs::LedLogs;
-use super::messages::{Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest};
-use super::{ClientPortReport, GroupReport, GroupsReport, LogReport, NodeReport};
+use super::messages::{
+    Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest, WANTS_ACCESS,
+};
+use super::{AccessReport, ClientPortReport, GroupReport, GroupsReport, LogReport, NodeReport};
 use crate::broker::storage_fault::StorageFault;
 use crate::messages;
 use crate::node::ClusterCoordinator;
@@ -23,6 +27,8 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_TEXT_CHARS: usize = 500;
 /// Maximum number of rejected peers in a report.
 const MAX_REJECTED_PEERS: usize = 16;
+/// Maximum number of open listeners in a report.
+const MAX_OPEN_LISTENERS: usize = 16;
 /// Upper bounds of the encoded sizes of a group without its id and offsets, and of one offset.
 const GROUP_BYTES: usize = 48;
 const OFFSET_BYTES: usize = 32;
@@ -35,6 +41,7 @@ pub(crate) struct ReportServer {
     logs: Mutex<(LedLogs, Option<MonoTime>)>,
     disk: Arc<DiskSpace>,
     client_port: Mutex<ClientPortReport>,
+    access: Mutex<Option<AccessReport>>,
     rejected_peers: Mutex<Vec<NodeName>>,
 }
 
@@ -64,12 +71,27 @@ impl ClusterCoordinator {
         report.address_fault = report.address_fault.as_deref().map(shortened);
         *lock(&self.report_server().client_port) = report;
     }
+
+    /// Sets what this node's [`NodeReport`] says about the protection of the program's ports.
+    pub fn set_access_report(&self, mut report: AccessReport) {
+        report.open_listeners.truncate(MAX_OPEN_LISTENERS);
+        for text in report
+            .open_listeners
+            .iter_mut()
+            .chain(&mut report.open_admin_port)
+            .chain([&mut report.acls])
+        {
+            *text = shortened(text);
+        }
+        *lock(&self.report_server().access) = Some(report);
+    }
 }
 
 /// Handles `NODE_REPORT`.
-pub(crate) fn handle(node: ClusterCoordinator, meta: &[u8]) -> Result<Reply, RpcError> {
-    let request = messages::decode(meta)?;
-    Ok(Reply::Later(Box::pin(respond(node, request))))
+pub(crate) fn handle(node: ClusterCoordinator, request: &RpcRequest) -> Result<Reply, RpcError> {
+    let wants_access = request.body.starts_with(WANTS_ACCESS);
+    let request = messages::decode(&request.meta)?;
+    Ok(Reply::Later(Box::pin(respond(node, request, wants_access))))
 }
 
 /// Builds the response on a thread that may block, because it takes time in proportion to the
@@ -77,6 +99,7 @@ pub(crate) fn handle(node: ClusterCoordinator, meta: &[u8]) -> Result<Reply, Rpc
 pub(super) async fn respond(
     node: ClusterCoordinator,
     request: ReportRequest,
+    wants_access: bool,
 ) -> Result<RpcResponse, RpcError> {
     let work = tokio::task::spawn_blocking(move || {
         let (logs, seen) = changed_logs(&node, request.seen);
@@ -89,7 +112,7 @@ pub(super) async fn respond(
         };
         let groups = is_wanted.then(|| (state.hash(), groups_report(&state)));
         Ok(RpcResponse {
-            meta: messages::encode(&reply)?,
+            meta: reply.encode(wants_access)?,
             body: Changes { logs, groups }.encode()?,
         })
     });
@@ -155,6 +178,7 @@ fn node_report(node: &ClusterCoordinator) -> NodeReport {
         certificate_expires: expires.map(|since| since.as_secs()),
         rejected_peers: lock(&server.rejected_peers).clone(),
         client_port: lock(&server.client_port).clone(),
+        access: lock(&server.access).clone(),
         ..NodeReport::default()
     }
 }

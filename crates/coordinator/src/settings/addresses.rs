@@ -318,7 +318,7 @@ pub fn parse_address(text: &str) -> Result<Address, String> {
 }
 
 /// Whether two listeners cannot both be bound.
-fn overlap(a: &Address, b: &Address) -> bool {
+pub(super) fn overlap(a: &Address, b: &Address) -> bool {
     let ip = |address: &Address| address.host().parse::<IpAddr>().ok();
     let covers = |wide: &Address, other: &Address| match ip(wide) {
         Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED)) => ip(other).is_some_and(|ip| ip.is_ipv4()),

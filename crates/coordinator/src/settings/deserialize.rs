@@ -9,9 +9,10 @@ use serde::{Deserialize, Deserializer};
 
 use super::origin::Origin;
 use super::{
-    ClientSettings, ClusterConfig, CompressionKind, GroupSettings, LimitSettings, LogFormatKind,
-    MemberSettings, MetricsSettings, PlacementSettings, RaftConfig, ReplicationSettings,
-    SecuritySettings, SessionSettings, SwimSettings, TopicSettings, TransportKind, lenient,
+    AccessSettings, AdminSettings, AuditSettings, ClientSettings, ClusterConfig, CompressionKind,
+    GroupSettings, LimitSettings, ListenerSettings, LogFormatKind, MemberSettings, MetricsSettings,
+    PlacementSettings, RaftConfig, ReplicationSettings, SecuritySettings, SessionSettings,
+    SwimSettings, TlsSettings, TopicSettings, TransportKind, lenient,
 };
 use crate::config::ClusterMode;
 
@@ -71,6 +72,16 @@ struct Section {
     log_format: Option<LogFormatKind>,
     #[serde(default, deserialize_with = "lenient::or_default")]
     metrics: MetricsSettings,
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    listeners: Vec<ListenerSettings>,
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    tls: TlsSettings,
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    access: AccessSettings,
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    admin: AdminSettings,
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    audit: AuditSettings,
     #[serde(skip)]
     origin: Origin,
 }

@@ -50,22 +50,28 @@ where
     optional_choice(deserializer).map(Option::unwrap_or_default)
 }
 
-/// A list of addresses, or one text with commas between them.
+/// A list of addresses or names, or one text with commas between them.
 pub(super) fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
-    from.deserialize_any(Addresses)
+    from.deserialize_any(List(&[',']))
 }
 
-struct Addresses;
+/// A list of texts that may contain commas, or one such text.
+pub(super) fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    from.deserialize_any(List(&[]))
+}
 
-impl<'de> Visitor<'de> for Addresses {
+/// A list, or a text that these characters divide.
+struct List(&'static [char]);
+
+impl<'de> Visitor<'de> for List {
     type Value = Vec<String>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of addresses")
+        f.write_str("a list")
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Vec<String>, E> {
-        let items = text.split(',').map(str::trim).filter(|i| !i.is_empty());
+        let items = text.split(self.0).map(str::trim).filter(|i| !i.is_empty());
         Ok(items.map(str::to_owned).collect())
     }
 

@@ -8,7 +8,7 @@ use rivven_transport::{Compression, Security, TransportLimits};
 use super::addresses::Endpoint;
 use super::checker::Checker;
 use super::secret_file::{SecretFiles, SecretVariables};
-use super::{ClusterConfig, CompressionKind, ConfigError, security, tuning};
+use super::{ClusterConfig, CompressionKind, ConfigError, ListenerSettings, security, tuning};
 use crate::config::{ClusterMode, CoordinatorConfig, StateLimits};
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/rivven";
@@ -50,6 +50,9 @@ pub struct Resolved {
     pub cluster_listen: Address,
     /// The address to listen on for clients.
     pub client_listen: Address,
+    /// The address to listen on and the advertised address of each entry of `listeners`, or of
+    /// `client_addr` if there are none.
+    pub listeners: Vec<(Address, Address)>,
     /// The address of the admin port.
     pub admin_listen: Option<Address>,
     /// The QUIC settings, if QUIC is enabled.
@@ -98,24 +101,35 @@ impl ClusterConfig {
         let name = check.keep(self.name());
         let is_embedded = matches!(host, Host::Embedded { .. });
         let cluster = self.cluster_endpoint(is_embedded);
-        let client = match &cluster {
-            _ if !is_embedded => check.keep(self.client_endpoint()),
-            Ok(cluster) => check.keep(self.embedded_client_endpoint(cluster)),
+        let admin = self.admin_addr.as_deref();
+        let admin = admin.map(|text| self.address(text, "cluster.admin_addr"));
+        let listeners = match &cluster {
+            _ if !is_embedded => {
+                let peers = cluster.as_ref().ok().map(|cluster| &cluster.listen);
+                let admin = admin.as_ref().and_then(|admin| admin.as_ref().ok());
+                self.listener_endpoints(check, [("cluster_addr", peers), ("admin_addr", admin)])
+            }
+            Ok(cluster) => check
+                .keep(self.embedded_client_endpoint(cluster))
+                .map(|only| vec![only]),
             Err(_) => None,
         };
+        let registered = ListenerSettings::registered(&self.listeners);
+        let client = listeners
+            .as_ref()
+            .and_then(|all| all.get(registered).cloned());
         let cluster = check.keep(cluster);
-        let admin = self.admin_addr.as_deref();
-        let admin = admin.and_then(|text| check.keep(self.address(text, "cluster.admin_addr")));
-        if !is_embedded {
-            self.check_broker(check, client.as_ref(), cluster.as_ref(), admin.as_ref());
+        let admin = admin.and_then(|admin| check.keep(admin));
+        if is_embedded {
+            self.refuse_client_access(check);
+        } else {
+            let short_form = client.as_ref().filter(|_| self.listeners.is_empty());
+            self.check_broker(check, short_form, cluster.as_ref(), admin.as_ref());
         }
         // An invalid address is reported already, and is no reason to ask for security.
-        let is_local = |endpoint: &Option<Endpoint>| {
-            let endpoint = endpoint.as_ref();
-            endpoint.is_none_or(|e| e.listen.is_loopback() && e.advertised.is_loopback())
-        };
-        let is_private =
-            self.mode == ClusterMode::Standalone && is_local(&client) && is_local(&cluster);
+        let mut endpoints = listeners.iter().flatten().chain(&cluster);
+        let is_private = self.mode == ClusterMode::Standalone
+            && endpoints.all(|e| e.listen.is_loopback() && e.advertised.is_loopback());
         let chosen = check.keep(security::choose(self, host, is_private, name.as_ref()));
         let quic = cluster.as_ref().map(|cluster| self.quic(cluster));
         let quic = quic.and_then(|quic| check.keep(quic));
@@ -144,6 +158,10 @@ impl ClusterConfig {
             secrets: chosen.secrets,
             cluster_listen: cluster.listen,
             client_listen: client.listen,
+            listeners: listeners?
+                .into_iter()
+                .map(|e| (e.listen, e.advertised))
+                .collect(),
             admin_listen: admin,
             quic: quic?,
             compression: compression?,

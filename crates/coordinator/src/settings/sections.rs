@@ -98,6 +98,19 @@ impl SecurityKind {
     }
 }
 
+/// Whether SWIM datagrams are encrypted. They are authenticated in any case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum GossipEncryptionKind {
+    /// The node does not ask for encryption.
+    Off,
+    /// The node encrypts for the peers that can decrypt.
+    Preferred,
+    /// The node encrypts for all peers.
+    Required,
+}
+
 /// The `security` section. Setting a file that the mode does not use is an error. A secret file
 /// holds 16 to 1024 bytes; trailing line breaks are not part of the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +136,13 @@ pub struct SecuritySettings {
     pub gossip_secret_file: Option<PathBuf>,
     /// A second gossip secret that is accepted during a rotation. The file may be empty.
     pub previous_gossip_secret_file: Option<PathBuf>,
+    /// Whether SWIM datagrams are encrypted. Needs a secret. Default: `off`.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "super::lenient::optional_choice"
+    )]
+    pub gossip_encryption: Option<GossipEncryptionKind>,
 }
 
 impl SecuritySettings {
@@ -138,6 +158,7 @@ impl SecuritySettings {
             denied_file: None,
             gossip_secret_file: None,
             previous_gossip_secret_file: None,
+            gossip_encryption: None,
         }
     }
 

@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 
 use rivven_core_types::NodeName;
-use rivven_swim::SwimSecurity;
+use rivven_swim::{SwimEncryption, SwimSecurity};
 use rivven_transport::Security;
 use zeroize::Zeroizing;
 
 use super::checker::Checker;
 use super::secret_file::{self, SecretFiles, SecretVariables, Secrets};
-use super::{ClusterConfig, ConfigError, Host, SecurityKind, SecuritySettings};
+use super::{
+    ClusterConfig, ConfigError, GossipEncryptionKind, Host, SecurityKind, SecuritySettings,
+};
 
 const SECTION: &str = "cluster.security";
 const MODE: &str = "cluster.security.mode";
@@ -21,6 +23,7 @@ const KEY: &str = "cluster.security.key_file";
 const DENIED: &str = "cluster.security.denied_file";
 const GOSSIP: &str = "cluster.security.gossip_secret_file";
 const PREVIOUS_GOSSIP: &str = "cluster.security.previous_gossip_secret_file";
+const GOSSIP_ENCRYPTION: &str = "cluster.security.gossip_encryption";
 
 /// The security modes that the configuration selects.
 pub(super) struct Chosen {
@@ -85,6 +88,7 @@ pub(super) fn choose(
         SecurityKind::SharedSecret => sources.shared_secret(),
         SecurityKind::MutualTls => sources.mutual_tls(node),
     };
+    let chosen = chosen.and_then(|chosen| sources.encrypt_gossip(chosen));
     sources.check.finish(chosen)
 }
 
@@ -142,6 +146,20 @@ impl Sources<'_> {
                 self.invalid((file, key), reason);
             }
         }
+    }
+
+    fn encrypt_gossip(&self, chosen: Chosen) -> Option<Chosen> {
+        let encryption = match self.security.gossip_encryption {
+            None | Some(GossipEncryptionKind::Off) => return Some(chosen),
+            Some(GossipEncryptionKind::Preferred) => SwimEncryption::Preferred,
+            Some(GossipEncryptionKind::Required) => SwimEncryption::Required,
+        };
+        let swim = chosen.swim.with_encryption(encryption);
+        let swim = swim.map_err(|e| self.check.invalid(encryption, GOSSIP_ENCRYPTION, e));
+        Some(Chosen {
+            swim: swim.ok()?,
+            ..chosen
+        })
     }
 
     fn shared_secret(&self) -> Option<Chosen> {

@@ -76,6 +76,8 @@ fn flag(key: &'static Key) -> Arg {
         Kind::Choice(names) => arg.value_name(names.join("|")),
         Kind::Addresses => arg.value_name("HOST[:PORT],..."),
         Kind::Members => arg.value_name("NAME=HOST[:PORT],..."),
+        Kind::List(name, _) => arg.value_name(name),
+        Kind::Listeners => arg.value_name("{name: NAME, addr: HOST:PORT, protocol: ..},..."),
     }
 }
 
@@ -108,7 +110,12 @@ impl clap::FromArgMatches for KeyFlags {
             let mut given = matches.get_many::<String>(key.name)?.cloned();
             // Repeated flags add to a list, and replace any other value.
             let text = match key.kind {
-                Kind::Addresses | Kind::Members => given.collect::<Vec<_>>().join(","),
+                Kind::List(_, [separator, ..]) => {
+                    given.collect::<Vec<_>>().join(&separator.to_string())
+                }
+                Kind::Addresses | Kind::Members | Kind::List(..) | Kind::Listeners => {
+                    given.collect::<Vec<_>>().join(",")
+                }
                 _ => given.next_back()?,
             };
             Some((key.name, text))

@@ -106,7 +106,7 @@ fn announce(layout: &Layout, pids: &[u32], console: Console) {
 }
 
 /// This program, as a shell in any directory finds it.
-fn program() -> String {
+pub(super) fn program() -> String {
     let called = std::env::args_os().next().map(PathBuf::from);
     let on_path = called.filter(|path| path.components().count() == 1);
     let path = on_path.or_else(|| std::env::current_exe().ok());
@@ -118,7 +118,7 @@ fn program() -> String {
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.
-fn quote(word: &str) -> String {
+pub(super) fn quote(word: &str) -> String {
     if word
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))

@@ -84,9 +84,10 @@ impl Place {
         let dir = match self {
             Self::DataDir(dir) => dir.clone(),
             Self::Config(path) => {
-                let options = crate::config::load(path);
-                let options = options.map_err(|e| Failure::BadInput(e.to_string()))?;
-                options.coordinator.data_dir
+                let config = crate::config::coordinator(path);
+                config
+                    .map_err(|e| Failure::BadInput(e.to_string()))?
+                    .data_dir
             }
         };
         crate::logs::require_directory(&dir)?;

@@ -5,7 +5,9 @@ use clap_complete::Shell;
 
 use super::console::Console;
 use super::failure::Failure;
-use super::{HELP, backup, cluster, config, dev, group, placement, raft, recover, status, topic};
+use super::{
+    HELP, backup, cluster, config, dev, group, placement, raft, recover, setup, status, topic,
+};
 use crate::{certs, logs};
 
 /// The name of the program.
@@ -27,6 +29,7 @@ pub(super) struct Cli {
 #[derive(Subcommand)]
 pub(super) enum Command {
     Dev(dev::DevArgs),
+    Setup(setup::SetupArgs),
     Config(config::ConfigArgs),
     Status(status::StatusArgs),
     #[command(arg_required_else_help = false)]
@@ -69,6 +72,7 @@ impl Cli {
         };
         match command {
             Command::Dev(args) => dev::run(args, console),
+            Command::Setup(args) => setup::run(args, console),
             Command::Config(args) => config::run(args, console),
             Command::Status(args) => status::run(args, console),
             Command::Topic(args) => topic::run(args, console),

@@ -30,6 +30,10 @@ impl Effective {
                 Some(get) => get(&options.coordinator, options, limits),
                 None => lookup(&given, key.name).clone(),
             };
+            // A section without values is not serialized.
+            if matches!(key.kind, Kind::List(..)) && value.is_null() {
+                value = json!([]);
+            }
             // The output may be saved in another directory.
             if let (Kind::Path, Some(Ok(path))) =
                 (key.kind, value.as_str().map(std::path::absolute))
@@ -61,12 +65,21 @@ impl Effective {
             }
             let indent = if section.is_empty() { "  " } else { "    " };
             // JSON is YAML, and its quotes keep a name such as `no` a text.
+            let quoted = |value: &Value| value.to_string().replace("${", "$${");
+            let items = match lookup(&self.cluster, key.name) {
+                Value::Array(items) if key.kind == Kind::Listeners => items.as_slice(),
+                _ => &[],
+            };
             let line = match lookup(&self.cluster, key.name) {
                 Value::Null => format!("{indent}{leaf}:"),
-                value => format!("{indent}{leaf}: {}", value.to_string().replace("${", "$${")),
+                _ if !items.is_empty() => format!("{indent}{leaf}:"),
+                value => format!("{indent}{leaf}: {}", quoted(value)),
             };
             let source = self.sources[key.name].replace(['\n', '\r'], " ");
             text += &format!("{line:<COMMENT_COLUMN$} # {source}\n");
+            for item in items {
+                text += &format!("{indent}  - {}\n", quoted(item));
+            }
         }
         text
     }

@@ -9,12 +9,16 @@ use super::keys::{self, KEYS, Key, SECRETS, VARIABLE_PREFIX};
 /// The variable that replaces `--config`.
 pub(crate) const CONFIG_VARIABLE: &str = "RIVVEN_CONFIG";
 /// Variables that are no keys: those of the commands, and of the tests.
-const OTHERS: [&str; 4] = [
+const OTHERS: [&str; 7] = [
     CONFIG_VARIABLE,
     "RIVVEN_ADMIN",
     "RIVVEN_BOOTSTRAP",
+    "RIVVEN_CLIENT_CONFIG",
     "RIVVEN_NODE",
+    PASSWORD_VARIABLE,
+    "RIVVEN_USER",
 ];
+const PASSWORD_VARIABLE: &str = "RIVVEN_PASSWORD";
 
 /// A copy of the environment. It may hold secrets, so it is not `Debug`.
 #[derive(Clone, Default)]
@@ -85,6 +89,9 @@ impl Environment {
             return Err(format!(
                 "{name} holds a secret, which the node reads itself; remove this key"
             ));
+        }
+        if name == PASSWORD_VARIABLE {
+            return Err(format!("{name} holds a password, which no key takes"));
         }
         let lookup = |name: &str| match self.get(name) {
             Some(value) => value

@@ -26,11 +26,25 @@ pub(crate) enum Kind {
     Choice(&'static [&'static str]),
     Addresses,
     Members,
+    /// A list of texts: what one is called in the help, and what separates them in one text.
+    List(&'static str, &'static [char]),
+    Listeners,
 }
 
-const MILLIS: Kind = Kind::Time(Duration::from_millis(1), "milliseconds");
+impl Kind {
+    pub(super) const fn is_list(self) -> bool {
+        matches!(
+            self,
+            Self::Addresses | Self::Members | Self::List(..) | Self::Listeners
+        )
+    }
+}
+
+pub(super) const MILLIS: Kind = Kind::Time(Duration::from_millis(1), "milliseconds");
 const SECONDS: Kind = Kind::Time(Duration::from_secs(1), "seconds");
 const MINUTES: Kind = Kind::Time(Duration::from_secs(60), "minutes");
+/// Commas are part of a rule, and Kafka's own syntax joins rules with them.
+pub(super) const RULES: Kind = Kind::List("RULE,...", &[]);
 
 /// Reads the value that a key has in a validated configuration.
 type Getter = fn(&CoordinatorConfig, &NodeOptions, &NodeLimits) -> Value;
@@ -124,7 +138,7 @@ fn text(value: Option<&impl ToString>) -> Value {
 /// All keys, those of one section together.
 #[rustfmt::skip]
 pub(crate) static KEYS: &[Key] = {
-    use Kind::{Address, Addresses, Bytes, Choice, Count, Members, Path, Switch, Text};
+    use Kind::{Address, Addresses, Bytes, Choice, Count, List, Listeners, Members, Path, Switch, Text};
     &[
     given("node_id", Text, "The node's name; fixed for a data directory"),
     key("mode", Choice(&["cluster", "standalone"]), "Whether the node has peers",
@@ -132,14 +146,16 @@ pub(crate) static KEYS: &[Key] = {
     given("rack", Text, "The rack, for placement and follower reads"),
     key("data_dir", Path, "The data directory",
         |c, _, _| json!(c.data_dir.to_string_lossy())),
-    key("client_addr", Address, "Listens for Kafka clients",
-        |_, o, _| text(Some(&o.client_listen))),
+    key("client_addr", Address, "Listens for Kafka clients, without TLS or login",
+        |_, o, l| text(l.access.is_short_form.then_some(&o.client_listen))),
     key("cluster_addr", Address, "Listens for peers, over TCP and UDP",
         |_, o, _| text(Some(&o.cluster_listen))),
     key("advertised_client_addr", Address, "The address given to clients",
-        |c, _, _| text(Some(&c.node.client_addr))),
+        |c, _, l| text(l.access.is_short_form.then_some(&c.node.client_addr))),
     key("advertised_cluster_addr", Address, "The address given to peers",
         |c, _, _| text(Some(&c.node.cluster_addr))),
+    key("listeners", Listeners, "Named Kafka listeners with TLS and SASL, in place of client_addr",
+        |_, _, l| l.access.effective_listeners()),
     given("admin_addr", Address, "Listens for admin HTTP: status page, metrics and commands"),
     key("transport", Choice(&["tcp", "quic"]), "The protocol between nodes",
         |_, o, _| json!(if o.quic.is_some() { "quic" } else { "tcp" })),
@@ -165,6 +181,27 @@ pub(crate) static KEYS: &[Key] = {
     given("security.denied_file", Path, "The list of denied peers"),
     given("security.gossip_secret_file", Path, "The file with the secret for SWIM datagrams"),
     given("security.previous_gossip_secret_file", Path, "The file with the gossip secret being rotated out"),
+    given("security.gossip_encryption", Choice(&["off", "preferred", "required"]), "Whether SWIM datagrams are encrypted"),
+
+    given("tls.certificate_file", Path, "The certificate chain that clients are shown, in PEM"),
+    given("tls.key_file", Path, "The private key of that certificate, in PEM"),
+
+    key("access.acls", Choice(&["off", "audit", "enforce"]), "Whether a request needs an ACL that allows it",
+        |_, _, l| json!(l.access.acls)),
+    given("access.super_users", List("User:NAME;...", &[';']), "The principals that need no ACL"),
+    given("access.admin_user_file", Path, "The file with the salted credentials of the first admin user"),
+
+    key("admin.login", Switch, "Whether the admin port needs a login",
+        |_, o, l| json!(o.admin.listen.as_ref().map(|_| l.access.admin.requires_login))),
+    key("admin.tls", Switch, "Whether the admin port speaks HTTPS",
+        |_, o, l| json!(o.admin.listen.as_ref().map(|_| l.access.admin.tls.is_some()))),
+    given("admin.client_ca_file", Path, "The CAs of the admin port's client certificates, in PEM"),
+    given("admin.principal_mapping_rules", RULES, "Turn the subject of such a certificate into a user name"),
+    given("admin.allowed_hosts", List("HOST,...", &[',']), "The host names by which clients may reach the admin port"),
+
+    given("audit.file", Path, "The file of the audit log; without it, the node's log takes the events"),
+    key("audit.max_bytes", Bytes, "Size at which the audit file is rotated; 0 is never",
+        |_, _, l| json!(l.access.audit_max_bytes)),
 
     key("swim.ping_interval_ms", MILLIS, "Time between probes",
         |c, _, _| millis(c.swim.ping_interval)),

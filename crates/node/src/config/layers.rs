@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::environment::Environment;
 use super::keys::{self, KEYS, Key, Kind, SECRETS, Secret};
-use super::{ConfigError, Input, Notice, value};
+use super::{ConfigError, Input, Notice, listener_list, value};
 
 /// A line and a column.
 type Position = (u64, u64);
@@ -264,6 +264,10 @@ impl<'a> Layers<'a> {
         let value = match key.kind {
             _ if text.is_empty() => Ok(Value::Null),
             Kind::Path => self.input.environment.expand_home(text).map(Value::from),
+            Kind::Listeners => listener_list::from_text(text, &|kind, text| match kind {
+                Kind::Path => self.input.environment.expand_home(text),
+                _ => Ok(text.to_owned()),
+            }),
             kind => value::parse(kind, text),
         };
         self.set(key, source, value, Vec::new());
@@ -279,14 +283,22 @@ impl<'a> Layers<'a> {
                 Ok(expanded) if expanded.is_empty() && !text.is_empty() => Ok(Value::Null),
                 expanded => expanded.and_then(|text| value::parse(kind, &text)),
             },
-            (YamlValue::List(list), Kind::Addresses | Kind::Members) => {
+            (YamlValue::List(list), Kind::Listeners) => {
+                let environment = &self.input.environment;
+                let expand = |kind, text: &str| match (kind, environment.expand(text)?) {
+                    (Kind::Path, text) => environment.expand_home(&text),
+                    (_, text) => Ok(text),
+                };
+                listener_list::from_items(list, &expand, &mut items)
+            }
+            (YamlValue::List(list), kind) if kind.is_list() => {
                 let parsed = list
                     .iter()
                     .map(|item| self.list_item(key.kind, item, &mut items));
                 let parsed: Result<Vec<Vec<Value>>, String> = parsed.collect();
                 parsed.map(|lists| lists.into_iter().flatten().collect())
             }
-            (_, Kind::Addresses | Kind::Members) => {
+            (_, kind) if kind.is_list() => {
                 Err("expected a list, with `- ` before each item".into())
             }
             (_, Kind::Address) => Err("expected host:port; put an IPv6 address in quotes".into()),

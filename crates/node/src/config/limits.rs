@@ -30,6 +30,7 @@ pub(crate) struct NodeLimits {
     pub(crate) log_format: LogFormat,
     /// The bound on the series of one metric that are labelled with a topic or a group.
     pub(crate) max_labelled_series: usize,
+    pub(crate) access: super::ClientAccess,
 }
 
 /// The limits of the Kafka port. Defaults are lowered to fit into `memory` bytes.

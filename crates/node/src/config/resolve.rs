@@ -1,11 +1,12 @@
 //! Completes and validates the merged settings, and traces each problem back to its source.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use rivven_cluster::types::Address;
 use rivven_coordinator::settings::{self, ClusterConfig, LogFormatKind, Resolved};
 
+use super::access::{self, ClientAccess};
 use super::host::{self, Host};
 use super::keys::{self, Key, Secret};
 use super::layers::{self, Layers, Source};
@@ -29,14 +30,19 @@ pub(super) fn resolve(mut layers: Layers<'_>, memory: Option<u64>) -> Result<Loa
             None
         }
     };
-    let Some(resolved) = resolved.filter(|_| layers.errors.is_empty()) else {
+    let access = access::resolve(&config, resolved.as_ref());
+    let access = access
+        .map_err(|error| report(&mut layers, error))
+        .ok()
+        .flatten();
+    let Some((resolved, access)) = resolved.zip(access).filter(|_| layers.errors.is_empty()) else {
         return Err(ConfigError::all(layers.errors, &layers.notices));
     };
     warn(&mut layers, &resolved);
     let settings = layers.settings.iter().filter(|(_, s)| !s.value.is_null());
     let sources = settings.map(|(name, setting)| (*name, layers.describe(&setting.source)));
     let sources: BTreeMap<_, _> = sources.collect();
-    let (options, limits) = convert(&config, resolved);
+    let (options, limits) = convert(&config, resolved, access);
     Ok(Loaded {
         options,
         limits,
@@ -70,10 +76,9 @@ fn choose_security_mode(layers: &mut Layers<'_>) {
     if given.is_empty() || given.contains(&SECURITY_MODE) || has_failed(layers, SECURITY_MODE) {
         return;
     }
-    if given
-        .iter()
-        .all(|key| key.ends_with("secret_file") && !key.contains("gossip"))
-    {
+    let is_shared = |key: &&str| key.ends_with("secret_file") && !key.contains("gossip");
+    let fits_both = |key: &&str| *key == "security.gossip_encryption";
+    if given.iter().any(is_shared) && given.iter().all(|key| is_shared(key) || fits_both(key)) {
         layers.derive(
             SECURITY_MODE,
             "shared_secret",
@@ -89,7 +94,7 @@ fn choose_security_mode(layers: &mut Layers<'_>) {
 }
 
 /// Gives each listener on a wildcard address an advertised address, unless it has one.
-fn advertise_wildcards(layers: &mut Layers<'_>) {
+pub(super) fn advertise_wildcards(layers: &mut Layers<'_>) {
     for (listen_key, key) in [
         ("client_addr", "advertised_client_addr"),
         ("cluster_addr", "advertised_cluster_addr"),
@@ -122,27 +127,58 @@ fn advertise_wildcards(layers: &mut Layers<'_>) {
                 .and_then(|peers| Some((on_port(peers.host())?, "the host that peers connect to"))),
             _ => None,
         };
-        let found = stated.or_else(|| {
-            let (host, why) = Host::this().advertised(wildcard)?;
-            Some((on_port(&host)?, why))
-        });
-        let (notice, advertised, why): (fn(String) -> Notice, _, _) = match found {
-            Some((advertised, why)) => (Notice::Info, advertised, why),
-            None => {
-                let loopback = std::net::SocketAddr::new(host::loopback(wildcard), listen.port());
-                (
-                    Notice::Warning,
-                    loopback.to_string(),
-                    "this host has only loopback addresses",
-                )
-            }
-        };
-        layers.notices.push(notice(format!(
-            "{listen_key} is {listen}, so the node advertises {advertised} ({why}); set {key} to \
-             change that"
-        )));
+        let (advertised, why) =
+            advertise(layers, (listen_key, key), (wildcard, listen.port()), stated);
         layers.derive(key, &advertised, why.to_owned());
     }
+    let mut listeners = layers.value("listeners").cloned().unwrap_or_default();
+    for listener in listeners.as_array_mut().into_iter().flatten() {
+        let listen = listener["addr"]
+            .as_str()
+            .and_then(|text| text.parse::<SocketAddr>().ok());
+        let listen = listen.filter(|a| a.ip().is_unspecified() && a.port() != 0);
+        if let (Some(listen), true) = (listen, listener["advertised_addr"].is_null()) {
+            let subject = format!("the addr of the listener {}", listener["name"]);
+            let keys = (subject.as_str(), "its advertised_addr");
+            listener["advertised_addr"] =
+                advertise(layers, keys, (listen.ip(), listen.port()), None)
+                    .0
+                    .into();
+        }
+    }
+    if let Some(setting) = layers.settings.get_mut("listeners") {
+        setting.value = listeners;
+    }
+}
+
+/// Chooses the address to advertise for a wildcard, and tells the operator. Also returns the reason.
+fn advertise(
+    layers: &mut Layers<'_>,
+    (listen_key, key): (&str, &str),
+    (wildcard, port): (IpAddr, u16),
+    stated: Option<(String, &'static str)>,
+) -> (String, &'static str) {
+    let found = stated.or_else(|| {
+        let (host, why) = Host::this().advertised(wildcard)?;
+        Some((Address::new(&host, port).ok()?.to_string(), why))
+    });
+    let (notice, advertised, why): (fn(String) -> Notice, _, _) = match found {
+        Some((advertised, why)) => (Notice::Info, advertised, why),
+        None => {
+            let loopback = SocketAddr::new(host::loopback(wildcard), port);
+            (
+                Notice::Warning,
+                loopback.to_string(),
+                "this host has only loopback addresses",
+            )
+        }
+    };
+    let listen = SocketAddr::new(wildcard, port);
+    layers.notices.push(notice(format!(
+        "{listen_key} is {listen}, so the node advertises {advertised} ({why}); set {key} to \
+         change that"
+    )));
+    (advertised, why)
 }
 
 fn address(layers: &Layers<'_>, key: &str) -> Option<Address> {
@@ -160,7 +196,7 @@ fn own_member_address(layers: &Layers<'_>) -> Option<String> {
     (!address.is_unspecified()).then(|| address.to_string())
 }
 
-fn build(layers: &Layers<'_>) -> Result<ClusterConfig, ConfigError> {
+pub(super) fn build(layers: &Layers<'_>) -> Result<ClusterConfig, ConfigError> {
     let has_mode = layers.value(SECURITY_MODE).is_some();
     let values = layers
         .settings
@@ -180,7 +216,7 @@ fn build(layers: &Layers<'_>) -> Result<ClusterConfig, ConfigError> {
 }
 
 /// Whether an error was already reported for this key, for its section or for one of its keys.
-fn has_failed(layers: &Layers<'_>, name: &str) -> bool {
+pub(super) fn has_failed(layers: &Layers<'_>, name: &str) -> bool {
     let is_within = |a: &str, b: &str| {
         a.strip_prefix(b)
             .is_some_and(|r| r.is_empty() || r.starts_with('.'))
@@ -235,7 +271,7 @@ fn missing(layers: &Layers<'_>, key: &'static str, reason: String) -> ConfigErro
     }
 }
 
-fn invalid(layers: &Layers<'_>, key: &'static str, reason: String) -> ConfigError {
+pub(super) fn invalid(layers: &Layers<'_>, key: &'static str, reason: String) -> ConfigError {
     if let Some(secret) = layers.hidden.iter().find(|secret| secret.replaces == key) {
         let origin = secret.variable.to_owned();
         return ConfigError::InvalidOverride { origin, reason };
@@ -305,7 +341,11 @@ fn place_of<'a>(layers: &'a Layers<'_>, secret: &Secret) -> &'a str {
     layers.text(secret.key()).unwrap_or(secret.variable)
 }
 
-fn convert(config: &ClusterConfig, resolved: Resolved) -> (NodeOptions, NodeLimits) {
+fn convert(
+    config: &ClusterConfig,
+    resolved: Resolved,
+    access: ClientAccess,
+) -> (NodeOptions, NodeLimits) {
     let series = config.metrics.max_labelled_series;
     let limits = NodeLimits {
         memory_bytes: resolved.memory_bytes,
@@ -316,6 +356,7 @@ fn convert(config: &ClusterConfig, resolved: Resolved) -> (NodeOptions, NodeLimi
             _ => LogFormat::Text,
         },
         max_labelled_series: series.unwrap_or(limits::DEFAULT_LABELLED_SERIES),
+        access,
     };
     let options = NodeOptions {
         coordinator: resolved.coordinator,
@@ -335,30 +376,4 @@ fn convert(config: &ClusterConfig, resolved: Resolved) -> (NodeOptions, NodeLimi
         },
     };
     (options, limits)
-}
-
-/// The admin and Kafka addresses of a node, as seen from its own machine. Problems of other keys do
-/// not matter, since a command need not have the node's variables or be allowed to read its secrets.
-pub(super) fn addresses(mut layers: Layers<'_>) -> Result<(Option<Address>, Address), ConfigError> {
-    let keys = ["cluster.admin_addr", "cluster.client_addr"];
-    if keys
-        .iter()
-        .any(|key| has_failed(&layers, key.trim_start_matches("cluster.")))
-    {
-        return Err(ConfigError::all(std::mem::take(&mut layers.errors), &[]));
-    }
-    let local = |key: &'static str, text: &str| {
-        let address = settings::parse_address(text).map_err(|e| invalid(&layers, key, e))?;
-        Ok(match address.host().parse() {
-            Ok(ip) if address.is_unspecified() => {
-                std::net::SocketAddr::new(host::loopback(ip), address.port()).into()
-            }
-            _ => address,
-        })
-    };
-    let admin = layers.text("admin_addr").map(|text| local(keys[0], text));
-    let client = layers
-        .text("client_addr")
-        .unwrap_or(settings::DEFAULT_CLIENT_ADDR);
-    Ok((admin.transpose()?, local(keys[1], client)?))
 }

@@ -1,5 +1,6 @@
 //! Tests of the configuration file, and their shared fixtures.
 
+mod access;
 mod errors;
 mod layers;
 mod security;

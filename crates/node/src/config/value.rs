@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use serde_json::{Value, json};
 
 use super::keys::Kind;
+use super::listener_list;
 
 /// Converts `text` into the value that `ClusterConfig` holds for a key of this kind.
 pub(super) fn parse(kind: Kind, text: &str) -> Result<Value, String> {
@@ -40,6 +41,11 @@ pub(super) fn parse(kind: Kind, text: &str) -> Result<Value, String> {
                 ))
             }),
         Kind::Addresses => Ok(items(text).collect()),
+        Kind::List(_, separators) => {
+            let items = text.split(separators).map(str::trim);
+            Ok(items.filter(|item| !item.is_empty()).collect())
+        }
+        Kind::Listeners => listener_list::from_text(text, &|_, text| Ok(text.to_owned())),
         Kind::Members => {
             let member = |item: &str| match item.split_once('=') {
                 Some((name, address)) => Ok(json!({ "node_id": name, "cluster_addr": address })),

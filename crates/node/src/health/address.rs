@@ -33,10 +33,29 @@ const LIST_OFFSETS_VERSION: i16 = 2;
 const LATEST_OFFSET: i64 = -1;
 const NOT_KAFKA: &str = "what listens there does not speak Kafka";
 
+/// The listener whose advertised address the broker registers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientPort {
+    /// The address that it is bound to.
+    pub(crate) listen: SocketAddr,
+    pub(crate) reach: Reach,
+}
+
+/// How far a client without credentials gets. The check goes no further, because a refusal would
+/// look like a wrong address and would end up in the audit log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// The listener needs TLS or a login.
+    Connection,
+    /// ACLs guard the topics.
+    ClusterId,
+    Partitions,
+}
+
 /// Publishes what is wrong with the address, if anything. Never returns.
 pub(super) async fn keep_checking(
     node: &ClusterCoordinator,
-    listen: SocketAddr,
+    ClientPort { listen, reach }: ClientPort,
     fault: watch::Sender<Option<String>>,
 ) {
     let advertised = &node.config().node.client_addr;
@@ -48,7 +67,7 @@ pub(super) async fn keep_checking(
                 sleep(START_PAUSE).await;
                 continue;
             }
-            Ok(targets) => match timeout(CHECK_TIMEOUT, visit(node, &targets)).await {
+            Ok(targets) => match timeout(CHECK_TIMEOUT, visit(node, &targets, reach)).await {
                 Ok(Ok(true)) => None,
                 Ok(Ok(false)) => {
                     pause = FAILED_PAUSE;
@@ -93,14 +112,24 @@ async fn is_serving(node: &ClusterCoordinator, listen: SocketAddr) -> bool {
 
 /// Connects as a client would, and finds out who responds. Returns false if that is a node of this
 /// cluster, but there is no telling which.
-async fn visit(node: &ClusterCoordinator, targets: &[SocketAddr]) -> Result<bool, String> {
+async fn visit(
+    node: &ClusterCoordinator,
+    targets: &[SocketAddr],
+    reach: Reach,
+) -> Result<bool, String> {
     let stream = TcpStream::connect(targets).await;
     let mut stream = stream.map_err(|error| format!("connecting fails ({})", error.kind()))?;
+    if reach == Reach::Connection {
+        return Ok(true);
+    }
     let request = MetadataRequest::default().with_topics(Some(Vec::new()));
     let metadata = call(&mut stream, &request, METADATA_VERSION).await;
     let cluster = node.cluster_state().cluster_id().map(|id| id.to_string());
     if metadata.ok_or(NOT_KAFKA)?.cluster_id.as_deref() != cluster.as_deref() {
         return Err("a broker of another cluster responds there".to_owned());
+    }
+    if reach == Reach::ClusterId {
+        return Ok(true);
     }
     match leads_elsewhere(node, &mut stream).await {
         Some(true) => Err("another node of this cluster responds there".to_owned()),

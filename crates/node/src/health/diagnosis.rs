@@ -1,6 +1,7 @@
 //! Turns facts about the cluster into findings: root causes first, each with its consequences. It
 //! does no I/O.
 
+mod access;
 mod cluster;
 mod nodes;
 #[cfg(test)]
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::types::{FencedState, NodeName, TopicName};
 
+pub(super) use self::access::notices;
 use super::contact::Contact;
 use super::model::{Cause, Finding, Group, PartitionHealth, Severity, Verdict};
 

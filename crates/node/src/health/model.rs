@@ -29,6 +29,8 @@ pub(crate) struct Overview {
     pub(crate) findings: Vec<Finding>,
     /// The number of findings left out of `findings`.
     pub(crate) more_findings: usize,
+    /// Gaps in the protection of the client ports. They do not count for the verdict.
+    pub(crate) notices: Vec<Finding>,
     pub(crate) totals: Totals,
     /// Sorted by name. Removed nodes are left out.
     pub(crate) nodes: Vec<Node>,
@@ -140,6 +142,12 @@ causes! {
     UnderReplicated = "under_replicated",
     /// A consumer group falls further and further behind.
     ConsumerLagGrowing = "consumer_lag_growing",
+    /// A notice: the nodes differ in whether they enforce ACLs.
+    AclMismatch = "acl_mismatch",
+    /// A notice: other hosts can use a Kafka listener or an admin port without authentication.
+    OpenPort = "open_port",
+    /// A notice: a certificate that a node shows to clients expires within 14 days, or has expired.
+    ClientCertificateExpiring = "client_certificate_expiring",
 }
 
 /// What the subjects of a finding are.

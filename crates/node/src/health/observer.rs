@@ -77,14 +77,15 @@ impl Observer {
         let state = &self.sources.state;
         let nodes: Vec<_> = peers.into_iter().map(|p| facts(p, state, &raft)).collect();
         let own = self.coordinator.config().node.name.as_str();
-        let findings = diagnosis::diagnose(&Facts {
+        let facts = Facts {
             own,
             now_ms: time_ms,
             standing,
             nodes: &nodes,
             partitions: &self.troubled,
             groups: &self.groups,
-        });
+        };
+        let findings = diagnosis::diagnose(&facts);
         let history = self.history.samples();
         let mut totals = self.totals();
         totals.rates = history.last().map(|s| s.rates).unwrap_or_default();
@@ -98,6 +99,7 @@ impl Observer {
             metadata_level: state.level().get().into(),
             findings: findings.iter().take(MAX_FINDINGS).cloned().collect(),
             more_findings: findings.len().saturating_sub(MAX_FINDINGS),
+            notices: diagnosis::notices(&facts),
             totals,
             nodes: nodes.iter().map(|node| self.row(node, &raft)).collect(),
             moves: tables::moves(&self.sources),

@@ -1,11 +1,13 @@
-//! Reloads the secrets and certificates on SIGHUP.
+//! Reloads the secrets and certificates, and reopens the audit file, on SIGHUP.
 
 use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::transport::Security;
+use rivven_kafka::ServerTls;
 use tokio::signal::unix::Signal;
 use tokio::sync::Notify;
 
 use crate::config::SecretFiles;
+use crate::telemetry::AuditLog;
 
 /// Polls the secret files, and reads them and the certificates at once on each SIGHUP. Runs until
 /// aborted.
@@ -13,6 +15,7 @@ pub(super) async fn run(
     mut hangup: Signal,
     secrets: Option<SecretFiles>,
     security: Security,
+    (client_certificates, audit): (Vec<ServerTls>, AuditLog),
     coordinator: ClusterCoordinator,
 ) {
     let (request, has_secret_files) = (Notify::new(), secrets.is_some());
@@ -29,7 +32,14 @@ pub(super) async fn run(
         while hangup.recv().await.is_some() {
             tracing::info!("SIGHUP: reloading the secret and certificate files");
             request.notify_one();
-            if !reload_certificates(coordinator.clone()).await && !has_secret_files {
+            audit.reopen();
+            let all = client_certificates.clone();
+            // Each reload logs its own outcome.
+            let reload = move || all.iter().for_each(|tls| drop(tls.reload()));
+            drop(tokio::task::spawn_blocking(reload).await);
+            let has_others =
+                has_secret_files || !client_certificates.is_empty() || audit.has_file();
+            if !reload_certificates(coordinator.clone()).await && !has_others {
                 tracing::info!("nothing to reload: the configuration names no such file");
             }
         }

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use tracing::{Level, Subscriber};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
-use tracing_subscriber::{Layer, fmt, registry};
+use tracing_subscriber::{EnvFilter, Layer, fmt, registry};
 
+use super::audit::AuditLog;
 use super::log_filter;
 use super::repeats::{Repeats, Suppressed};
 use crate::config::LogFormat;
@@ -21,21 +22,20 @@ const SUPPRESSED: &str = "log lines were suppressed";
 static REPEATS: LazyLock<Repeats> = LazyLock::new(Repeats::default);
 
 /// Logs to standard error, filtered by `RUST_LOG`. If the process already has a subscriber, that one
-/// stays.
-pub(crate) fn install_logging(format: LogFormat) {
+/// stays, and gets the audit events as well.
+pub(crate) fn install_logging(format: LogFormat, audit: &AuditLog) {
     let variable = std::env::var_os("RUST_LOG");
     let variable = variable.as_deref().map(|value| value.to_string_lossy());
     let (filter, warnings) = log_filter::parse(variable.as_deref());
     for warning in warnings {
         // The filter must not hide what is wrong with it.
-        let unfiltered = registry().with(output(format));
+        let unfiltered = registry().with(output(format, audit));
         tracing::subscriber::with_default(unfiltered, || tracing::warn!("{warning}"));
     }
-    let subscriber = registry()
-        .with(output(format))
-        .with(REPEATS.clone())
-        .with(filter);
-    if tracing::subscriber::set_global_default(subscriber).is_err() {
+    if tracing::subscriber::set_global_default(subscriber(format, filter, audit)).is_err() {
+        if audit.has_file() {
+            tracing::warn!("audit.file stays empty: this program's own log takes the audit events");
+        }
         return;
     }
     if format == LogFormat::Json {
@@ -47,18 +47,37 @@ pub(crate) fn install_logging(format: LogFormat) {
     }
 }
 
-fn output<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
+/// `filter` applies to everything but the audit events.
+pub(super) fn subscriber(
+    format: LogFormat,
+    filter: EnvFilter,
+    audit: &AuditLog,
+) -> impl Subscriber + Send + Sync + 'static {
+    // It replaces a directive for the same target, and outranks those for a prefix of it.
+    let always = format!("{}=info", rivven_kafka::audit::TARGET).parse();
+    let filter = always.into_iter().fold(filter, EnvFilter::add_directive);
+    registry()
+        .with(output(format, audit))
+        .with(REPEATS.clone())
+        .with(filter)
+}
+
+fn output<S>(format: LogFormat, audit: &AuditLog) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
     // A node outlives its terminal. Reporting the failed write on standard error would panic.
     let layer = fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(audit.clone())
         .with_ansi(false)
         .log_internal_errors(false);
     match format {
-        LogFormat::Text => layer.boxed(),
-        LogFormat::Json => layer.json().with_span_list(false).boxed(),
+        LogFormat::Text => layer.map_event_format(|log| audit.format(log)).boxed(),
+        LogFormat::Json => layer
+            .json()
+            .with_span_list(false)
+            .map_event_format(|log| audit.format(log))
+            .boxed(),
     }
 }
 

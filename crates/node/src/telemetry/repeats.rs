@@ -14,6 +14,8 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
+use super::audit::is_audit;
+
 /// The time for which the limits below hold, from a call site's first line.
 const WINDOW: Duration = Duration::from_secs(60);
 const MAX_LINES_PER_SUBJECT: u64 = 5;
@@ -133,7 +135,10 @@ impl Repeats {
 impl<S: Subscriber> Layer<S> for Repeats {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let metadata = event.metadata();
-        if *metadata.level() > Level::INFO || UNLIMITED.contains(&metadata.target()) {
+        if *metadata.level() > Level::INFO
+            || UNLIMITED.contains(&metadata.target())
+            || is_audit(metadata)
+        {
             return true;
         }
         let mut line = Line::default();

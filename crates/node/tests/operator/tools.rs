@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 pub(crate) fn has_tool(tool: &str) -> bool {
     let probes: &[&str] = match tool {
         "chromium" => &["chromium --version", "chromedriver --version"],
+        "curl" => &["curl --version"],
         "kcat" => &["kcat -V"],
         "promtool" => &["promtool --version"],
         "systemd" => &["systemd-analyze --version"],

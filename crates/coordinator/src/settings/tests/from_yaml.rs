@@ -171,3 +171,47 @@ async fn three_nodes_start_from_the_documented_yaml() {
     }
     futures_util::future::join_all(nodes.iter().map(ClusterCoordinator::abandon)).await;
 }
+
+#[test]
+fn an_embedded_node_refuses_the_protection_that_it_would_not_give() {
+    let load = |keys: &str| {
+        let text = format!("cluster: {{ node_id: a, mode: standalone, {keys} }}");
+        ClusterConfig::from_yaml(&text).unwrap()
+    };
+    let listeners = "listeners: [{ name: x, addr: '127.0.0.1:1', protocol: SASL_SSL }]";
+    for (keys, named) in [
+        (listeners, "cluster.listeners"),
+        ("access: { acls: enforce }", "cluster.access.acls"),
+        (
+            "access: { admin_user_file: f }",
+            "cluster.access.admin_user_file",
+        ),
+    ] {
+        let error = load(keys).validate().unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("{named}: only rivven-node")),
+            "{error}"
+        );
+    }
+    let mut config = load(listeners);
+    assert_eq!(
+        config.listeners.remove(0).protocol,
+        ListenerProtocol::SaslSsl
+    );
+    config.validate().unwrap();
+}
+
+#[test]
+fn gossip_encryption_needs_a_secret() {
+    let validate = |value: &str| {
+        let security = format!("{{ mode: insecure_dev, gossip_encryption: {value} }}");
+        let text = format!("cluster: {{ node_id: a, seeds: [b], security: {security} }}");
+        ClusterConfig::from_yaml(&text).unwrap().validate()
+    };
+    validate("off").unwrap();
+    let error = validate("required").unwrap_err().to_string();
+    assert!(
+        error.contains("cluster.security.gossip_encryption"),
+        "{error}"
+    );
+}

@@ -54,15 +54,11 @@ pub(super) fn withheld_variables() -> impl Iterator<Item = String> {
     let is_withheld = |key: &&Key| {
         matches!(
             key.kind,
-            Kind::Address | Kind::Addresses | Kind::Members | Kind::Path
-        ) || [
-            "node_id",
-            "mode",
-            "transport",
-            "quic_early_data",
-            "security.mode",
-        ]
-        .contains(&key.name)
+            Kind::Address | Kind::Addresses | Kind::Members | Kind::Path | Kind::Listeners
+        ) || ["security.", "access.", "admin."]
+            .iter()
+            .any(|section| key.name.starts_with(section))
+            || ["node_id", "mode", "transport", "quic_early_data"].contains(&key.name)
     };
     let others = SECRETS
         .iter()

@@ -49,6 +49,10 @@ impl Screen {
         if hidden > 0 {
             text += &format!("\n{hidden} more; see --json.\n");
         }
+        for notice in &overview.notices {
+            text += "\n";
+            text += &self.labelled("notice", notice);
+        }
         if !overview.nodes.is_empty() {
             text += &format!("\n{}\n{}", nodes(&overview.nodes), totals(overview));
         }
@@ -117,12 +121,16 @@ impl Screen {
     }
 
     fn finding(self, finding: &Finding) -> String {
+        self.labelled(finding.severity.name(), finding)
+    }
+
+    fn labelled(self, label: &str, finding: &Finding) -> String {
         let color = match finding.severity {
             Severity::Critical => RED,
             Severity::Warning => YELLOW,
         };
         let coded = |f: &Finding| format!("{} [{}]", f.message, f.cause.code());
-        let mut text = self.line(finding.severity.name(), Some(color), &coded(finding));
+        let mut text = self.line(label, Some(color), &coded(finding));
         for consequence in &finding.consequences {
             text += &self.line("  effect", None, &coded(consequence));
         }

@@ -30,6 +30,10 @@ fn the_table_has_every_key_of_the_schema() {
     full.security = Some(SecuritySettings::insecure_dev());
     full.log_format = Some(LogFormatKind::Text);
     full.metrics.max_labelled_series = Some(1);
+    full.tls.key_file = Some("key".into());
+    full.access.admin_user_file = Some("user".into());
+    full.admin.login = Some(true);
+    full.audit.max_bytes = Some(0);
     let full = serde_json::to_value(full).unwrap();
     let mut schema = BTreeSet::new();
     for name in fields(json!({ "?": 0 })) {
@@ -41,6 +45,15 @@ fn the_table_has_every_key_of_the_schema() {
         }
     }
     assert_eq!(schema, KEYS.iter().map(|key| key.name.to_owned()).collect());
+    let of_listener: BTreeSet<_> = fields(json!({ "listeners": [{ "?": 0 }] }))
+        .into_iter()
+        .collect();
+    assert_eq!(
+        of_listener,
+        listener_list::FIELDS
+            .map(|(name, _)| name.to_owned())
+            .into()
+    );
     let variables: BTreeSet<String> = KEYS.iter().map(keys::Key::variable).collect();
     assert_eq!(variables.len(), KEYS.len());
 }
@@ -52,6 +65,7 @@ fn for_every_key_a_flag_beats_a_variable_which_beats_the_file() {
             Kind::Switch => ["true", "false", "true"],
             Kind::Choice(names) => [names[0], names[1], names[0]],
             Kind::Members => ["a=a:1", "b=b:1,c=c:1", "d=d:1"],
+            Kind::Listeners => ["[]", "{name: b, addr: 'b:1', protocol: ssl}", "[]"],
             _ => ["1", "2", "3"],
         };
         let file = match key.name.split_once('.') {

@@ -142,8 +142,8 @@ pub(super) fn rejected_peers(facts: &Facts<'_>, node: &NodeFacts) -> Option<Find
     })
 }
 
-pub(super) fn certificate(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
-    let expires = node.contact.report()?.certificate_expires?;
+/// How urgent the end of a certificate at `expires` is, and a predicate that says when it is.
+pub(super) fn expiry(facts: &Facts<'_>, expires: u64) -> Option<(Severity, String)> {
     let left = expires.saturating_sub(facts.now_ms / 1_000);
     let (severity, when) = match left {
         0 => (Severity::Critical, "has expired".to_owned()),
@@ -156,8 +156,16 @@ pub(super) fn certificate(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding
         _ => return None,
     };
     let date = jiff::Timestamp::from_second(i64::try_from(expires).ok()?).ok()?;
-    let (name, date) = (&node.name, date.strftime("%Y-%m-%d %H:%M UTC"));
-    let message = format!("The certificate of {name} {when} ({date}).");
+    Some((
+        severity,
+        format!("{when} ({})", date.strftime("%Y-%m-%d %H:%M UTC")),
+    ))
+}
+
+pub(super) fn certificate(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
+    let (severity, when) = expiry(facts, node.contact.report()?.certificate_expires?)?;
+    let name = &node.name;
+    let message = format!("The certificate of {name} {when}.");
     let action = "Issue a new one with `rivven-node certs` and replace the files. No restart is \
                   needed.";
     let cause = Cause::CertificateExpiring;
@@ -167,7 +175,9 @@ pub(super) fn certificate(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding
 pub(super) fn client_address(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
     let fault = |node: &NodeFacts| node.contact.report()?.client_port.address_fault.clone();
     let (name, address) = (&node.name, node.client_address.as_ref()?);
-    let mut action = format!("Correct `advertised_client_addr` of {name} and restart it.");
+    let mut action = format!(
+        "Correct `advertised_client_addr` of {name}, or its listener's `advertised_addr`, and restart it."
+    );
     let is_twin = |other: &&NodeFacts| {
         other.name != *name
             && other.contact.responds()

@@ -1,6 +1,7 @@
 //! A cluster of three voters, seen from node-1.
 
 mod findings;
+mod notices;
 
 use rivven_cluster::coordinator::reports::NodeReport;
 
@@ -56,14 +57,18 @@ impl Scene {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        diagnose(&Facts {
+        diagnose(&self.facts())
+    }
+
+    fn facts(&self) -> Facts<'_> {
+        Facts {
             own: "node-1",
             now_ms: NOW_SECONDS * 1_000,
             standing: self.standing.clone(),
             nodes: &self.nodes,
             partitions: &self.partitions,
             groups: &self.groups,
-        })
+        }
     }
 
     /// The verdict and each finding's cause and first subject. `>` marks a consequence.

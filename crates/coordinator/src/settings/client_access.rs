@@ -1,0 +1,212 @@
+//! The sections that say how clients reach `rivven-node` and what they may do.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::lenient;
+
+/// How clients connect to a listener. These are the values of Kafka's `security.protocol`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ListenerProtocol {
+    /// No TLS and no login.
+    Plaintext,
+    /// TLS, with client certificates if the listener asks for them.
+    Ssl,
+    /// A SASL login without TLS.
+    SaslPlaintext,
+    /// A SASL login over TLS.
+    SaslSsl,
+}
+
+impl ListenerProtocol {
+    /// The name of the protocol in YAML.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Plaintext => "plaintext",
+            Self::Ssl => "ssl",
+            Self::SaslPlaintext => "sasl_plaintext",
+            Self::SaslSsl => "sasl_ssl",
+        }
+    }
+
+    /// Whether connections are encrypted.
+    pub const fn has_tls(self) -> bool {
+        matches!(self, Self::Ssl | Self::SaslSsl)
+    }
+
+    /// Whether clients log in.
+    pub const fn has_sasl(self) -> bool {
+        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
+    }
+}
+
+/// Whether a TLS client shows a certificate. These are the values of Kafka's `ssl.client.auth`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ClientAuthKind {
+    /// It is not asked for one.
+    None,
+    /// It may show one.
+    Requested,
+    /// It must show one.
+    Required,
+}
+
+/// An entry of `listeners`: a Kafka port of `rivven-node`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ListenerSettings {
+    /// The name, which is the same on all nodes: 1 to 64 letters, digits, `_` or `-`.
+    pub name: String,
+    /// The `host:port` to listen on.
+    pub addr: String,
+    /// The `host:port` that the clients of this listener are given. Default: `addr`.
+    pub advertised_addr: Option<String>,
+    /// How clients connect. It has no default, so that no listener is open by omission.
+    #[serde(deserialize_with = "lenient::choice")]
+    pub protocol: ListenerProtocol,
+    /// The SASL mechanisms. Default: all that the protocol allows.
+    #[serde(default, deserialize_with = "lenient::addresses")]
+    pub sasl_mechanisms: Vec<String>,
+    /// The time after which a SASL client must log in again (KIP-368). Default: unlimited.
+    pub session_lifetime_ms: Option<u64>,
+    /// The certificate chain, in PEM. Default: that of the `tls` section.
+    pub certificate_file: Option<PathBuf>,
+    /// The private key of that certificate, in PEM.
+    pub key_file: Option<PathBuf>,
+    /// The CAs of client certificates, in PEM.
+    pub client_ca_file: Option<PathBuf>,
+    /// Whether clients show a certificate. Default: `required` if `client_ca_file` is set.
+    #[serde(default, deserialize_with = "lenient::optional_choice")]
+    pub client_auth: Option<ClientAuthKind>,
+    /// The rules that turn the subject of a client certificate into a user name.
+    #[serde(default, deserialize_with = "lenient::texts")]
+    pub principal_mapping_rules: Vec<String>,
+}
+
+impl ListenerSettings {
+    /// The name of the listener that `client_addr` stands for.
+    pub const DEFAULT_NAME: &str = "default";
+
+    /// Creates the listener `name` on `addr`, with the defaults of `protocol`.
+    pub fn new(name: impl ToString, addr: impl ToString, protocol: ListenerProtocol) -> Self {
+        Self {
+            name: name.to_string(),
+            addr: addr.to_string(),
+            advertised_addr: None,
+            protocol,
+            sasl_mechanisms: Vec::new(),
+            session_lifetime_ms: None,
+            certificate_file: None,
+            key_file: None,
+            client_ca_file: None,
+            client_auth: None,
+            principal_mapping_rules: Vec::new(),
+        }
+    }
+
+    /// The index of the listener whose address the broker registers: `default`, or else the first.
+    #[doc(hidden)]
+    pub fn registered(listeners: &[Self]) -> usize {
+        let default = listeners.iter().position(|l| l.name == Self::DEFAULT_NAME);
+        default.unwrap_or(0)
+    }
+
+    pub(super) const fn files_mut(&mut self) -> [(&'static str, &mut Option<PathBuf>); 3] {
+        [
+            ("listeners", &mut self.certificate_file),
+            ("listeners", &mut self.key_file),
+            ("listeners", &mut self.client_ca_file),
+        ]
+    }
+}
+
+/// The `tls` section: the certificate that `rivven-node` shows to its clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TlsSettings {
+    /// The certificate chain, leaf first, in PEM.
+    pub certificate_file: Option<PathBuf>,
+    /// The private key, in PEM, with file mode 600.
+    pub key_file: Option<PathBuf>,
+}
+
+/// What `rivven-node` does with the cluster's ACLs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum AclMode {
+    /// It allows every request.
+    #[default]
+    Off,
+    /// It records the requests that no ACL allows, and serves them.
+    Audit,
+    /// It denies the requests that no ACL allows.
+    Enforce,
+}
+
+impl AclMode {
+    /// The name of the mode in YAML.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Audit => "audit",
+            Self::Enforce => "enforce",
+        }
+    }
+}
+
+/// The `access` section: what the clients of `rivven-node` may do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AccessSettings {
+    /// Whether a request needs an ACL that allows it. Default: `off`.
+    #[serde(default, deserialize_with = "lenient::optional_choice")]
+    pub acls: Option<AclMode>,
+    /// The principals that need no ACL, such as `User:ops`.
+    #[serde(default, deserialize_with = "lenient::texts")]
+    pub super_users: Vec<String>,
+    /// The name and the salted credentials of the first admin user, who is a super user.
+    pub admin_user_file: Option<PathBuf>,
+}
+
+/// The `admin` section: who may use the admin port of `rivven-node`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AdminSettings {
+    /// Whether requests need a login. Default: whether ACLs are enforced.
+    pub login: Option<bool>,
+    /// Whether the port speaks HTTPS. Default: whether requests need a login.
+    pub tls: Option<bool>,
+    /// The CAs of client certificates, in PEM. Such a certificate counts as a login.
+    pub client_ca_file: Option<PathBuf>,
+    /// The rules that turn the subject of a client certificate into a user name.
+    #[serde(default, deserialize_with = "lenient::texts")]
+    pub principal_mapping_rules: Vec<String>,
+    /// The host names by which clients reach the port.
+    #[serde(default, deserialize_with = "lenient::addresses")]
+    pub allowed_hosts: Vec<String>,
+}
+
+/// The `audit` section: where `rivven-node` records logins, denials and changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AuditSettings {
+    /// The file of the audit log. Default: none, and the events go to the node's log.
+    pub file: Option<PathBuf>,
+    /// The size at which the file is rotated: at least 64 KiB, or 0 for never. Default: 256 MiB.
+    pub max_bytes: Option<u64>,
+}
+
+pub(super) fn is_default<T: Default + PartialEq>(section: &T) -> bool {
+    *section == T::default()
+}
