@@ -39,7 +39,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: rivven
 ---
-# The Kafka and admin ports have no authentication.
+# This file leaves the Kafka and admin ports without authentication.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
