@@ -3,6 +3,7 @@
 //! or disk input. A panic, a decode that takes seconds, or memory use above the limit is a finding.
 
 mod guided;
+mod logins;
 mod mutate;
 mod options;
 mod run;

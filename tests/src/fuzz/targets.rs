@@ -14,7 +14,7 @@ use rivven_metadata::{Command, LevelCommand, LevelRange, MetadataStateMachine};
 use rivven_swim::{Detector, DropReason, Event, Input, Output};
 use rivven_transport::{FrameDecoder, Initiator, ProvenPeer, Responder, Security};
 
-use super::samples;
+use super::{logins, samples};
 use crate::{Doing, Failure};
 
 /// Longest payload of a frame here, in bytes.
@@ -40,7 +40,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const fn targets() -> [Target; 14] {
+pub const fn targets() -> [Target; 17] {
     const fn no_repair(_: &mut Rng, _: &mut [u8]) {}
     [
         Target {
@@ -148,6 +148,9 @@ pub const fn targets() -> [Target; 14] {
                 }))
             },
         },
+        logins::SASL,
+        logins::SUBJECT,
+        logins::PRINCIPAL_RULES,
         Target {
             name: "config",
             about: "configuration files",
