@@ -3,10 +3,12 @@
 //! - Their number is bounded. A new one displaces the oldest of the source that has the most, so a
 //!   flood neither uses up the file descriptors nor keeps other sources out.
 //! - Their cryptography runs on a few blocking threads, which the sources take in turns.
+//!   Within a source, the latest comes first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
@@ -52,8 +54,8 @@ type Rank = (usize, Reverse<u64>, IpAddr);
 struct Source {
     /// By arrival. Dropping a sender closes its connection.
     connections: BTreeMap<u64, oneshot::Sender<()>>,
-    handshakes: Arc<Semaphore>,
-    passwords: Arc<Semaphore>,
+    handshakes: Arc<Turns>,
+    passwords: Arc<Turns>,
 }
 
 impl Source {
@@ -116,10 +118,10 @@ impl Logins {
         let (arrival, before) = (pending.arrivals, pending.total);
         let source = pending.sources.entry(address).or_insert_with(|| Source {
             connections: BTreeMap::new(),
-            handshakes: Arc::new(Semaphore::new(self.threads)),
-            passwords: Arc::new(Semaphore::new(self.threads)),
+            handshakes: Turns::new(self.threads),
+            passwords: Turns::new(self.threads),
         });
-        let threads = |turn: &Arc<Semaphore>, all: &Arc<Semaphore>| Threads {
+        let threads = |turn: &Arc<Turns>, all: &Arc<Semaphore>| Threads {
             turn: Some(Arc::clone(turn)),
             all: Arc::clone(all),
         };
@@ -196,11 +198,50 @@ impl Drop for Place {
     }
 }
 
+/// A semaphore that serves its latest waiter first. In a flood, the oldest connections are about to
+/// be displaced, so work on them is wasted, and a new client would time out behind them.
+#[derive(Debug)]
+struct Turns {
+    free: Semaphore,
+    freed: Notify,
+}
+
+impl Turns {
+    fn new(count: usize) -> Arc<Self> {
+        Arc::new(Self {
+            free: Semaphore::new(count),
+            freed: Notify::new(),
+        })
+    }
+
+    async fn take(&self) -> Turn<'_> {
+        loop {
+            // A waiter that is dropped passes its notification on.
+            let mut freed = pin!(self.freed.notified());
+            freed.as_mut().enable();
+            if let Ok(permit) = self.free.try_acquire() {
+                permit.forget();
+                return Turn(self);
+            }
+            freed.await;
+        }
+    }
+}
+
+struct Turn<'a>(&'a Turns);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.free.add_permits(1);
+        self.0.freed.notify_last();
+    }
+}
+
 /// One connection's access to the blocking threads.
 #[derive(Debug, Clone)]
 pub(crate) struct Threads {
     /// Limits how many connections of one source wait for `all`.
-    turn: Option<Arc<Semaphore>>,
+    turn: Option<Arc<Turns>>,
     all: Arc<Semaphore>,
 }
 
@@ -211,7 +252,7 @@ impl Threads {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
         let _turn = match &self.turn {
-            Some(turn) => Some(turn.acquire().await.ok()?),
+            Some(turn) => Some(turn.take().await),
             None => None,
         };
         let thread = Arc::clone(&self.all).acquire_owned().await.ok()?;
@@ -299,6 +340,28 @@ mod tests {
             places.each_mut().map(is_displaced),
             [true, true, true, false]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn within_a_source_the_latest_comes_first_and_a_closed_one_loses_no_turn() {
+        let (turns, order) = (Turns::new(1), Arc::new(Mutex::new(Vec::new())));
+        let busy = turns.take().await;
+        let mut waiters = Vec::new();
+        for number in 0..4 {
+            let (turns, order) = (Arc::clone(&turns), Arc::clone(&order));
+            waiters.push(tokio::spawn(async move {
+                let _turn = turns.take().await;
+                order.lock().unwrap().push(number);
+            }));
+            tokio::task::yield_now().await;
+        }
+        drop(busy);
+        waiters.pop().unwrap().abort();
+        for waiter in waiters {
+            let limit = std::time::Duration::from_secs(1);
+            tokio::time::timeout(limit, waiter).await.unwrap().unwrap();
+        }
+        assert_eq!(*order.lock().unwrap(), [2, 1, 0]);
     }
 
     #[tokio::test]
