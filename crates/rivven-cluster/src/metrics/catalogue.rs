@@ -112,6 +112,8 @@ const TOPICS: &[Metric] = &[
         "Records between a group's committed offsets and the high watermarks; only on the controller"),
     metric(Gauge, "rivven_metrics_folded_series", &[Label("kind", Any)],
         "Topics, group-topic pairs or findings that exceed the bound on labelled series"),
+    metric(Counter, "rivven_audit_events_lost_total", &[],
+        "Audit events that did not fit into the queue or could not be written"),
     metric(Counter, "rivven_log_suppressed_lines_total", &[],
         "Repeated log lines that were left out"),
 ];
