@@ -89,12 +89,13 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
 
 /// The top folder holds exactly what a newcomer expects there.
 pub(super) fn check_top_level(entries: &[String]) -> Vec<Finding> {
-    const ALLOWED: [&str; 12] = [
+    const ALLOWED: [&str; 13] = [
         "CONTRIBUTING.md",
         "Cargo.toml",
         "Cargo.lock",
         "LICENSE",
         "README.md",
+        "SECURITY.md",
         "clippy.toml",
         "crates/",
         "deny.toml",
