@@ -1,10 +1,12 @@
 //! The command line of `rivven-node`.
 
+mod acl;
 pub(crate) mod admin_client;
 mod arguments;
 mod backup;
 pub mod cluster;
 mod config;
+mod connection;
 pub(crate) mod console;
 mod dev;
 pub(crate) mod failure;
@@ -12,6 +14,7 @@ pub mod group;
 mod kafka_client;
 pub mod placement;
 mod progress;
+mod quota;
 pub mod raft;
 mod reach;
 pub mod recover;
@@ -20,6 +23,7 @@ mod status;
 mod time;
 mod topic;
 mod tree;
+mod user;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -53,6 +57,11 @@ Use and watch a running cluster:
   topic            Create, inspect and change topics; produce and consume
   group            List, describe, reset and delete consumer groups
   cluster          List the nodes, remove one, or move the controller
+
+Control access:
+  user             List, create and delete users, and set their passwords
+  acl              List, add and remove the rules that give users their rights
+  quota            Limit the bytes per second that clients produce and fetch
 
 Move replicas and leaders:
   plan             Show what a rebalance would move, and how even the cluster is
@@ -89,6 +98,9 @@ Environment:
   RIVVEN_CONFIG      The configuration of a node without --config
   RIVVEN_ADMIN       The admin ports for commands without --admin (default: 127.0.0.1:9094)
   RIVVEN_BOOTSTRAP   The Kafka ports for commands without --bootstrap (default: 127.0.0.1:9092)
+  RIVVEN_CLIENT_CONFIG
+                     A file with the addresses, TLS files and login for commands (docs/commands.md)
+  RIVVEN_USER        The user that commands log in as; RIVVEN_PASSWORD holds the password
   RUST_LOG           Log filter, such as `info,rivven_isr=debug` (default: info,openraft=error)
 
 Signals: SIGTERM and SIGINT hand the leaderships over, flush and stop; a second one stops at once.

@@ -33,7 +33,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use rivven_cluster::coordinator::CoordinatorConfig;
-use rivven_cluster::types::Address;
 use rivven_coordinator::settings::{self, ClusterConfig, YamlNode};
 
 use layers::Layers;
@@ -100,13 +99,6 @@ pub(crate) fn load_for_start(
 ) -> Result<((NodeOptions, NodeLimits), Vec<Notice>), ConfigError> {
     let loaded = Input::of_process(Some(path))?.load()?;
     Ok(((loaded.options, loaded.limits), loaded.notices))
-}
-
-/// The addresses at which a command on this machine reaches the node of the file at `path`: its
-/// admin port, if it has one, and its Kafka port. Reads no secret.
-pub(crate) fn addresses(path: &Path) -> Result<(Option<Address>, Address), ConfigError> {
-    let (admin, kafka) = ports(path)?;
-    Ok((admin.map(|port| port.address), kafka.address))
 }
 
 /// How a command on this machine reaches the node of the file at `path`: its admin port, if it has

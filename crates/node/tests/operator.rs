@@ -34,3 +34,5 @@ mod telemetry;
 mod tools;
 #[path = "operator/topics.rs"]
 mod topics;
+#[path = "operator/users.rs"]
+mod users;

@@ -1,35 +1,37 @@
 //! The command line's client for the admin port of a running node.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::header::{CONTENT_LENGTH, HOST};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderValue};
 use hyper::http::response::Parts;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use rivven_cluster::types::Address;
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use zeroize::Zeroizing;
 
+use super::connection::{Connector, Fault, HOW_TO_LOG_IN, Login, Port, SecurityArgs, Target, tls};
 use super::failure::Failure;
-use super::reach::{self, NoResponse};
+use super::reach::{self, NoResponse, Probe};
 
 /// Maximum size of a response, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// The environment variable that replaces `--admin`.
-const VARIABLE: &str = "RIVVEN_ADMIN";
-/// The admin port of `rivven-node dev`.
-const DEFAULT: &str = "127.0.0.1:9094";
 
 /// The flags that name an admin port.
 #[derive(Debug, Clone, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct AdminArgs {
     /// The admin port of any node, or several separated by commas
-    /// [default: $RIVVEN_ADMIN, or 127.0.0.1:9094]
+    /// [default: $RIVVEN_ADMIN, the settings file, or 127.0.0.1:9094]
     #[arg(
         verbatim_doc_comment,
         long,
@@ -42,17 +44,30 @@ pub(crate) struct AdminArgs {
     #[arg(short, long, value_name = "FILE", help_heading = "Connection")]
     #[arg(overrides_with = "admin")]
     pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 impl AdminArgs {
-    /// A client for the addresses of the flags, else the variable, else `dev`.
+    pub(super) fn target(&self) -> Target<'_> {
+        Target {
+            port: Port::Admin,
+            addresses: &self.admin,
+            node_file: self.config.as_deref(),
+            security: &self.security,
+        }
+    }
+
+    /// It may ask for the password, so a command calls it once.
     pub(crate) fn client(&self) -> Result<AdminClient, Failure> {
-        match &self.config {
-            Some(path) => AdminClient::of_config(path),
-            None if self.admin.is_empty() => {
-                reach::from_environment(VARIABLE, DEFAULT).map(AdminClient::new)
-            }
-            None => Ok(AdminClient::new(self.admin.clone())),
+        AdminClient::of(self.target())
+    }
+
+    /// The only address, as the public command types need it.
+    pub(super) fn single(&self) -> Result<Address, Failure> {
+        match self.target().addresses_only()?.as_slice() {
+            [only] => Ok(only.clone()),
+            _ => Err(super::beyond_request("several admin ports")),
         }
     }
 }
@@ -69,6 +84,9 @@ pub(crate) enum AdminError {
     /// The node rejected the request.
     #[error("{text}")]
     Refused { status: StatusCode, text: String },
+    /// TLS, the login or a right is lacking. The text says what to do, and a repetition is useless.
+    #[error("{0}")]
+    Denied(String),
     /// The node rejected a name or a value in the request.
     #[error("{0}")]
     BadInput(String),
@@ -90,43 +108,37 @@ impl From<AdminError> for Failure {
 #[derive(Debug)]
 pub(crate) struct AdminClient {
     addresses: Vec<Address>,
+    connector: Connector,
     /// The index of the address in use, or `usize::MAX` if none is chosen.
     chosen: AtomicUsize,
 }
 
 impl AdminClient {
-    /// `addresses` must not be empty.
-    pub(crate) const fn new(addresses: Vec<Address>) -> Self {
-        Self {
-            addresses,
-            chosen: AtomicUsize::new(usize::MAX),
-        }
+    /// A client without TLS and login. `addresses` must not be empty.
+    pub(crate) fn new(addresses: Vec<Address>) -> Self {
+        Self::with(addresses, Connector::default())
     }
 
-    /// A client for the node that the file at `path` configures.
-    pub(super) fn of_config(path: &Path) -> Result<Self, Failure> {
-        let found = crate::config::addresses(path);
-        let (admin, _) = found.map_err(|e| Failure::BadInput(e.to_string()))?;
-        let missing = format!("{}: cluster.admin_addr is missing", path.display());
-        let admin = admin.ok_or(Failure::BadInput(missing))?;
-        Ok(Self::new(vec![admin]))
+    pub(super) fn of(target: Target<'_>) -> Result<Self, Failure> {
+        let (addresses, connector) = target.resolve()?;
+        Ok(Self::with(addresses, connector))
+    }
+
+    const fn with(addresses: Vec<Address>, connector: Connector) -> Self {
+        Self {
+            addresses,
+            connector,
+            chosen: AtomicUsize::new(usize::MAX),
+        }
     }
 
     pub(crate) fn addresses(&self) -> &[Address] {
         &self.addresses
     }
 
-    /// The address of a client that has only one, as the public command types need it.
-    pub(super) fn single(&self) -> Result<Address, Failure> {
-        match self.addresses.as_slice() {
-            [only] => Ok(only.clone()),
-            _ => Err(super::beyond_request("several admin ports")),
-        }
-    }
-
-    /// A client for one address.
+    /// A client for one address, with the same TLS and login.
     pub(crate) fn at(&self, address: &Address) -> Self {
-        Self::new(vec![address.clone()])
+        Self::with(vec![address.clone()], self.connector.clone())
     }
 
     /// The body of `GET path`.
@@ -155,7 +167,7 @@ impl AdminClient {
         if let Some(chosen) = self.addresses.get(self.chosen.load(Ordering::Relaxed)) {
             return Ok(chosen);
         }
-        let index = reach::first_alive(&self.addresses, probe).map_err(|reasons| {
+        let index = reach::first_alive(&self.addresses, self.probe()).map_err(|reasons| {
             AdminError::Unreachable {
                 address: self.addresses[0].clone(),
                 reason: reach::explain(&self.addresses, &reasons),
@@ -168,8 +180,13 @@ impl AdminClient {
     fn request(&self, method: Method, path: &str) -> Result<(&Address, String), AdminError> {
         let address = self.choose()?;
         let (to, path, changes) = (address.clone(), path.to_owned(), method == Method::POST);
-        let send = move || exchange(&to, method, &path, reach::BUSY + reach::SILENCE);
-        let (head, body) = reach::while_alive(address, probe, send).map_err(|reason| {
+        let connector = self.connector.clone();
+        let send = move || match ask(&connector, &to, method, &path) {
+            Err(Fault::Broken(reason)) => Err(reason),
+            Err(Fault::Tls(text) | Fault::Login(text)) => Ok(Err(text)),
+            Ok(response) => Ok(Ok(response)),
+        };
+        let outcome = reach::while_alive(address, self.probe(), send).map_err(|reason| {
             self.chosen.store(usize::MAX, Ordering::Relaxed);
             let pending = changes && !matches!(reason, NoResponse::Broken(_));
             let doubt = if pending {
@@ -182,6 +199,7 @@ impl AdminClient {
                 reason: format!("{reason}{doubt}"),
             }
         })?;
+        let (head, body) = outcome.map_err(AdminError::Denied)?;
         let status = head.status;
         if status.is_success() {
             return Ok((address, body));
@@ -190,25 +208,104 @@ impl AdminClient {
             "" => format!("{address} responds with {status}"),
             text => text.to_owned(),
         };
+        if status == StatusCode::FORBIDDEN {
+            return Err(AdminError::Denied(text));
+        }
         let blame = head.headers.get(ERROR_HEADER);
         if status == StatusCode::BAD_REQUEST || blame.is_some_and(|blame| blame == "bad-input") {
             return Err(AdminError::BadInput(text));
         }
         Err(AdminError::Refused { status, text })
     }
+
+    fn probe(&self) -> impl Probe + use<> {
+        let connector = without_login(&self.connector);
+        move |address: &Address| {
+            let timeout = reach::SILENCE * 2;
+            Fault::of_probe(exchange(
+                &connector,
+                address,
+                Method::GET,
+                "/livez",
+                timeout,
+            ))
+        }
+    }
 }
 
-fn probe(address: &Address) -> Result<(), String> {
-    exchange(address, Method::GET, "/livez", reach::SILENCE * 2).map(drop)
+fn without_login(connector: &Connector) -> Connector {
+    Connector {
+        login: None,
+        ..connector.clone()
+    }
+}
+
+/// Sends a request, and recognizes the responses that concern TLS and the login.
+fn ask(
+    connector: &Connector,
+    address: &Address,
+    method: Method,
+    path: &str,
+) -> Result<(Parts, String), Fault> {
+    let (timeout, reads) = (reach::BUSY + reach::SILENCE, method == Method::GET);
+    let (head, body) = exchange(connector, address, method, path, timeout)?;
+    let blame = head.headers.get(ERROR_HEADER);
+    if blame.is_some_and(|blame| blame == "tls-required") {
+        return Err(tls::is_required(address));
+    }
+    let has_certificate =
+        (connector.tls.as_ref()).is_some_and(|tls| tls.client_auth_cert_resolver.has_certs());
+    match (head.status, &connector.login) {
+        (StatusCode::UNAUTHORIZED, Some(login)) => Err(Fault::Login(format!(
+            "{address} refuses the login of {}: the user is unknown or the password is wrong",
+            login.user
+        ))),
+        (StatusCode::UNAUTHORIZED, None) => Err(Fault::Login(format!(
+            "{address} requires a login; {HOW_TO_LOG_IN}"
+        ))),
+        // A node that has not loaded its users can check no password, but it can check a certificate.
+        (StatusCode::SERVICE_UNAVAILABLE, Some(_)) if reads && has_certificate => {
+            let again = exchange(
+                &without_login(connector),
+                address,
+                Method::GET,
+                path,
+                timeout,
+            );
+            let again = again.ok().filter(|(head, _)| head.status.is_success());
+            Ok(again.unwrap_or((head, body)))
+        }
+        _ => Ok((head, body)),
+    }
+}
+
+/// The value of `Authorization` for HTTP Basic (RFC 7617).
+fn basic(login: &Login) -> Result<HeaderValue, Fault> {
+    if login.user.contains(':') {
+        return Err(Fault::Login(format!(
+            "{} cannot log in to the admin port, because HTTP allows no colon in a user name",
+            login.user
+        )));
+    }
+    let pair = Zeroizing::new(format!("{}:{}", login.user, login.password.expose()));
+    let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair.as_bytes())));
+    let mut value = value.map_err(broken)?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+fn broken(error: impl std::fmt::Display) -> Fault {
+    Fault::Broken(error.to_string())
 }
 
 /// Sends one request on a new connection.
 fn exchange(
+    connector: &Connector,
     address: &Address,
     method: Method,
     path: &str,
     timeout: Duration,
-) -> Result<(Parts, String), String> {
+) -> Result<(Parts, String), Fault> {
     let mut request = Request::builder().uri(path);
     request = request.header(HOST, address.to_string());
     if method == Method::POST {
@@ -216,21 +313,49 @@ fn exchange(
         request = request.header(CONTENT_LENGTH, "0");
     }
     let request = request.method(method).body(Empty::<Bytes>::new());
-    let not_http = |error: hyper::Error| format!("{error}; is it the admin port of a node?");
+    let mut request = request.map_err(broken)?;
     let send = async {
         let stream = TcpStream::connect((address.host(), address.port())).await;
-        let stream = TokioIo::new(stream.map_err(|e| e.to_string())?);
-        let handshake = hyper::client::conn::http1::handshake(stream).await;
-        let (mut sender, connection) = handshake.map_err(not_http)?;
-        tokio::spawn(connection);
-        let response = sender.send_request(request.map_err(|e| e.to_string())?);
-        let (head, body) = response.await.map_err(not_http)?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-        let body = body.map_err(|e| e.to_string())?.to_bytes();
-        Ok((head, String::from_utf8_lossy(&body).into_owned()))
+        let stream = stream.map_err(broken)?;
+        let Some(config) = connector.tls.clone() else {
+            return converse(stream, address, request).await;
+        };
+        let name = tls::server_name(address).map_err(broken)?;
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        let stream = stream.map_err(|e| tls::fault(address, &e).unwrap_or_else(|| broken(e)))?;
+        if let Some(login) = &connector.login {
+            request.headers_mut().insert(AUTHORIZATION, basic(login)?);
+        }
+        converse(stream, address, request).await
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().build().map_err(|e| e.to_string())?;
+    let runtime = runtime.enable_all().build().map_err(broken)?;
     let response = runtime.block_on(async { tokio::time::timeout(timeout, send).await });
-    response.map_err(|e| e.to_string())?
+    response.map_err(broken)?
+}
+
+async fn converse(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    address: &Address,
+    request: Request<Empty<Bytes>>,
+) -> Result<(Parts, String), Fault> {
+    let not_http = |error: hyper::Error| {
+        let other = || Fault::Broken(format!("{error}; is it the admin port of a node?"));
+        tls::fault(address, &error).unwrap_or_else(other)
+    };
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = handshake.map_err(not_http)?;
+    let connection = tokio::spawn(connection);
+    let (head, body) = match sender.send_request(request).await {
+        Ok(response) => response.into_parts(),
+        Err(error) => {
+            drop(sender);
+            // An error before the request was written is reported only by the connection.
+            let cause = connection.await.ok().and_then(Result::err);
+            return Err(not_http(cause.unwrap_or(error)));
+        }
+    };
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+    let body = body.map_err(broken)?.to_bytes();
+    Ok((head, String::from_utf8_lossy(&body).into_owned()))
 }

@@ -10,13 +10,14 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::admin_client::{AdminArgs, AdminClient, AdminError};
+use super::connection::{Port, Target, security_help};
 use super::console::{Console, json_line};
 use super::failure::Failure;
 use super::reach;
 use crate::health::model::Staleness;
 
 /// What `rivven-node cluster --help` prints.
-pub const HELP: &str = "\
+pub const HELP: &str = concat!("\
 Usage: rivven-node cluster COMMAND [options]
 
 Commands:
@@ -30,16 +31,17 @@ Commands:
 Options:
   --accept-loss       remove-node: even where no other electable replica holds a partition's records
   --admin HOST:PORT   The admin port of any node, or several separated by commas
-                      (default: $RIVVEN_ADMIN, or 127.0.0.1:9094)
+                      (default: $RIVVEN_ADMIN, the settings file, or 127.0.0.1:9094)
   --config FILE       Take the admin port from a node's configuration
   --json              Print results and errors as JSON
 
+", security_help!(), "
 Examples:
   rivven-node cluster status --admin node-1:9094,node-2:9094
   rivven-node cluster remove-node node-3 --config node.yaml
 
 Exit status: 0 done, 1 refused, stale or not reachable, 2 bad input.
-";
+");
 
 /// The pause between two checks for a quorum.
 const QUORUM_POLL: Duration = Duration::from_millis(200);
@@ -131,9 +133,10 @@ impl ClusterArgs {
 
     pub(super) fn to_command(&self, json: bool) -> Result<ClusterCommand, Failure> {
         let (action, admin) = self.parts(json);
+        admin.target().check_public()?;
         let endpoint = match &admin.config {
             Some(path) => Endpoint::Config(path.clone()),
-            None => Endpoint::Address(admin.client()?.single()?),
+            None => Endpoint::Address(admin.single()?),
         };
         Ok(ClusterCommand { endpoint, action })
     }
@@ -172,12 +175,13 @@ pub(super) fn execute(args: &ClusterArgs, console: Console) -> Result<(), Failur
 }
 
 /// Runs a command and returns the text for standard output. The status of a node without a quorum
-/// is an error.
+/// is an error. TLS and the login come from the environment, as for the command line.
 pub fn run(command: &ClusterCommand) -> Result<String, String> {
-    let client = match &command.endpoint {
-        Endpoint::Address(address) => AdminClient::new(vec![address.clone()]),
-        Endpoint::Config(path) => AdminClient::of_config(path).map_err(Failure::into_message)?,
+    let target = match &command.endpoint {
+        Endpoint::Address(address) => Target::new(Port::Admin, std::slice::from_ref(address), None),
+        Endpoint::Config(path) => Target::new(Port::Admin, &[], Some(path)),
     };
+    let client = AdminClient::of(target).map_err(Failure::into_message)?;
     let json = command.action == Action::Status { json: true };
     let mut output = String::new();
     let done = perform(&client, &command.action, json, |text| output.push_str(text));
@@ -233,6 +237,7 @@ fn require_quorum(client: &AdminClient) -> Result<(), Failure> {
     loop {
         let members = match client.get_json::<Members>("/cluster") {
             Err(error @ AdminError::Unreachable { .. }) => return Err(error.into()),
+            Err(error @ AdminError::Denied(_)) => return Err(error.into()),
             members => members.ok(),
         };
         let Some(reason) = members.as_ref().and_then(Members::staleness) else {

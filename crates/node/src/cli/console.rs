@@ -1,6 +1,6 @@
 //! The output of a command, as text or JSON.
 
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
@@ -59,12 +59,55 @@ impl Console {
     pub(crate) fn note(self, text: &str) {
         drop(writeln!(std::io::stderr(), "{text}"));
     }
+
+    /// Asks `question` before something is deleted. Without a terminal, it refuses with `effect`.
+    pub(super) fn confirm(self, question: &str, effect: &str) -> Result<(), Failure> {
+        let stdin = std::io::stdin();
+        if !stdin.is_terminal() {
+            return Err(Failure::BadInput(format!("{effect}; confirm with --yes")));
+        }
+        self.note(&format!("{question} [y/N]"));
+        let mut answer = String::new();
+        let is_read = stdin.read_line(&mut answer).is_ok();
+        if is_read && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+            return Ok(());
+        }
+        Err(Failure::Failed("nothing was deleted".to_owned()))
+    }
 }
 
 /// `value` as one line of JSON.
 pub(crate) fn json_line(value: &impl Serialize) -> Result<String, Failure> {
     let text = serde_json::to_string(value);
     Ok(text.map_err(|e| Failure::Failed(e.to_string()))? + "\n")
+}
+
+/// Formats a cell: a dash if it is empty, and control characters escaped, since clients choose
+/// their ids freely.
+pub(super) fn or_dash(text: &str) -> String {
+    if text.is_empty() {
+        return "-".to_owned();
+    }
+    text.chars()
+        .flat_map(|c| {
+            let escaped = c.is_control().then(|| c.escape_default().collect());
+            escaped
+                .unwrap_or_else(|| c.to_string())
+                .chars()
+                .collect::<Vec<_>>()
+        })
+        .collect()
+}
+
+/// `word` as it is written in a shell command that a message suggests.
+pub(super) fn quoted(word: &str) -> String {
+    match word
+        .chars()
+        .all(|c| c.is_alphanumeric() || "-_.:@=,".contains(c))
+    {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
 }
 
 /// Aligns `rows` in columns below `header`, without borders.

@@ -13,12 +13,13 @@ use std::path::PathBuf;
 use rivven_cluster::types::{Address, TopicName};
 
 pub(super) use self::args::GroupArgs;
+use super::connection::{Port, Target, security_help};
 use super::console::Console;
 use super::failure::Failure;
-use super::kafka_client::{self, Client};
+use super::kafka_client::Client;
 
 /// What `rivven-node group --help` prints.
-pub const HELP: &str = "\
+pub const HELP: &str = concat!("\
 Usage: rivven-node group COMMAND [options]
 
 Commands:
@@ -34,7 +35,7 @@ Commands:
 
 Options:
   --bootstrap HOST:PORT  The Kafka port of any node, or several separated by commas
-                         (default: $RIVVEN_BOOTSTRAP, or 127.0.0.1:9092)
+                         (default: $RIVVEN_BOOTSTRAP, the settings file, or 127.0.0.1:9092)
   --config FILE          Take the Kafka port from a node's configuration
   --json                 Print results and errors as JSON
   --state STATE          list: only groups in this state (Stable, Empty, ...); may be repeated
@@ -51,6 +52,7 @@ Options:
   --member ID            remove-member: the member's id, as describe shows it
   --instance ID          remove-member: its static id, group.instance.id
 
+", security_help!(), "
 Lag in time is the age of the oldest batch that the group has not read. Offsets beyond what the
 partition holds are moved to its nearest end.
 
@@ -59,7 +61,7 @@ Examples:
   rivven-node group reset billing --to-datetime 2026-11-23 --execute
 
 Exit status: 0 done, 1 refused or not reachable, 2 bad input.
-";
+");
 
 /// The Kafka ports to connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,13 +170,18 @@ pub struct Outcome {
     pub refused: Option<String>,
 }
 
-/// Runs a command.
+/// Runs a command. TLS and the login come from the environment, as for the command line.
 pub fn run(command: &GroupCommand) -> Result<Outcome, String> {
-    perform(command).map_err(Failure::into_message)
+    let target = match &command.endpoint {
+        Endpoint::Bootstrap(addresses) => Target::new(Port::Kafka, addresses, None),
+        Endpoint::Config(path) => Target::new(Port::Kafka, &[], Some(path)),
+    };
+    perform(target, &command.action, command.json).map_err(Failure::into_message)
 }
 
 pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> {
-    let outcome = perform(&args.into_command(console.is_json())?)?;
+    let (action, kafka) = args.into_parts()?;
+    let outcome = perform(kafka.target(), &action, console.is_json())?;
     console.write(&outcome.text);
     // Only `describe` succeeds in part: it skips the names that are not groups.
     outcome
@@ -183,13 +190,9 @@ pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> 
 }
 
 /// Works as a client of the Kafka port, so it sees the same state as any other Kafka tool.
-fn perform(command: &GroupCommand) -> Result<Outcome, Failure> {
-    let client = &mut Client::new(match &command.endpoint {
-        Endpoint::Bootstrap(addresses) => addresses.clone(),
-        Endpoint::Config(path) => kafka_client::configured(path)?,
-    });
-    let json = command.json;
-    let text = match &command.action {
+fn perform(target: Target<'_>, action: &Action, json: bool) -> Result<Outcome, Failure> {
+    let client = &mut Client::of(target)?;
+    let text = match action {
         Action::Describe { groups } => return Ok(describe::run(client, groups, json)?),
         Action::List { states } => list::run(client, states, json),
         Action::Delete { groups } => change::delete(client, groups, json),

@@ -1,22 +1,25 @@
 //! A minimal blocking Kafka client that sends one request at a time.
 
+mod rights;
+mod session;
+mod wire;
+
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::{
-    ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest, MetadataResponse, RequestHeader,
-    ResponseHeader,
-};
-use kafka_protocol::protocol::{Decodable as _, Encodable as _, HeaderVersion, Request, StrBytes};
+use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, MetadataResponse};
+use kafka_protocol::protocol::{Request, StrBytes};
 use rivven_cluster::types::Address;
 
+pub(super) use self::rights::{Operation, Resource, is_denial};
+use self::session::Session;
+use self::wire::{decode, encode};
+use super::connection::{Connector, Fault, Port, SecurityArgs, Target};
+use super::console::Console;
 use super::failure::Failure;
-use super::reach::{self, NoResponse};
+use super::reach::{self, NoResponse, Probe};
 
 /// How long to wait for a group coordinator that is loading its state.
 const LOAD_DEADLINE: Duration = Duration::from_secs(15);
@@ -24,23 +27,18 @@ const LOAD_DEADLINE: Duration = Duration::from_secs(15);
 const SILENCE_REMEMBERED: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Maximum size of a response, in bytes. From a compacted topic, a fetch may return two batches of
-/// the largest size.
-const MAX_RESPONSE_BYTES: usize = 144 << 20;
 const METADATA_VERSION: i16 = 12;
 const FIND_COORDINATOR_VERSION: i16 = 3;
-
-/// The environment variable that replaces `--bootstrap`.
-const VARIABLE: &str = "RIVVEN_BOOTSTRAP";
-/// The Kafka port of `rivven-node dev`.
-const DEFAULT: &str = "127.0.0.1:9092";
+/// One node coordinates all groups, so any group id finds it.
+const ANY_GROUP: &str = "-";
+const NO_COORDINATOR: &str = "no group coordinator";
 
 /// The flags that name a Kafka port.
 #[derive(Debug, Clone, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(super) struct KafkaArgs {
     /// The Kafka port of any node, or several separated by commas
-    /// [default: $RIVVEN_BOOTSTRAP, or 127.0.0.1:9092]
+    /// [default: $RIVVEN_BOOTSTRAP, the settings file, or 127.0.0.1:9092]
     #[arg(
         verbatim_doc_comment,
         long,
@@ -53,28 +51,24 @@ pub(super) struct KafkaArgs {
     #[arg(short, long, value_name = "FILE", help_heading = "Connection")]
     #[arg(overrides_with = "bootstrap")]
     pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 impl KafkaArgs {
-    /// The addresses of the flags, else the variable, else `dev`.
-    pub(super) fn addresses(&self) -> std::result::Result<Vec<Address>, Failure> {
-        match &self.config {
-            Some(path) => configured(path),
-            None if self.bootstrap.is_empty() => reach::from_environment(VARIABLE, DEFAULT),
-            None => Ok(self.bootstrap.clone()),
+    pub(super) fn target(&self) -> Target<'_> {
+        Target {
+            port: Port::Kafka,
+            addresses: &self.bootstrap,
+            node_file: self.config.as_deref(),
+            security: &self.security,
         }
     }
 
+    /// It may ask for the password, so a command calls it once.
     pub(super) fn client(&self) -> std::result::Result<Client, Failure> {
-        self.addresses().map(Client::new)
+        Client::of(self.target())
     }
-}
-
-/// The Kafka port of the node that the file at `path` configures.
-pub(super) fn configured(path: &Path) -> std::result::Result<Vec<Address>, Failure> {
-    let (_, kafka) =
-        crate::config::addresses(path).map_err(|e| Failure::BadInput(e.to_string()))?;
-    Ok(vec![kafka])
 }
 
 /// Why a command failed.
@@ -86,12 +80,26 @@ pub(crate) enum ClientError {
     /// The cluster returned an error code.
     #[error("{what}: {}", describe_code(*.code))]
     Refused { what: String, code: i16 },
+    /// TLS, the login or a right is lacking, so the request had no effect. The text says what to do.
+    #[error("{0}")]
+    Denied(String),
     /// The input is wrong, and nothing was changed.
     #[error("{0}")]
     BadInput(String),
     /// Any other failure, with its description.
     #[error("{0}")]
     Failed(String),
+}
+
+impl ClientError {
+    pub(super) fn no_result() -> Self {
+        Self::Failed("the response has no result".to_owned())
+    }
+
+    /// Whether the request is known to have changed nothing.
+    pub(super) const fn had_no_effect(&self) -> bool {
+        matches!(self, Self::Denied(_) | Self::BadInput(_))
+    }
 }
 
 impl From<ClientError> for Failure {
@@ -131,6 +139,12 @@ pub(super) fn describe_code(code: i16) -> String {
     }
 }
 
+/// The broker's message, or else the name of the error code.
+pub(super) fn reason(code: i16, message: Option<&StrBytes>) -> String {
+    let message = message.filter(|message| !message.is_empty());
+    message.map_or_else(|| describe_code(code), ToString::to_string)
+}
+
 /// Converts a non-zero error code into an error.
 pub(super) fn check(code: i16, what: impl FnOnce() -> String) -> Result<()> {
     if code == 0 {
@@ -147,7 +161,13 @@ pub(super) fn text(text: &str) -> StrBytes {
 #[derive(Debug)]
 pub(super) struct Client {
     bootstrap: Vec<Address>,
-    open: BTreeMap<String, TcpStream>,
+    connector: Connector,
+    open: BTreeMap<String, Session>,
+    /// Why the login failed. It is not tried again.
+    refused_login: Option<String>,
+    may_describe_any_group: bool,
+    /// Until when a quota forbids requests to each node.
+    throttled: BTreeMap<String, Instant>,
     /// When each silent node was given up.
     silent: BTreeMap<String, Instant>,
     issued: i32,
@@ -157,9 +177,18 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) const fn new(bootstrap: Vec<Address>) -> Self {
+    pub(super) fn of(target: Target<'_>) -> std::result::Result<Self, Failure> {
+        let (bootstrap, connector) = target.resolve()?;
+        Ok(Self::new(bootstrap, connector))
+    }
+
+    const fn new(bootstrap: Vec<Address>, connector: Connector) -> Self {
         Self {
             bootstrap,
+            connector,
+            refused_login: None,
+            may_describe_any_group: true,
+            throttled: BTreeMap::new(),
             open: BTreeMap::new(),
             silent: BTreeMap::new(),
             issued: 0,
@@ -181,32 +210,78 @@ impl Client {
             reason,
         };
         self.sent = false;
+        if let Some(refusal) = &self.refused_login {
+            return Err(ClientError::Denied(refusal.clone()));
+        }
         self.issued = self.issued.wrapping_add(1);
         let frame = encode(self.issued, version, request).map_err(unreachable)?;
         let key = to.to_string();
         if self.is_silent(to) {
             return Err(unreachable(NoResponse::Silent.to_string()));
         }
-        let (open, address) = (self.open.remove(&key), to.clone());
+        self.wait_for_quota(to);
+        let open = self.open.remove(&key).filter(Session::is_current);
+        let (address, connector) = (to.clone(), self.connector.clone());
         let send = move || {
-            let timeout = reach::BUSY + reach::SILENCE;
-            let mut stream = match open.map_or_else(|| connect(&address, timeout), Ok) {
-                Ok(stream) => stream,
-                Err(error) => return Ok(Err(error.to_string())),
+            let mut session = match open.map_or_else(|| Session::open(&connector, &address), Ok) {
+                Ok(session) => session,
+                Err(fault) => return Ok(Err(fault)),
             };
-            let response = exchange(&mut stream, &frame)?;
-            Ok(Ok((stream, response)))
+            match session.exchange(&connector, &frame) {
+                Ok(response) => Ok(Ok((session, response))),
+                Err(Fault::Broken(reason)) => Err(reason),
+                Err(refusal) => Ok(Err(refusal)),
+            }
         };
-        let outcome = reach::while_alive(to, probe, send);
+        let outcome = reach::while_alive(to, self.probe(), send);
         self.sent = !matches!(outcome, Ok(Err(_)));
         if matches!(outcome, Err(NoResponse::Silent)) {
             self.silent.insert(key.clone(), Instant::now());
         }
         let connected = outcome.map_err(|reason| unreachable(reason.to_string()))?;
-        let (stream, response) = connected.map_err(unreachable)?;
+        let (session, response) = connected.map_err(|fault| match fault {
+            Fault::Broken(reason) => unreachable(reason),
+            Fault::Tls(text) => ClientError::Denied(text),
+            Fault::Login(text) => ClientError::Denied(self.refused_login.insert(text).clone()),
+        })?;
         let response = decode::<R>(response, self.issued, version).map_err(unreachable)?;
-        self.open.insert(key, stream);
+        self.open.insert(key, session);
         Ok(response)
+    }
+
+    fn probe(&self) -> impl Probe + use<> {
+        let connector = self.connector.clone();
+        move |address: &Address| Fault::of_probe(wire::greet(&connector, address))
+    }
+
+    /// Closes the connections. Call it after a wait for a person, which a node may not outlast.
+    pub(super) fn disconnect(&mut self) {
+        self.open.clear();
+    }
+
+    /// Holds back requests to a node for the throttle time of its response (KIP-219). It says so the
+    /// first time.
+    pub(super) fn throttle(&mut self, node: &Address, millis: i32) {
+        let Ok(millis @ 1..) = u64::try_from(millis) else {
+            return;
+        };
+        let time = Duration::from_millis(millis);
+        if self.throttled.is_empty() {
+            let time = humantime::format_duration(time);
+            Console::new(false).note(&format!(
+                "A quota slows this command: {node} pauses it for {time}."
+            ));
+        }
+        self.throttled
+            .insert(node.to_string(), Instant::now() + time);
+    }
+
+    /// Waits until the throttle time of a node has passed.
+    pub(super) fn wait_for_quota(&self, node: &Address) {
+        let until = self.throttled.get(&node.to_string());
+        while let Some(left) = until.and_then(|at| at.checked_duration_since(Instant::now())) {
+            std::thread::park_timeout(left);
+        }
     }
 
     fn is_silent(&self, address: &Address) -> bool {
@@ -221,7 +296,7 @@ impl Client {
         let unknown: BTreeMap<String, &Address> = unknown
             .filter(|(key, address)| !self.open.contains_key(key) && !self.is_silent(address))
             .collect();
-        for address in reach::silent(unknown.into_values().cloned().collect(), probe) {
+        for address in reach::silent(unknown.into_values().cloned().collect(), self.probe()) {
             self.silent.insert(address.to_string(), Instant::now());
         }
     }
@@ -233,7 +308,7 @@ impl Client {
         while let Some(first) = left.first() {
             let mut index = 0;
             if left.len() > 1 && !self.open.contains_key(&first.to_string()) {
-                let alive = reach::first_alive(&left, probe);
+                let alive = reach::first_alive(&left, self.probe());
                 index = alive.map_err(|reasons| ClientError::Unreachable {
                     address: first.clone(),
                     reason: reach::explain(&left, &reasons),
@@ -247,6 +322,9 @@ impl Client {
                     return Ok(response);
                 }
                 Err(error) => last = error,
+            }
+            if self.refused_login.is_some() {
+                break;
             }
         }
         Err(last)
@@ -263,12 +341,37 @@ impl Client {
         self.any(METADATA_VERSION, &request)
     }
 
-    /// Finds the group coordinator.
+    /// Finds the coordinator of a group.
     fn coordinator(&mut self, group: &str) -> Result<Address> {
         let request = FindCoordinatorRequest::default().with_key(text(group));
         let found = self.any(FIND_COORDINATOR_VERSION, &request)?;
-        check(found.error_code, || "no group coordinator".to_owned())?;
+        self.require(
+            found.error_code,
+            Operation::Describe,
+            Resource::Group(group),
+        )?;
+        check(found.error_code, || NO_COORDINATOR.to_owned())?;
         address(&found.host, found.port)
+    }
+
+    /// Finds the node that coordinates all groups. A client that may not describe every group falls
+    /// back on the controller in the metadata, which is the same node but may be out of date.
+    fn coordinator_of_all(&mut self) -> Result<Address> {
+        if self.may_describe_any_group {
+            match self.coordinator(ANY_GROUP) {
+                Err(ClientError::Denied(_)) => self.may_describe_any_group = false,
+                found => return found,
+            }
+        }
+        let metadata = self.metadata(&[])?;
+        let mut brokers = metadata.brokers.iter();
+        match brokers.find(|broker| broker.node_id == metadata.controller_id) {
+            Some(broker) => address(&broker.host, broker.port),
+            None => Err(ClientError::Refused {
+                what: NO_COORDINATOR.to_owned(),
+                code: ResponseError::CoordinatorNotAvailable.code(),
+            }),
+        }
     }
 
     /// Whether the last request to the coordinator was resent after a lost response. The first
@@ -286,12 +389,34 @@ impl Client {
         request: &R,
         code: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response> {
+        let response = self.at_coordinator_of(Some(group), version, request, &code)?;
+        self.require(
+            code(&response),
+            rights::on_group(R::KEY),
+            Resource::Group(group),
+        )?;
+        Ok(response)
+    }
+
+    /// Like [`Self::at_coordinator`], but a missing right is left in the response. Without a group,
+    /// the request is about all groups.
+    pub(super) fn at_coordinator_of<R: Request>(
+        &mut self,
+        group: Option<&str>,
+        version: i16,
+        request: &R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> Result<R::Response> {
         let started = Instant::now();
         self.repeated = false;
         let mut is_lost = false;
         let mut is_first = true;
         loop {
-            let asked = match self.coordinator(group) {
+            let coordinator = match group {
+                Some(group) => self.coordinator(group),
+                None => self.coordinator_of_all(),
+            };
+            let asked = match coordinator {
                 Ok(coordinator) => {
                     self.repeated |= is_lost;
                     let asked = self.call(&coordinator, version, request);
@@ -312,7 +437,7 @@ impl Client {
                 Err(ClientError::Refused { code, .. }) => patience(*code),
                 // The node may have named a coordinator that has since failed.
                 Err(ClientError::Unreachable { .. }) => Some(reach::SILENCE),
-                Err(ClientError::BadInput(_) | ClientError::Failed(_)) => None,
+                Err(_) => None,
             };
             // A silent coordinator uses up the time, but may have a successor by then.
             if !patience.is_some_and(|patience| is_first || started.elapsed() < patience) {
@@ -344,84 +469,14 @@ pub(super) fn address(host: &str, port: i32) -> Result<Address> {
     Address::new(host, port).map_err(|e| invalid(e.to_string()))
 }
 
-fn probe(address: &Address) -> std::result::Result<(), String> {
-    let frame = encode(0, 0, &ApiVersionsRequest::default())?;
-    let mut stream = connect(address, reach::SILENCE * 2).map_err(|e| e.to_string())?;
-    exchange(&mut stream, &frame).map(drop)
-}
-
-fn connect(to: &Address, timeout: Duration) -> std::io::Result<TcpStream> {
-    let mut last = std::io::Error::other("the name has no address");
-    for resolved in (to.host(), to.port()).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&resolved, reach::SILENCE * 2) {
-            Ok(stream) => {
-                stream.set_read_timeout(Some(timeout))?;
-                stream.set_write_timeout(Some(timeout))?;
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
-fn exchange(stream: &mut TcpStream, frame: &[u8]) -> std::result::Result<Bytes, String> {
-    let broken = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::UnexpectedEof => "it closed the connection".to_owned(),
-        _ => error.to_string(),
-    };
-    stream.write_all(frame).map_err(broken)?;
-    let mut length = [0; 4];
-    stream.read_exact(&mut length).map_err(broken)?;
-    let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
-    if length > MAX_RESPONSE_BYTES {
-        return Err("it does not speak Kafka's protocol".to_owned());
-    }
-    let mut response = vec![0; length];
-    stream.read_exact(&mut response).map_err(broken)?;
-    Ok(response.into())
-}
-
-fn encode<R: Request>(
-    correlation: i32,
-    version: i16,
-    request: &R,
-) -> std::result::Result<BytesMut, String> {
-    let header = RequestHeader::default()
-        .with_request_api_key(R::KEY)
-        .with_request_api_version(version)
-        .with_correlation_id(correlation)
-        .with_client_id(Some(StrBytes::from_static_str("rivven-node")));
-    let mut body = BytesMut::new();
-    header
-        .encode(&mut body, R::header_version(version))
-        .and_then(|()| request.encode(&mut body, version))
-        .map_err(|e| e.to_string())?;
-    let mut frame = BytesMut::with_capacity(body.len() + 4);
-    frame.put_u32(u32::try_from(body.len()).map_err(|e| e.to_string())?);
-    frame.put(body);
-    Ok(frame)
-}
-
-fn decode<R: Request>(
-    mut response: Bytes,
-    correlation: i32,
-    version: i16,
-) -> std::result::Result<R::Response, String> {
-    let header = ResponseHeader::decode(&mut response, R::Response::header_version(version))
-        .map_err(|e| e.to_string())?;
-    if header.correlation_id != correlation {
-        return Err("the response has the wrong correlation id".to_owned());
-    }
-    R::Response::decode(&mut response, version).map_err(|e| e.to_string())
-}
-
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
 
-    use kafka_protocol::messages::FindCoordinatorResponse;
+    use bytes::BytesMut;
+    use kafka_protocol::messages::{FindCoordinatorResponse, ResponseHeader};
+    use kafka_protocol::protocol::{Encodable as _, HeaderVersion as _};
 
     use super::*;
 
@@ -467,7 +522,8 @@ mod tests {
         drop(other);
         let ports = ports(own, closed);
         let server = std::thread::spawn(move || serve(&listener, &ports));
-        let mut client = Client::new(vec![Address::new("127.0.0.1", own).unwrap()]);
+        let bootstrap = vec![Address::new("127.0.0.1", own).unwrap()];
+        let mut client = Client::new(bootstrap, Connector::default());
         let request = FindCoordinatorRequest::default().with_key(text("g"));
         let asked =
             client.at_coordinator("g", FIND_COORDINATOR_VERSION, &request, |a| a.error_code);

@@ -4,6 +4,7 @@ use rivven_cluster::types::{Address, NodeName, TopicName};
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminArgs, AdminClient};
+use super::connection::{Port, Target};
 use super::console::Console;
 use super::failure::Failure;
 use super::progress::{self, WaitArgs, Work};
@@ -177,9 +178,10 @@ impl PlacementArgs {
         if self.awaited().is_some() {
             return Err(super::beyond_request("--wait"));
         }
+        self.admin().target().check_public()?;
         let (target, change) = self.request(json);
         Ok(Call {
-            admin: self.admin().client()?.single()?,
+            admin: self.admin().single()?,
             changes: change.is_some(),
             target,
         })
@@ -203,9 +205,11 @@ pub(super) fn execute(args: &PlacementArgs, console: Console) -> Result<(), Fail
     }
 }
 
-/// Sends the request and returns the text for standard output.
+/// Sends the request and returns the text for standard output. TLS and the login come from the
+/// environment, as for the command line.
 pub fn run(call: &Call) -> Result<String, String> {
-    let client = AdminClient::new(vec![call.admin.clone()]);
+    let target = Target::new(Port::Admin, std::slice::from_ref(&call.admin), None);
+    let client = AdminClient::of(target).map_err(Failure::into_message)?;
     let send = if call.changes {
         AdminClient::post
     } else {

@@ -4,12 +4,11 @@
 //! Requests and probes run on their own threads, so that not even a hanging name lookup holds up a
 //! command. An abandoned thread ends with the timeouts of its socket.
 
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use rivven_cluster::types::Address;
-
-use super::failure::Failure;
 
 /// How long a node may be silent. It leaves a command time to finish within 5 s.
 pub(super) const SILENCE: Duration = Duration::from_secs(4);
@@ -23,7 +22,9 @@ const HEAD_START: Duration = Duration::from_millis(250);
 const ALL_STARTED: Duration = Duration::from_millis(750);
 
 /// Checks that a node responds, or says why not.
-pub(super) type Probe = fn(&Address) -> Result<(), String>;
+pub(super) trait Probe: Fn(&Address) -> Result<(), String> + Clone + Send + 'static {}
+
+impl<F: Fn(&Address) -> Result<(), String> + Clone + Send + 'static> Probe for F {}
 
 /// Why a request has no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +47,7 @@ fn spawn<T: Send + 'static>(to: &Sender<T>, work: impl FnOnce() -> T + Send + 's
 /// Runs `request`, which talks to the node at `address`, for as long as the node answers probes.
 pub(super) fn while_alive<T: Send + 'static>(
     address: &Address,
-    probe: Probe,
+    probe: impl Probe,
     request: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, NoResponse> {
     enum Event<T> {
@@ -76,7 +77,7 @@ pub(super) fn while_alive<T: Send + 'static>(
             Err(_) if is_probing => {}
             Err(_) => {
                 is_probing = true;
-                let address = address.clone();
+                let (address, probe) = (address.clone(), probe.clone());
                 spawn(&sender, move || Event::Probed(probe(&address).is_ok()));
             }
         }
@@ -85,7 +86,10 @@ pub(super) fn while_alive<T: Send + 'static>(
 
 /// Returns the index of the first address to answer a probe, or for each address why it did not.
 /// Earlier addresses get a head start.
-pub(super) fn first_alive(addresses: &[Address], probe: Probe) -> Result<usize, Vec<NoResponse>> {
+pub(super) fn first_alive(
+    addresses: &[Address],
+    probe: impl Probe,
+) -> Result<usize, Vec<NoResponse>> {
     let count = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     let head_start = HEAD_START.min(ALL_STARTED / count.max(1));
     let (sender, results) = mpsc::channel();
@@ -95,6 +99,7 @@ pub(super) fn first_alive(addresses: &[Address], probe: Probe) -> Result<usize, 
     while reasons.contains(&NoResponse::Silent) && started.elapsed() < SILENCE {
         let mut wait = SILENCE.saturating_sub(started.elapsed());
         if let Some((index, address)) = waiting.next() {
+            let probe = probe.clone();
             spawn(&sender, move || (index, probe(&address)));
             wait = wait.min(head_start);
         }
@@ -108,9 +113,10 @@ pub(super) fn first_alive(addresses: &[Address], probe: Probe) -> Result<usize, 
 }
 
 /// Probes all addresses at once, and returns those that stay silent.
-pub(super) fn silent(mut addresses: Vec<Address>, probe: Probe) -> Vec<Address> {
+pub(super) fn silent(mut addresses: Vec<Address>, probe: impl Probe) -> Vec<Address> {
     let (sender, answered) = mpsc::channel();
     for address in addresses.iter().cloned() {
+        let probe = probe.clone();
         spawn(&sender, move || {
             // A refused connection is not silence: it costs a later request no time.
             drop(probe(&address));
@@ -137,17 +143,25 @@ pub(super) fn explain(addresses: &[Address], reasons: &[NoResponse]) -> String {
 
 /// Parses one address of a list.
 pub(super) fn address(text: &str) -> Result<Address, String> {
+    if text.contains('@') {
+        return Err("an address takes no user or password; use --user".to_owned());
+    }
     text.trim().parse().map_err(|e| format!("{e}"))
 }
 
-/// The addresses in the environment variable `name`, or `default` if it is unset or empty.
-pub(super) fn from_environment(name: &str, default: &str) -> Result<Vec<Address>, Failure> {
-    let value = std::env::var_os(name).unwrap_or_default();
-    let value = value.to_string_lossy();
-    let text = match value.trim() {
-        "" => default,
-        text => text,
-    };
-    let addresses: Result<_, _> = text.split(',').map(address).collect();
-    addresses.map_err(|e| Failure::BadInput(format!("{name}={text}: {e}")))
+/// Opens a TCP connection on which each read and write waits for at most `timeout`.
+pub(super) fn connect(to: &Address, timeout: Duration) -> std::io::Result<TcpStream> {
+    let mut last = std::io::Error::other("the name has no address");
+    for resolved in (to.host(), to.port()).to_socket_addrs()? {
+        match TcpStream::connect_timeout(&resolved, SILENCE * 2) {
+            Ok(stream) => {
+                stream.set_read_timeout(Some(timeout))?;
+                stream.set_write_timeout(Some(timeout))?;
+                stream.set_nodelay(true)?;
+                return Ok(stream);
+            }
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
 }

@@ -111,10 +111,9 @@ impl View {
 pub(super) fn run(args: StatusArgs, console: Console) -> Result<(), Failure> {
     let client = args.admin.client()?;
     if args.watch {
-        watch(&client, console);
-        return Ok(());
+        return watch(&client, console);
     }
-    let view = best_view(&client).map_err(Failure::Failed)?;
+    let view = best_view(&client)?.map_err(Failure::Failed)?;
     console.print(&view, || view.text(Screen::of_stdout()));
     match view.verdict() {
         Verdict::Healthy => Ok(()),
@@ -122,8 +121,8 @@ pub(super) fn run(args: StatusArgs, console: Console) -> Result<(), Failure> {
     }
 }
 
-/// Prints screens until the reader goes away. With `--json`, each is one line.
-fn watch(client: &AdminClient, console: Console) {
+/// Prints screens until the reader goes away or access is denied. With `--json`, each is one line.
+fn watch(client: &AdminClient, console: Console) -> Result<(), Failure> {
     let separator = if std::io::stdout().is_terminal() {
         CLEAR
     } else {
@@ -131,7 +130,7 @@ fn watch(client: &AdminClient, console: Console) {
     };
     let (_open, never) = mpsc::channel::<()>();
     loop {
-        let view = best_view(client);
+        let view = best_view(client)?;
         let frame = if console.is_json() {
             match view {
                 Ok(view) => serde_json::json!(view).to_string(),
@@ -144,51 +143,67 @@ fn watch(client: &AdminClient, console: Console) {
             format!("{separator}{time}\n{}", text.trim_end())
         };
         if writeln!(std::io::stdout(), "{frame}").is_err() {
-            return;
+            return Ok(());
         }
         let _timed_out = never.recv_timeout(WATCH_INTERVAL);
     }
 }
 
-/// Asks all addresses at once. Returns the first current view, or else the best one.
-fn best_view(client: &AdminClient) -> Result<View, String> {
+/// Asks all addresses at once. Returns the first current view, or else the best one. The inner
+/// error says why no node responds. The outer one is for a denial, which waiting does not mend.
+fn best_view(client: &AdminClient) -> Result<Result<View, String>, Failure> {
     let (sender, outcomes) = mpsc::channel();
     for address in client.addresses() {
         let (client, sender) = (client.at(address), sender.clone());
-        std::thread::spawn(move || drop(sender.send(view(&client))));
+        std::thread::spawn(move || drop(sender.send((view(&client), client))));
     }
     drop(sender);
-    let (mut views, mut errors) = (Vec::new(), Vec::new());
-    for outcome in outcomes {
+    let (mut views, mut errors, mut denials) = (Vec::new(), Vec::new(), Vec::new());
+    for (outcome, client) in outcomes {
         match outcome {
-            Ok(view) if view.rank() == 0 => return Ok(view),
+            Ok(view) if view.rank() == 0 => return Ok(Ok(view)),
             Ok(view) => views.push(view),
-            Err(error) => errors.push(error),
+            Err(AdminError::Denied(text)) => denials.push(text),
+            Err(error) => errors.push(explain(&client, &error)),
         }
     }
+    if let Some(denial) = denials.into_iter().min().filter(|_| views.is_empty()) {
+        return Err(Failure::Failed(denial));
+    }
     errors.sort_unstable();
-    views.into_iter().min_by_key(View::rank).ok_or_else(|| {
+    Ok(views.into_iter().min_by_key(View::rank).ok_or_else(|| {
         format!(
             "{}\nCheck that the node runs, or ask another with --admin HOST:PORT.",
             errors.join("\n")
         )
-    })
+    }))
 }
 
-fn view(client: &AdminClient) -> Result<View, String> {
-    let view = match client.get_json::<Overview>("/api/overview") {
-        Ok(overview) if !overview.node.is_empty() => return Ok(View::Full(Box::new(overview))),
+fn view(client: &AdminClient) -> Result<View, AdminError> {
+    match client.get_json::<Overview>("/api/overview") {
+        Ok(overview) if !overview.node.is_empty() => Ok(View::Full(Box::new(overview))),
         Ok(_)
         | Err(AdminError::Refused {
             status: StatusCode::NOT_FOUND,
             ..
         }) => client.get_json("/status").map(View::older),
         Err(error) => Err(error),
-    };
-    view.map_err(|error| match (&error, client.addresses()) {
+    }
+}
+
+fn explain(client: &AdminClient, error: &AdminError) -> String {
+    match (error, client.addresses()) {
+        (AdminError::Refused { status, text }, [address])
+            if matches!(
+                *status,
+                StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
+            ) =>
+        {
+            format!("{address}: {text}")
+        }
         (AdminError::Refused { status, .. }, [address]) => {
             format!("{address} responds with {status}; is it the admin port of a node?")
         }
         _ => error.to_string(),
-    })
+    }
 }

@@ -6,7 +6,8 @@ use clap_complete::Shell;
 use super::console::Console;
 use super::failure::Failure;
 use super::{
-    HELP, backup, cluster, config, dev, group, placement, raft, recover, setup, status, topic,
+    HELP, acl, backup, cluster, config, dev, group, placement, quota, raft, recover, setup, status,
+    topic, user,
 };
 use crate::{certs, logs};
 
@@ -40,6 +41,12 @@ pub(super) enum Command {
     /// List, describe, reset and delete consumer groups
     #[command(subcommand, override_help = group::HELP, arg_required_else_help = false)]
     Group(group::GroupArgs),
+    #[command(arg_required_else_help = false)]
+    User(user::UserArgs),
+    #[command(arg_required_else_help = false)]
+    Acl(acl::AclArgs),
+    #[command(arg_required_else_help = false)]
+    Quota(quota::QuotaArgs),
     #[command(flatten)]
     Placement(placement::PlacementArgs),
     Certs(certs::CertsArgs),
@@ -79,6 +86,9 @@ impl Cli {
             Command::Backup(args) => backup::run(args, console),
             Command::Cluster(args) => cluster::execute(&args, console),
             Command::Group(args) => group::execute(args, console),
+            Command::User(args) => user::run(args, console),
+            Command::Acl(args) => acl::run(args, console),
+            Command::Quota(args) => quota::run(args, console),
             Command::Placement(args) => placement::execute(&args, console),
             Command::Certs(args) => certs::execute(args, console),
             Command::Log(args) => logs::execute(args, console),

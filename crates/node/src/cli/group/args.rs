@@ -150,8 +150,8 @@ impl Target {
 }
 
 impl GroupArgs {
-    pub(in crate::cli) fn into_command(self, json: bool) -> Result<GroupCommand, Failure> {
-        let (action, kafka) = match self {
+    pub(super) fn into_parts(self) -> Result<(Action, KafkaArgs), Failure> {
+        Ok(match self {
             Self::List { states, kafka } => (Action::List { states }, kafka),
             Self::Describe { groups, kafka } => (Action::Describe { groups }, kafka),
             Self::Delete { groups, kafka } => (Action::Delete { groups }, kafka),
@@ -188,10 +188,15 @@ impl GroupArgs {
                 let who = only(all, "remove-member needs --member or --instance")?;
                 (Action::RemoveMember { group, who }, kafka)
             }
-        };
+        })
+    }
+
+    pub(in crate::cli) fn into_command(self, json: bool) -> Result<GroupCommand, Failure> {
+        let (action, kafka) = self.into_parts()?;
+        kafka.target().check_public()?;
         let endpoint = match kafka.config {
             Some(path) => Endpoint::Config(path),
-            None => Endpoint::Bootstrap(kafka.addresses()?),
+            None => Endpoint::Bootstrap(kafka.target().addresses_only()?),
         };
         Ok(GroupCommand {
             endpoint,

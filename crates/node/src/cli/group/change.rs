@@ -14,7 +14,7 @@ use super::describe::describe;
 use super::positions::TopicPartition;
 use super::{TopicChoice, Who};
 use super::{output, positions};
-use crate::cli::kafka_client::{Client, ClientError, Result, check, describe_code, text};
+use crate::cli::kafka_client::{Client, ClientError, Operation, Resource, Result, check, text};
 
 const DELETE_GROUPS_VERSION: i16 = 2;
 const OFFSET_DELETE_VERSION: i16 = 0;
@@ -51,7 +51,11 @@ pub(super) fn delete(client: &mut Client, groups: &[String], json: bool) -> Resu
             deleted => format!("{deleted:?} are deleted, and group {group} {outcome}"),
         };
         let response = response.map_err(|error| {
-            ClientError::Failed(format!("{}: {error}", before("may or may not be deleted")))
+            let outcome = match error {
+                ClientError::Denied(_) if !client.was_repeated() => "is not deleted",
+                _ => "may or may not be deleted",
+            };
+            ClientError::Failed(format!("{}: {error}", before(outcome)))
         })?;
         // An earlier attempt, whose response was lost, may have deleted the group.
         let is_deleted =
@@ -104,7 +108,12 @@ pub(super) fn delete_offsets(
             if found.error_code == 0 {
                 deleted.push(Forgotten { topic, partition });
             } else {
-                let why = describe_code(found.error_code);
+                let why = client.explain(
+                    found.error_code,
+                    None,
+                    Operation::Read,
+                    Resource::Topic(&topic),
+                );
                 kept.push(format!("{topic}-{partition} ({why})"));
             }
         }

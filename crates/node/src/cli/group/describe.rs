@@ -152,7 +152,7 @@ fn is_of_group(error: &ClientError) -> bool {
     match error {
         ClientError::BadInput(_) => true,
         ClientError::Refused { code, .. } => *code == ResponseError::InvalidGroupId.code(),
-        ClientError::Unreachable { .. } | ClientError::Failed(_) => false,
+        ClientError::Unreachable { .. } | ClientError::Denied(_) | ClientError::Failed(_) => false,
     }
 }
 
@@ -259,6 +259,12 @@ pub(super) fn describe(client: &mut Client, name: &str) -> Result<Described> {
     let found = client.at_coordinator(name, CONSUMER_DESCRIBE_VERSION, &request, code)?;
     if code(&found) == ResponseError::GroupIdNotFound.code() {
         return classic(client, name);
+    }
+    if code(&found) == ResponseError::TopicAuthorizationFailed.code() {
+        return Err(ClientError::Denied(format!(
+            "{} lacks the right Describe on a topic that group {name} reads",
+            client.who()
+        )));
     }
     check(code(&found), || format!("group {name}"))?;
     let missing = || ClientError::Failed("the response contains no group".to_owned());

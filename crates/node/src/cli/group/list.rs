@@ -15,8 +15,6 @@ use crate::cli::kafka_client::{Client, Result, check, text};
 const LIST_GROUPS_VERSION: i16 = 5;
 /// Maximum number of groups in one request.
 const GROUPS_AT_ONCE: usize = 100;
-/// One node coordinates all groups, so any group id finds it.
-const ANY_GROUP: &str = "-";
 
 #[derive(Serialize)]
 struct Listed {
@@ -51,8 +49,7 @@ impl Row for Listed {
 pub(super) fn run(client: &mut Client, states: &[String], json: bool) -> Result<String> {
     let request = ListGroupsRequest::default()
         .with_states_filter(states.iter().map(|state| text(state)).collect());
-    let found =
-        client.at_coordinator(ANY_GROUP, LIST_GROUPS_VERSION, &request, |a| a.error_code)?;
+    let found = client.at_coordinator_of(None, LIST_GROUPS_VERSION, &request, |a| a.error_code)?;
     check(found.error_code, || "cannot list the groups".to_owned())?;
     let listed = found.groups.into_iter().map(|group| Listed {
         group: group.group_id.to_string(),
@@ -83,7 +80,7 @@ fn count_members(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
     let mut counts = BTreeMap::new();
     let request = DescribeGroupsRequest::default().with_groups(ids(true));
     if !request.groups.is_empty() {
-        let found = client.at_coordinator(ANY_GROUP, CLASSIC_DESCRIBE_VERSION, &request, |a| {
+        let found = client.at_coordinator_of(None, CLASSIC_DESCRIBE_VERSION, &request, |a| {
             a.groups.first().map_or(0, |group| group.error_code)
         })?;
         let found = found.groups.iter().filter(|group| group.error_code == 0);
@@ -91,7 +88,7 @@ fn count_members(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
     }
     let request = ConsumerGroupDescribeRequest::default().with_group_ids(ids(false));
     if !request.group_ids.is_empty() {
-        let found = client.at_coordinator(ANY_GROUP, CONSUMER_DESCRIBE_VERSION, &request, |a| {
+        let found = client.at_coordinator_of(None, CONSUMER_DESCRIBE_VERSION, &request, |a| {
             a.groups.first().map_or(0, |group| group.error_code)
         })?;
         let found = found.groups.iter().filter(|group| group.error_code == 0);

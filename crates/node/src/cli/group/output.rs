@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+pub(super) use crate::cli::console::or_dash;
 use crate::cli::console::table;
 use crate::cli::kafka_client::{ClientError, Result};
 
@@ -23,23 +24,6 @@ pub(super) fn json<T: Serialize>(value: &T) -> Result<String> {
     let text = serde_json::to_string(value);
     let text = text.map_err(|e| ClientError::Failed(e.to_string()))?;
     Ok(text + "\n")
-}
-
-/// Formats a cell: a dash if it is empty, and control characters escaped, since clients choose
-/// their ids freely.
-pub(super) fn or_dash(text: &str) -> String {
-    if text.is_empty() {
-        return "-".to_owned();
-    }
-    text.chars()
-        .flat_map(|c| {
-            let escaped = c.is_control().then(|| c.escape_default().collect());
-            escaped
-                .unwrap_or_else(|| c.to_string())
-                .chars()
-                .collect::<Vec<_>>()
-        })
-        .collect()
 }
 
 pub(super) fn number<N: ToString>(number: Option<N>) -> String {

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
-    FetchRequest, ListOffsetsRequest, MetadataResponse, OffsetFetchRequest,
+    FetchRequest, ListOffsetsRequest, MetadataResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
 use rivven_cluster::types::{Address, Bytes, RecordBatch};
 
@@ -38,25 +39,35 @@ type Offsets = BTreeMap<TopicPartition, i64>;
 
 /// The committed offsets of a group.
 pub(super) fn committed(client: &mut Client, group: &str) -> Result<Offsets> {
-    let mut found = committed_of(client, &[group])?;
-    Ok(found.remove(group).unwrap_or_default())
+    let found = client.at_coordinator(group, OFFSET_FETCH_VERSION, &fetch(&[group]), code)?;
+    Ok(by_group(found)?.remove(group).unwrap_or_default())
 }
 
-/// The committed offsets of each of `groups`.
+/// The committed offsets of each of `groups` that the client may describe.
 pub(super) fn committed_of(
     client: &mut Client,
     groups: &[&str],
 ) -> Result<BTreeMap<String, Offsets>> {
+    let mut found = client.at_coordinator_of(None, OFFSET_FETCH_VERSION, &fetch(groups), code)?;
+    let hidden = ResponseError::GroupAuthorizationFailed.code();
+    found.groups.retain(|group| group.error_code != hidden);
+    by_group(found)
+}
+
+fn fetch(groups: &[&str]) -> OffsetFetchRequest {
     let one = |group: &&str| {
         OffsetFetchRequestGroup::default()
             .with_group_id(text(group).into())
             .with_topics(None)
     };
-    let request = OffsetFetchRequest::default().with_groups(groups.iter().map(one).collect());
-    let any = groups.first().copied().unwrap_or_default();
-    let found = client.at_coordinator(any, OFFSET_FETCH_VERSION, &request, |response| {
-        response.groups.first().map_or(0, |group| group.error_code)
-    })?;
+    OffsetFetchRequest::default().with_groups(groups.iter().map(one).collect())
+}
+
+fn code(response: &OffsetFetchResponse) -> i16 {
+    response.groups.first().map_or(0, |group| group.error_code)
+}
+
+fn by_group(found: OffsetFetchResponse) -> Result<BTreeMap<String, Offsets>> {
     let mut all = BTreeMap::<String, Offsets>::new();
     for group in found.groups {
         let name = group.group_id.to_string();
@@ -179,7 +190,12 @@ impl Leaders {
                     Err(ClientError::Unreachable { .. }) => break,
                     found => found?,
                 };
+                client.throttle(&leader, found.throttle_time_ms);
                 for topic in found.responses {
+                    let denied = ResponseError::TopicAuthorizationFailed.code();
+                    if topic.partitions.iter().any(|p| p.error_code == denied) {
+                        waiting.retain(|at| at.0 != topic.topic.as_str());
+                    }
                     for partition in topic.partitions {
                         let at = (topic.topic.to_string(), partition.partition_index);
                         let time = partition.records.and_then(first_time);

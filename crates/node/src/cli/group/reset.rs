@@ -13,7 +13,7 @@ use super::describe::{EMPTY, describe};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
 use super::{ResetTo, TopicChoice};
-use crate::cli::kafka_client::{Client, ClientError, Result, describe_code, text};
+use crate::cli::kafka_client::{Client, ClientError, Operation, Resource, Result, text};
 
 const OFFSET_COMMIT_VERSION: i16 = 8;
 /// The generation id of a commit that does not come from a member.
@@ -135,6 +135,8 @@ fn plan(
             .map(|at| at.1)
             .collect();
         if known.is_empty() {
+            let metadata = client.metadata(&[name.to_owned()])?;
+            client.require_visible(&metadata)?;
             return Err(bad(format!("there is no topic {name}")));
         }
         if let Some(index) = topic.partitions.iter().find(|index| !known.contains(index)) {
@@ -225,7 +227,12 @@ fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
     for topic in &response.topics {
         for partition in topic.partitions.iter().filter(|p| p.error_code != 0) {
             let (name, index) = (topic.name.as_str(), partition.partition_index);
-            let why = describe_code(partition.error_code);
+            let why = client.explain(
+                partition.error_code,
+                None,
+                Operation::Read,
+                Resource::Topic(name),
+            );
             refused.push(format!("{name}-{index} ({why})"));
         }
     }

@@ -1,7 +1,6 @@
 //! `topic create`, `alter` and `delete`. Each validates its whole input before it changes anything.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal as _;
 
 use clap::value_parser;
 use kafka_protocol::ResponseError;
@@ -24,7 +23,7 @@ use super::cluster::{self, Route, name_of, topic_name};
 use super::configs::{self, Setting};
 use crate::cli::console::Console;
 use crate::cli::failure::Failure;
-use crate::cli::kafka_client::{Client, KafkaArgs, text};
+use crate::cli::kafka_client::{Client, KafkaArgs, Operation, Resource, is_denial, text};
 
 const CREATE_TOPICS_VERSION: i16 = 7;
 const DELETE_TOPICS_VERSION: i16 = 6;
@@ -113,17 +112,27 @@ struct Refusal {
 }
 
 impl Refusal {
-    fn check(topic: &str, code: i16, message: Option<&StrBytes>) -> Result<(), Self> {
+    /// Checks the result of `operation` on `topic`.
+    fn check(
+        client: &Client,
+        (operation, topic): (Operation, &str),
+        code: i16,
+        message: Option<&StrBytes>,
+    ) -> Result<(), Self> {
         if code == 0 {
             return Ok(());
         }
-        let message = format!("{topic}: {}", cluster::reason(code, message));
+        let reason = client.explain(code, message, operation, Resource::Topic(topic));
+        let message = match is_denial(code) {
+            true => reason,
+            false => format!("{topic}: {reason}"),
+        };
         Err(Self { code, message })
     }
 
     /// The failure for a request that only validated the config `keys` and the rest of the input.
     fn of_validation(self, client: &mut Client, keys: &[&String]) -> Failure {
-        if cluster::is_retriable(self.code) {
+        if cluster::is_retriable(self.code) || is_denial(self.code) {
             return Failure::Failed(self.message);
         }
         let is_config = self.code == ResponseError::InvalidConfig.code();
@@ -166,8 +175,9 @@ struct Created {
     name: String,
     /// False for a topic that existed already.
     created: bool,
-    partitions: i64,
-    replicas: i64,
+    /// The counts are unknown if they are the defaults and the client lacks DescribeConfigs.
+    partitions: Option<i32>,
+    replicas: Option<i64>,
 }
 
 pub(super) fn create(args: &CreateArgs, console: Console) -> Result<(), Failure> {
@@ -179,7 +189,7 @@ pub(super) fn create(args: &CreateArgs, console: Console) -> Result<(), Failure>
     let checked = checked.collect::<Result<Vec<_>, _>>();
     let mut topics = checked.map_err(|refusal| refusal.of_validation(&mut client, &keys))?;
     for topic in topics.iter().filter(|topic| topic.created) {
-        check_min_isr(&topic.name, &args.set, topic.replicas)?;
+        check_min_isr(&topic.name, &args.set, topic.replicas.unwrap_or(i64::MAX))?;
     }
     let mut errors = Vec::new();
     if !args.dry_run {
@@ -188,7 +198,10 @@ pub(super) fn create(args: &CreateArgs, console: Console) -> Result<(), Failure>
         topics = results.filter_map(|r| r.map_err(&mut keep).ok()).collect();
     }
     let line = |topic: &Created| {
-        let (name, partitions, replicas) = (&topic.name, topic.partitions, topic.replicas);
+        let count =
+            |count: Option<i64>| count.map_or_else(|| "default".to_owned(), |n| n.to_string());
+        let (name, replicas) = (&topic.name, count(topic.replicas));
+        let partitions = count(topic.partitions.map(i64::from));
         let layout = format!("partitions {partitions}, replicas {replicas}");
         match (topic.created, args.dry_run) {
             (false, _) => format!("{name} exists already: {layout}\n"),
@@ -233,17 +246,24 @@ fn send_create(
             results.push(Ok(Created {
                 name,
                 created: false,
-                partitions: route.partition_count().into(),
-                replicas: i64::try_from(replicas).unwrap_or(i64::MAX),
+                partitions: Some(route.partition_count()),
+                replicas: i64::try_from(replicas).ok(),
             }));
             continue;
         }
-        let checked = Refusal::check(&name, code, topic.error_message.as_ref());
+        let checked = Refusal::check(
+            client,
+            (Operation::Create, &name),
+            code,
+            topic.error_message.as_ref(),
+        );
+        let partitions = Some(topic.num_partitions).filter(|count| *count > 0);
+        let replicas = Some(topic.replication_factor).filter(|count| *count > 0);
         results.push(checked.map(|()| Created {
             name,
             created: true,
-            partitions: topic.num_partitions.into(),
-            replicas: topic.replication_factor.into(),
+            partitions: partitions.or(args.partitions),
+            replicas: replicas.or(args.replicas).map(i64::from),
         }));
     }
     Ok(results)
@@ -320,8 +340,9 @@ fn send_configs(
         .with_validate_only(validate_only);
     let response = client.any(ALTER_CONFIGS_VERSION, &request)?;
     let mut results = response.responses.iter();
+    let right = (Operation::AlterConfigs, args.topic.as_str());
     Ok(results
-        .try_for_each(|r| Refusal::check(&args.topic, r.error_code, r.error_message.as_ref())))
+        .try_for_each(|r| Refusal::check(client, right, r.error_code, r.error_message.as_ref())))
 }
 
 fn send_partitions(
@@ -343,7 +364,9 @@ fn send_partitions(
         .with_validate_only(validate_only);
     let response = client.any(CREATE_PARTITIONS_VERSION, &request)?;
     let mut results = response.results.iter();
-    Ok(results.try_for_each(|r| Refusal::check(name, r.error_code, r.error_message.as_ref())))
+    let right = (Operation::Alter, name);
+    Ok(results
+        .try_for_each(|r| Refusal::check(client, right, r.error_code, r.error_message.as_ref())))
 }
 
 pub(super) fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure> {
@@ -354,13 +377,18 @@ pub(super) fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure>
     } else {
         cluster::existing(&mut client, &args.topics)?
     };
+    client.require_visible(&metadata)?;
     let found = |name: &String| cluster::find(&metadata, name);
     let topics: Vec<_> = args.topics.iter().filter_map(found).collect();
     let absent: Vec<_> = args.topics.iter().filter(|n| found(n).is_none()).collect();
     if !args.yes && !topics.is_empty() {
-        confirm(&topics, console)?;
-        // The connection may have been closed while the question was open.
-        client = args.kafka.client()?;
+        let names: Vec<&str> = topics.iter().map(|topic| name_of(topic)).collect();
+        let names = names.join(", ");
+        console.confirm(
+            &format!("Delete {names} with all records?"),
+            &format!("this deletes all records of {names}"),
+        )?;
+        client.disconnect();
     }
     // By id, so that a topic that was recreated meanwhile stays.
     let by_id = |topic: &&MetadataResponseTopic| {
@@ -375,7 +403,13 @@ pub(super) fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure>
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (topic, result) in topics.iter().zip(response.responses) {
         let name = name_of(topic);
-        match Refusal::check(name, result.error_code, result.error_message.as_ref()) {
+        let right = (Operation::Delete, name);
+        match Refusal::check(
+            &client,
+            right,
+            result.error_code,
+            result.error_message.as_ref(),
+        ) {
             Ok(()) => deleted.push(name),
             Err(refusal) => errors.push(refusal.of_change()),
         }
@@ -388,22 +422,4 @@ pub(super) fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure>
         });
     }
     fail_on(&errors)
-}
-
-fn confirm(topics: &[&MetadataResponseTopic], console: Console) -> Result<(), Failure> {
-    let names: Vec<&str> = topics.iter().map(|topic| name_of(topic)).collect();
-    let names = names.join(", ");
-    let stdin = std::io::stdin();
-    if !stdin.is_terminal() {
-        return Err(Failure::BadInput(format!(
-            "this deletes all records of {names}; confirm with --yes"
-        )));
-    }
-    console.note(&format!("Delete {names} with all records? [y/N]"));
-    let mut answer = String::new();
-    let is_read = stdin.read_line(&mut answer).is_ok();
-    if is_read && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-        return Ok(());
-    }
-    Err(Failure::Failed("nothing was deleted".to_owned()))
 }

@@ -8,11 +8,11 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{ListOffsetsRequest, MetadataRequest, MetadataResponse};
-use kafka_protocol::protocol::StrBytes;
 use rivven_cluster::types::{Address, TopicName};
 
+use crate::cli::arguments::closest;
 use crate::cli::failure::Failure;
-use crate::cli::kafka_client::{self, Client, text};
+use crate::cli::kafka_client::{self, Client, ClientError, Operation, Resource, reason, text};
 
 const METADATA_VERSION: i16 = 12;
 const LIST_OFFSETS_VERSION: i16 = 6;
@@ -25,8 +25,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const PROPAGATION: Duration = Duration::from_millis(500);
 /// How long the nodes must deny a topic that is in use before it counts as deleted.
 const DELETED_AFTER: Duration = Duration::from_secs(3);
-/// The least Jaro-Winkler similarity of a name that is suggested for a misspelt one.
-const MIN_SIMILARITY: f64 = 0.8;
 pub(super) const NO_LEADER: &str = "it has no leader";
 
 /// Parses a topic name on the command line.
@@ -42,20 +40,6 @@ pub(super) fn pause() {
 
 pub(super) fn is_retriable(code: i16) -> bool {
     ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable())
-}
-
-/// The broker's message, or else the name of the error code.
-pub(super) fn reason(code: i16, message: Option<&StrBytes>) -> String {
-    let message = message.filter(|message| !message.is_empty());
-    message.map_or_else(|| kafka_client::describe_code(code), ToString::to_string)
-}
-
-/// The candidate that `name` most likely misspells.
-pub(super) fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let name = name.to_lowercase();
-    let scored = known.map(|known| (strsim::jaro_winkler(&name, &known.to_lowercase()), known));
-    let best = scored.max_by(|a, b| a.0.total_cmp(&b.0))?;
-    (best.0 >= MIN_SIMILARITY).then_some(best.1)
 }
 
 pub(super) fn name_of(topic: &MetadataResponseTopic) -> &str {
@@ -81,6 +65,7 @@ pub(super) fn existing(client: &mut Client, names: &[String]) -> Result<Metadata
     let started = Instant::now();
     loop {
         let metadata = client.metadata(names)?;
+        client.require_visible(&metadata)?;
         let Some(name) = names.iter().find(|name| find(&metadata, name).is_none()) else {
             return Ok(metadata);
         };
@@ -96,6 +81,19 @@ pub(super) fn existing(client: &mut Client, names: &[String]) -> Result<Metadata
         let message = format!("there is no topic {name:?}; {hint}");
         return Err(Failure::BadInput(message));
     }
+}
+
+/// Whether the client has a right on a topic (KIP-430). Asking leaves no denial in the audit log.
+pub(super) fn may(client: &mut Client, operation: Operation, name: &str) -> Result<bool, Failure> {
+    let topic = MetadataRequestTopic::default().with_name(Some(text(name).into()));
+    let request = MetadataRequest::default()
+        .with_topics(Some(vec![topic]))
+        .with_allow_auto_topic_creation(false)
+        .with_include_topic_authorized_operations(true);
+    let metadata = client.any(METADATA_VERSION, &request)?;
+    let bits = find(&metadata, name).map_or(i32::MIN, |topic| topic.topic_authorized_operations);
+    // The least number stands for an unknown set.
+    Ok(bits == i32::MIN || bits & (1 << operation.code()) != 0)
 }
 
 /// The first offset of a partition and its high watermark.
@@ -178,6 +176,7 @@ impl Route {
         let mut brokers = self.brokers.values().cycle().skip(first).take(count);
         let response = brokers.find_map(|to| client.call(to, METADATA_VERSION, &request).ok());
         let metadata = response.map_or_else(|| client.any(METADATA_VERSION, &request), Ok)?;
+        client.require_visible(&metadata)?;
         match find(&metadata, &name) {
             Some(topic) if topic.topic_id == self.topic.topic_id => {
                 let fresh = Self::new(&metadata, &name)?;
@@ -215,7 +214,7 @@ impl Route {
             client.probe_all(pending.iter().filter_map(|p| self.leader(*p)));
             for (leader, led) in self.by_leader(pending.iter().copied()) {
                 let mut ask = |timestamp| self.offsets(client, leader.as_ref(), &led, timestamp);
-                let (ends, starts) = (ask(LATEST), ask(since.unwrap_or(EARLIEST)));
+                let (ends, starts) = (ask(LATEST)?, ask(since.unwrap_or(EARLIEST))?);
                 for ((partition, start), end) in led.iter().zip(starts).zip(ends) {
                     let bounds = end.and_then(|end| {
                         // A negative offset means that no record is recent enough.
@@ -241,7 +240,7 @@ impl Route {
         leader: Option<&Address>,
         partitions: &[i32],
         timestamp: i64,
-    ) -> Vec<Result<i64, String>> {
+    ) -> Result<Vec<Result<i64, String>>, Failure> {
         let one = |index: &i32| {
             ListOffsetsPartition::default()
                 .with_partition_index(*index)
@@ -255,17 +254,22 @@ impl Route {
             .with_topics(vec![topic]);
         let response = match leader.map(|to| client.call(to, LIST_OFFSETS_VERSION, &request)) {
             Some(Ok(response)) => response,
-            Some(Err(error)) => return vec![Err(error.to_string()); partitions.len()],
-            None => return vec![Err(NO_LEADER.to_owned()); partitions.len()],
+            Some(Err(error @ ClientError::Denied(_))) => return Err(error.into()),
+            Some(Err(error)) => return Ok(vec![Err(error.to_string()); partitions.len()]),
+            None => return Ok(vec![Err(NO_LEADER.to_owned()); partitions.len()]),
         };
         let listed = response.topics.iter().flat_map(|topic| &topic.partitions);
         let listed: BTreeMap<_, _> = listed.map(|p| (p.partition_index, p)).collect();
+        for partition in listed.values() {
+            let topic = Resource::Topic(self.name());
+            client.require(partition.error_code, Operation::Describe, topic)?;
+        }
         let result = |index| match listed.get(index) {
             Some(partition) if partition.error_code == 0 => Ok(partition.offset),
             Some(partition) => Err(reason(partition.error_code, None)),
             None => Err("the response omits it".to_owned()),
         };
-        partitions.iter().map(result).collect()
+        Ok(partitions.iter().map(result).collect())
     }
 }
 

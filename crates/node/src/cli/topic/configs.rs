@@ -9,8 +9,9 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use serde::Serialize;
 
 use super::cluster;
+use crate::cli::arguments::closest;
 use crate::cli::failure::Failure;
-use crate::cli::kafka_client::{Client, text};
+use crate::cli::kafka_client::{Client, Operation, Resource, reason, text};
 
 const DESCRIBE_CONFIGS_VERSION: i16 = 4;
 /// The resource type of a topic.
@@ -103,8 +104,13 @@ pub(super) fn describe(client: &mut Client, topic: &str) -> Result<Vec<Config>, 
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
     let mut configs = Vec::new();
     for result in client.any(DESCRIBE_CONFIGS_VERSION, &request)?.results {
+        client.require(
+            result.error_code,
+            Operation::DescribeConfigs,
+            Resource::Topic(topic),
+        )?;
         if result.error_code != 0 {
-            let reason = cluster::reason(result.error_code, result.error_message.as_ref());
+            let reason = reason(result.error_code, result.error_message.as_ref());
             return Err(Failure::Failed(format!("the configs of {topic}: {reason}")));
         }
         configs.extend(result.configs.into_iter().map(|config| Config {
@@ -123,7 +129,7 @@ pub(super) fn suggest(client: &mut Client, keys: &[&String]) -> Option<String> {
     let known = describe(client, cluster::name_of(topics.first()?)).ok()?;
     let names = || known.iter().map(|config| config.name.as_str());
     let mut unknown = keys.iter().filter(|key| names().all(|name| name != **key));
-    let similar = unknown.find_map(|key| cluster::closest(key, names()));
+    let similar = unknown.find_map(|key| closest(key, names()));
     similar.map(str::to_owned)
 }
 

@@ -17,7 +17,7 @@ use super::cluster::{self, Bounds, Route, topic_name};
 use super::output::{self, Consumed, Format, Template};
 use crate::cli::console::Console;
 use crate::cli::failure::Failure;
-use crate::cli::kafka_client::{Client, KafkaArgs};
+use crate::cli::kafka_client::{Client, ClientError, KafkaArgs, Operation, Resource, reason};
 use crate::cli::time;
 
 /// The first version that names a topic by its id, so that a recreated topic is not read by mistake.
@@ -344,7 +344,13 @@ impl<W: Write> Consumer<'_, W> {
             .with_max_bytes(MAX_FETCH_BYTES)
             .with_topics(vec![topic]);
         let response = leader.map(|to| self.client.call(to, FETCH_VERSION, &request));
+        let mut is_throttled = false;
+        if let (Some(leader), Some(Ok(response))) = (leader, &response) {
+            self.client.throttle(leader, response.throttle_time_ms);
+            is_throttled = response.throttle_time_ms > 0;
+        }
         let (topics, unanswered) = match response {
+            Some(Err(error @ ClientError::Denied(_))) => return Err(error.into()),
             Some(Ok(response)) => (response.responses, "the response omits it".to_owned()),
             Some(Err(error)) => (Vec::new(), error.to_string()),
             None => (Vec::new(), cluster::NO_LEADER.to_owned()),
@@ -352,11 +358,13 @@ impl<W: Write> Consumer<'_, W> {
         let results = topics.into_iter().flat_map(|topic| topic.partitions);
         let mut results: BTreeMap<i32, _> = results.map(|p| (p.partition_index, p)).collect();
         let has_records = |p: &PartitionData| p.records.as_ref().is_some_and(|r| !r.is_empty());
-        let is_empty = !results.values().any(has_records);
+        // A quota may withhold the records, or whole partitions. That is no failure.
+        let is_empty = !is_throttled && !results.values().any(has_records);
         let mut has_advanced = false;
         for index in partitions {
             match results.remove(index) {
                 Some(result) => has_advanced |= self.accept(result, is_empty)?,
+                None if is_throttled => {}
                 None => self.retry(*index, &unanswered)?,
             }
         }
@@ -384,9 +392,11 @@ impl<W: Write> Consumer<'_, W> {
         } else if code == ResponseError::OffsetOutOfRange.code() {
             self.reposition(index)?;
         } else if cluster::is_retriable(code) {
-            self.retry(index, &cluster::reason(code, None))?;
+            self.retry(index, &reason(code, None))?;
         } else {
-            let (topic, reason) = (&self.args.topic, cluster::reason(code, None));
+            let (topic, reason) = (&self.args.topic, reason(code, None));
+            self.client
+                .require(code, Operation::Read, Resource::Topic(topic))?;
             return Err(Failure::Failed(format!("{topic}-{index}: {reason}")));
         }
         Ok(false)

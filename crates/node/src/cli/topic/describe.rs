@@ -14,7 +14,7 @@ use super::cluster::{self, Route, name_of, topic_name};
 use super::configs::{self, Config};
 use crate::cli::console::{Console, table};
 use crate::cli::failure::Failure;
-use crate::cli::kafka_client::{Client, KafkaArgs};
+use crate::cli::kafka_client::{Client, KafkaArgs, Operation, Resource};
 
 /// How long `describe` retries the offsets of a partition, which covers a leader that is starting.
 const OFFSETS_PATIENCE: Duration = Duration::from_secs(2);
@@ -122,12 +122,19 @@ pub(super) fn describe(args: &DescribeArgs, console: Console) -> Result<(), Fail
     let mut client = args.kafka.client()?;
     let mut route = Route::open(&mut client, &args.topic)?;
     let partitions = partitions(&mut client, &mut route)?;
+    let configs = if cluster::may(&mut client, Operation::DescribeConfigs, &args.topic)? {
+        configs::describe(&mut client, &args.topic)?
+    } else {
+        let lack = client.lacks(Operation::DescribeConfigs, Resource::Topic(&args.topic));
+        console.note(&format!("The configs are not shown: {lack}"));
+        Vec::new()
+    };
     let brokers = route.brokers.iter();
     let topic = Described {
         name: args.topic.clone(),
         id: route.topic.topic_id.to_string(),
         partitions,
-        configs: configs::describe(&mut client, &args.topic)?,
+        configs,
         brokers: brokers.map(|(id, at)| (*id, at.to_string())).collect(),
     };
     console.print(&topic, || render(&topic));
@@ -192,11 +199,13 @@ fn render(topic: &Described) -> String {
     });
     let brokers = topic.brokers.iter();
     let brokers = brokers.map(|(id, address)| vec![id.to_string(), address.clone()]);
-    [
+    let mut parts = vec![
         format!("Topic {} (id {})\n", topic.name, topic.id),
         table(&header, partitions),
         table(&["BROKER", "ADDRESS"], brokers),
-        table(&["CONFIG", "VALUE", "SOURCE"], configs),
-    ]
-    .join("\n")
+    ];
+    if !topic.configs.is_empty() {
+        parts.push(table(&["CONFIG", "VALUE", "SOURCE"], configs));
+    }
+    parts.join("\n")
 }

@@ -26,7 +26,7 @@ use super::configs;
 use super::input::{self, Chunk, Line, MAX_QUEUED_CHUNKS, Syntax};
 use crate::cli::console::Console;
 use crate::cli::failure::Failure;
-use crate::cli::kafka_client::{Client, KafkaArgs, text};
+use crate::cli::kafka_client::{Client, ClientError, KafkaArgs, Operation, Resource, reason, text};
 
 const PRODUCE_VERSION: i16 = 9;
 const INIT_PRODUCER_ID_VERSION: i16 = 4;
@@ -139,15 +139,18 @@ pub(super) fn run(args: ProduceArgs, console: Console) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The topic's `max.message.bytes`.
+/// The topic's `max.message.bytes`. A client that may not read it leaves the check to the leader.
 fn max_batch_bytes(client: &mut Client, topic: &str) -> Result<usize, Failure> {
+    if !cluster::may(client, Operation::DescribeConfigs, topic)? {
+        return Ok(MAX_RECORD_BATCH_BYTES);
+    }
     let configs = configs::describe(client, topic)?;
     let config = configs.iter().find(|c| c.name == "max.message.bytes");
     let bytes = config.and_then(|config| config.value.as_ref()?.parse().ok());
     Ok(bytes.unwrap_or(MAX_RECORD_BATCH_BYTES))
 }
 
-fn producer_id(client: &mut Client, timeout: Duration) -> Result<(i64, i16), Failure> {
+fn producer_id(client: &mut Client, topic: &str, timeout: Duration) -> Result<(i64, i16), Failure> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(None)
         .with_producer_id((-1).into())
@@ -155,13 +158,19 @@ fn producer_id(client: &mut Client, timeout: Duration) -> Result<(i64, i16), Fai
     let started = Instant::now();
     loop {
         let response = client.any(INIT_PRODUCER_ID_VERSION, &request)?;
+        // A right to write to any topic is enough for a producer id.
+        client.require(
+            response.error_code,
+            Operation::Write,
+            Resource::Topic(topic),
+        )?;
         match response.error_code {
             0 => return Ok((response.producer_id.0, response.producer_epoch)),
             code if cluster::is_retriable(code) && started.elapsed() < timeout => cluster::pause(),
             code => {
                 return Err(Failure::Failed(format!(
                     "the controller gave no producer id ({}); nothing was sent",
-                    cluster::reason(code, None)
+                    reason(code, None)
                 )));
             }
         }
@@ -177,7 +186,7 @@ impl Producer {
         checked.map_err(Failure::BadInput)?;
         let random = RandomState::new().hash_one(&args.topic) % u64::from(count.unsigned_abs());
         Ok(Self {
-            id: producer_id(&mut client, args.timeout)?,
+            id: producer_id(&mut client, &args.topic, args.timeout)?,
             client,
             route,
             refreshed: Instant::now(),
@@ -253,6 +262,8 @@ impl Producer {
 
     /// Sends the next batch of each of `partitions` in one request.
     fn send(&mut self, leader: Option<&Address>, partitions: &[i32]) -> Result<(), Failure> {
+        // The wait for a quota does not count against the timeout.
+        leader.inspect(|leader| self.client.wait_for_quota(leader));
         let started = Instant::now();
         let batches = partitions.iter().map(|index| self.batch(*index));
         let topic = TopicProduceData::default()
@@ -265,7 +276,11 @@ impl Producer {
             .with_timeout_ms(i32::try_from(timeout).unwrap_or(i32::MAX))
             .with_topic_data(vec![topic]);
         let response = leader.map(|to| self.client.call(to, PRODUCE_VERSION, &request));
+        if let (Some(leader), Some(Ok(response))) = (leader, &response) {
+            self.client.throttle(leader, response.throttle_time_ms);
+        }
         let (topics, unanswered) = match response {
+            Some(Err(error @ ClientError::Denied(_))) => return Err(error.into()),
             Some(Ok(response)) => (response.responses, "the response omits it".to_owned()),
             Some(Err(error)) => (Vec::new(), error.to_string()),
             None => (Vec::new(), cluster::NO_LEADER.to_owned()),
@@ -311,7 +326,9 @@ impl Producer {
 
     fn settle(&mut self, result: &PartitionProduceResponse, sent: Instant) -> Result<(), Failure> {
         let (index, code) = (result.index, result.error_code);
-        let reason = || cluster::reason(code, result.error_message.as_ref());
+        let reason = || reason(code, result.error_message.as_ref());
+        self.client
+            .require(code, Operation::Write, Resource::Topic(self.route.name()))?;
         if cluster::is_retriable(code) {
             return self.retry(index, &reason(), sent);
         }

@@ -1,0 +1,128 @@
+//! Names the right that a request lacked. Kafka's error codes name only the type of the resource.
+
+use std::fmt;
+
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{ApiKey, MetadataResponse};
+use kafka_protocol::protocol::StrBytes;
+pub(in crate::cli) use rivven_kafka::security::Operation;
+
+use super::{Client, ClientError, Result, reason};
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cli) enum Resource<'a> {
+    Cluster,
+    Topic(&'a str),
+    Group(&'a str),
+}
+
+impl fmt::Display for Resource<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster => f.write_str("the cluster"),
+            Self::Topic(name) => write!(f, "topic {name}"),
+            Self::Group(name) => write!(f, "group {name}"),
+        }
+    }
+}
+
+/// Whether the error code says that a right is missing.
+pub(in crate::cli) fn is_denial(code: i16) -> bool {
+    matches!(
+        ResponseError::try_from_code(code),
+        Some(
+            ResponseError::TopicAuthorizationFailed
+                | ResponseError::GroupAuthorizationFailed
+                | ResponseError::ClusterAuthorizationFailed
+        )
+    )
+}
+
+/// The right on a group that the request with this API key needs.
+pub(super) fn on_group(key: i16) -> Operation {
+    match ApiKey::try_from(key) {
+        Ok(ApiKey::DeleteGroups | ApiKey::OffsetDelete) => Operation::Delete,
+        Ok(ApiKey::OffsetCommit | ApiKey::LeaveGroup) => Operation::Read,
+        _ => Operation::Describe,
+    }
+}
+
+impl Client {
+    /// The client, as the subject of a sentence.
+    pub(in crate::cli) fn who(&self) -> String {
+        match &self.connector.login {
+            Some(login) => format!("User:{}", login.user),
+            None => "this client".to_owned(),
+        }
+    }
+
+    /// Says that the client lacks a right.
+    pub(in crate::cli) fn lacks(&self, operation: Operation, resource: Resource<'_>) -> String {
+        let who = self.who();
+        format!("{who} lacks the right {operation} on {resource}; see `rivven-node acl --help`")
+    }
+
+    /// Describes the error of a request that needs this right.
+    pub(in crate::cli) fn explain(
+        &self,
+        code: i16,
+        message: Option<&StrBytes>,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> String {
+        match is_denial(code) {
+            true => self.lacks(operation, resource),
+            false => reason(code, message),
+        }
+    }
+
+    /// Fails if `code` says that this right is missing. For a group, only the group's code counts,
+    /// because its requests also need rights on topics.
+    pub(in crate::cli) fn require(
+        &self,
+        code: i16,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<()> {
+        let is_missing = match resource {
+            Resource::Group(_) => code == ResponseError::GroupAuthorizationFailed.code(),
+            Resource::Cluster | Resource::Topic(_) => is_denial(code),
+        };
+        match is_missing {
+            true => Err(ClientError::Denied(self.lacks(operation, resource))),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails if the client may not know whether a topic of `metadata` exists.
+    pub(in crate::cli) fn require_visible(&self, metadata: &MetadataResponse) -> Result<()> {
+        metadata.topics.iter().try_for_each(|topic| {
+            let name = topic.name.as_ref().map_or("", |name| name.as_str());
+            self.require(topic.error_code, Operation::Describe, Resource::Topic(name))
+        })
+    }
+
+    /// Checks the result of a request about users, ACLs or quotas, which needs a right on the cluster.
+    pub(in crate::cli) fn check_administration(
+        &self,
+        code: i16,
+        message: Option<&StrBytes>,
+        operation: Operation,
+    ) -> Result<()> {
+        self.require(code, operation, Resource::Cluster)?;
+        let reason = reason(code, message);
+        Err(match ResponseError::try_from_code(code) {
+            None => return Ok(()),
+            Some(ResponseError::SecurityDisabled) => ClientError::Failed(
+                "the node does not use ACLs; docs/security.md says how to turn them on".to_owned(),
+            ),
+            Some(ResponseError::InvalidRequest | ResponseError::UnacceptableCredential) => {
+                ClientError::BadInput(reason)
+            }
+            Some(ResponseError::RequestTimedOut) => {
+                ClientError::Failed(format!("{reason}; a change may still take effect"))
+            }
+            Some(_) => ClientError::Failed(reason),
+        })
+    }
+}
