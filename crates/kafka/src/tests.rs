@@ -1,6 +1,7 @@
 //! Tests of the server as a whole, mostly against the in-memory broker in `fake`.
 
 mod absent;
+mod access;
 mod cluster;
 mod compression;
 mod configs;

@@ -1,6 +1,7 @@
 //! Consumer groups: every request is decoded to what was sent, and every response, errors included,
 //! encodes at every advertised version.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -27,6 +28,11 @@ pub(super) struct FakeGroups {
     pub(super) unread: Option<GroupError>,
 }
 
+thread_local! {
+    /// How many requests this thread has passed to a [`FakeGroups`].
+    pub(super) static CALLS: Cell<usize> = const { Cell::new(0) };
+}
+
 const BAD: &str = "bad";
 const LOADING: &str = "loading";
 
@@ -36,6 +42,7 @@ impl GroupBroker for FakeGroups {
     }
 
     fn call(&self, request: Request) -> BoxFuture<'static, Response> {
+        CALLS.set(CALLS.get() + 1);
         let id = |text: &str| MemberId::new(text).unwrap();
         let joined = Joined {
             generation: Default::default(),
@@ -71,7 +78,7 @@ impl GroupBroker for FakeGroups {
             Request::Leave(l) if l.group.as_str() == BAD => Response::Left(Err(unknown)),
             Request::Leave(l) => Response::Left(Ok(vec![Ok(()); l.members.len()])),
             Request::Heartbeat(h) if h.group.as_str() == BAD => Response::Heartbeat(Err(unknown)),
-            Request::Heartbeat(_) => Response::Heartbeat(Ok(reply)),
+            Request::Heartbeat(_) | Request::HeartbeatOf(..) => Response::Heartbeat(Ok(reply)),
             Request::ClassicHeartbeat(h) if h.group.as_str() == BAD => Response::Done(Err(unknown)),
             Request::Propose(Op::Commit { offsets, .. }) if offsets.is_empty() => {
                 panic!("a commit of nothing is not for the log")
