@@ -193,6 +193,7 @@ mod tests {
             "Cargo.toml",
             "LICENSE",
             "README.md",
+            "SECURITY.md",
             "clippy.toml",
             "crates/",
             "deny.toml",
