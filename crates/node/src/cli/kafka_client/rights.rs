@@ -109,8 +109,13 @@ impl Client {
         message: Option<&StrBytes>,
         operation: Operation,
     ) -> Result<()> {
-        self.require(code, operation, Resource::Cluster)?;
         let reason = reason(code, message);
+        // A node without ACLs also refuses some changes to a client without a login, and says why.
+        if is_denial(code) && message.is_some() && self.connector.login.is_none() {
+            let lack = self.lacks(operation, Resource::Cluster);
+            return Err(ClientError::Denied(format!("{reason}\n{lack}")));
+        }
+        self.require(code, operation, Resource::Cluster)?;
         Err(match ResponseError::try_from_code(code) {
             None => return Ok(()),
             Some(ResponseError::SecurityDisabled) => ClientError::Failed(

@@ -177,9 +177,9 @@ fn a_command_finds_the_ports_without_the_secret_or_the_variables_of_the_node() {
         "cluster:\n  node_id: ${UNSET}\n  admin_addr: 0.0.0.0:1\n",
     )
     .unwrap();
-    let (admin, kafka) = addresses(&path).unwrap();
+    let (admin, kafka) = ports(&path).unwrap();
     assert_eq!(
-        format!("{} {kafka}", admin.unwrap()),
+        format!("{} {}", admin.unwrap().address, kafka.address),
         "127.0.0.1:1 127.0.0.1:9092"
     );
 }
