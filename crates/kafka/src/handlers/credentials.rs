@@ -5,8 +5,8 @@ use std::collections::btree_map::Entry;
 
 use kafka_protocol::ResponseError as Kafka;
 use rivven_coordinator::metadata::security::{
-    MAX_ITERATIONS, MIN_ITERATIONS, Operation, ScramCredential, ScramMechanism, SecurityCommand,
-    SecurityState, User,
+    MAX_ITERATIONS, MIN_ITERATIONS, Operation, Principal, ScramCredential, ScramMechanism,
+    SecurityCommand, SecurityState, User,
 };
 use tokio::time::Instant;
 
@@ -115,6 +115,7 @@ pub(super) fn alter(
             .rights(call)
             .require(Operation::Alter, Resource::Cluster);
         let allowed = allowed.map_err(Refused::from);
+        let allowed = allowed.and_then(|()| require_identity(&context));
         let changes = request.changes.iter();
         let commands = by_user(changes.map(|change| {
             (
@@ -146,6 +147,17 @@ pub(super) fn alter(
         let outcome = Outcome::of(results.iter().any(|(_, result)| result.is_err()));
         Ok(Reply::write(out.finish()?, outcome))
     }))
+}
+
+/// Users are valid on all nodes and ports. Without this check, one open port would let anyone set
+/// the password of a super user.
+fn require_identity(context: &Context) -> Result<(), Refused> {
+    let is_anonymous = *context.client.identity().principal() == Principal::anonymous();
+    if is_anonymous && context.access.is_open() {
+        let message = "log in to change users; the first one comes from access.admin_user_file";
+        return Err(Refused::new(Kafka::ClusterAuthorizationFailed, message));
+    }
+    Ok(())
 }
 
 /// Validates a change. Returns its command, and its description for the audit log.

@@ -69,7 +69,7 @@ async fn describe(client: &Context, users: Option<&[&str]>) -> Result<Vec<String
 
 #[tokio::test]
 async fn credentials_are_set_described_and_deleted() {
-    let client = context(&FakeBroker::new());
+    let client = connect(&context(&FakeBroker::new()), "operator");
     let salted = scram::salted_password(ScramMechanism::Sha256, "pencil", b"salt", 4_096);
     let alice = set("alice", 1, 4_096).with_salted_password(Bytes::copy_from_slice(&salted));
     assert_eq!(
@@ -96,7 +96,7 @@ async fn credentials_are_set_described_and_deleted() {
 
 #[tokio::test]
 async fn an_invalid_change_gets_kafkas_code_and_spares_the_other_users() {
-    let client = context(&FakeBroker::new());
+    let client = connect(&context(&FakeBroker::new()), "operator");
     let valid = || set("a", 1, 4_096);
     for (deletions, mut upsertions, code) in [
         (vec![], vec![set("", 1, 4_096)], 93),
@@ -132,4 +132,12 @@ async fn credentials_need_describe_and_alter_on_the_cluster_even_ones_own() {
             [altered]
         );
     }
+}
+
+#[tokio::test]
+async fn an_anonymous_client_of_an_open_port_cannot_change_users() {
+    let anonymous = context(&FakeBroker::new());
+    let refused = alter(&anonymous, vec![], vec![set("admin", 1, 4_096)]).await;
+    assert_eq!(refused, [31]);
+    assert_eq!(anonymous.broker.security().users().count(), 0);
 }
