@@ -67,11 +67,17 @@ impl SecurityState {
                 name,
                 mut credentials,
             } => {
+                let listed: Vec<_> = credentials.iter().map(ScramCredential::mechanism).collect();
                 credentials.retain(|credential| !self.is_bootstrapped(&name, credential));
+                // A new password ends the old one, also for the mechanisms that it does not have.
+                let user = self.user(&name).filter(|_| !credentials.is_empty());
+                let old = user.iter().flat_map(|user| &user.credentials);
+                let old = old.map(ScramCredential::mechanism);
+                let obsolete: Vec<_> = old.filter(|m| !listed.contains(m)).collect();
                 for credential in &credentials {
                     self.mark_bootstrapped(&name, credential);
                 }
-                self.alter_user(index, &name, credentials, &[])?;
+                self.alter_user(index, &name, credentials, &obsolete)?;
             }
         }
         Ok(SecurityResult::Done)

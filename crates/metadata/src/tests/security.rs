@@ -203,6 +203,11 @@ fn a_bootstrap_credential_is_applied_once() {
     assert_eq!(password_after(bootstrap(1)), None);
     assert_eq!(password_after(bootstrap(3)), Some(3));
     assert_eq!(password_after(bootstrap(1)), Some(3));
+    let other_mechanism = SecurityCommand::Bootstrap {
+        name: "admin".into(),
+        credentials: vec![credential(Sha512, 4)],
+    };
+    assert_eq!(password_after(other_mechanism), None);
 }
 
 #[test]
