@@ -1,5 +1,6 @@
 //! JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 
+use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{
@@ -148,19 +149,54 @@ pub(in crate::handlers) fn sync(
         return Ok(refuse(call, &response));
     }
     let asked = sync_request(request).map(Request::Sync);
-    let reply = call_if_valid(context, asked);
+    let (reply, rights) = (call_if_valid(context, asked), context.rights(call));
     Ok(Box::pin(async move {
-        let outcome = match reply {
+        let mut outcome = match reply {
             Err(error) => Err(error),
             Ok(reply) => match reply.await {
                 Response::Synced(outcome) => outcome,
                 _ => Err(GroupError::LoadInProgress),
             },
         };
+        // In a group with KIP-848 members the coordinator computes the assignment, which would tell
+        // the member which of the topics that it named exist.
+        if let Ok(synced) = &mut outcome
+            && rights.are_limited()
+            && synced.protocol_type == "consumer"
+            && let Some(visible) = keep_topics(&synced.assignment, |name| rights.sees_topic(name))
+        {
+            synced.assignment = visible;
+        }
         let failed = outcome.is_err();
         let response = sync_response(call.version, outcome);
         Reply::encode(call, &response, Outcome::of(failed))
     }))
+}
+
+/// Returns a consumer's assignment with only the topics that `keeps` accepts, or `None` if it is
+/// malformed.
+fn keep_topics(assignment: &[u8], keeps: impl Fn(&str) -> bool) -> Option<Bytes> {
+    let mut rest = assignment;
+    let version = rest.try_get_i16().ok()?;
+    let (mut count, mut topics) = (0_u32, Vec::new());
+    for _ in 0..rest.try_get_u32().ok()? {
+        let topic = rest;
+        let length = usize::from(rest.try_get_u16().ok()?);
+        let (name, mut partitions) = rest.split_at_checked(length)?;
+        let indexes = usize::try_from(partitions.try_get_u32().ok()?).ok()?;
+        rest = partitions.get(indexes.checked_mul(size_of::<i32>())?..)?;
+        if keeps(str::from_utf8(name).ok()?) {
+            count += 1;
+            topics.put_slice(&topic[..topic.len() - rest.len()]);
+        }
+    }
+    let parts = [
+        &version.to_be_bytes()[..],
+        &count.to_be_bytes(),
+        &topics,
+        rest,
+    ];
+    Some(parts.concat().into())
 }
 
 fn sync_request(request: SyncGroupRequest) -> Result<SyncRequest, GroupError> {
@@ -288,4 +324,24 @@ pub(in crate::handlers) fn leave(
         let failed = outcome.is_err();
         Reply::encode(call, &response, Outcome::of(failed))
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_assignment_loses_only_the_topics_that_its_member_may_not_describe() {
+        let assignment = |topics: &[&[u8]]| {
+            let count = u32::try_from(topics.len()).unwrap().to_be_bytes();
+            [b"\0\x03", &count[..], &topics.concat(), b"\0\0\0\x01u"].concat()
+        };
+        let own: &[u8] = b"\0\x03own\0\0\0\x01\0\0\0\x07";
+        let other: &[u8] = b"\0\x05other\0\0\0\0";
+        let both = assignment(&[other, own]);
+        assert_eq!(keep_topics(&both, |_| true).unwrap(), both);
+        let kept = keep_topics(&both, |name| name == "own");
+        assert_eq!(kept.unwrap(), assignment(&[own]));
+        assert_eq!(keep_topics(&both[..12], |_| true), None);
+    }
 }
