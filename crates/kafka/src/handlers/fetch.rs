@@ -86,6 +86,7 @@ async fn serve(
     let (planned, rights) = (context.broker.cluster(), context.rights(call));
     let (slots, mut fetch, max_batch_bytes) =
         plan(&planned, &context.config, &rights, call, &request);
+    fetch.rack_brokers = rack_brokers(context, &planned, &request.rack);
     drop((planned, rights));
     let share = context
         .admission
@@ -230,14 +231,17 @@ fn plan(
         },
         min_bytes: size(request.min_bytes).min(config.max_fetch_bytes),
         max_bytes: size(request.max_bytes).min(config.max_fetch_bytes),
-        rack_brokers: rack_brokers(cluster, &request.rack),
+        rack_brokers: Arc::default(),
     };
     (slots, fetch, max_batch_bytes)
 }
 
-/// The brokers in a client's rack. Empty if the client has not named a rack.
-fn rack_brokers(cluster: &ClusterSnapshot, rack: &str) -> Arc<[BrokerId]> {
-    let is_there = |broker: &&BrokerInfo| broker.rack.as_ref().is_some_and(|r| r.as_str() == rack);
+/// The brokers in a client's rack that have its listener. Empty if the client has not named a rack.
+fn rack_brokers(context: &Context, cluster: &ClusterSnapshot, rack: &str) -> Arc<[BrokerId]> {
+    let is_there = |broker: &&BrokerInfo| {
+        broker.rack.as_ref().is_some_and(|r| r.as_str() == rack)
+            && context.addresses().at_listener(broker).is_some()
+    };
     cluster.brokers().filter(is_there).map(|b| b.id).collect()
 }
 

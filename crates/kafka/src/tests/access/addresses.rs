@@ -11,7 +11,7 @@ use super::rules::m;
 use super::{connection, errors};
 use crate::handlers::Context;
 use crate::tests::embedded::node;
-use crate::tests::fake::{FakeBroker, call_in};
+use crate::tests::fake::{FakeBroker, TOPIC, call_in};
 use crate::tests::handlers::text;
 use crate::{AccessControl, CoordinatorBroker};
 
@@ -109,4 +109,19 @@ async fn the_quorum_is_described_with_the_addresses_of_a_named_listener() {
     let listeners: Vec<_> = listeners.map(|l| (&*l.name, &*l.host, l.port)).collect();
     assert_eq!(listeners, [("outer", "outer-1", 19092)]);
     node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_consumer_is_sent_only_to_a_follower_that_has_its_listener() {
+    let partition = m!(kp::fetch_request::FetchPartition, partition_max_bytes: 1_000);
+    let topic =
+        m!(kp::fetch_request::FetchTopic, topic: text(TOPIC).into(), partitions: vec![partition]);
+    let fetch = m!(kp::FetchRequest, topics: vec![topic], rack_id: text("rack-2"));
+    for (listener, follower) in [("outer", 2), ("default", -1)] {
+        let client = connection(&broker(), AccessControl::open(), "u", listener);
+        let response = call_in(&client, 11, &fetch).await;
+        let partition = &response.responses[0].partitions[0];
+        assert_eq!(partition.error_code, 0);
+        assert_eq!(partition.preferred_read_replica.0, follower);
+    }
 }
