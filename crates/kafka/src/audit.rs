@@ -169,8 +169,13 @@ impl Change {
     pub fn finish(self, error: Option<BrokerError>) {
         match error {
             None => self.succeeded(),
-            // The change may still take effect.
-            Some(BrokerError::TimedOut | BrokerError::Internal | BrokerError::Storage) => {}
+            // The change may still take effect. `Unavailable` can follow an attempt that did.
+            Some(
+                BrokerError::TimedOut
+                | BrokerError::Unavailable
+                | BrokerError::Internal
+                | BrokerError::Storage,
+            ) => {}
             Some(_) => self.refused(),
         }
     }

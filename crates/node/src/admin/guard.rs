@@ -63,10 +63,15 @@ impl Guard {
         let name = format!("{} {}", head.method, head.uri.path());
         // Before the login, so that another site cannot open the browser's password dialog.
         if let Err(refusal) = self.sites.check(&head.headers, right) {
-            let principal = peer.principal.clone().unwrap_or_else(Principal::anonymous);
-            let identity = Identity::new(principal, peer.host, LISTENER);
-            let (detail, kind) = (format!("{name}: {}", refusal.text), ResourceType::Cluster);
-            audit::denied(&identity, &detail, right.into(), kind, CLUSTER_RESOURCE);
+            let detail = format!("{name}: {}", refusal.text);
+            if let Some(principal) = peer.principal.clone() {
+                let identity = Identity::new(principal, peer.host, LISTENER);
+                let kind = ResourceType::Cluster;
+                audit::denied(&identity, &detail, right.into(), kind, CLUSTER_RESOURCE);
+            } else {
+                // Anyone can cause this, so it must not use up the limit on denials.
+                audit::login_failed(None, peer.host, LISTENER, "HTTP", &detail);
+            }
             return Err(refusal);
         }
         let caller = self.gate.admit(peer, &head.headers, right, &name).await?;
