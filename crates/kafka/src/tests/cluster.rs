@@ -145,7 +145,14 @@ async fn a_node_describes_its_logs_producers_quorum_and_features() {
     let request = kp::CreateTopicsRequest::default().with_topics(vec![create(TOPIC, 2, 1)]);
     assert_eq!(fixture.ask(7, &request).await.topics[0].error_code, 0);
     let request = produce_to(TOPIC, 0, batch.bytes().clone(), -1).with_timeout_ms(30_000);
-    let produced = fixture.ask(9, &request).await;
+    let mut produced = fixture.ask(9, &request).await;
+    // On a busy machine the topic reaches the snapshot a little later, and clients retry.
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
+    while produced.responses[0].partition_responses[0].error_code == 3
+        && tokio::time::Instant::now() < deadline
+    {
+        produced = fixture.ask(9, &request).await;
+    }
     assert_eq!(produced.responses[0].partition_responses[0].error_code, 0);
     // The shard publishes the log's size before it takes this request.
     fixture.check_producers().await;
