@@ -18,7 +18,7 @@ pub(crate) const COMMAND: Command = Command {
         fuzz (the stored inputs and a fixed seed) and one demo. Stops at the first failure and prints\n\
         how long each step took. Clippy, rustdoc and lint run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
-        REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,promtool,systemd,unshare\n\
+        REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare\n\
         makes a missing tool a failure.",
     passes_on: false,
     run,

@@ -8,6 +8,8 @@
 
 #[path = "operator/admin_http.rs"]
 mod admin_http;
+#[path = "operator/admin_login.rs"]
+mod admin_login;
 #[path = "operator/alerts.rs"]
 mod alerts;
 #[path = "operator/backup.rs"]
