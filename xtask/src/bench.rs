@@ -33,7 +33,11 @@ pub(crate) const COMMAND: Command = Command {
         --seconds S       Length of each load (default 2)\n  \
         --warm-seconds S  Bound of Kafka's warm-up (default 120)\n  \
         --dir DIR         For data, logs and results.json (default target/bench-kafka)\n  \
-        --publish         Runs nothing, and writes the results in DIR into docs/benchmarks.md",
+        --publish         Runs nothing, and writes the results in DIR into docs/benchmarks.md\n\n\
+        The bench security needs Python 3.11. It takes --turns, --seconds and --dir, and:\n  \
+        --loads A,B       bulk, small, half-open, scram, plain (default all)\n  \
+        --connections N   Connections of each flood (default 5000)\n\
+        For both, KAFKA_LOAD names another binary of the native client.",
     passes_on: false,
     run,
 };
@@ -72,12 +76,12 @@ enum Target {
     Bench(&'static str),
     /// A program under `tests/` that starts processes.
     Program(&'static str),
-    /// The comparison with Apache Kafka in `tests/compat/bench`.
-    Kafka,
+    /// A Python module in `tests/compat` that drives the Kafka port with the native client.
+    Module(&'static str),
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 11] = [
+const BENCHES: [Bench; 12] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -177,7 +181,16 @@ const BENCHES: [Bench; 11] = [
         about: "three nodes against three of Apache Kafka, with Kafka's tools and a native client",
         subject: "rivven-kafka-bench",
         package: "rivven-kafka-bench",
-        target: Target::Kafka,
+        target: Target::Module("bench"),
+        features: &[],
+        peer: Peer::None,
+    },
+    Bench {
+        name: "security",
+        about: "produce with TLS, SCRAM and ACLs against plaintext, and latency in floods of logins",
+        subject: "rivven-kafka-bench",
+        package: "rivven-kafka-bench",
+        target: Target::Module("bench.security"),
         features: &[],
         peer: Peer::None,
     },
@@ -204,8 +217,8 @@ fn run(args: &Args) -> Result<Report, Failure> {
             "there is no bench {name:?}; there are: {known}"
         )));
     };
-    if matches!(bench.target, Target::Kafka) && !kafka::measures(rest) {
-        let ok = run_process(&mut kafka::command(rest)?)?;
+    if let (Target::Module(module), false) = (&bench.target, kafka::measures(rest)) {
+        let ok = run_process(&mut kafka::command(module, rest)?)?;
         return Ok(Report::single("publish", ok));
     }
     let mut report = Report::new(bench.name);
@@ -252,7 +265,7 @@ fn command(bench: &Bench, rest: &[String]) -> Result<Process, Failure> {
         Target::Program(target) => {
             command.args(["run", "--quiet", "--bin", target, "--no-default-features"])
         }
-        Target::Kafka => return kafka::command(rest),
+        Target::Module(module) => return kafka::command(module, rest),
     };
     command.args(["--profile", "profiling", "--package", bench.package]);
     let mut features = bench.features.to_vec();

@@ -2,31 +2,19 @@
 
 import argparse
 import contextlib
-import fcntl
 import json
 import math
-import os
-import signal
 import subprocess
 import sys
-from collections.abc import Callable, Collection
 from pathlib import Path
 
 from runner.processes import Failure
 from runner.toolchain import ROOT
 
+from .command import claim, exit_on_signals, program, some_of
 from .figures import DRIVERS, LOADS, SYSTEMS, Results, lines
 from .publish import publish
 from .run import Run
-
-
-def some_of(known: Collection[str]) -> Callable[[str], list[str]]:
-    def parse(text: str) -> list[str]:
-        if unknown := [name for name in text.split(",") if name not in known]:
-            raise argparse.ArgumentTypeError(f"no {unknown[0]!r} among {','.join(known)}")
-        return [name for name in known if name in text.split(",")]
-
-    return parse
 
 
 def parse_options() -> argparse.Namespace:
@@ -46,25 +34,11 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def program(variable: str) -> Path:
-    path = Path(os.environ.get(variable, ""))
-    if not path.is_file() or not os.access(path, os.X_OK):
-        raise Failure(f"{variable} is {os.environ.get(variable, '')!r}, which is no program")
-    return path.resolve()
-
-
 def measure(options: argparse.Namespace) -> Results:
     options.client = program("KAFKA_LOAD")
     options.node = None if options.systems == ["kafka"] else program("RIVVEN_NODE")
-    options.dir.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
-        lock = stack.enter_context((options.dir / "lock").open("w"))
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Failure(f"another run is using {options.dir}") from None
-        # The standard output is for figures only.
-        stack.enter_context(contextlib.redirect_stdout(sys.stderr))
+        claim(options.dir, stack)
         run = Run(options, stack)
         run.measure()
         return run.results
@@ -72,9 +46,7 @@ def measure(options: argparse.Namespace) -> Results:
 
 def main() -> int:
     options = parse_options()
-    # Leaving by an exception stops the brokers and the clients.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: sys.exit("bench kafka: interrupted"))
+    exit_on_signals("bench kafka")
     try:
         if options.publish:
             results = json.loads((options.dir / "results.json").read_text())

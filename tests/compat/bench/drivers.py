@@ -52,13 +52,16 @@ def from_consumer_tool(output: str) -> Transfer:
 
 
 class Native:
-    def __init__(self, program: Path, bootstrap: str) -> None:
+    def __init__(self, program: Path, bootstrap: str, **keys: object) -> None:
+        """Every command gets `keys`."""
         self._prefix = [str(program), bootstrap]
+        self._keys = keys
 
     def run(
         self, command: str, topic: str, meanwhile: Callable[[], None] | None = None, **keys: object
     ) -> dict[str, Any]:
         """Calls `meanwhile` when the client has printed its first line."""
+        keys |= self._keys
         words = [*self._prefix, command, topic, *(f"{key}={value}" for key, value in keys.items())]
         pipe = subprocess.PIPE
         with subprocess.Popen(words, stdout=pipe, stderr=pipe, text=True) as client:

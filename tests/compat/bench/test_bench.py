@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 
 from runner.processes import Failure
 
-from . import drivers, figures, publish
+from . import drivers, figures, publish, security
 
 PRODUCER_OUTPUT = """\
 1200 records sent, 240.0 records/sec (0.03 MB/sec), 9.1 ms avg latency, 80.0 ms max latency.
@@ -129,3 +129,33 @@ class Page(unittest.TestCase):
         self.assertIn("| 20 (10 to 40) | 40, **2×** |  | `replicated` at least 3×, missed |", text)
         widths = [float(bar.get("width")) / publish.BARS_WIDTH for bar in bars]
         self.assertEqual(widths, [0.5, 1])
+
+
+class Security(unittest.TestCase):
+    def test_the_ratio_compares_medians_with_the_target(self):
+        def turns(*rates):
+            return [{"mb_per_s": rate, "cpu_s_per_gb": 1} for rate in rates]
+
+        for secure, ok in ((turns(10, 75, 80), True), (turns(70, 74, 900), False)):
+            rate, cpu = security.ratio_lines("bulk", turns(100, 90, 500), secure)
+            self.assertEqual((rate["baseline"], rate["ok"]), (100, ok))
+            self.assertNotIn("ok", cpu)
+
+    def test_a_flood_fails_by_one_slow_write_a_lost_login_or_too_few_connections(self):
+        quiet = {"latencies_us": [[1000, 100]]}
+        good = {
+            "completed": 9,
+            "seconds": 1,
+            "produced": {"latencies_us": [[100_000, 100]]},
+            "logins": {"records": 1, "latencies_us": [[5000, 1]]},
+            "lost_logins": 0,
+        }
+        for change, missed in (
+            ({}, []),
+            ({"produced": {"latencies_us": [[1000, 99], [101_000, 1]]}}, ["added_max_ms"]),
+            ({"lost_logins": 1}, ["valid_logins"]),
+            ({"logins": {"records": 0, "latencies_us": []}}, ["valid_logins"]),
+            ({"completed": 8}, ["flood"]),
+        ):
+            lines = security.flood_lines("scram", 9, quiet, good | change)
+            self.assertEqual([line["metric"] for line in lines if not line["ok"]], missed)

@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd as _;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 
+use crate::sasl::Login;
+use crate::tls::Tls;
 use crate::wire::{Api, Reader, Writer};
 use crate::{PATIENCE, Result};
 
@@ -18,19 +20,33 @@ trait Stream: Read + Write {}
 
 impl<T: Read + Write> Stream for T {}
 
-/// Opens connections.
-pub(crate) struct Connector;
+/// Opens connections. This is the one place that knows the security protocol.
+pub(crate) struct Connector {
+    pub(crate) tls: Option<Tls>,
+    pub(crate) login: Option<Login>,
+}
 
 impl Connector {
-    /// Returns a blocking connection. This is the one place that knows the security protocol: TLS
-    /// would wrap `stream`, and SASL would use [`Connection::call`] before this returns.
+    /// Returns a blocking connection that has logged in.
     pub(crate) fn open(&self, broker: SocketAddr) -> Result<Connection> {
+        let mut connection = self.connect(broker)?;
+        if let Some(login) = &self.login {
+            login.perform(&mut connection)?;
+        }
+        Ok(connection)
+    }
+
+    /// Returns a blocking connection that has sent nothing.
+    pub(crate) fn connect(&self, broker: SocketAddr) -> Result<Connection> {
         let socket = TcpStream::connect_timeout(&broker, PATIENCE)
             .map_err(|error| format!("cannot connect to {broker}: {error}"))?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(PATIENCE))?;
         socket.set_write_timeout(Some(PATIENCE))?;
-        let stream = Box::new(socket.try_clone()?);
+        let stream: Box<dyn Stream> = match &self.tls {
+            Some(tls) => Box::new(tls.wrap(socket.try_clone()?, broker)?),
+            None => Box::new(socket.try_clone()?),
+        };
         Ok(Connection {
             socket,
             stream,

@@ -1,12 +1,15 @@
-//! The native client of `cargo xtask bench kafka`. It sends only standard Kafka requests, and does
-//! not know which broker answers them.
+//! The native client of `cargo xtask bench kafka` and `security`. It sends only standard Kafka
+//! requests, and does not know which broker answers them.
 #![allow(clippy::print_stderr, reason = "a program prints its errors")]
 
 mod cluster;
 mod connection;
 mod consumer;
+mod flood;
 mod producer;
+mod sasl;
 mod tally;
+mod tls;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -19,6 +22,8 @@ use std::time::{Duration, Instant};
 use cluster::Cluster;
 use connection::Connector;
 use producer::{Pace, Plan};
+use sasl::Login;
+use tls::Tls;
 
 const HELP: &str = "\
 Usage: kafka-load IP:PORT[,IP:PORT...] COMMAND TOPIC [KEY=VALUE...]
@@ -35,8 +40,13 @@ Prints one JSON object. Commands and their keys:
   failover  As produce, until another broker leads. Prints the line `writing` first
   consume   seconds=0  Reads the whole topic, and again until the time has passed
   catch-up  Reads the whole topic once while it writes, as produce does, to the topic in `beside`
+  flood     kind=half-open|scram|plain connections=5000  Writes as produce does, and logs in again
+            and again, while that many connections to the first partition's leader stall or fail
+            to log in. Half-open ones are held for `seconds`. The leader must be on loopback
+
+Every command takes ca_file for TLS, and user and password_file for SCRAM-SHA-512.
 ";
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 16] = [
     "partitions",
     "durability",
     "seconds",
@@ -48,6 +58,11 @@ const KEYS: [&str; 11] = [
     "depth",
     "rate",
     "beside",
+    "kind",
+    "connections",
+    "ca_file",
+    "user",
+    "password_file",
 ];
 
 /// The longest wait for any progress.
@@ -92,6 +107,16 @@ impl<'a> Settings<'a> {
         Ok(Duration::try_from_secs_f64(seconds)?)
     }
 
+    fn connector(&self) -> Result<Connector> {
+        let login = match (self.0.get("user"), self.0.get("password_file")) {
+            (Some(user), Some(file)) => Some(Login::new(user, file)?),
+            (None, None) => None,
+            _ => return Err("user and password_file need each other".into()),
+        };
+        let tls = self.0.get("ca_file").copied().map(Tls::new).transpose()?;
+        Ok(Connector { tls, login })
+    }
+
     fn plan(&self, topic: &'a str) -> Result<Plan<'a>> {
         Ok(Plan {
             topic,
@@ -133,7 +158,7 @@ fn run(words: &[String]) -> Result<String> {
             .map_err(|_| format!("{text:?} is no IP:PORT").into())
     };
     let cluster = Cluster {
-        connector: Connector,
+        connector: settings.connector()?,
         bootstrap: bootstrap.split(',').map(address).collect::<Result<_>>()?,
     };
     let produce = |plan: Plan<'_>| {
@@ -177,6 +202,15 @@ fn run(words: &[String]) -> Result<String> {
                 ..plan
             };
             catch_up(&cluster, topic, &beside)
+        }
+        "flood" => {
+            let flood = flood::Flood {
+                kind: settings.get("kind")?.ok_or("flood needs `kind`")?,
+                connections: settings.positive("connections", 5_000)?,
+                hold: plan.time,
+            };
+            let time = Duration::MAX;
+            flood.run(&cluster, &Plan { time, ..plan })
         }
         other => Err(format!("there is no command {other:?}\n\n{HELP}").into()),
     }

@@ -56,6 +56,16 @@ pub(crate) struct Plan<'a> {
 
 /// Writes until the plan ends or `stop` is set, and checks the result against the end offsets.
 pub(crate) fn produce(cluster: &Cluster, plan: &Plan<'_>, stop: &AtomicBool) -> Result<Tally> {
+    produce_and_tell(cluster, plan, stop, || ())
+}
+
+/// As [`produce`], and calls `connected` just before the first write.
+pub(crate) fn produce_and_tell(
+    cluster: &Cluster,
+    plan: &Plan<'_>,
+    stop: &AtomicBool,
+    connected: impl FnOnce(),
+) -> Result<Tally> {
     let called = Instant::now();
     let leaders = cluster.leaders(plan.topic)?;
     let before = match plan.pace {
@@ -63,6 +73,7 @@ pub(crate) fn produce(cluster: &Cluster, plan: &Plan<'_>, stop: &AtomicBool) -> 
         Pace::Closed(_) | Pace::Rate(_) => cluster.end_offsets(plan.topic)?,
     };
     let mut producer = Producer::new(cluster, plan, &leaders)?;
+    connected();
     let started = match plan.pace {
         Pace::First => called,
         Pace::Closed(_) | Pace::Rate(_) => Instant::now(),

@@ -10,8 +10,10 @@ pub(crate) const PRODUCE: Api = (0, 7);
 pub(crate) const FETCH: Api = (1, 4);
 pub(crate) const LIST_OFFSETS: Api = (2, 1);
 pub(crate) const METADATA: Api = (3, 4);
+pub(crate) const SASL_HANDSHAKE: Api = (17, 1);
 pub(crate) const CREATE_TOPICS: Api = (19, 2);
 pub(crate) const DELETE_TOPICS: Api = (20, 1);
+pub(crate) const SASL_AUTHENTICATE: Api = (36, 1);
 
 /// The bytes of a batch up to and including its length, and up to and including its CRC.
 const LENGTH_END: usize = 12;

@@ -1,5 +1,5 @@
-//! `cargo xtask bench kafka`: builds the node and the native client for the program in
-//! `tests/compat/bench`.
+//! `cargo xtask bench kafka` and `security`: builds the node and the native client for the programs
+//! in `tests/compat/bench`.
 
 use std::process::Command as Process;
 
@@ -20,9 +20,9 @@ pub(super) fn measures(rest: &[String]) -> bool {
     !rest.iter().any(|word| word == "--publish")
 }
 
-/// The command that runs the benchmark.
-pub(super) fn command(rest: &[String]) -> Result<Process, Failure> {
-    let mut bench = python_module("bench")?;
+/// The command that runs the benchmark in `module`.
+pub(super) fn command(module: &str, rest: &[String]) -> Result<Process, Failure> {
+    let mut bench = python_module(module)?;
     // Kafka runs unless --systems leaves it out.
     bench.args(rest.iter().filter(|word| *word != "--compare"));
     for (variable, package, program) in PROGRAMS {
