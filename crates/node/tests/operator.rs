@@ -28,8 +28,14 @@ mod faults;
 mod page;
 #[path = "operator/secure_cluster.rs"]
 mod secure_cluster;
+#[path = "operator/secure_probe.rs"]
+mod secure_probe;
+#[path = "operator/secure_restart.rs"]
+mod secure_restart;
 #[path = "operator/secure_setup.rs"]
 mod secure_setup;
+#[path = "operator/secure_upgrade.rs"]
+mod secure_upgrade;
 #[path = "operator/telemetry.rs"]
 mod telemetry;
 #[path = "operator/tools.rs"]

@@ -281,7 +281,7 @@ fn upgrade(options: Options) -> Result<Report, Failure> {
     let nodes = RELEASES.map(build_node);
     let releases = RELEASES.into_iter().zip(nodes);
     Budget::start(options.minutes).each(releases, |(commit, node), report| {
-        let mut test = cargo_test("--test processes -- --ignored rolling_upgrade")?;
+        let mut test = cargo_test("--test processes --test operator -- --ignored rolling_upgrade")?;
         check_tests(commit, test.env("RIVVEN_RELEASED_NODE", node?), report)
     })
 }
