@@ -19,7 +19,7 @@ use crate::messages::{
 };
 use crate::recovery::generation::messages::{Announcement, Report};
 use crate::reports::messages::{Changes, Cursor, ReportReply, ReportRequest};
-use crate::reports::{GroupReport, GroupsReport, LogReport, NodeReport};
+use crate::reports::{AccessReport, GroupReport, GroupsReport, LogReport, NodeReport};
 
 const DECODERS: [fn(&[u8]) -> bool; 27] = [
     is::<Announcement>,
@@ -121,7 +121,7 @@ pub fn samples() -> Option<Vec<Vec<u8>>> {
         .collect()
 }
 
-fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 2] {
+fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 3] {
     let reply = ReportReply {
         node: NodeReport {
             disk: Some((1 << 30, 1 << 40)),
@@ -148,5 +148,11 @@ fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 2] {
         logs: vec![(partition, log); 2],
         groups: Some((9, GroupsReport { groups, count: 1 })),
     };
-    [encode(&reply), changes.encode()]
+    let access = AccessReport {
+        open_listeners: vec!["default (0.0.0.0:9092)".to_owned()],
+        open_admin_port: Some("0.0.0.0:9094".to_owned()),
+        acls: "audit".to_owned(),
+        certificate_expires: Some(1 << 31),
+    };
+    [encode(&reply), encode(&(&reply, access)), changes.encode()]
 }

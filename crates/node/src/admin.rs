@@ -38,6 +38,8 @@ use crate::health::Monitor;
 use crate::telemetry::Exporter;
 pub(crate) use access::Access;
 use access::Gate;
+#[cfg(feature = "fuzzing")]
+pub(crate) use access::decode_basic;
 use connections::Port;
 use guard::Guard;
 use sites::Sites;

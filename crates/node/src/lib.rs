@@ -7,6 +7,9 @@ pub mod cli;
 pub mod config;
 mod descriptors;
 mod error;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod health;
 pub mod logs;
 mod node;

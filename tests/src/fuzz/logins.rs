@@ -1,4 +1,4 @@
-//! The targets for what a Kafka client sends to authenticate, and for the rules applied to it.
+//! The targets for what a client sends to authenticate, and for the rules applied to it.
 
 use rivven_kafka::PrincipalRules;
 use rivven_kafka::fuzzing::{decodes_sasl, decodes_subject};
@@ -21,6 +21,20 @@ pub(super) const SASL: Target = Target {
     },
     repair: |_, _| {},
     decoder: || Ok(Box::new(decodes_sasl)),
+};
+
+pub(super) const BASIC: Target = Target {
+    name: "basic",
+    about: "HTTP Basic logins on the admin port",
+    samples: || {
+        Ok(owned(&[
+            b"Basic cm9vdDpzZWNyZXQ=",
+            b"basic  YTpi",
+            b"alice:correct:horse battery",
+        ]))
+    },
+    repair: |_, _| {},
+    decoder: || Ok(Box::new(rivven_node::fuzzing::decodes_basic)),
 };
 
 pub(super) const SUBJECT: Target = Target {

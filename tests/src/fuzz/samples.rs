@@ -1,6 +1,7 @@
 //! Valid messages, made by the encoders.
 
 mod quotas;
+pub(super) mod security;
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -277,10 +278,10 @@ pub(super) fn metadata() -> Result<MetadataStateMachine, Failure> {
     Ok(machine)
 }
 
-/// Images of the metadata: empty, and with a topic.
+/// Images of the metadata: empty, with a topic, and with every kind of record.
 pub(super) fn images() -> Samples {
     let empty = MetadataStateMachine::new(Arc::new(|_| ()));
-    let mut samples = Vec::new();
+    let mut samples = vec![security::image()?];
     for machine in [empty, metadata()?] {
         let mut image = Vec::new();
         machine.freeze().write_to(&mut image)?;
@@ -381,6 +382,7 @@ pub(super) fn requests() -> Samples {
     samples.extend(admin_requests()?);
     samples.extend(group_requests()?);
     samples.extend(quotas::requests()?);
+    samples.extend(security::requests()?);
     Ok(samples)
 }
 

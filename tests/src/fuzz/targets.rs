@@ -10,6 +10,7 @@ use rivven_core_types::{
     CommittedEntry, Lane, LogIndex, MonoTime, Rng, StateMachine, Term, split_batches,
     split_stored_batches,
 };
+use rivven_metadata::security::SecurityRequest;
 use rivven_metadata::{Command, LevelCommand, LevelRange, MetadataStateMachine};
 use rivven_swim::{Detector, DropReason, Event, Input, Output};
 use rivven_transport::{FrameDecoder, Initiator, ProvenPeer, Responder, Security};
@@ -40,7 +41,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const fn targets() -> [Target; 17] {
+pub const fn targets() -> [Target; 19] {
     const fn no_repair(_: &mut Rng, _: &mut [u8]) {}
     [
         Target {
@@ -97,6 +98,13 @@ pub const fn targets() -> [Target; 17] {
             decoder: command,
         },
         Target {
+            name: "security-command",
+            about: "changes of users, ACLs, quotas and endpoints, applied to a state machine",
+            samples: samples::security::commands,
+            repair: no_repair,
+            decoder: security_command,
+        },
+        Target {
             name: "snapshot",
             about: "images of the metadata, restored",
             samples: samples::images,
@@ -149,6 +157,7 @@ pub const fn targets() -> [Target; 17] {
             },
         },
         logins::SASL,
+        logins::BASIC,
         logins::SUBJECT,
         logins::PRINCIPAL_RULES,
         Target {
@@ -359,6 +368,30 @@ fn command() -> Result<Decode, Failure> {
             Err(_) => {}
         }
         understood
+    }))
+}
+
+/// Applies each command to a state that has users, ACLs, quotas and endpoints.
+fn security_command() -> Result<Decode, Failure> {
+    /// Later than every entry in the image.
+    const INDEX: u64 = 1_000_000;
+    let (image, entropy) = (samples::security::image()?, SeededEntropy::new(INDEX));
+    let prototype = MetadataStateMachine::new(Arc::new(|_| ()));
+    Ok(Box::new(move |input| {
+        let Ok(Command::Security(request)) = Command::decode(input) else {
+            return false;
+        };
+        // The state has seen the samples' ids, and would skip a command with one of them.
+        let request = SecurityRequest::new(request.command().clone(), &entropy);
+        let command = Command::Security(request).encode();
+        let (Ok(command), Ok(mut state)) = (command, prototype.restore(&mut image.as_slice()))
+        else {
+            return false;
+        };
+        let applied = state.apply(&entry(INDEX, &command));
+        assert!(applied.is_ok(), "stopped at a command it understands");
+        assert_restorable(&*state);
+        true
     }))
 }
 

@@ -166,7 +166,7 @@ impl Gate {
 }
 
 /// `USER:PASSWORD` from a header as in RFC 7617.
-fn decode_basic(header: &HeaderValue) -> Option<Zeroizing<String>> {
+pub(crate) fn decode_basic(header: &HeaderValue) -> Option<Zeroizing<String>> {
     let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
     let encoded = scheme.eq_ignore_ascii_case("basic").then_some(encoded)?;
     let bytes = STANDARD.decode(encoded.trim()).ok()?;
