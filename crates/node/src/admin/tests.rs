@@ -94,8 +94,10 @@ impl Security {
             };
             router = router.route(path, handler);
         }
-        let mut sites = Sites::default();
-        sites.has_tls = true;
+        let sites = Sites {
+            has_tls: true,
+            ..Sites::default()
+        };
         let security = self.clone();
         let gate = Gate::new(&access, move || security.loaded());
         Guard { sites, gate }.protect(router)
