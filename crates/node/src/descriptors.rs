@@ -8,6 +8,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const OWN_DESCRIPTORS: u64 = 2_048;
 /// The range of the default number of open partition log files.
 const LOG_FILES: (u64, u64) = (512, 16_384);
+/// The size of the descriptor table at the start. It holds a flood of pending logins.
+const TABLE_SIZE: u64 = 8_192;
 
 /// Raises the soft limit on open files to the hard limit. The soft limit exists for programs that
 /// use `select`.
@@ -29,6 +31,7 @@ pub(crate) fn apply_limit(kafka: &mut KafkaConfig, log_files: &mut Option<usize>
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return;
     };
+    grow_table(limit);
     let log_files = *log_files.get_or_insert_with(|| log_files_that_fit(limit));
     let fitting = clients_that_fit(limit, log_files);
     if fitting < kafka.max_connections {
@@ -39,6 +42,16 @@ pub(crate) fn apply_limit(kafka: &mut KafkaConfig, log_files: &mut Option<usize>
             "the limit of open files (LimitNOFILE, ulimit -Hn) allows fewer clients than configured"
         );
         kafka.max_connections = fitting;
+    }
+}
+
+/// Linux doubles the descriptor table when it is full, and blocks the calling thread for about 10 ms
+/// each time. A burst of connections would thus stall a data worker several times in a row.
+fn grow_table(limit: u64) {
+    let last = limit.min(TABLE_SIZE).saturating_sub(1);
+    // The table never shrinks. After a failure it grows on demand.
+    if let Ok(last) = last.try_into() {
+        drop(rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last));
     }
 }
 
@@ -69,6 +82,17 @@ mod tests {
         assert_eq!(clients_that_fit(1_048_576, 16_384), 1_030_144);
         assert_eq!(clients_that_fit(8_192, 1_000), 5_144);
         assert_eq!(clients_that_fit(1_024, 512), 256);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_descriptor_table_has_its_size_before_clients_connect() {
+        apply_limit(&mut KafkaConfig::default(), &mut None);
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:"));
+        let size: u64 = size.unwrap().trim().parse().unwrap();
+        let limit = getrlimit(Resource::Nofile).current.unwrap();
+        assert!(size >= limit.min(TABLE_SIZE), "{size}");
     }
 
     #[test]
