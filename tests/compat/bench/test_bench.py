@@ -155,7 +155,8 @@ class Security(unittest.TestCase):
             ({"produced": {"latencies_us": [[1000, 99], [101_000, 1]]}}, ["added_max_ms"]),
             ({"lost_logins": 1}, ["valid_logins"]),
             ({"logins": {"records": 0, "latencies_us": []}}, ["valid_logins"]),
-            ({"completed": 8}, ["flood"]),
+            ({"completed": 5}, []),
+            ({"completed": 4}, ["flood"]),
         ):
             lines = security.flood_lines("scram", 9, quiet, good | change)
             self.assertEqual([line["metric"] for line in lines if not line["ok"]], missed)
