@@ -39,7 +39,7 @@ pub(in crate::handlers) fn start(
                 .and_then(|()| find(&cluster, &rights, &topic));
             let (name, id) = match &found {
                 Ok((name, id)) => (Some(name.to_string()), *id.as_bytes()),
-                Err(_) => (topic.name.map(|n| n.to_string()), topic.id),
+                Err(_) => (visible_name(&cluster, &rights, &topic), topic.id),
             };
             named.push((name, id));
             deletions.push(match found {
@@ -70,6 +70,15 @@ pub(in crate::handlers) fn start(
         let response = DeleteTopicsResponse::default().with_responses(responses.collect());
         Reply::encode(call, &response, Outcome::of(failed))
     }))
+}
+
+/// The name in the request, or else that of the requested id if the client may describe the topic.
+fn visible_name(cluster: &ClusterSnapshot, rights: &Rights, topic: &DeleteTopic) -> Option<String> {
+    if let Some(name) = &topic.name {
+        return Some(name.to_string());
+    }
+    let name = &cluster.topic_by_id(&TopicId::from_bytes(topic.id))?.name;
+    rights.sees_topic(name.as_str()).then(|| name.to_string())
 }
 
 /// Finds the requested topic, and checks that the client may delete it. An unknown id has its own

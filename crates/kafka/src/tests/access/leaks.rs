@@ -72,6 +72,18 @@ async fn a_denied_id_does_not_reveal_its_name() {
 }
 
 #[tokio::test]
+async fn a_denied_deletion_by_id_names_a_topic_that_the_client_may_describe() {
+    let broker = FakeBroker::new();
+    grant(&broker, &[(Describe, Topic(fake::TOPIC))]);
+    let client = connection(&broker, enforced(), "alice", "default");
+    let id = Uuid::from_bytes(TOPIC_ID);
+    let asked = m!(delete_topics_request::DeleteTopicState, name: None, topic_id: id);
+    let deleted = call_in(&client, 6, &m!(DeleteTopicsRequest, topics: vec![asked])).await;
+    assert_eq!(errors(&deleted), [29]);
+    assert_eq!(deleted.responses[0].name, Some(text(fake::TOPIC).into()));
+}
+
+#[tokio::test]
 async fn metadata_creates_a_topic_only_with_the_rights_to_describe_and_create_it() {
     let broker = FakeBroker::new();
     broker.auto_create();
