@@ -17,6 +17,8 @@ import (
 type franz struct {
 	run
 	admin *kgo.Client
+	// The options with which each client reaches a secured listener.
+	login []kgo.Opt
 }
 
 func newFranz(r run) client {
@@ -27,7 +29,7 @@ func newFranz(r run) client {
 
 func (f franz) open(options ...kgo.Opt) *kgo.Client {
 	common := []kgo.Opt{kgo.SeedBrokers(f.brokers...), kgo.MetadataMinAge(250 * time.Millisecond), kgo.FetchMaxWait(250 * time.Millisecond)}
-	return must(kgo.NewClient(append(common, options...)...))
+	return must(kgo.NewClient(slices.Concat(common, f.login, options)...))
 }
 
 // ask sends a request to the broker that it belongs to.

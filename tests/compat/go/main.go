@@ -125,6 +125,9 @@ func main() {
 	name := os.Args[1]
 	open := map[string]func(run) client{"franz-go": newFranz, "sarama": newSarama}[name]
 	all := scenarios(open)
+	if name == "franz-go" {
+		all["security-logins"] = franzLogins
+	}
 	if os.Args[2] == "--list" {
 		fmt.Println(strings.Join(slices.Sorted(maps.Keys(all)), "\n"))
 		return

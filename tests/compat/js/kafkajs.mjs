@@ -1,6 +1,7 @@
 // The scenarios of kafkajs. Arguments: BOOTSTRAP SCENARIO..., or --list.
 
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import kafkajs from "kafkajs";
 
@@ -51,10 +52,11 @@ function show(records) {
 class Run {
   #readers = 0;
 
-  constructor(bootstrap, scenario) {
+  constructor(bootstrap, scenario, settings = {}) {
     this.scenario = scenario;
     const retry = { retries: 40, maxRetryTime: 1000 };
-    this.kafka = new Kafka({ brokers: bootstrap.split(","), logLevel: logLevel.NOTHING, connectionTimeout: 10_000, retry });
+    const brokers = bootstrap.split(",");
+    this.kafka = new Kafka({ brokers, logLevel: logLevel.NOTHING, connectionTimeout: 10_000, retry, ...settings });
     this.admin = this.kafka.admin();
   }
 
@@ -266,7 +268,59 @@ async function oneDown(run) {
   await run.step("create and produce", async () => run.send(await run.topic("new", 3), numbered(3, 1)));
 }
 
-const SCENARIOS = { admin, compaction, groups, "one-down": oneDown, producer, refusals };
+async function logins(run) {
+  const file = (name) => readFileSync(`${process.env.COMPAT_CERTIFICATES}/${name}`);
+  const tls = (version) => ({ ca: file("ca.pem"), minVersion: version, maxVersion: version });
+  const certified = (name, version) => ({ ssl: { ...tls(version), cert: file(`${name}.pem`), key: file(`${name}.key`) } });
+  const login = (mechanism, username = "admin", password = "admin-password") => ({ mechanism, username, password });
+  const on = (listener, settings) => new Run(process.env[`COMPAT_${listener}`], run.scenario, settings);
+  const owner = on("SSL", certified("operator", "TLSv1.3"));
+  await owner.admin.connect();
+  let topics = 0;
+  const create = async () => {
+    const topic = run.name(topics++);
+    await owner.admin.createTopics({ topics: [{ topic }], waitForLeaders: false, timeout: TIMEOUT_MS });
+    await eventually(1, async () => (await owner.admin.fetchTopicOffsets(topic)).length);
+    return topic;
+  };
+  const exchange = async (client) => {
+    const topic = await create();
+    await client.send(topic, numbered(1, 2));
+    return show(await client.read(topic, 1));
+  };
+  const mechanisms = ["scram-sha-256", "scram-sha-512", "plain"];
+  for (const version of ["TLSv1.2", "TLSv1.3"]) {
+    for (const mechanism of mechanisms) {
+      await run.step(`${mechanism} ${version}`, () => exchange(on("SASL_SSL", { ssl: tls(version), sasl: login(mechanism) })));
+    }
+    await run.step(`certificate ${version}`, () => exchange(on("SSL", certified("operator", version))));
+  }
+  await run.step("without TLS", () => exchange(on("SASL_PLAINTEXT", { sasl: login("scram-sha-512") })));
+  await run.refused("certificate without rights", async () => {
+    const guest = on("SSL", certified("guest", "TLSv1.3")).admin;
+    await guest.connect();
+    return guest.fetchTopicMetadata({ topics: [await create()] });
+  });
+  // The message holds the broker's wording, so only the class of the error is compared.
+  const connect = (sasl) =>
+    on("SASL_SSL", { ssl: tls("TLSv1.3"), sasl }).admin.connect().catch((error) => Promise.reject(Object.assign(error, { type: error.name })));
+  for (const mechanism of mechanisms) {
+    await run.refused(`${mechanism} wrong password`, () => connect(login(mechanism, "admin", "wrong")));
+    await run.refused(`${mechanism} unknown user`, () => connect(login(mechanism, "nobody")));
+  }
+  await run.step("across sessions", async () => {
+    const settings = { ssl: tls("TLSv1.3"), sasl: login("scram-sha-256"), reauthenticationThreshold: 1500 };
+    const [topic, sender] = [await create(), await on("SHORT_SESSIONS", settings).producer()];
+    let answer;
+    for (const message of numbered(1, 15)) {
+      await sleep(500);
+      [answer] = await sender.send({ topic, messages: [message] });
+    }
+    return answer.baseOffset;
+  });
+}
+
+const SCENARIOS = { admin, compaction, groups, "one-down": oneDown, producer, refusals, "security-logins": logins };
 
 async function play(bootstrap, name) {
   const run = new Run(bootstrap, name);

@@ -4,12 +4,16 @@ Arguments: BOOTSTRAP SCENARIO..., or --list.
 """
 
 import contextlib
+import itertools
 import json
+import logging.handlers
 import os
+import queue
 import socket
 import struct
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable
@@ -26,6 +30,17 @@ PATIENCE = 90
 EPOCH = int(time.time() * 1000) - 600_000
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 PROTOCOLS = ("classic", "consumer")
+MECHANISMS = ("SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN")
+# librdkafka has no setting for the version of TLS, but kcat obeys OpenSSL's file.
+OPENSSL_FILE = """openssl_conf = init
+[init]
+ssl_conf = ssl
+[ssl]
+system_default = versions
+[versions]
+MinProtocol = {0}
+MaxProtocol = {0}
+"""
 # Its methods have no types.
 SPEC: Any = adm.OffsetSpec
 
@@ -437,6 +452,94 @@ def one_down(run: Run) -> None:
     run.step("create and produce", lambda: send(producer, run.topic("new", 3), numbered(3, 1)))
 
 
+def listener(name: str, protocol: str, certificate: str = "") -> Settings:
+    folder = os.environ["COMPAT_CERTIFICATES"]
+    settings = {
+        "bootstrap.servers": os.environ[f"COMPAT_{name}"],
+        "security.protocol": protocol,
+        "ssl.ca.location": f"{folder}/ca.pem",
+    }
+    if certificate:
+        settings["ssl.certificate.location"] = f"{folder}/{certificate}.pem"
+        settings["ssl.key.location"] = f"{folder}/{certificate}.key"
+    return settings
+
+
+def login(mechanism: str, user: str = "admin", password: str = "admin-password") -> Settings:
+    sasl = {"sasl.mechanism": mechanism, "sasl.username": user, "sasl.password": password}
+    return listener("SASL_SSL", "SASL_SSL") | sasl
+
+
+def first_error(settings: Settings) -> None:
+    """Raises the first error that a client reports while it connects."""
+    errors: list[ck.KafkaError] = []
+    producer = ck.Producer(settings | {"error_cb": errors.append, "log_level": 0})
+    eventually(True, lambda: producer.poll(0) >= 0 and bool(errors))
+    raise ck.KafkaException(errors[0])
+
+
+def across_sessions(topic: str) -> object:
+    """Sends until the client has logged in again twice, which only its log shows."""
+    lines: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()
+    logger = logging.Logger("librdkafka")
+    logger.addHandler(logging.handlers.QueueHandler(lines))
+    settings = login(MECHANISMS[0]) | listener("SHORT_SESSIONS", "SASL_SSL")
+    producer = ck.Producer(settings | {"debug": "broker", "logger": logger})
+    logins = 0
+
+    def has_logged_in_twice() -> bool:
+        nonlocal logins
+        send(producer, topic, numbered(1, 1))
+        while not lines.empty():
+            logins += "UP -> REAUTH" in lines.get().getMessage()
+        # The last of them may not have ended yet.
+        return logins > 2
+
+    return eventually(True, has_logged_in_twice)
+
+
+def logins(run: Run) -> None:
+    operator = listener("SSL", "SSL", "operator")
+    admin = adm.AdminClient(operator)
+    numbers = itertools.count()
+
+    def create() -> str:
+        topic = run.name(str(next(numbers)))
+        only(admin.create_topics([adm.NewTopic(topic)]))
+        eventually(True, lambda: topic in admin.list_topics(None, TIMEOUT).topics)
+        return topic
+
+    def exchange_with(settings: Settings) -> object:
+        topic = create()
+        send(ck.Producer(settings), topic, numbered(1, 2))
+        return show(run.read(topic, settings))
+
+    def with_kcat(settings: Settings, version: str) -> object:
+        with tempfile.NamedTemporaryFile("w") as file:
+            print(OPENSSL_FILE.format(version), file=file, flush=True)
+            command = ["env", f"OPENSSL_CONF={file.name}", "kcat", "-q", "-t", create()]
+            command += [f"-X{key}={value}" for key, value in settings.items()]
+            subprocess.run([*command, "-P"], input=b"v", check=True, timeout=TIMEOUT)
+            return subprocess.check_output([*command, "-C", "-e"], timeout=TIMEOUT)
+
+    ways = {mechanism: login(mechanism) for mechanism in MECHANISMS} | {"certificate": operator}
+    for name, settings in ways.items():
+        run.step(name, partial(exchange_with, settings))
+        for version in ("TLSv1.2", "TLSv1.3"):
+            # Before 2.6.1, librdkafka repeats its nonce in SCRAM, which Kafka 4 refuses.
+            call = partial(with_kcat, settings, version)
+            run.step(f"kcat {name} {version}", call, refused=name.startswith("SCRAM"))
+    clear = login(MECHANISMS[1]) | listener("SASL_PLAINTEXT", "SASL_PLAINTEXT")
+    run.step("without TLS", partial(exchange_with, clear))
+    guest = listener("SSL", "SSL", "guest")
+    run.step("certificate without rights", partial(exchange_with, guest), refused=True)
+    for mechanism in MECHANISMS:
+        for name, user in (("wrong password", "admin"), ("unknown user", "nobody")):
+            refusal = partial(first_error, login(mechanism, user, "wrong"))
+            run.step(f"{mechanism} {name}", refusal, refused=True)
+    run.step("across sessions", lambda: across_sessions(create()))
+
+
 SCENARIOS: dict[str, Callable[[Run], None]] = {
     "admin": administration,
     "classic-group": partial(group, protocol="classic"),
@@ -447,6 +550,7 @@ SCENARIOS: dict[str, Callable[[Run], None]] = {
     "one-down": one_down,
     "producer": producing,
     "refusals": refusals,
+    "security-logins": logins,
 }
 
 

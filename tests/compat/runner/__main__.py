@@ -11,13 +11,16 @@ import signal
 import subprocess
 import sys
 import unittest
+from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from . import clients, compare, suites
 from .clients import CLIENTS, Outcome, Outcomes, Result
-from .clusters import Kafka, Rivven
+from .clusters import Cluster, Kafka, Rivven
 from .processes import Failure
+from .secured import SecuredKafka, SecuredRivven, is_secured
 from .toolchain import ROOT, TARGET
 
 RUN = TARGET / "run"
@@ -38,11 +41,19 @@ def select(words: list[str]) -> list[str]:
     wanted = {word.split("/")[0] for word in words} or set(groups)
     if unknown := wanted.difference(groups):
         raise Failure(f"there is no {min(unknown)!r}; choose from {', '.join(groups)}")
+    # The word selects the suite of that name, and the scenarios of the clients on a secured broker.
+    all_secured = "security" in words
+    if all_secured:
+        wanted.update(CLIENTS)
     known[:0] = [f"{c}/{name}" for c in CLIENTS if c in wanted for name in CLIENTS[c].scenarios()]
     for word in words:
         if "/" in word and word not in known:
             raise Failure(f"there is no scenario {word!r}; --list names them")
-    return [name for name in known if not words or {name, name.split("/")[0]} & set(words)]
+    return [
+        name
+        for name in known
+        if not words or {name, name.split("/")[0]} & set(words) or all_secured and is_secured(name)
+    ]
 
 
 def node_program() -> Path:
@@ -60,6 +71,21 @@ def write_results(side: str, outcomes: Outcomes) -> None:
                 print(f"{name}: {step}: {compare.show(result)}", file=file)
 
 
+def run_on(
+    side: str,
+    selected: list[str],
+    plain: Callable[[Path], Cluster],
+    secured: Callable[[Path], Cluster],
+) -> Outcomes:
+    """Runs each scenario on the kind of cluster that it needs, one cluster after the other."""
+    outcomes: Outcomes = {}
+    for kind, folder in ((plain, side), (secured, f"{side}-secured")):
+        if names := [name for name in selected if is_secured(name) == (kind is secured)]:
+            with kind(RUN / folder) as cluster:
+                outcomes |= clients.run(cluster, names)
+    return outcomes
+
+
 def run_on_kafka(selected: list[str], reuse: bool) -> Outcomes:
     """Kafka's results. Those without a mistake are recorded, with their sources' fingerprint."""
     recorded = json.loads(RECORDED.read_text()) if RECORDED.exists() else {}
@@ -72,8 +98,7 @@ def run_on_kafka(selected: list[str], reuse: bool) -> Outcomes:
     if outcomes:
         print(f"kafka: reusing the results of {len(outcomes)} scenarios", flush=True)
     if missing := [name for name in selected if name not in outcomes]:
-        with Kafka(RUN / "kafka") as cluster:
-            outcomes |= clients.run(cluster, missing)
+        outcomes |= run_on("kafka", missing, Kafka, SecuredKafka)
         for name in missing:
             recorded.pop(name, None)
             if not compare.mistakes(outcomes[name]):
@@ -100,8 +125,8 @@ def run_compared(selected: list[str], reuse: bool) -> list[bool]:
             raise Failure(f"{compare.PAGE} lists {scenario!r}, which is no scenario")
     program = node_program()
     kafka = run_on_kafka(selected, reuse)
-    with Rivven(RUN / "rivven-node", program) as cluster:
-        ours = clients.run(cluster, selected)
+    plain, secured = partial(Rivven, program=program), partial(SecuredRivven, program=program)
+    ours = run_on("rivven-node", selected, plain, secured)
     write_results("rivven-node", ours)
     verdicts = []
     for name in selected:

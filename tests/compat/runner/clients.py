@@ -25,7 +25,7 @@ class Client:
         return toolchain.output([*self.command(), "--list"]).split()
 
     def fingerprint(self) -> str:
-        common = ("pom.xml", "runner/clusters.py")
+        common = ("pom.xml", "runner/clusters.py", "runner/secured.py")
         return toolchain.fingerprint(toolchain.files(*self.sources, *common))
 
 
@@ -65,7 +65,8 @@ class Program:
     """One running scenario program."""
 
     def __init__(self, processes: Processes, cluster: Cluster, client: str, names: list[str]):
-        command = [*CLIENTS[client].command(), cluster.bootstrap, *names]
+        variables = map("=".join, cluster.environment().items())
+        command = ["env", *variables, *CLIENTS[client].command(), cluster.bootstrap, *names]
         self._process = processes.start(command, cluster.folder / f"{client}.log", pipes=True)
         self._client = client
         self._awaits_kill = False

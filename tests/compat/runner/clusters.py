@@ -53,6 +53,8 @@ def count_brokers(port: int) -> int:
 class Cluster(abc.ABC):
     """Nodes 1 to 3 run during a `with` block. Their logs stay in `folder`; their data does not."""
 
+    nodes: tuple[int, ...] = NODES
+
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self._client_ports = {node: free_port() for node in NODES}
@@ -71,7 +73,11 @@ class Cluster(abc.ABC):
 
     @property
     def bootstrap(self) -> str:
-        return ",".join(map(self.address, NODES))
+        return ",".join(map(self.address, self.nodes))
+
+    def environment(self) -> dict[str, str]:
+        """Further variables for the scenario programs."""
+        return {}
 
     def log(self, node: int) -> Path:
         return self.folder / f"node-{node}.log"
@@ -107,7 +113,7 @@ class Cluster(abc.ABC):
         self.folder.mkdir(parents=True)
         try:
             self._configure()
-            for node in NODES:
+            for node in self.nodes:
                 self.start(node)
             self.wait_until_ready()
         except BaseException:

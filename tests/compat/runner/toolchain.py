@@ -28,6 +28,7 @@ TOOLS = {
     "node": "Node.js 18 or later",
     "npm": "npm",
     "kcat": "kcat",
+    "openssl": "OpenSSL 3",
 }
 
 

@@ -16,7 +16,11 @@ final class Connection implements Closeable {
     byte[] trailer = {};
 
     Connection(Node broker) throws IOException {
-        socket = new Socket(broker.host(), broker.port());
+        this(new Socket(broker.host(), broker.port()));
+    }
+
+    Connection(Socket socket) throws IOException {
+        this.socket = socket;
         socket.setSoTimeout(Run.TIMEOUT_MS);
     }
 

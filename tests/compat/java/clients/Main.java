@@ -26,12 +26,19 @@ public final class Main {
         Map.entry("producer", Producing::run),
         Map.entry("refusals", Refusals::run),
         Map.entry("requests", Requests::others),
+        Map.entry("security-acls", run -> new Acls(run).all()),
+        Map.entry("security-clients", run -> new ClientRights(run).all()),
+        Map.entry("security-logins", run -> new Logins(run).all()),
+        Map.entry("security-quotas", run -> new Quotas(run).all()),
+        Map.entry("security-rights", run -> new Rights(run).all()),
+        Map.entry("security-tools", SecurityTools::run),
+        Map.entry("security-users", run -> new Users(run).all()),
         Map.entry("tools", run -> new Tools(run).all()),
         Map.entry("topic-configs", Configs::topics),
         Map.entry("topics", Topics::run)));
 
-    /** These change or clear settings of the whole cluster, so each runs alone after the others. */
-    private static final List<String> EXCLUSIVE = List.of("broker-configs", "tools");
+    /** These change settings of the whole cluster or capture the output, so each runs alone after the others. */
+    private static final List<String> EXCLUSIVE = List.of("broker-configs", "tools", "security-tools");
 
     public static void main(String[] args) throws InterruptedException {
         if (args[0].equals("--list")) {

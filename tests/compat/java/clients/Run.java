@@ -35,9 +35,12 @@ final class Run {
     final String bootstrap;
     final Admin admin;
     private final String scenario;
+    /** On the secured broker, the clients log in as the super user unless they say otherwise. */
+    private final boolean secured;
     private int markers;
 
     private Run(String bootstrap, String scenario) {
+        this.secured = scenario.startsWith("security-");
         this.bootstrap = bootstrap;
         this.scenario = scenario;
         this.admin = newAdmin();
@@ -92,7 +95,7 @@ final class Run {
     /** A failure that is no exception of the client, such as an error code or a tool's exit code. */
     static final class Refusal extends Exception {
         private static final long serialVersionUID = 1;
-        private final String value;
+        final String value;
 
         Refusal(String value, String detail) {
             super(detail);
@@ -162,12 +165,15 @@ final class Run {
         config.put("bootstrap.servers", bootstrap);
         config.put("metric.reporters", "");
         config.put("enable.metrics.push", "false");
+        if (secured) {
+            config.putAll(settings(Secure.as(Secure.ADMIN)));
+        }
         config.putAll(settings(overrides));
         return config;
     }
 
-    Admin newAdmin() {
-        return Admin.create(client(new String[0], "default.api.timeout.ms=" + TIMEOUT_MS, "request.timeout.ms=" + TIMEOUT_MS));
+    Admin newAdmin(String... overrides) {
+        return Admin.create(client(overrides, "default.api.timeout.ms=" + TIMEOUT_MS, "request.timeout.ms=" + TIMEOUT_MS));
     }
 
     KafkaProducer<String, String> producer(String... overrides) {
@@ -191,9 +197,9 @@ final class Run {
         return admin.describeCluster().nodes().get().stream().sorted(Comparator.comparing(Node::id)).toList();
     }
 
-    /** Creates a topic with three replicas, and waits until every broker knows it. */
+    /** Creates a topic with a replica on each broker, and waits until every broker knows it. */
     String topic(String suffix, int partitions, String... configs) throws Exception {
-        return create(new NewTopic(name(suffix), partitions, (short) 3).configs(settings(configs)));
+        return create(new NewTopic(name(suffix), partitions, (short) (secured ? 1 : 3)).configs(settings(configs)));
     }
 
     String create(NewTopic topic) throws Exception {
@@ -206,7 +212,7 @@ final class Run {
         var request = new MetadataRequestData().setAllowAutoTopicCreation(false)
             .setTopics(List.of(new MetadataRequestData.MetadataRequestTopic().setName(topic)));
         for (Node broker : brokers()) {
-            try (Connection connection = new Connection(broker)) {
+            try (Connection connection = secured ? Secure.connect(Secure.ADMIN) : new Connection(broker)) {
                 await("every broker knows " + topic, () -> {
                     MetadataResponseData response = (MetadataResponseData) connection.call(request, 9);
                     var found = response.topics().find(topic);
@@ -218,7 +224,10 @@ final class Run {
 
     /** Waits until every broker has applied the changes made so far, by following them with a new topic. */
     void settle() throws Exception {
-        create(new NewTopic(name("marker" + ++markers), 1, (short) 2));
+        // Kafka shows a topic before it applies the users, ACLs and quotas of the same batch.
+        for (int i = 0; i < (secured ? 2 : 1); i++) {
+            create(new NewTopic(name("marker" + ++markers), 1, (short) (secured ? 1 : 2)));
+        }
     }
 
     TopicDescription describe(String topic) throws Exception {

@@ -17,17 +17,23 @@ final class Tools {
     private static final ByteArrayOutputStream OUTPUT = new ByteArrayOutputStream();
     private static final String PACKAGE = "org.apache.kafka.tools.";
     private static final String TOPICS = "TopicCommand";
-    private static final String CONFIGS = "kafka.admin.ConfigCommand";
+    static final String CONFIGS = "kafka.admin.ConfigCommand";
     private static final String GROUPS = "consumer.group.ConsumerGroupCommand";
     private static final String REASSIGN = "reassign.ReassignPartitionsCommand";
 
     private final Run run;
+    private final String bootstrap;
     private final String topic;
     private final List<Integer> ids;
     private final List<Path> files = new ArrayList<>();
 
     Tools(Run run) throws Exception {
+        this(run, run.bootstrap);
+    }
+
+    Tools(Run run, String bootstrap) throws Exception {
         this.run = run;
+        this.bootstrap = bootstrap;
         topic = run.name("t");
         ids = Topics.ids(run.brokers());
     }
@@ -46,7 +52,7 @@ final class Tools {
     }
 
     /** Runs a tool and returns its output. In the arguments, $T stands for the scenario's topic. */
-    private String tool(String name, String arguments) throws Exception {
+    String tool(String name, String arguments) throws Exception {
         record Ending(int code, String output) {}
         // A tool may catch Exited, print it and exit again, so only the first ending counts.
         List<Ending> endings = new ArrayList<>();
@@ -57,7 +63,7 @@ final class Tools {
         });
         Exit.setShutdownHookAdder((hook, action) -> hooks.add(action));
         String line = arguments.contains("$B") ? arguments : "$B " + arguments;
-        String[] words = line.replace("$B", "--bootstrap-server " + run.bootstrap).replace("$T", topic).trim().split(" ");
+        String[] words = line.replace("$B", "--bootstrap-server " + bootstrap).replace("$T", topic).trim().split(" ");
         OUTPUT.reset();
         try {
             Class.forName(name.startsWith("kafka.") ? name : PACKAGE + name).getMethod("main", String[].class).invoke(null, (Object) words);
@@ -77,13 +83,13 @@ final class Tools {
     }
 
     /** Compares the whole output, apart from white space and topic ids. */
-    private void whole(String step, String name, String arguments) {
+    void whole(String step, String name, String arguments) {
         run.step(step, () -> String.join(" / ", tool(name, arguments).replaceAll("TopicId: \\S+", "TopicId: ID").lines()
             .map(line -> line.trim().replaceAll("\\s+", " ")).filter(line -> !line.isEmpty()).toList()));
     }
 
     /** Compares the parts of the output that match. There must be some. */
-    private void parts(String step, String name, String arguments, String pattern) {
+    void parts(String step, String name, String arguments, String pattern) {
         run.step(step, () -> {
             String output = tool(name, arguments);
             var found = Pattern.compile(pattern).matcher(output).results().map(MatchResult::group).map(part -> part.replaceAll("\\s+", " ")).sorted().toList();

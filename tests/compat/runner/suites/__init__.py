@@ -20,7 +20,7 @@ class Stage:
 
     def __init__(self, stack: ExitStack, folder: Path, node_program: Path) -> None:
         self._stack = stack
-        self._node_program = node_program
+        self.node_program = node_program
         # An empty folder for the scenario's files and logs.
         self.folder = folder
         self.processes = stack.enter_context(Processes())
@@ -31,7 +31,7 @@ class Stage:
 
     @functools.cached_property
     def rivven(self) -> Rivven:
-        return self._stack.enter_context(Rivven(self.folder / "rivven-node", self._node_program))
+        return self._stack.enter_context(Rivven(self.folder / "rivven-node", self.node_program))
 
 
 def discover() -> dict[str, Callable[[Stage], None]]:
