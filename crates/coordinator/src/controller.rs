@@ -31,6 +31,8 @@ use crate::sync::lock;
 
 /// How often the sessions are checked.
 const TICK: Duration = Duration::from_millis(50);
+/// How often a node that is not the controller checks for a pause or a network partition.
+const STANDBY_TICK: Duration = Duration::from_millis(250);
 /// Timeout of the controller's own commands.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -134,12 +136,15 @@ impl Controller {
             }
             self.act(now >= distrusts_swim_until).await;
             let metadata = self.raft.status();
-            if metadata.state == RaftState::Leader {
+            let tick = if metadata.state == RaftState::Leader {
                 self.groups.form(&metadata, &self.rpc).await;
-            }
+                TICK
+            } else {
+                STANDBY_TICK.min(self.quorum_timeout / 2)
+            };
             let slept = self.clock.now();
             // The next check follows a tick or a change of the Raft status.
-            if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(tick, status.changed()).await {
                 return;
             }
             was_paused = self.clock.now().since(slept) > self.quorum_timeout;

@@ -1,8 +1,9 @@
 //! Runs the Raft core, openraft's `Raft` and its main task: builds an instance on the store,
-//! rebuilds it after a panic, triggers snapshots, and starts an election early when the leader's
-//! process exits.
+//! rebuilds it after a panic, triggers snapshots and heartbeats, and starts an election early when
+//! the leader's process exits.
 
 pub(crate) mod instance;
 mod leader_watch;
 mod snapshot_trigger;
 pub(crate) mod supervisor;
+mod timers;

@@ -37,6 +37,7 @@ pub(super) mod records;
 mod scrubber;
 mod settings;
 pub(super) mod state_report;
+pub(super) mod ticker;
 
 /// How long a call waits beyond its own timeout for an unresponsive shard.
 const SHARD_GRACE: Duration = Duration::from_secs(5);

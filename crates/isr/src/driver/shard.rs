@@ -74,7 +74,18 @@ impl Shard {
         }
         self.writes.append_queued(&mut self.replicas);
         self.replicas.end_round();
+        let next_tick = self.next_tick();
+        self.replicas.context().ticker.request(next_tick);
         true
+    }
+
+    /// When [`Self::tick`] next has work to do.
+    fn next_tick(&mut self) -> MonoTime {
+        if self.writes.held().partitions().next().is_some() || !self.deferred_reads.is_empty() {
+            return MonoTime::default();
+        }
+        let periodic = self.next_sweep.min(self.retention.next_due());
+        self.replicas.next_due().fold(periodic, MonoTime::min)
     }
 
     fn handle(&mut self, command: Command) {

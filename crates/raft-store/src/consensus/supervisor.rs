@@ -18,8 +18,8 @@ use rivven_core_types::{LogIndex, RaftGroupId, Term};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::consensus::instance::{Context, Instance};
-use crate::consensus::leader_watch;
 use crate::consensus::snapshot_trigger::SnapshotTrigger;
+use crate::consensus::{leader_watch, timers};
 use crate::error::RaftStoreError;
 use crate::runtime::{RaftInstant, WatchReceiver, WatchSender, sleep, spawn, timeout};
 use crate::status::{RaftState, RaftStatus, member};
@@ -121,11 +121,19 @@ impl KeyState {
     }
 }
 
+/// The log indexes in the status. Heartbeats change openraft's metrics, but not these.
+type Progress = (Option<u64>, Option<LogId>, Option<LogId>);
+
+const fn progress_of(metrics: &RaftMetrics<TypeConfig>) -> Progress {
+    let last = metrics.last_log_index;
+    (last, metrics.local_committed, metrics.last_applied)
+}
+
 /// Waits until [`KeyState`] changes, or until the log has progressed and `not_before` has passed. Returns
 /// `Err` if the core has stopped.
 async fn status_changed(
     metrics: &mut MetricsWatch,
-    published: &KeyState,
+    published: &(KeyState, Progress),
     not_before: RaftInstant,
 ) -> Result<(), ()> {
     let mut progress = false;
@@ -136,12 +144,11 @@ async fn status_changed(
             changed = metrics.changed() => changed.map_err(drop)?,
             () = &mut waited, if progress => return Ok(()),
         }
-        if KeyState::of(&metrics.borrow_watched()) != *published
-            || not_before.left() == Duration::ZERO
-        {
+        let now = metrics.borrow_watched();
+        progress = progress_of(&now) != published.1;
+        if KeyState::of(&now) != published.0 || progress && not_before.left() == Duration::ZERO {
             return Ok(());
         }
-        progress = true;
     }
 }
 
@@ -243,9 +250,11 @@ impl Shared {
         let mut restarts = VecDeque::new();
         while let Some(instance) = self.instance.load_full() {
             let context = Arc::clone(&self.context);
+            let timers = spawn(timers::run(Arc::clone(&context), instance.raft.clone()));
             let watch = spawn(leader_watch::run(context, instance.raft.clone()));
             let ended = self.watch_core(&instance, &mut stop).await;
             watch.abort();
+            timers.abort();
             self.instance.store(None);
             if ended == Ended::CoreDied {
                 self.set_state(RaftState::Restarting, None);
@@ -310,7 +319,10 @@ impl Shared {
         let mut trigger = SnapshotTrigger::default();
         let mut next_disk_check = RaftInstant::after(DISK_CHECK);
         loop {
-            let published = KeyState::of(&metrics.borrow_watched());
+            let published = {
+                let now = metrics.borrow_watched();
+                (KeyState::of(&now), progress_of(&now))
+            };
             self.publish();
             trigger.snapshot_if_due(self, instance).await;
             let not_before = RaftInstant::after(PROGRESS_INTERVAL);

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
-use std::time::Duration;
 
 use rivven_core_types::BrokerId;
 use tokio::sync::{mpsc, oneshot};
@@ -11,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::network::Network;
 use super::state_report::Peers;
+use super::ticker::{self, Ticker};
 use super::{alter_partition, cleaner, scrubber};
 use crate::config::ReplicationConfig;
 use crate::driver::api::cleaner::Cleanup;
@@ -30,10 +30,6 @@ use crate::driver::shard::{Shard, rounds};
 const FLUSH_QUEUE: usize = 1024;
 /// Capacity of the queue of ISR proposals. Further proposals are retried later.
 const ALTER_QUEUE: usize = 4096;
-/// How often shards check their deadlines.
-const TICK: Duration = Duration::from_millis(10);
-/// How often free disk space is checked. The disk reserve is more than can be written in this time.
-const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that all clones of a manager share.
 pub(crate) struct Inner {
@@ -110,6 +106,7 @@ impl Inner {
         let throttles = Arc::new(Throttles::new(&config));
         let cleanup = Arc::new(Cleanup::default());
         let flushes = Arc::new(Flushes::default());
+        let ticker = Arc::new(Ticker::default());
         let mut shards = Vec::new();
         let mut mailboxes = Vec::new();
         for index in 0..config.shards {
@@ -133,6 +130,7 @@ impl Inner {
                 cleanup: Arc::clone(&cleanup),
                 disk: Arc::clone(&ports.disk),
                 queue: tx.downgrade(),
+                ticker: Arc::clone(&ticker),
             });
             // A shard hands its helper thread one batch of blocking commands at a time.
             let (thread, blocking_rounds) = mpsc::channel(1);
@@ -184,7 +182,11 @@ impl Inner {
             applied: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         });
-        drop(inner.runtime.spawn(tick(Arc::downgrade(&inner))));
+        drop(
+            inner
+                .runtime
+                .spawn(ticker::run(Arc::downgrade(&inner), ticker)),
+        );
         drop(inner.runtime.spawn(scrubber::run(Arc::downgrade(&inner))));
         drop(
             inner
@@ -228,7 +230,7 @@ impl Inner {
 
     /// Checks free space in a task of its own, because the flusher is slowest exactly when the disk
     /// fills fastest.
-    fn check_free_space(&self) {
+    pub(super) fn check_free_space(&self) {
         if let Some(check) = self.free_space.begin_check() {
             let logs = Arc::clone(&self.ports.logs);
             let work = async move { check.run(&*logs) };
@@ -238,7 +240,7 @@ impl Inner {
 
     /// Deletes the files of removed logs in the background. A failure is retried at the next
     /// free-space check.
-    fn delete_removed_logs(&self) {
+    pub(super) fn delete_removed_logs(&self) {
         let Some(job) = self.ports.logs.removal_job() else {
             return;
         };
@@ -273,47 +275,5 @@ impl Inner {
             free_space: Arc::clone(&self.free_space),
         };
         let _previous = fetchers.insert(leader, self.runtime.spawn(fetcher.run()));
-    }
-}
-
-/// Sends ticks to the shards and saves checkpoints until the manager stops.
-async fn tick(manager: std::sync::Weak<Inner>) {
-    let mut interval = tokio::time::interval(TICK);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut next_checkpoint, mut next_space_check) = (None, None);
-    let mut first = 0;
-    loop {
-        let _at = interval.tick().await;
-        let Some(inner) = manager.upgrade() else {
-            return;
-        };
-        if inner.closed.load(Ordering::Acquire) {
-            return;
-        }
-        // Rotate the order, because the first shard gets the replication quota that has accrued
-        // since the last tick.
-        let shards = inner.shards.iter().cycle().skip(first);
-        first = (first + 1) % inner.shards.len().max(1);
-        for shard in shards.take(inner.shards.len()) {
-            // A full queue means that the shard is busy, and the next tick is enough.
-            let _full = shard.try_send(Command::Tick);
-        }
-        let now = inner.ports.clock.now();
-        if next_space_check.is_none_or(|due| now >= due) {
-            next_space_check = Some(now + FREE_SPACE_INTERVAL);
-            inner.check_free_space();
-            inner.delete_removed_logs();
-        }
-        let due = *next_checkpoint.get_or_insert(now + inner.config.checkpoint_interval);
-        if now >= due {
-            next_checkpoint = Some(now + inner.config.checkpoint_interval);
-            // Reserve the queue slot first, so that a full queue does not lose the changed high
-            // watermarks.
-            if let Ok(permit) = inner.flusher.try_reserve()
-                && let Some(work) = inner.checkpoint(None)
-            {
-                permit.send(work);
-            }
-        }
     }
 }

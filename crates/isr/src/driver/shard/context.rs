@@ -19,6 +19,7 @@ use crate::driver::disk::flusher::FlushWork;
 use crate::driver::disk::watchdog::{Flushes, Progress};
 use crate::driver::fetch::throttle::Throttles;
 use crate::driver::fetcher::SignalTable;
+use crate::driver::manager::ticker::Ticker;
 
 /// The state that a shard shares with the manager.
 #[derive(Debug, Default)]
@@ -58,6 +59,7 @@ pub(crate) struct ShardContext {
     pub(crate) disk: SharedIoExecutor,
     /// The shard's own command queue.
     pub(crate) queue: mpsc::WeakSender<Command>,
+    pub(crate) ticker: Arc<Ticker>,
 }
 
 impl ShardContext {

@@ -46,7 +46,12 @@ pub(super) struct Retention {
 impl Retention {
     /// Whether a tick may delete records, which syncs files.
     pub(super) fn is_due(&self, now: MonoTime) -> bool {
-        self.resume_after.is_some() || now >= self.next_pass
+        now >= self.next_due()
+    }
+
+    pub(super) fn next_due(&self) -> MonoTime {
+        self.resume_after
+            .map_or(self.next_pass, |_| MonoTime::default())
     }
 
     /// Continues the pass, with bounded work per tick. It also closes the files of logs that have

@@ -454,6 +454,17 @@ impl Replicas {
             .schedule_lazy(now, self.context.config.lazy_flush_interval);
     }
 
+    /// The times at which [`Self::run_deadlines`] and [`Self::end_tick`] have work to do.
+    pub(crate) fn next_due(&self) -> impl Iterator<Item = MonoTime> + use<> {
+        let times = [
+            self.deadlines.earliest(),
+            self.pacer.next_expiry(),
+            self.tails.next_expiry(),
+            self.flushes.next_due(),
+        ];
+        times.into_iter().flatten()
+    }
+
     /// Starts the requested flushes and publishes the changed statuses.
     pub(crate) fn end_round(&mut self) {
         self.flushes.start(&self.context, &mut self.logs);

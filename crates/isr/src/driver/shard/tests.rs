@@ -75,6 +75,7 @@ fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
         cleanup: Arc::default(),
         disk: Arc::new(NoDisk),
         queue: mpsc::channel(1).0.downgrade(),
+        ticker: Arc::default(),
     })
 }
 

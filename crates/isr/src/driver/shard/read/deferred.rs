@@ -34,6 +34,10 @@ impl DeferredReads {
         new
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     /// Whether this broker has a deferred read of the partition.
     pub(crate) fn has(&self, partition: PartitionId, broker: BrokerId) -> bool {
         self.waiting.contains_key(&(partition, broker))

@@ -30,6 +30,15 @@ impl FlushQueue {
         let _new = self.lazy.insert(partition);
     }
 
+    /// When a tick is needed to start a flush.
+    pub(super) fn next_due(&self) -> Option<MonoTime> {
+        if self.unsent.is_empty() {
+            (!self.lazy.is_empty()).then_some(self.next_lazy)
+        } else {
+            Some(MonoTime::default())
+        }
+    }
+
     /// Once per `interval`, schedules the flushes for which no write is waiting.
     pub(super) fn schedule_lazy(&mut self, now: MonoTime, interval: Duration) {
         if now >= self.next_lazy {

@@ -220,6 +220,12 @@ impl Pacer {
         }
     }
 
+    /// When [`Self::expire`] may next forget a follower.
+    pub(crate) fn next_expiry(&self) -> Option<MonoTime> {
+        let idle = self.flows.values().filter(|flow| flow.backlog == 0);
+        idle.map(|flow| flow.progress_at + 2 * self.target).min()
+    }
+
     /// Forgets the window and rate of idle followers: the link may have changed by the next write.
     pub(crate) fn expire(&mut self, now: MonoTime) {
         let is_active =

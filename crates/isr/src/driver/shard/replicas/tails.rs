@@ -106,6 +106,11 @@ impl Tails {
         }
     }
 
+    /// When [`Self::expire`] may next evict a batch.
+    pub(crate) fn next_expiry(&self) -> Option<MonoTime> {
+        (!self.tails.is_empty()).then_some(self.next_expiry)
+    }
+
     /// Evicts expired batches.
     pub(crate) fn expire(&mut self, now: MonoTime) {
         if now < self.next_expiry {
