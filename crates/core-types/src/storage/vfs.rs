@@ -185,6 +185,13 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
         Ok(())
     }
 
+    /// Reads `length` bytes at `offset` into a new buffer, or fails with `UnexpectedEof`.
+    fn read_to_vec_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        self.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+
     /// Writes all of `buffer` at `offset`. After an error, an unknown prefix has been written.
     fn write_all_at(&self, buffer: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_vectored_at(&mut [IoSlice::new(buffer)], offset)
@@ -300,6 +307,22 @@ impl Vfs for OsVfs {
 impl VfsFile for OsFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         std::os::unix::fs::FileExt::read_at(&self.0, buffer, offset)
+    }
+
+    /// Does not zero the buffer first, which would take an eighth of the CPU time of a fetch.
+    #[cfg(target_os = "linux")]
+    fn read_to_vec_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(length);
+        while bytes.len() < length {
+            let at = offset + bytes.len() as u64;
+            match rustix::io::pread(&self.0, rustix::buffer::spare_capacity(&mut bytes), at) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        bytes.truncate(length);
+        Ok(bytes)
     }
 
     fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<usize> {

@@ -281,6 +281,10 @@ impl VfsFile for PooledFile {
         self.opened()?.read_at(buffer, offset)
     }
 
+    fn read_to_vec_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
+        self.opened()?.read_to_vec_at(length, offset)
+    }
+
     fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<usize> {
         self.opened_to_write()?.write_at(buffer, offset)
     }

@@ -170,8 +170,8 @@ impl<'a> LogReader<'a> {
                 (start, max_bytes.max(first.total_bytes))
             }
         };
-        let mut bytes = vec![0; want.min(rest(&start))];
-        segment.file.read_exact_at(&mut bytes, start.position)?;
+        let want = want.min(rest(&start));
+        let mut bytes = segment.file.read_to_vec_at(want, start.position)?;
         let (length, next) = self.complete_batches(&bytes, start.offset, limit)?;
         bytes.truncate(length);
         if length < bytes.capacity() / 2 {
