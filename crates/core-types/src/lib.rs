@@ -59,7 +59,7 @@ pub use state_machine::{
     Admission, ApplyStop, CommittedEntry, FrozenState, ProposeError, Proposed, Proposer,
     RestoreError, StateMachine,
 };
-pub use storage::log_store::{JournalJob, LogStore, OpenedLog, RemovalJob};
+pub use storage::log_store::{JournalJob, LogStore, NewLog, OpenedLog, RemovalJob};
 pub use storage::replica_log::{
     Appended, EpochEnd, FlushJob, FlushTicket, LogError, LogSlice, ReadAheadJob, ReplicaLog,
     ScrubOutcome, ScrubTicket, ScrubbedTo, TimestampedOffset,

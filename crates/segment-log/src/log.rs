@@ -3,6 +3,7 @@
 
 mod checkpoint;
 mod compaction;
+pub(crate) mod creation;
 pub(crate) mod directory;
 mod epochs;
 mod health;
@@ -24,7 +25,8 @@ use rivven_core_types::{
 };
 
 use self::checkpoint::Checkpoint;
-use self::directory::{InitialState, LogContext, LogDir};
+use self::creation::InitialState;
+use self::directory::{LogContext, LogDir};
 use self::epochs::LeaderEpochs;
 use self::health::Health;
 use self::read::hints::ReadHints;
@@ -141,7 +143,7 @@ impl SegmentLog {
     ) -> Result<(Self, u64), LogError> {
         let (vfs, config) = (context.vfs(), &context.config);
         let path = partition_dir(&context.dir, partition);
-        let meta = directory::load_or_create(vfs, &path, partition, initial)?;
+        let meta = creation::load_or_create(vfs, &context.dir, partition, initial)?;
         let mut found = recovery::recover(vfs, &context.open_files, &path, meta, config)?;
         let mut before = 0;
         for segment in &mut found.segments {

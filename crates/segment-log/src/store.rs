@@ -2,6 +2,7 @@
 
 mod data_dir;
 mod on_demand;
+mod prepared;
 mod removal;
 #[cfg(test)]
 mod tests;
@@ -13,18 +14,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rivven_core_types::{
-    DiskRoom, JournalJob, LogError, LogStore, Offset, OpenedLog, OsVfs, PartitionId, RemovalJob,
-    Vfs, VfsFile,
+    DiskRoom, JournalJob, LogError, LogStore, NewLog, Offset, OpenedLog, OsVfs, PartitionId,
+    RemovalJob, Vfs, VfsFile,
 };
 
 use self::on_demand::LogOnDemand;
+use self::prepared::Prepared;
 use self::removal::Removals;
 use crate::config::{SegmentLogConfig, SegmentLogError};
 use crate::disk::layout::{make_directory, partition_dir, partitions};
 use crate::disk::open_files::OpenFiles;
 use crate::journal::Journal;
 use crate::log::SegmentLog;
-use crate::log::directory::{InitialState, LogContext};
+use crate::log::creation::InitialState;
+use crate::log::directory::LogContext;
 use crate::log::idle::IdleLog;
 use crate::segment::trash::Trash;
 use crate::state_files::epoch_table::EpochTable;
@@ -48,6 +51,7 @@ struct Store {
     /// log has been opened.
     after_unclean_stop: AtomicBool,
     removals: Removals,
+    prepared: Prepared,
     /// The logs that [`LogStore::recover`] has read, until they are opened or removed.
     recovered: Mutex<BTreeMap<PartitionId, (IdleLog, EpochTable)>>,
     /// `None` until [`LogStore::remember_stored`] is called.
@@ -119,6 +123,7 @@ impl SegmentLogStore {
             },
             after_unclean_stop: AtomicBool::new(unclean),
             removals: Removals::default(),
+            prepared: Prepared::default(),
             recovered: Mutex::default(),
             stored_logs: Mutex::default(),
         })))
@@ -154,14 +159,15 @@ impl SegmentLogStore {
         Ok((log, cut_bytes))
     }
 
-    /// Records in `STORED-LOGS` that a log is about to be created, or has been removed.
-    fn update_stored_logs(&self, entry: Entry, partition: PartitionId) -> Result<(), LogError> {
+    /// Records in `STORED-LOGS` that logs are about to be created, or have been removed.
+    fn update_stored_logs(&self, entry: Entry, partitions: &[PartitionId]) -> Result<(), LogError> {
         let mut list = self.stored_logs();
         let Some(list) = list.as_mut() else {
             return Ok(());
         };
-        list.compact(self.vfs(), &self.stored_logs_path())?;
-        Ok(list.add(entry, partition)?)
+        let path = self.stored_logs_path();
+        list.compact(self.vfs(), &path)?;
+        Ok(list.add_all(self.vfs(), &path, entry, partitions)?)
     }
 
     fn context(&self) -> &LogContext {
@@ -231,6 +237,10 @@ impl LogStore for SegmentLogStore {
         })
     }
 
+    fn prepare(&self, logs: &[NewLog]) {
+        self.prepare_logs(logs);
+    }
+
     fn recover(&self, partition: PartitionId) -> Result<u64, LogError> {
         if !self.is_stored(partition)? {
             return Ok(0);
@@ -284,8 +294,9 @@ impl LogStore for SegmentLogStore {
 
     fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
         let _stale = self.recovered().remove(&partition);
+        let _obsolete = self.0.prepared.take(partition);
         if self.0.removals.mark_removed(self.context(), partition)? {
-            self.update_stored_logs(Entry::Removed, partition)?;
+            self.update_stored_logs(Entry::Removed, &[partition])?;
         }
         Ok(())
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-use crate::cluster::epochs::Offset;
+use crate::cluster::epochs::{LeaderEpoch, Offset};
 use crate::cluster::ids::PartitionId;
+use crate::cluster::partition_state::Durability;
 use crate::storage::replica_log::{LogError, ReplicaLog};
 use crate::storage::vfs::DiskRoom;
 
@@ -22,6 +23,29 @@ pub struct OpenedLog {
     pub cut_bytes: u64,
 }
 
+/// An open, empty log that is about to get its first batch. See [`LogStore::prepare`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewLog {
+    /// The log's partition.
+    pub partition: PartitionId,
+    /// The durability of the partition's topic.
+    pub durability: Durability,
+    /// The leader epoch of the first batch.
+    pub epoch: LeaderEpoch,
+}
+
+impl NewLog {
+    /// Describes a log whose first batch has the leader epoch `epoch`.
+    pub const fn new(partition: PartitionId, durability: Durability, epoch: LeaderEpoch) -> Self {
+        Self {
+            partition,
+            durability,
+            epoch,
+        }
+    }
+}
+
 /// See [`LogStore::removal_job`].
 pub type RemovalJob = Box<dyn FnOnce() -> Result<(), LogError> + Send>;
 
@@ -33,6 +57,9 @@ pub trait LogStore: Debug + Send + Sync + 'static {
     /// Opens a partition's log, or an empty log if none exists. An empty log does not have to be
     /// stored before its first batch.
     fn open(&self, partition: PartitionId) -> Result<OpenedLog, LogError>;
+    /// Announces the first batches of several logs, so that the store can create their files
+    /// together. Appending works without it. A failure is reported by the log's first append.
+    fn prepare(&self, _logs: &[NewLog]) {}
     /// Durably resets the log's `OpenedLog::cut_bytes`, once the broker has reported to the
     /// controller that the replica lost records.
     ///

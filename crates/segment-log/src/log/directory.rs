@@ -4,10 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rivven_core_types::{LogError, Offset, PartitionId, Vfs, VfsFile};
+use rivven_core_types::{Offset, Vfs, VfsFile};
 
 use crate::config::SegmentLogConfig;
-use crate::disk::errors::corrupt;
 use crate::disk::open_files::OpenFiles;
 use crate::journal::Journal;
 use crate::recovery;
@@ -16,7 +15,6 @@ use crate::segment::list::SegmentList;
 use crate::segment::swap::Swap;
 use crate::segment::trash::Trash;
 use crate::state_files::durable_mark::DurableMark;
-use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::meta::{Meta, Pending};
 
 /// The resources that all logs of a store share.
@@ -37,15 +35,6 @@ impl LogContext {
     pub(crate) fn vfs(&self) -> &dyn Vfs {
         self.open_files.vfs()
     }
-}
-
-/// The initial state of a new log. It is written together with the directory, which saves separate
-/// syncs.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct InitialState {
-    pub(crate) epochs: EpochTable,
-    /// Whether records may be acknowledged before they are durable. See [`Meta`].
-    pub(crate) lazy: bool,
 }
 
 /// The directory of an open log.
@@ -158,59 +147,4 @@ impl LogDir {
         }
         Ok(())
     }
-}
-
-/// Reads a log's `meta`. Creates the directory from `initial` if the log does not exist.
-pub(super) fn load_or_create(
-    vfs: &dyn Vfs,
-    dir: &Path,
-    partition: PartitionId,
-    initial: &InitialState,
-) -> Result<Meta, LogError> {
-    let Some(meta) = Meta::load(vfs, dir, partition)? else {
-        return create_directory(vfs, dir, partition, initial);
-    };
-    if Segment::list(vfs, dir)?.is_empty() {
-        // The previous process stopped while creating the log, so its directory entry may not be
-        // durable yet.
-        sync_with_parent(vfs, dir)?;
-    }
-    Ok(meta)
-}
-
-/// Durably creates the directory of a new log. The `meta` file is written first, because a
-/// directory that has files but no `meta` is rejected as corrupt.
-fn create_directory(
-    vfs: &dyn Vfs,
-    dir: &Path,
-    partition: PartitionId,
-    initial: &InitialState,
-) -> Result<Meta, LogError> {
-    vfs.create_dir_all(dir)?;
-    let foreign = vfs
-        .read_dir(dir)?
-        .into_iter()
-        .find(|path| path.extension().is_none_or(|e| e != "tmp"));
-    if let Some(path) = foreign {
-        let what = format!("{} is in a directory without `meta`", path.display());
-        return Err(corrupt(Offset::ZERO, &what));
-    }
-    let meta = Meta {
-        partition,
-        log_start: Offset::ZERO,
-        pending: Pending::Nothing,
-        lazy: initial.lazy,
-    };
-    meta.write_initial(vfs, dir)?;
-    if initial.epochs.last().is_some() {
-        initial.epochs.write_initial(vfs, dir)?;
-    }
-    sync_with_parent(vfs, dir)?;
-    Ok(meta)
-}
-
-/// Syncs a directory and its parent.
-fn sync_with_parent(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    vfs.sync_dir(dir)?;
-    dir.parent().map_or(Ok(()), |parent| vfs.sync_dir(parent))
 }

@@ -2,7 +2,7 @@
 //! both increase strictly.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rivven_core_types::{BatchHeader, EpochEnd, LeaderEpoch, LogError, Offset, Vfs};
 
@@ -171,9 +171,9 @@ impl EpochTable {
         vfs.write_file_atomically(&dir.join(EPOCHS), &self.encode()?)
     }
 
-    /// Writes the file. It is durable once the directory is synced.
-    pub(crate) fn write_initial(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-        vfs.replace_file(&dir.join(EPOCHS), &self.encode()?)
+    /// The file's path and contents.
+    pub(crate) fn file(&self, dir: &Path) -> io::Result<(PathBuf, Vec<u8>)> {
+        Ok((dir.join(EPOCHS), self.encode()?))
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {

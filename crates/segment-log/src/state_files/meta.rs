@@ -2,7 +2,7 @@
 //! any operation that recovery must complete after a crash.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rivven_core_types::{LogError, Offset, PartitionId, Vfs};
 
@@ -82,9 +82,9 @@ impl Meta {
         vfs.write_file_atomically(&dir.join(META), &self.encode())
     }
 
-    /// Writes the file. It is durable once the directory is synced.
-    pub(crate) fn write_initial(&self, vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-        vfs.replace_file(&dir.join(META), &self.encode())
+    /// The file's path and contents.
+    pub(crate) fn file(&self, dir: &Path) -> (PathBuf, Vec<u8>) {
+        (dir.join(META), self.encode())
     }
 
     fn encode(&self) -> Vec<u8> {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, TopicId, Vfs, VfsFile};
 
+use crate::disk::errors::is_out_of_descriptors;
 use crate::disk::frame::{self, Fields, FileKind};
 
 pub(crate) const STORED_LOGS: &str = "STORED-LOGS";
@@ -22,6 +23,11 @@ const RECORD_BYTES: usize = frame::FRAME_BYTES + 1 + 16 + 4;
 const MAX_BYTES: usize = 64 << 20;
 /// From this size on, the list is compacted whenever it has doubled since it was last rewritten.
 const COMPACT_BYTES: u64 = 1 << 20;
+
+/// Copying this many bytes of the list takes less time than one sync.
+const BYTES_PER_SYNC: u64 = 64 << 10;
+/// The syncs that replacing the file costs, with a margin.
+const SYNCS_PER_COPY: u64 = 3;
 
 /// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +46,8 @@ pub(crate) struct StoredLogs {
     /// The file's length when it was last rewritten.
     rewritten_length: u64,
     failed: bool,
+    /// Whether the file was replaced, and its directory has not been synced since.
+    is_renamed: bool,
 }
 
 impl StoredLogs {
@@ -85,6 +93,7 @@ impl StoredLogs {
             length,
             rewritten_length: length,
             failed: false,
+            is_renamed: false,
         })
     }
 
@@ -107,13 +116,58 @@ impl StoredLogs {
         Ok(())
     }
 
-    /// Durably appends a record. After a failure the file's contents are unknown, so every later
-    /// call fails.
-    pub(crate) fn add(&mut self, entry: Entry, partition: PartitionId) -> io::Result<()> {
+    /// Durably appends a record for each partition. After a failed write the file's contents are
+    /// unknown, so every later call fails.
+    pub(crate) fn add_all(
+        &mut self,
+        vfs: &dyn Vfs,
+        path: &Path,
+        entry: Entry,
+        partitions: &[PartitionId],
+    ) -> io::Result<()> {
         if self.failed {
             let text = "an earlier write of the list of stored logs failed";
             return Err(io::Error::other(text));
         }
+        if partitions.len() as u64 > SYNCS_PER_COPY + self.length / BYTES_PER_SYNC {
+            self.replace_with_longer(vfs, path, entry, partitions)?;
+        } else {
+            partitions.iter().try_for_each(|p| self.add(entry, *p))?;
+        }
+        if self.is_renamed {
+            let synced = vfs.sync_dir(path.parent().unwrap_or_else(|| Path::new(".")));
+            self.failed = synced.as_ref().is_err_and(|e| !is_out_of_descriptors(e));
+            synced?;
+            self.is_renamed = false;
+        }
+        Ok(())
+    }
+
+    /// Replaces the file with a copy that has more records. Appending them together would allow a
+    /// torn record before the last.
+    fn replace_with_longer(
+        &mut self,
+        vfs: &dyn Vfs,
+        path: &Path,
+        entry: Entry,
+        partitions: &[PartitionId],
+    ) -> io::Result<()> {
+        let length = usize::try_from(self.length).map_err(io::Error::other)?;
+        let mut bytes = self.file.read_to_vec_at(length, 0)?;
+        bytes.extend(partitions.iter().flat_map(|p| record(entry, *p)));
+        let temporary = path.with_extension("tmp");
+        frame::remove_if_present(vfs, &temporary)?;
+        let file = vfs.open(&temporary, OpenMode::CreateNew)?;
+        file.write_all_at(&bytes, 0)?;
+        file.sync_data()?;
+        self.failed = true;
+        vfs.rename(&temporary, path)?;
+        (self.file, self.length) = (file, bytes.len() as u64);
+        (self.failed, self.is_renamed) = (false, true);
+        Ok(())
+    }
+
+    fn add(&mut self, entry: Entry, partition: PartitionId) -> io::Result<()> {
         // Each record is synced before the next, so that only the last one can be torn.
         self.failed = true;
         let bytes = record(entry, partition);

@@ -23,7 +23,7 @@ use rivven_core_types::{
 
 use crate::disk::errors::classify_retryable;
 use crate::log::SegmentLog;
-use crate::log::directory::InitialState;
+use crate::log::creation::InitialState;
 use crate::log::idle::IdleLog;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::stored_logs::Entry;
@@ -136,11 +136,15 @@ impl LogOnDemand {
     }
 
     fn create(&self, settings: Option<&(LogConfig, Durability)>) -> Result<SegmentLog, LogError> {
-        self.store
-            .update_stored_logs(Entry::Stored, self.partition)?;
+        let is_prepared = self.store.0.prepared.take(self.partition)?;
+        if !is_prepared {
+            self.store
+                .update_stored_logs(Entry::Stored, &[self.partition])?;
+        }
         let initial = InitialState {
             epochs: self.epochs.clone(),
             lazy: matches!(settings, Some((_, Durability::Replicated))),
+            is_prepared,
         };
         let opened = self.store.open_or_create(self.partition, &initial);
         let (mut log, _truncated) = opened?;
@@ -270,8 +274,16 @@ impl ReplicaLog for LogOnDemand {
 
     fn append_replicated_batches(&mut self, batches: &[RecordBatch]) -> Result<(), LogError> {
         // A follower's fetch response may contain no records.
-        if batches.is_empty() {
+        let Some(first) = batches.first().map(RecordBatch::header) else {
             return Ok(());
+        };
+        if self.is_unwritten()
+            && first.base() == Some(Offset::ZERO)
+            && let Some(epoch) = first.epoch()
+            && self.last_epoch() <= Some(epoch)
+        {
+            // The append would add this entry anyway, but with two more syncs.
+            self.epochs.assign(epoch, Offset::ZERO);
         }
         self.is_used.set(true);
         self.change(|log| log.append_replicated_batches(batches))

@@ -1,7 +1,7 @@
 //! A follower's handling of its leader's fetch responses. It charges the follower's quota (KIP-73)
 //! and reports truncations as [`ReplicaEvent`]s.
 
-use rivven_core_types::{BrokerId, Offset, PartitionId};
+use rivven_core_types::{BatchHeader, BrokerId, Offset, PartitionId};
 
 use super::replicas::Replicas;
 use crate::core::compaction::COPY_AGAIN;
@@ -15,6 +15,18 @@ pub(super) fn apply(
     leader: BrokerId,
     replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
 ) {
+    let records = replies
+        .iter()
+        .filter_map(|(partition, _, reply)| match reply {
+            FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if !bytes.is_empty() => {
+                Some((*partition, bytes))
+            }
+            _ => None,
+        });
+    replicas.prepare_new_logs(records, |core, bytes| {
+        let epoch = BatchHeader::parse(bytes).ok()?.epoch()?;
+        (core.follows() == Some(leader) && epoch <= core.record().leader_epoch).then_some(epoch)
+    });
     for (partition, reported, reply) in replies {
         // A response in a fetch session is matched to the position that was last sent to the
         // current leader. A late response from a deposed leader must not be matched to that

@@ -40,6 +40,11 @@ impl Writes {
         }
         // The sort is stable, so each partition's writes keep their order.
         self.queued.sort_by_key(|write| write.partition);
+        let partitions = self.queued.iter().map(|write| (write.partition, ()));
+        replicas.prepare_new_logs(partitions, |core, ()| {
+            let leads = core.check_leader(None).is_ok() && !core.is_under_min_isr();
+            leads.then(|| core.record().leader_epoch)
+        });
         let mut writes = self.queued.drain(..);
         while let Some(partition) = writes.as_slice().first().map(|write| write.partition) {
             let all = writes.as_slice();

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use rivven_core_types::{
-    BrokerId, MonoTime, NodeEpoch, Offset, PartitionId, RecordBatch, ReplicaLog,
+    BrokerId, LeaderEpoch, MonoTime, NewLog, NodeEpoch, Offset, PartitionId, RecordBatch,
+    ReplicaLog,
 };
 use tokio::sync::Notify;
 
@@ -283,6 +284,26 @@ impl Replicas {
             let _open = self.drive(partition, |core, _log, _view, _now, out| core.retire(out));
         }
         self.deadlines.remove(partition);
+    }
+
+    /// Lets the store create the logs together that are about to get their first batch. `epoch_of`
+    /// returns that batch's leader epoch, or `None` if the replica will not append.
+    pub(crate) fn prepare_new_logs<T>(
+        &self,
+        appends: impl Iterator<Item = (PartitionId, T)>,
+        epoch_of: impl Fn(&PartitionReplica, T) -> Option<LeaderEpoch>,
+    ) {
+        let describe = |(partition, append)| {
+            let Replica { core, log, .. } = self.logs.get(partition)?;
+            let is_new = log.is_resting() && log.log_end() == Offset::ZERO && !core.is_offline();
+            let epoch = is_new.then(|| epoch_of(core, append))??;
+            Some(NewLog::new(partition, core.durability(), epoch))
+        };
+        let mut new: Vec<NewLog> = appends.filter_map(describe).collect();
+        new.dedup();
+        if new.len() > 1 {
+            self.context.logs.prepare(&new);
+        }
     }
 
     /// Appends writes to one partition.

@@ -138,8 +138,10 @@ fn a_list_of_mostly_removed_logs_is_compacted() {
     write(&vfs, &store, partition());
     let mut longest = 0;
     for _ in 0..40_000 {
-        store.update_stored_logs(Entry::Stored, other()).unwrap();
-        store.update_stored_logs(Entry::Removed, other()).unwrap();
+        store.update_stored_logs(Entry::Stored, &[other()]).unwrap();
+        store
+            .update_stored_logs(Entry::Removed, &[other()])
+            .unwrap();
         let length = vfs
             .open(Path::new(LIST), OpenMode::ReadWrite)
             .unwrap()

@@ -1,0 +1,77 @@
+//! Creates many logs together, ahead of their first batches. See
+//! [`rivven_core_types::LogStore::prepare`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use rivven_core_types::{Durability, LogError, NewLog, Offset, PartitionId};
+
+use super::SegmentLogStore;
+use crate::disk::errors::{classify_retryable, is_out_of_descriptors};
+use crate::log::creation::{InitialState, create_directories};
+use crate::state_files::stored_logs::Entry;
+
+/// Maximum number of directories that are created together. Each needs two file descriptors.
+const MAX_TOGETHER: usize = 32;
+
+/// The prepared logs that have had no append yet, each with the error if its creation failed.
+#[derive(Debug, Default)]
+pub(super) struct Prepared(Mutex<BTreeMap<PartitionId, io::Result<()>>>);
+
+impl Prepared {
+    fn logs(&self) -> MutexGuard<'_, BTreeMap<PartitionId, io::Result<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the log is listed in `STORED-LOGS` and has a durable directory. Forgets the log.
+    pub(super) fn take(&self, partition: PartitionId) -> io::Result<bool> {
+        let outcome = self.logs().remove(&partition);
+        Ok(outcome.transpose()?.is_some())
+    }
+
+    /// A failed sync must reach the append, because a second sync might falsely succeed.
+    fn record(&self, partitions: impl Iterator<Item = PartitionId>, outcome: &io::Result<()>) {
+        if outcome.as_ref().is_err_and(is_out_of_descriptors) {
+            // No write was lost, and each append creates its own log.
+            return;
+        }
+        let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
+        let outcomes = partitions.map(|p| (p, outcome.as_ref().map_err(copy).copied()));
+        self.logs().extend(outcomes);
+    }
+}
+
+impl SegmentLogStore {
+    pub(super) fn prepare_logs(&self, logs: &[NewLog]) {
+        let is_new = |log: &&NewLog| {
+            !self.0.removals.contains(log.partition)
+                && matches!(self.is_stored(log.partition), Ok(false))
+        };
+        let logs: BTreeMap<_, _> = logs.iter().filter(is_new).map(initial_state).collect();
+        let partitions: Vec<_> = logs.keys().copied().collect();
+        let listed = self.update_stored_logs(Entry::Stored, &partitions);
+        match listed.map_err(classify_retryable) {
+            Ok(()) => {}
+            Err(LogError::Io(error)) => {
+                return self.0.prepared.record(logs.into_keys(), &Err(error));
+            }
+            // Each append meets the same error, or succeeds alone.
+            Err(_) => return,
+        }
+        for some in Vec::from_iter(logs).chunks(MAX_TOGETHER) {
+            let created = create_directories(self.vfs(), self.dir(), some);
+            let partitions = some.iter().map(|(partition, _)| *partition);
+            self.0.prepared.record(partitions, &created);
+        }
+    }
+}
+
+fn initial_state(log: &NewLog) -> (PartitionId, InitialState) {
+    let mut initial = InitialState {
+        lazy: log.durability == Durability::Replicated,
+        ..InitialState::default()
+    };
+    initial.epochs.assign(log.epoch, Offset::ZERO);
+    (log.partition, initial)
+}
