@@ -106,7 +106,7 @@ const BENCHES: [Bench; 12] = [
         subject: "rivven-transport",
         package: "rivven-transport",
         target: Target::Bench("transport"),
-        features: &["quic"],
+        features: &["quic", "aegis"],
         peer: Peer::Program(PeerProgram {
             manifest: "tests/tonic/Cargo.toml",
             program: "rivven-tonic-peer",

@@ -69,14 +69,13 @@ pub struct Abilities(u32);
 
 impl Abilities {
     const ZSTD: u32 = 1;
+    const AEGIS: u32 = 2;
 
     /// The features of this build.
     pub const fn of_this_build() -> Self {
-        Self(if cfg!(feature = "compression") {
-            Self::ZSTD
-        } else {
-            0
-        })
+        let zstd = cfg!(feature = "compression") as u32 * Self::ZSTD;
+        let aegis = cfg!(feature = "aegis") as u32 * Self::AEGIS;
+        Self(zstd | aegis)
     }
 
     /// Whether the build can decompress zstd bodies.
@@ -275,7 +274,11 @@ impl Initiator {
                     .candidates()
                     .find(|secret| verify(secret, RESPONDER, &self.transcript, proof))
                     .ok_or(AUTHENTICATION)?;
-                Some(SessionKeys::derive(known, &self.transcript))
+                Some(SessionKeys::derive(
+                    known,
+                    &self.transcript,
+                    Abilities(welcome.claim.abilities),
+                ))
             }
             (None, Some(_)) | (Some(_), None) => return Err(AUTHENTICATION),
         };
@@ -488,7 +491,9 @@ impl Responder {
         };
         self.transcript.add_message(&ours)?;
         let proof = known.map(|secret| prove(secret, RESPONDER, &self.transcript));
-        let keys = known.map(|secret| SessionKeys::derive(secret, &self.transcript).swapped());
+        let keys = known.map(|secret| {
+            SessionKeys::derive(secret, &self.transcript, Abilities(claim.abilities)).swapped()
+        });
         let welcome = encode(&HandshakeMessage::Welcome(Welcome { claim: ours, proof }))?;
         let established = Established {
             peer,

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 pub(crate) enum Mode {
     /// TCP without security.
     Tcp,
-    /// TCP with a shared secret: every frame carries an AES-256-GMAC.
+    /// TCP with a shared secret: every frame carries a MAC.
     Secret,
     /// TCP with mutual TLS 1.3.
     Tls,

@@ -1,9 +1,9 @@
-//! Frame authentication: AES-256-GMAC (NIST SP 800-38D) over the frame, with the frame's sequence
-//! number as the nonce. Frames are not encrypted.
+//! Frame authentication: a MAC over the frame, with the frame's sequence number as the nonce.
+//! Frames are not encrypted.
 //!
 //! The sender and the receiver each process every byte, so for large batches this is the highest
-//! cost after copying. With CPU instructions for both, GMAC takes a third of the time of
-//! HMAC-SHA256.
+//! cost after copying. Every build has AES-256-GMAC (NIST SP 800-38D). Two builds with the feature
+//! `aegis` use AEGISMAC-256X2 instead, which is about four times as fast.
 
 use std::fmt;
 
@@ -18,6 +18,11 @@ use crate::error::FrameError;
 #[doc(hidden)]
 pub const SEAL_BYTES: usize = 16;
 
+type Tag = [u8; SEAL_BYTES];
+/// A frame's header, message and body. The header holds the other two lengths, so no two different
+/// frames give the same input.
+type Parts<'a> = [&'a [u8]; 3];
+
 /// Computes or verifies the authentication tags for one direction of one connection.
 ///
 /// A frame's sequence number, which is the nonce, is never sent. Each side counts frames, so a
@@ -27,53 +32,46 @@ pub const SEAL_BYTES: usize = 16;
 /// has its own key, derived from fresh random bytes of both sides, and the counter only increases.
 #[doc(hidden)]
 pub struct FrameSeal {
-    cipher: Aes256,
-    hash: GHash,
+    key: Key,
     counter: u64,
 }
 
+enum Key {
+    Gmac(Box<Gmac>),
+    #[cfg(feature = "aegis")]
+    Aegis(zeroize::Zeroizing<[u8; 32]>),
+}
+
 impl FrameSeal {
-    /// Creates the authenticator for one direction with that direction's `key`, starting at frame
-    /// 0.
+    /// Creates the GMAC authenticator for one direction with that direction's `key`, starting at
+    /// frame 0.
     pub fn new(key: &[u8; 32]) -> Self {
-        let cipher = Aes256::new(key.into());
-        let mut hash_key = Block::default();
-        cipher.encrypt_block(&mut hash_key);
-        let hash = GHash::new(&hash_key);
-        Self {
-            cipher,
-            hash,
-            counter: 0,
-        }
+        let key = Key::Gmac(Box::new(Gmac::new(key)));
+        Self { key, counter: 0 }
     }
 
-    /// Returns the GHASH of the next frame, and the mask that turns the hash into a tag.
-    fn next(&mut self, parts: [&[u8]; 3]) -> (GHash, Block) {
-        let mut hash = self.hash.clone();
-        let mut padded = 0_u64;
-        for part in parts {
-            hash.update_padded(part);
-            padded += part.len().next_multiple_of(16) as u64;
-        }
-        let mut lengths = Block::default();
-        lengths[..8].copy_from_slice(&(padded * 8).to_be_bytes());
-        hash.update(&[lengths]);
+    /// Like [`Self::new`], with AEGIS.
+    #[cfg(feature = "aegis")]
+    pub(crate) fn aegis(key: &[u8; 32]) -> Self {
+        let key = Key::Aegis((*key).into());
+        Self { key, counter: 0 }
+    }
 
-        let mut mask = Block::default();
-        mask[4..12].copy_from_slice(&self.counter.to_be_bytes());
-        mask[15] = 1;
-        self.cipher.encrypt_block(&mut mask);
+    const fn next_nonce(&mut self) -> [u8; 8] {
+        let nonce = self.counter.to_be_bytes();
         // No connection lives long enough to send 2^64 frames.
         self.counter = self.counter.wrapping_add(1);
-        (hash, mask)
+        nonce
     }
 
-    /// Computes the tag of the next frame. The header, message and body are each zero-padded to
-    /// 16-byte blocks. The header holds the other two lengths, so no two different frames have the
-    /// same blocks.
+    /// Computes the tag of the next frame.
     pub fn seal(&mut self, header: &[u8], meta: &[u8], body: &[u8]) -> [u8; SEAL_BYTES] {
-        let (hash, mask) = self.next([header, meta, body]);
-        xor(hash.finalize().into(), mask)
+        let (nonce, parts) = (self.next_nonce(), [header, meta, body]);
+        match &self.key {
+            Key::Gmac(gmac) => xor(gmac.hash(parts).finalize().into(), gmac.mask(nonce)),
+            #[cfg(feature = "aegis")]
+            Key::Aegis(key) => aegis_mac(key, &aegis_nonce(nonce), parts).finalize(),
+        }
     }
 
     /// Verifies the tag of the next frame in constant time.
@@ -84,17 +82,82 @@ impl FrameSeal {
         body: &[u8],
         seal: &[u8; SEAL_BYTES],
     ) -> Result<(), FrameError> {
-        let (hash, mask) = self.next([header, meta, body]);
-        hash.verify(&xor(*seal, mask).into())
-            .map_err(|_| FrameError::Seal)
+        let (nonce, parts) = (self.next_nonce(), [header, meta, body]);
+        let is_valid = match &self.key {
+            Key::Gmac(gmac) => {
+                let expected = xor(*seal, gmac.mask(nonce));
+                gmac.hash(parts).verify(&expected.into()).is_ok()
+            }
+            #[cfg(feature = "aegis")]
+            Key::Aegis(key) => {
+                let mac = aegis_mac(key, &aegis_nonce(nonce), parts);
+                mac.verify(seal).is_ok()
+            }
+        };
+        is_valid.then_some(()).ok_or(FrameError::Seal)
     }
 }
 
-fn xor(mut bytes: [u8; SEAL_BYTES], mask: Block) -> [u8; SEAL_BYTES] {
+struct Gmac {
+    cipher: Aes256,
+    hash: GHash,
+}
+
+impl Gmac {
+    fn new(key: &[u8; 32]) -> Self {
+        let cipher = Aes256::new(key.into());
+        let mut hash_key = Block::default();
+        cipher.encrypt_block(&mut hash_key);
+        let hash = GHash::new(&hash_key);
+        Self { cipher, hash }
+    }
+
+    /// The GHASH of the parts, each zero-padded to 16-byte blocks.
+    fn hash(&self, parts: Parts<'_>) -> GHash {
+        let mut hash = self.hash.clone();
+        let mut padded = 0_u64;
+        for part in parts {
+            hash.update_padded(part);
+            padded += part.len().next_multiple_of(16) as u64;
+        }
+        let mut lengths = Block::default();
+        lengths[..8].copy_from_slice(&(padded * 8).to_be_bytes());
+        hash.update(&[lengths]);
+        hash
+    }
+
+    /// The mask that turns a hash into a tag.
+    fn mask(&self, nonce: [u8; 8]) -> Block {
+        let mut mask = Block::default();
+        mask[4..12].copy_from_slice(&nonce);
+        mask[15] = 1;
+        self.cipher.encrypt_block(&mut mask);
+        mask
+    }
+}
+
+fn xor(mut bytes: Tag, mask: Block) -> Tag {
     for (byte, mask) in bytes.iter_mut().zip(mask) {
         *byte ^= mask;
     }
     bytes
+}
+
+#[cfg(feature = "aegis")]
+type AegisMac = aegis::aegis256x2::Aegis256X2Mac<SEAL_BYTES>;
+
+#[cfg(feature = "aegis")]
+fn aegis_nonce(counter: [u8; 8]) -> [u8; 32] {
+    let mut nonce = [0; 32];
+    nonce[24..].copy_from_slice(&counter);
+    nonce
+}
+
+#[cfg(feature = "aegis")]
+fn aegis_mac(key: &[u8; 32], nonce: &[u8; 32], parts: Parts<'_>) -> AegisMac {
+    let mut mac = AegisMac::new_with_nonce(key, nonce);
+    parts.into_iter().for_each(|part| mac.update(part));
+    mac
 }
 
 impl fmt::Debug for FrameSeal {
@@ -127,6 +190,37 @@ mod tests {
             let seal = sender.seal(&[b'h'; 24], meta, body);
             assert_eq!(u128::from_be_bytes(seal), tag);
             assert_eq!(receiver.check(&[b'h'; 24], meta, body, &seal), Ok(()));
+        }
+    }
+
+    /// The vector is that of the AEGIS specification. It keeps a new version of the library from
+    /// changing the wire format.
+    #[cfg(feature = "aegis")]
+    #[test]
+    fn the_faster_tag_is_that_of_aegismac_256x2_over_the_joined_parts() {
+        let (mut key, mut nonce) = ([0; 32], [0; 32]);
+        key[..2].copy_from_slice(&[0x10, 0x01]);
+        nonce[..3].copy_from_slice(&[0x10, 0x00, 0x02]);
+        let data: Vec<u8> = (0..35).collect();
+        let tag = aegis_mac(&key, &nonce, [&data[..24], &data[24..29], &data[29..]]).finalize();
+        assert_eq!(u128::from_be_bytes(tag), 0xfb319cb6dd728a764606fb14d37f2a5e);
+    }
+
+    #[cfg(feature = "aegis")]
+    #[test]
+    fn the_faster_tag_covers_every_part_and_the_sequence_number() {
+        let frame: [&[u8]; 3] = [b"header", b"message", b"body"];
+        let seal = FrameSeal::aegis(&[9; 32]).seal(frame[0], frame[1], frame[2]);
+        let check = |receiver: &mut FrameSeal, [header, meta, body]: Parts<'_>| {
+            receiver.check(header, meta, body, &seal).is_ok()
+        };
+        let mut receiver = FrameSeal::aegis(&[9; 32]);
+        assert!(check(&mut receiver, frame));
+        assert!(!check(&mut receiver, frame), "a replay");
+        for part in 0..3 {
+            let mut altered = frame;
+            altered[part] = b"other";
+            assert!(!check(&mut FrameSeal::aegis(&[9; 32]), altered));
         }
     }
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
+use super::Abilities;
 use super::messages::encode;
 use crate::error::HandshakeError;
 use crate::frame::FrameSeal;
@@ -67,12 +68,20 @@ pub(super) fn verify(
 pub struct SessionKeys {
     send: Zeroizing<[u8; 32]>,
     receive: Zeroizing<[u8; 32]>,
+    /// Creates the fastest authenticator that both sides have.
+    seal: fn(&[u8; 32]) -> FrameSeal,
 }
 
 impl SessionKeys {
-    /// Derives the initiator's keys.
-    pub(super) fn derive(secret: &[u8], transcript: &Transcript) -> Self {
+    /// Derives the initiator's keys. The transcript includes the abilities of both sides, so an
+    /// attacker cannot change the choice of the MAC.
+    pub(super) fn derive(secret: &[u8], transcript: &Transcript, peer: Abilities) -> Self {
         Self {
+            seal: match peer.0 & Abilities::AEGIS {
+                #[cfg(feature = "aegis")]
+                Abilities::AEGIS => FrameSeal::aegis,
+                _ => FrameSeal::new,
+            },
             send: Zeroizing::new(prove(secret, MAC_KEY_INITIATOR, transcript)),
             receive: Zeroizing::new(prove(secret, MAC_KEY_RESPONDER, transcript)),
         }
@@ -83,17 +92,34 @@ impl SessionKeys {
         Self {
             send: self.receive,
             receive: self.send,
+            seal: self.seal,
         }
     }
 
     /// Creates the authenticators for outgoing and for incoming frames, in that order.
     pub fn seals(&self) -> (FrameSeal, FrameSeal) {
-        (FrameSeal::new(&self.send), FrameSeal::new(&self.receive))
+        ((self.seal)(&self.send), (self.seal)(&self.receive))
     }
 }
 
 impl fmt::Debug for SessionKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SessionKeys(redacted)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_use_gmac_unless_both_sides_have_aegis() {
+        let uses_gmac = |peer: u32| {
+            let keys = SessionKeys::derive(b"secret", &Transcript::default(), Abilities(peer));
+            let tag = keys.seals().0.seal(b"h", b"m", b"b");
+            tag == FrameSeal::new(&keys.send).seal(b"h", b"m", b"b")
+        };
+        assert!(uses_gmac(0) && uses_gmac(Abilities::ZSTD));
+        assert_eq!(uses_gmac(u32::MAX), !cfg!(feature = "aegis"));
     }
 }
