@@ -258,7 +258,11 @@ impl Vfs for OsVfs {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        let mut builder = fs::DirBuilder::new();
+        // The directories hold records and credentials, so only their owner may enter them.
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.recursive(true).create(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -406,5 +410,23 @@ impl VfsFile for OsFile {
             Err(fs::TryLockError::WouldBlock) => Ok(false),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn new_directories_are_private_and_existing_ones_keep_their_mode() {
+        let data = tempfile::tempdir().unwrap();
+        fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).unwrap();
+        let snapshots = data.path().join("raft/snapshots");
+        OsVfs.create_dir_all(&snapshots).unwrap();
+        let mode = |path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        let modes: Vec<_> = snapshots.ancestors().take(3).map(mode).collect();
+        assert_eq!(modes, [0o700, 0o700, 0o755]);
     }
 }
