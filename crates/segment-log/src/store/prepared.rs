@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rivven_core_types::{Durability, LogError, NewLog, Offset, PartitionId};
 
 use super::SegmentLogStore;
-use crate::disk::errors::{classify_retryable, is_out_of_descriptors};
+use crate::disk::errors::is_out_of_descriptors;
 use crate::log::creation::{InitialState, create_directories};
 use crate::state_files::stored_logs::Entry;
 
@@ -31,13 +31,15 @@ impl Prepared {
     }
 
     /// A failed sync must reach the append, because a second sync might falsely succeed.
-    fn record(&self, partitions: impl Iterator<Item = PartitionId>, outcome: &io::Result<()>) {
+    fn record(&self, partitions: &[PartitionId], outcome: &io::Result<()>) {
         if outcome.as_ref().is_err_and(is_out_of_descriptors) {
             // No write was lost, and each append creates its own log.
             return;
         }
         let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
-        let outcomes = partitions.map(|p| (p, outcome.as_ref().map_err(copy).copied()));
+        let outcomes = partitions
+            .iter()
+            .map(|p| (*p, outcome.as_ref().map_err(copy).copied()));
         self.logs().extend(outcomes);
     }
 }
@@ -49,20 +51,17 @@ impl SegmentLogStore {
                 && matches!(self.is_stored(log.partition), Ok(false))
         };
         let logs: BTreeMap<_, _> = logs.iter().filter(is_new).map(initial_state).collect();
-        let partitions: Vec<_> = logs.keys().copied().collect();
-        let listed = self.update_stored_logs(Entry::Stored, &partitions);
-        match listed.map_err(classify_retryable) {
-            Ok(()) => {}
-            Err(LogError::Io(error)) => {
-                return self.0.prepared.record(logs.into_keys(), &Err(error));
-            }
-            // Each append meets the same error, or succeeds alone.
-            Err(_) => return,
-        }
+        // List each group just before it is created. After a crash, a listed log without a
+        // directory counts as lost.
         for some in Vec::from_iter(logs).chunks(MAX_TOGETHER) {
-            let created = create_directories(self.vfs(), self.dir(), some);
-            let partitions = some.iter().map(|(partition, _)| *partition);
-            self.0.prepared.record(partitions, &created);
+            let partitions: Vec<_> = some.iter().map(|(partition, _)| *partition).collect();
+            let created = match self.update_stored_logs(Entry::Stored, &partitions) {
+                Ok(()) => create_directories(self.vfs(), self.dir(), some),
+                Err(LogError::Io(error)) => Err(error),
+                // Each append meets the same error, or succeeds alone.
+                Err(_) => return,
+            };
+            self.0.prepared.record(&partitions, &created);
         }
     }
 }

@@ -49,13 +49,13 @@ fn logs_that_are_created_together_share_the_syncs_of_the_list_and_the_parent() {
     let store = listing_store(&vfs);
     let before = vfs.syncs();
     assert!(write_all(&store).iter().all(Result::is_ok));
-    // Two files and a directory per log, the list and its directory, and the parent per 32 logs.
-    assert_eq!(vfs.syncs() - before, u64::from(3 * LOGS) + 2 + 2);
+    // Two files and a directory per log. Per 32 logs: the list, its directory and the parent.
+    assert_eq!(vfs.syncs() - before, u64::from(3 * LOGS) + 2 * 3);
 }
 
 #[test]
 fn a_power_loss_while_logs_are_created_together_leaves_each_listed_and_intact_or_absent() {
-    for sync in 0..=u64::from(3 * LOGS) + 4 {
+    for sync in 0..=u64::from(3 * LOGS) + 6 {
         let vfs = MemVfs::new();
         let before = listing_store(&vfs);
         vfs.blow_after_syncs(sync);
