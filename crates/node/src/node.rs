@@ -40,9 +40,7 @@ pub(crate) fn run(
     audit: &AuditLog,
 ) -> Result<(), NodeError> {
     let control = runtime("rivven-control", CONTROL_THREADS)?;
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    // Use no more workers than cores: an extra worker would only take a core from another one.
-    let data = runtime("rivven-data", cores.saturating_sub(CONTROL_THREADS).max(1))?;
+    let data = runtime("rivven-data", options.1.data_threads)?;
     let outcome = control.block_on(serve(
         options,
         metrics,
@@ -154,6 +152,7 @@ async fn serve(
         clients = %client_port.listen,
         peers = %cluster_listen,
         memory_bytes = limits.memory_bytes,
+        data_threads = limits.data_threads,
         max_partitions = limits.state.max_partitions,
         max_group_state_bytes = limits.state.max_group_state_bytes,
         "started"

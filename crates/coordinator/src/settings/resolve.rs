@@ -61,6 +61,8 @@ pub struct Resolved {
     pub compression: Compression,
     /// The memory size from which the default limits were derived, in bytes.
     pub memory_bytes: usize,
+    /// The worker threads of the data runtime.
+    pub data_threads: usize,
     /// Limits on the replicated state.
     pub state_limits: StateLimits,
     /// Limits of the transport.
@@ -136,7 +138,8 @@ impl ClusterConfig {
         let own_address = cluster.as_ref().map(|cluster| &cluster.advertised);
         let members = self.members(check, name.as_ref(), own_address);
         let compression = check.keep(self.transport_compression());
-        let coordinator = self.coordinator_config(check, name);
+        let data_threads = tuning::data_threads(check, self.limits.data_threads);
+        let coordinator = self.coordinator_config(check, name, data_threads);
         let (memory_bytes, state_limits) = self.state_limits(check, memory);
 
         let (client, cluster, chosen, mut coordinator) = (client?, cluster?, chosen?, coordinator?);
@@ -166,6 +169,7 @@ impl ClusterConfig {
             quic: quic?,
             compression: compression?,
             memory_bytes,
+            data_threads,
             state_limits,
             transport_limits,
         })
@@ -195,7 +199,8 @@ impl ClusterConfig {
     #[cfg(feature = "yaml")]
     pub(super) fn check_values(&self) -> Result<(), ConfigError> {
         let check = Checker::new(&self.origin);
-        let config = self.coordinator_config(&check, check.keep(self.name()));
+        let data_threads = tuning::data_threads(&check, self.limits.data_threads);
+        let config = self.coordinator_config(&check, check.keep(self.name()), data_threads);
         self.state_limits(&check, None);
         check.finish(config).map(drop)
     }
@@ -210,6 +215,7 @@ impl ClusterConfig {
         &self,
         check: &Checker<'_>,
         name: Option<NodeName>,
+        data_threads: usize,
     ) -> Option<CoordinatorConfig> {
         let rack = self.rack.as_ref().and_then(|rack| {
             let id = RackId::new(rack);
@@ -226,7 +232,7 @@ impl ClusterConfig {
         let raft = tuning::raft(check, &self.raft);
         let swim = tuning::swim(check, &self.swim);
         let max_open_log_files = tuning::open_files(check, self.replication.max_open_log_files);
-        let replication = tuning::replication(check, &self.replication);
+        let replication = tuning::replication(check, &self.replication, data_threads);
         let groups = tuning::groups(check, &self.groups);
         let session = tuning::session(check, &self.session, raft.election_timeout_max_ms);
         let topic_defaults = tuning::topic_defaults(check, &self.topic_defaults, self.mode);

@@ -285,6 +285,9 @@ pub struct LimitSettings {
     /// The maximum size of all consumer groups and their offsets: at least 1 MiB. Default: 256 MiB,
     /// or a sixteenth of the memory if lower.
     pub max_group_state_bytes: Option<usize>,
+    /// The worker threads for records and clients: 1 to 256. Default: one fewer than the cores that
+    /// the process may use, and at least one.
+    pub data_threads: Option<usize>,
 }
 
 /// The `clients` section, for the Kafka port of `rivven-node`.

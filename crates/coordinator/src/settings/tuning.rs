@@ -18,6 +18,7 @@ use crate::config::{ClusterMode, RaftTiming, SessionConfig, TopicDefaults};
 
 /// Partitions are served by one task per core, up to this number.
 const MAX_SHARDS: usize = 64;
+const MAX_DATA_THREADS: usize = 256;
 
 pub(super) fn raft(check: &Checker<'_>, raft: &RaftConfig) -> RaftTiming {
     let default = RaftTiming::default();
@@ -140,9 +141,18 @@ pub(super) fn check_clients(check: &Checker<'_>, clients: &ClientSettings) {
     }
 }
 
+/// The worker threads of the data runtime. The default leaves one core to the control runtime.
+pub(super) fn data_threads(check: &Checker<'_>, given: Option<usize>) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let default = (cores - 1).clamp(1, MAX_DATA_THREADS);
+    let key = "cluster.limits.data_threads";
+    check.in_range(given, key, 1..=MAX_DATA_THREADS, default)
+}
+
 pub(super) fn replication(
     check: &Checker<'_>,
     replication: &ReplicationSettings,
+    data_threads: usize,
 ) -> ReplicationConfig {
     let default = ReplicationConfig::default();
     let lag = check.in_range(
@@ -193,9 +203,7 @@ pub(super) fn replication(
             0..=u64::MAX,
             default.disk_reserve_bytes,
         ),
-        shards: std::thread::available_parallelism().map_or(default.shards, |cores| {
-            cores.get().clamp(default.shards, MAX_SHARDS)
-        }),
+        shards: (data_threads + 1).clamp(default.shards, MAX_SHARDS),
         replica_lag_max_time: Duration::from_secs(lag),
         fetch_interval: Duration::from_millis(interval),
         follower_reads: replication.follower_reads.unwrap_or(default.follower_reads),

@@ -295,6 +295,8 @@ pub(crate) static KEYS: &[Key] = {
         |_, _, l| json!(l.state.max_partitions)),
     key("limits.max_group_state_bytes", Bytes, "Size of consumer groups and offsets",
         |_, _, l| json!(l.state.max_group_state_bytes)),
+    key("limits.data_threads", Count, "Worker threads for records and clients",
+        |_, _, l| json!(l.data_threads)),
 
     key("metrics.max_labelled_series", Count, "Series per metric that are labelled with a topic or a group",
         |_, _, l| json!(l.max_labelled_series)),

@@ -25,6 +25,8 @@ pub(crate) enum LogFormat {
 pub(crate) struct NodeLimits {
     /// The memory size from which the default limits are derived.
     pub(crate) memory_bytes: usize,
+    /// The worker threads for records and clients.
+    pub(crate) data_threads: usize,
     pub(crate) state: StateLimits,
     pub(crate) transport: TransportLimits,
     pub(crate) log_format: LogFormat,
@@ -89,9 +91,24 @@ mod tests {
         assert_eq!(options.kafka.max_connections, 9_000);
         assert_eq!(limits.state.max_partitions, 50_000);
         assert_eq!(limits.state.max_group_state_bytes, 99_000_000);
-        for key in ["memory_bytes", "max_partitions", "max_group_state_bytes"] {
+        for key in [
+            "memory_bytes",
+            "max_partitions",
+            "max_group_state_bytes",
+            "data_threads",
+        ] {
             let error = parse(&format!("limits: {{ {key}: 0 }}"), MIB).unwrap_err();
             assert!(error.to_string().contains(key), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_shards_follow_the_data_threads() {
+        for (threads, shards) in [(1, 2), (8, 9), (256, 64)] {
+            let section = format!("limits: {{ data_threads: {threads} }}");
+            let (options, limits) = parse(&section, 512 * MIB).unwrap();
+            assert_eq!(limits.data_threads, threads);
+            assert_eq!(options.coordinator.replication.shards, shards);
         }
     }
 }

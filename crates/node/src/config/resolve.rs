@@ -349,6 +349,7 @@ fn convert(
     let series = config.metrics.max_labelled_series;
     let limits = NodeLimits {
         memory_bytes: resolved.memory_bytes,
+        data_threads: resolved.data_threads,
         state: resolved.state_limits,
         transport: resolved.transport_limits,
         log_format: match config.log_format {

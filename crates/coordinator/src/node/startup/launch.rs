@@ -66,13 +66,10 @@ pub(super) async fn start(
     let mut owned = OwnedRuntimes::default();
     let runtimes = match runtimes {
         Some(runtimes) => runtimes,
-        None => {
-            let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            TransportRuntimes {
-                control: owned.add("rivven-control", CONTROL_THREADS)?,
-                data: owned.add("rivven-data", cores.saturating_sub(CONTROL_THREADS).max(1))?,
-            }
-        }
+        None => TransportRuntimes {
+            control: owned.add("rivven-control", CONTROL_THREADS)?,
+            data: owned.add("rivven-data", resolved.data_threads)?,
+        },
     };
     let owned = Arc::new(owned);
     let (done, outcome) = oneshot::channel();
