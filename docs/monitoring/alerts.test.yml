@@ -109,6 +109,12 @@ tests:
         values: 0x50 1x10
       - series: 'rivven_tls_reloads_total{job="rivven",instance="b:9094",outcome="failed"}'
         values: 0x50 1x10
+      - series: 'rivven_client_tls_reloads_total{job="rivven",instance="c:9094",outcome="failed"}'
+        values: 0x50 1x10
+      - series: 'rivven_client_tls_cert_expiry_timestamp_seconds{job="rivven",instance="a:9094",file="a.pem"}'
+        values: 1000000x60
+      - series: 'rivven_client_tls_cert_expiry_timestamp_seconds{job="rivven",instance="b:9094",file="b.pem"}'
+        values: 2000000x60
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 55m
@@ -127,6 +133,8 @@ tests:
           - { labels: '{alertname="RivvenReloadFailed", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenEarlyDataRefused", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenReloadFailed", instance="b:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenReloadFailed", instance="c:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenClientCertificateExpiring", instance="a:9094"}', value: 1 }
 
   - name: a healthy node is silent, also with old events and beside other programs
     interval: 1m

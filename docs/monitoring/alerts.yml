@@ -292,6 +292,7 @@ groups:
       - alert: RivvenReloadFailed
         expr: |
           increase(rivven_tls_reloads_total{outcome="failed"}[15m]) > 0
+          or increase(rivven_client_tls_reloads_total{outcome="failed"}[15m]) > 0
           or increase(rivven_secret_reloads_total{outcome="failed"}[15m]) > 0
         labels: { severity: warning }
         annotations:
@@ -300,6 +301,16 @@ groups:
             It still uses the old ones, and would fail to start with these files. Its log names the file; correct it
             and send SIGHUP.
           runbook: docs/security.md#reloading-on-sighup
+
+      - alert: RivvenClientCertificateExpiring
+        expr: rivven_client_tls_cert_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 14 days or has expired"
+          description: >-
+            Clients refuse a Kafka or admin port with an expired certificate. Replace its certificate and key files.
+          runbook: docs/security.md#replacing-certificates
 
       - alert: RivvenEarlyDataRefused
         expr: increase(rivven_quic_zero_rtt_total{outcome="refused"}[15m]) > 0
