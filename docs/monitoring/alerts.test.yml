@@ -21,6 +21,12 @@ tests:
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="certificate_expiring",node="c"}'
         values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="client_certificate_expiring",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="acl_mismatch",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="open_port",node="c"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="disk_full",node="c"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="storage_failed",node="c"}'
@@ -54,6 +60,9 @@ tests:
           - { labels: '{alertname="RivvenWrongSecret", cause="wrong_secret", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenPeerRejected", cause="peer_rejected", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenCertificateExpiring", cause="certificate_expiring", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenClientCertificateExpiring", cause="client_certificate_expiring", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenAclMismatch", cause="acl_mismatch", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenOpenPort", cause="open_port", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenDiskFull", cause="disk_full", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenStorageFailed", cause="storage_failed", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenWrongAdvertisedAddress", cause="wrong_advertised_address", node="c"}', value: 1 }
@@ -111,10 +120,6 @@ tests:
         values: 0x50 1x10
       - series: 'rivven_client_tls_reloads_total{job="rivven",instance="c:9094",outcome="failed"}'
         values: 0x50 1x10
-      - series: 'rivven_client_tls_cert_expiry_timestamp_seconds{job="rivven",instance="a:9094",file="a.pem"}'
-        values: 1000000x60
-      - series: 'rivven_client_tls_cert_expiry_timestamp_seconds{job="rivven",instance="b:9094",file="b.pem"}'
-        values: 2000000x60
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 55m
@@ -134,7 +139,6 @@ tests:
           - { labels: '{alertname="RivvenEarlyDataRefused", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenReloadFailed", instance="b:9094"}', value: 1 }
           - { labels: '{alertname="RivvenReloadFailed", instance="c:9094"}', value: 1 }
-          - { labels: '{alertname="RivvenClientCertificateExpiring", instance="a:9094"}', value: 1 }
 
   - name: a healthy node is silent, also with old events and beside other programs
     interval: 1m

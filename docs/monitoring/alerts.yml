@@ -89,6 +89,36 @@ groups:
             Its peers refuse an expired certificate. Replace its certificate and key files, and send it SIGHUP.
           runbook: docs/troubleshooting.md#certificate-expiring
 
+      - alert: RivvenClientCertificateExpiring
+        expr: max by (job, cause, node) (rivven_health_notice{cause="client_certificate_expiring"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate that node {{ $labels.node }} shows to clients expires within 14 days or has expired"
+          description: >-
+            Clients refuse an expired certificate. Replace its certificate and key files.
+          runbook: docs/troubleshooting.md#notices
+
+      - alert: RivvenAclMismatch
+        expr: max by (job, cause, node) (rivven_health_notice{cause="acl_mismatch"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} does not apply ACLs as other nodes do"
+          description: >-
+            A client's rights depend on the node that it asks. Give all nodes the same `access` section.
+          runbook: docs/troubleshooting.md#notices
+
+      - alert: RivvenOpenPort
+        expr: max by (job, cause, node) (rivven_health_notice{cause="open_port"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Other hosts can use node {{ $labels.node }} without authentication"
+          description: >-
+            Configure logins, or remove this rule if the network is trusted.
+          runbook: docs/troubleshooting.md#notices
+
       - alert: RivvenDiskFull
         expr: max by (job, cause, node) (rivven_health_finding{cause="disk_full"})
         for: 1m
@@ -301,16 +331,6 @@ groups:
             It still uses the old ones, and would fail to start with these files. Its log names the file; correct it
             and send SIGHUP.
           runbook: docs/security.md#reloading-on-sighup
-
-      - alert: RivvenClientCertificateExpiring
-        expr: rivven_client_tls_cert_expiry_timestamp_seconds - time() < 14 * 86400
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 14 days or has expired"
-          description: >-
-            Clients refuse a Kafka or admin port with an expired certificate. Replace its certificate and key files.
-          runbook: docs/security.md#replacing-certificates
 
       - alert: RivvenEarlyDataRefused
         expr: increase(rivven_quic_zero_rtt_total{outcome="refused"}[15m]) > 0

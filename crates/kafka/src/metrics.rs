@@ -1,7 +1,6 @@
 //! All of the server's metrics.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use metrics::{Counter, Histogram, counter, gauge, histogram};
@@ -73,16 +72,10 @@ impl Drop for OpenConnection {
 }
 
 /// Counts a login or a re-authentication.
-pub(crate) fn login(listener: &Arc<str>, mechanism: &'static str, succeeded: bool) {
-    let (listener, outcome) = (
-        Arc::clone(listener),
-        if succeeded { "ok" } else { "failed" },
-    );
-    counter!(
-        "rivven_kafka_logins_total",
-        "listener" => listener, "mechanism" => mechanism, "outcome" => outcome
-    )
-    .increment(1);
+pub(crate) fn login(mechanism: &'static str, succeeded: bool) {
+    let outcome = if succeeded { "ok" } else { "failed" };
+    counter!("rivven_kafka_logins_total", "mechanism" => mechanism, "outcome" => outcome)
+        .increment(1);
 }
 
 /// Counts a connection as not yet authenticated until this is dropped.

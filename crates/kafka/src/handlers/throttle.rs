@@ -12,7 +12,7 @@ use std::task::{Poll, Wake, Waker};
 use std::time::Duration;
 
 use kafka_protocol::protocol::StrBytes;
-use metrics::counter;
+use metrics::{counter, histogram};
 use rivven_coordinator::metadata::security::{QuotaKey, QuotaName};
 use rivven_core_types::BoxFuture;
 use tokio::time::sleep;
@@ -149,7 +149,7 @@ fn throttle(context: &Context, quota: &Quota, is_served: bool, time: Duration) -
         let is_produce = quota.key == QuotaKey::ProducerByteRate;
         let api = if is_produce { "produce" } else { "fetch" };
         counter!("rivven_kafka_throttled_requests_total", "api" => api).increment(1);
-        counter!("rivven_kafka_throttle_milliseconds_total", "api" => api).increment(millis);
+        histogram!("rivven_kafka_throttle_seconds", "api" => api).record(time.as_secs_f64());
     }
     Verdict {
         is_served,

@@ -177,7 +177,7 @@ fn certified(
     let principal = tls.principal(chain);
     let principal = principal.map_err(|error| refuse(context, listener, &error.to_string()))?;
     if chain.is_some() {
-        metrics::login(&listener.name, CERTIFICATE, true);
+        metrics::login(CERTIFICATE, true);
     }
     Ok(principal)
 }
@@ -196,7 +196,7 @@ fn no_handshake(context: &Context, listener: &Listener, error: io::Error) -> Clo
 /// Records that a client's certificate was refused.
 fn refuse(context: &Context, listener: &Listener, reason: &str) -> Close {
     let host = context.client.identity().host();
-    metrics::login(&listener.name, CERTIFICATE, false);
+    metrics::login(CERTIFICATE, false);
     audit::login_failed(None, host, listener.name(), CERTIFICATE, reason);
     Close::LoginFailed
 }

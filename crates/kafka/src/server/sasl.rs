@@ -306,7 +306,7 @@ impl Sasl {
             expires: lifetime.map(|lifetime| Instant::now() + lifetime),
         });
         self.state = State::Idle;
-        metrics::login(&self.listener.name, mechanism.name(), true);
+        metrics::login(mechanism.name(), true);
         Ok(())
     }
 
@@ -320,7 +320,7 @@ impl Sasl {
     ) {
         self.state = State::Failed;
         let mechanism = mechanism.map_or("none", SaslMechanism::name);
-        metrics::login(&self.listener.name, mechanism, false);
+        metrics::login(mechanism, false);
         audit::login_failed(user, self.host, self.listener.name(), mechanism, reason);
         sleep_until(received + FAILURE_DELAY).await;
     }

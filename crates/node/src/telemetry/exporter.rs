@@ -48,7 +48,9 @@ impl Exporter {
         let folded_topics = self.write_traffic(&mut text);
         let snapshot = self.monitor.snapshot();
         let overview = snapshot.overview();
-        let folded_findings = series::findings(&mut text, snapshot.findings());
+        let folded_findings =
+            series::findings(&mut text, "rivven_health_finding", snapshot.findings())
+                + series::findings(&mut text, "rivven_health_notice", overview.notices.iter());
         // Sizes and lags are the same on all nodes. Only one exports them, so that a sum over the
         // nodes counts them once. A stale view names no controller.
         let mut folded_lags = 0;

@@ -93,9 +93,11 @@ pub(super) fn lags(text: &mut String, groups: &[Group], max: usize) -> usize {
     folded.len()
 }
 
-/// Writes one series per finding and subject. Returns how many subjects are left out.
+/// Writes one series of the metric `name` per finding and subject. Returns how many subjects are
+/// left out.
 pub(super) fn findings<'a>(
     text: &mut String,
+    name: &'static str,
     findings: impl Iterator<Item = &'a Finding>,
 ) -> usize {
     // A set, because Prometheus refuses a series that a scrape has twice.
@@ -116,11 +118,7 @@ pub(super) fn findings<'a>(
             }
         }
     }
-    write(
-        text,
-        "rivven_health_finding",
-        series.into_iter().map(|labels| (labels, 1)),
-    );
+    write(text, name, series.into_iter().map(|labels| (labels, 1)));
     left_out
 }
 
@@ -208,7 +206,14 @@ mod tests {
             consequences: Vec::new(),
         };
         let mut text = String::new();
-        assert_eq!(findings(&mut text, [&finding, &finding].into_iter()), 6);
+        assert_eq!(
+            findings(
+                &mut text,
+                "rivven_health_finding",
+                [&finding, &finding].into_iter()
+            ),
+            6
+        );
         assert_eq!(
             samples(&text, "rivven_health_finding"),
             [

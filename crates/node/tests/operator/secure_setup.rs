@@ -167,8 +167,9 @@ async fn the_written_cluster_serves_only_its_clients_and_prints_no_secret() {
         let pages =
             ["status", "metrics"].map(|path| format!("https://{}/{path}", cluster.admin(0)));
         let pages = String::from_utf8(curl.args(pages).output().unwrap().stdout).unwrap();
+        let notice = r#"rivven_health_notice{cause="acl_mismatch","#;
         assert!(
-            pages.contains("node-1") && pages.contains("rivven_"),
+            pages.contains("node-1") && pages.contains(notice),
             "{pages}"
         );
         printed.push(pages);

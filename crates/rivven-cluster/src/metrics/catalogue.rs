@@ -64,6 +64,8 @@ const CLUSTER: &[Metric] = &[
         Label("cause", Any), Label("severity", Any), Label("node", Any),
         Label("topic", Any), Label("partition", Any), Label("group", Any)],
         "1 for each problem that this node's diagnosis finds"),
+    metric(Gauge, "rivven_health_notice", &[Label("cause", Any), Label("severity", Any), Label("node", Any)],
+        "1 for each gap in the protection of a node's client ports"),
     metric(Gauge, "rivven_cluster_node_count", &[], "Registered brokers"),
     metric(Gauge, "rivven_cluster_active_node_count", &[], "Brokers that may lead partitions"),
     metric(Gauge, "rivven_cluster_topic_count", &[], "Topics in the cluster"),
@@ -300,7 +302,7 @@ const KAFKA: &[Metric] = &[
     metric(Counter, "rivven_kafka_bytes_total", &[DIRECTION], "Bytes on the Kafka port"),
     metric(Counter, "rivven_kafka_throttled_requests_total", &[API],
         "Produce and Fetch requests that exceeded a quota"),
-    metric(Counter, "rivven_kafka_throttle_milliseconds_total", &[API],
+    metric(Histogram, "rivven_kafka_throttle_seconds", &[API],
         "Throttle time given to clients that exceeded a quota"),
     metric(Counter, "rivven_kafka_rejected_total", &[Label("reason", Words(
         "accept connections connections_per_source frame_length slow_frame memory evicted \
@@ -308,7 +310,8 @@ const KAFKA: &[Metric] = &[
          unauthenticated login_timeout login_too_long login_displaced session_expired user_deleted"))],
         "Kafka connections that were refused or closed"),
     metric(Counter, "rivven_kafka_logins_total",
-        &[Label("listener", Any), Label("mechanism", Any), Label("outcome", Words("ok failed"))],
+        &[Label("mechanism", Words("SCRAM-SHA-256 SCRAM-SHA-512 PLAIN certificate none")),
+        Label("outcome", Words("ok failed"))],
         "Logins and re-authentications of Kafka clients"),
     metric(Gauge, "rivven_kafka_pending_logins", &[],
         "Connections of Kafka clients that have not authenticated yet"),
