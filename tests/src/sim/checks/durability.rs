@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use rivven_coordinator::RaftState;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{
-    BrokerId, Durability, Offset, PartitionId, PartitionState, split_stored_batches,
+    BrokerId, Durability, Offset, PartitionId, PartitionState, Vfs, split_stored_batches,
 };
 use rivven_isr::{PartitionStatus, ReplicaRole};
 use rivven_metadata::ClusterState;
@@ -188,6 +188,13 @@ pub(crate) fn check_durable(
     disk: &MemVfs,
     durable: &[(PartitionId, Offset)],
 ) {
+    // A failed background sync loses records that were durable only in the journal. The log notes
+    // that on disk at once, but goes offline only at its next write.
+    let has_noted_loss = |partition: &PartitionId| {
+        let note = format!("{LOGS}/{partition}/cut");
+        disk.failed_syncs() > 0 && matches!(disk.exists(note.as_ref()), Ok(true))
+    };
+    let durable = durable.iter().filter(|(p, _)| !has_noted_loss(p));
     // Some records may be only in the journal. Opening the store replays them into the logs.
     let disk = disk.copy();
     disk.heal();
