@@ -3,10 +3,14 @@
 //! The result is the same with or without a byte order mark, in UTF-8 or UTF-16, and with lines that
 //! end in LF, CRLF or CR. Error messages name the cause and never quote the text, which may be a secret.
 
+mod names;
+
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
+
+pub use names::{is_unprintable, quoted};
 
 /// The byte order mark in UTF-8.
 pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
