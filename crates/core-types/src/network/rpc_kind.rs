@@ -82,6 +82,8 @@ rpc_kinds! {
     NODE_REPORT = 0x030A, "node_report";
     /// A node asks the controller how far each member of the metadata Raft group has replicated.
     QUORUM_STATUS = 0x030B, "quorum_status";
+    /// A node forwards an operator's request for another controller to the current one.
+    CLUSTER_TRANSFER = 0x030C, "cluster_transfer";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";
