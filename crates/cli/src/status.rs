@@ -1,22 +1,32 @@
 //! `rivven-node status`: says whether the cluster is healthy, or what is wrong and what to do.
 
+mod probe;
 mod screen;
 
 use std::io::{IsTerminal as _, Write as _};
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::mpsc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::admin_client::{AdminArgs, AdminClient, AdminError};
+use super::connection::{Port, Target};
 use super::console::Console;
 use super::failure::Failure;
-use rivven_health::model::{Overview, Verdict};
+use probe::Probe;
+use rivven_cluster::types::Address;
+use rivven_health::model::{Cause, Overview, Verdict};
+use rivven_kafka_client::reach;
 use screen::Screen;
 
 /// The pause between two screens of `--watch`. A node refreshes its view as often.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause between two requests of `--wait`.
+const WAIT_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout for connecting to an address that its own node cannot reach.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Moves the cursor home and clears the terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
@@ -28,13 +38,47 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 #[command(after_help = "Examples:
   rivven-node status
   rivven-node status --admin node-1:9094,node-2:9094,node-3:9094 --watch
-  rivven-node status --config node.yaml --json")]
+  rivven-node status --config node.yaml --json
+  rivven-node status --wait --timeout 5m --probe
+  rivven-node status --wait --ignore settings_differ,version_skew")]
 pub(super) struct StatusArgs {
     /// Refresh every 2 seconds until interrupted
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with_all = ["wait", "probe"])]
     watch: bool,
+    /// Wait until the cluster is healthy
+    #[arg(long)]
+    wait: bool,
+    /// Stop waiting after this time, such as 90s or 1h30m, with exit status 1
+    #[arg(long, value_name = "DURATION", requires = "wait", value_parser = super::time::duration)]
+    timeout: Option<Duration>,
+    /// Show findings with these causes as notices, as during a rolling change
+    #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = cause)]
+    ignore: Vec<Cause>,
+    /// Also produce, consume and commit through every node, and show the latencies
+    #[arg(long)]
+    probe: bool,
+    /// The Kafka port for --probe
+    /// [default: $RIVVEN_BOOTSTRAP, the settings file, or the ports that the nodes advertise]
+    #[arg(short, long, verbatim_doc_comment, value_name = "HOST:PORT", requires = "probe")]
+    #[arg(aliases = ["brokers", "bootstrap-server"], help_heading = "Connection")]
+    #[arg(value_delimiter = ',', value_parser = reach::address, action = clap::ArgAction::Set)]
+    bootstrap: Vec<Address>,
     #[command(flatten)]
     admin: AdminArgs,
+}
+
+fn cause(code: &str) -> Result<Cause, &'static str> {
+    let known = Some(Cause::of(code)).filter(|cause| cause.code() == code);
+    known.ok_or("no such cause; `status` shows each in brackets, such as version_skew")
+}
+
+/// The output of `--json`.
+#[derive(Debug, Serialize)]
+struct Output<'a> {
+    #[serde(flatten)]
+    view: &'a View,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    probe: Option<&'a Probe>,
 }
 
 /// What a node says about the cluster.
@@ -96,9 +140,9 @@ impl View {
         }
     }
 
-    fn text(&self, screen: Screen) -> String {
+    fn text(&self, screen: Screen, probe: Option<&Probe>) -> String {
         match self {
-            Self::Full(overview) => screen.overview(overview),
+            Self::Full(overview) => screen.overview(overview, probe),
             Self::Older {
                 verdict,
                 older_build,
@@ -111,18 +155,103 @@ impl View {
 pub(super) fn run(args: StatusArgs, console: Console) -> Result<(), Failure> {
     let client = args.admin.client()?;
     if args.watch {
-        return watch(&client, console);
+        return watch(&client, &args.ignore, console);
     }
-    let view = best_view(&client)?.map_err(Failure::Failed)?;
-    console.print(&view, || view.text(Screen::of_stdout()));
+    let view = match args.wait {
+        true => wait(&client, &args, console)?,
+        false => look(&client, &args.ignore)?,
+    };
+    let mut view = view.map_err(Failure::Failed)?;
+    let probe = args.probe.then(|| probe(&args, &mut view, console)).transpose();
+    let output = Output {
+        view: &view,
+        probe: probe.as_ref().ok().and_then(Option::as_ref),
+    };
+    console.print(&output, || view.text(Screen::of_stdout(), output.probe));
+    probe?;
     match view.verdict() {
         Verdict::Healthy => Ok(()),
         _ => Err(Failure::Status(1)),
     }
 }
 
+/// Runs the probe. If it fails, the verdict of `view` becomes unhealthy.
+fn probe(args: &StatusArgs, view: &mut View, console: Console) -> Result<Probe, Failure> {
+    let View::Full(overview) = view else {
+        let text = "--probe needs the admin port of an upgraded node";
+        return Err(Failure::Failed(text.to_owned()));
+    };
+    let admin = args.admin.target();
+    let target = Target {
+        port: Port::Kafka,
+        addresses: &args.bootstrap,
+        node_file: admin.node_file.filter(|_| args.bootstrap.is_empty()),
+        ..admin
+    };
+    let (mut addresses, connector) = target.resolve()?;
+    let advertised = overview.nodes.iter().filter(|node| node.state == "up");
+    let advertised: Vec<_> = advertised.filter_map(|n| n.client_address.as_ref()?.parse().ok()).collect();
+    if !target.names_address()? && !advertised.is_empty() {
+        addresses = advertised;
+    }
+    let probe = probe::run((addresses, connector), overview, console)?;
+    if !probe.failures().is_empty() {
+        overview.verdict = Verdict::Unhealthy;
+    }
+    Ok(probe)
+}
+
+/// Returns the second healthy view in a row, since the first may be older than the command. After
+/// the timeout, it returns the last one.
+fn wait(
+    client: &AdminClient,
+    args: &StatusArgs,
+    console: Console,
+) -> Result<Result<View, String>, Failure> {
+    let (started, mut healthy_at, mut said) = (Instant::now(), None, None);
+    loop {
+        let view = look(client, &args.ignore)?;
+        let is_healthy = view.as_ref().is_ok_and(|view| view.verdict() == Verdict::Healthy);
+        let (is_done, obstacle) = match &view {
+            Ok(View::Full(overview)) if is_healthy => {
+                (*healthy_at.get_or_insert(overview.time_ms) != overview.time_ms, None)
+            }
+            Ok(View::Full(overview)) => {
+                let first = overview.findings.first();
+                (false, first.map(|finding| (finding.cause.code(), finding.message.as_str())))
+            }
+            Ok(View::Older { .. }) => (is_healthy, None),
+            Err(error) => (false, error.lines().next().map(|line| ("", line))),
+        };
+        if is_done || args.timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
+            return Ok(view);
+        }
+        healthy_at = healthy_at.filter(|_| is_healthy);
+        if let Some((cause, text)) = obstacle.filter(|_| !console.is_json())
+            && said.replace(cause) != Some(cause)
+        {
+            console.note(&format!("Waiting: {}", super::console::or_dash(text)));
+        }
+        // A spurious wake-up only costs one extra request.
+        std::thread::park_timeout(WAIT_INTERVAL);
+    }
+}
+
+/// The best view, corrected by what this host can see and by the causes that are `ignored`.
+fn look(client: &AdminClient, ignored: &[Cause]) -> Result<Result<View, String>, Failure> {
+    let mut view = best_view(client)?;
+    if let Ok(View::Full(overview)) = &mut view {
+        overview.check_from_outside(|address| {
+            let mut targets = address.to_socket_addrs().into_iter().flatten();
+            targets.any(|target| TcpStream::connect_timeout(&target, CONNECT_TIMEOUT).is_ok())
+        });
+        overview.ignore(ignored);
+    }
+    Ok(view)
+}
+
 /// Prints screens until the reader goes away or access is denied. With `--json`, each is one line.
-fn watch(client: &AdminClient, console: Console) -> Result<(), Failure> {
+fn watch(client: &AdminClient, ignored: &[Cause], console: Console) -> Result<(), Failure> {
     let separator = if std::io::stdout().is_terminal() {
         CLEAR
     } else {
@@ -130,7 +259,7 @@ fn watch(client: &AdminClient, console: Console) -> Result<(), Failure> {
     };
     let (_open, never) = mpsc::channel::<()>();
     loop {
-        let view = best_view(client)?;
+        let view = look(client, ignored)?;
         let frame = if console.is_json() {
             match view {
                 Ok(view) => serde_json::json!(view).to_string(),
@@ -138,7 +267,7 @@ fn watch(client: &AdminClient, console: Console) -> Result<(), Failure> {
             }
         } else {
             let screen = Screen::of_stdout();
-            let text = view.map_or_else(|e| screen.unreachable(&e), |view| view.text(screen));
+            let text = view.map_or_else(|e| screen.unreachable(&e), |view| view.text(screen, None));
             let time = humantime::format_rfc3339_seconds(SystemTime::now());
             format!("{separator}{time}\n{}", text.trim_end())
         };

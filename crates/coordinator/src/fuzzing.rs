@@ -19,7 +19,7 @@ use crate::messages::{
 };
 use crate::recovery::generation::messages::{Announcement, Report};
 use crate::reports::messages::{Changes, Cursor, ReportReply, ReportRequest};
-use crate::reports::{AccessReport, GroupReport, GroupsReport, LogReport, NodeReport};
+use crate::reports::{AccessReport, Evidence, FaultReport, GroupReport, GroupsReport, ListenerReport, LogReport, NodeReport};
 
 const DECODERS: [fn(&[u8]) -> bool; 27] = [
     is::<Announcement>,
@@ -121,7 +121,7 @@ pub fn samples() -> Option<Vec<Vec<u8>>> {
         .collect()
 }
 
-fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 3] {
+fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 4] {
     let reply = ReportReply {
         node: NodeReport {
             disk: Some((1 << 30, 1 << 40)),
@@ -154,5 +154,11 @@ fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 3] {
         acls: "audit".to_owned(),
         certificate_expires: Some(1 << 31),
     };
-    [encode(&reply), encode(&(&reply, access)), changes.encode()]
+    let evidence = Evidence {
+        faults: vec![FaultReport::default()],
+        listeners: vec![ListenerReport::default()],
+        settings: vec![("raft.voters".to_owned(), "3".to_owned())],
+    };
+    let newest = encode(&(&reply, 127_u8, Some(&access), vec![Some("t-0")], evidence));
+    [encode(&reply), encode(&(&reply, access)), newest, changes.encode()]
 }

@@ -5,6 +5,7 @@
 //! depends on them.
 
 mod collector;
+mod evidence;
 mod led_logs;
 pub(crate) mod messages;
 mod remarks;
@@ -18,6 +19,7 @@ use rivven_metadata::LevelRange;
 use serde::{Deserialize, Serialize};
 
 pub use collector::ReportCollector;
+pub use evidence::{Blame, ClientEvent, Evidence, FaultReport, ListenerReport};
 pub(crate) use server::handle;
 
 /// What a node says about itself.
@@ -50,9 +52,15 @@ pub struct NodeReport {
     #[serde(skip)]
     pub access: Option<AccessReport>,
     /// What needs attention in the node's partition logs. An older build reports nothing.
-    // It travels last, and only to callers that ask for it.
+    // It travels after `access`, and only to callers that ask for it.
     #[serde(skip)]
     pub logs: LogRemarks,
+    /// What the node's program has set with
+    /// [`set_evidence`](crate::ClusterCoordinator::set_evidence). `None` if it has not, or if its
+    /// build has no such report.
+    // It travels last, and only to callers that ask for it.
+    #[serde(skip)]
+    pub evidence: Option<Evidence>,
 }
 
 impl Default for NodeReport {
@@ -70,6 +78,7 @@ impl Default for NodeReport {
             client_port: ClientPortReport::default(),
             access: None,
             logs: LogRemarks::default(),
+            evidence: None,
         }
     }
 }

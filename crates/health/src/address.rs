@@ -1,11 +1,11 @@
-//! Checks that this node's advertised client address leads to this node. No node connects to the
+//! Checks that an advertised address of this node leads to its listener. No node connects to the
 //! client address of another.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::MetadataRequest;
+use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest};
 use kafka_protocol::protocol::Request;
 use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::isr::ReplicaRole;
@@ -13,14 +13,11 @@ use rivven_cluster::types::Address;
 use rivven_kafka_client::{frame, requests};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-/// The pause after a check that passed, and after one that failed or could not tell.
-const PASSED_PAUSE: Duration = Duration::from_secs(60);
-const FAILED_PAUSE: Duration = Duration::from_secs(10);
-/// How often a starting node checks whether its Kafka port is open.
-const START_PAUSE: Duration = Duration::from_millis(500);
+use crate::certificate::{self, Chain};
+use crate::listeners::Listener;
+
 /// The timeout of one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a response, in bytes.
@@ -29,7 +26,7 @@ const METADATA_VERSION: i16 = 4;
 const LIST_OFFSETS_VERSION: i16 = 2;
 const NOT_KAFKA: &str = "what listens there does not speak Kafka";
 
-/// The listener whose advertised address the broker registers.
+/// Where a listener is bound, and how open it is.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct ClientPort {
@@ -58,35 +55,49 @@ pub enum Reach {
     Partitions,
 }
 
-/// Publishes what is wrong with the address, if anything. Never returns.
-pub(super) async fn keep_checking(
-    node: &ClusterCoordinator,
-    ClientPort { listen, reach }: ClientPort,
-    fault: watch::Sender<Option<String>>,
-) {
-    let advertised = &node.config().node.client_addr;
-    loop {
-        let mut pause = PASSED_PAUSE;
-        let found = match resolve(advertised).await {
-            Ok(targets) if targets.iter().any(|target| is_own(*target, listen)) => None,
-            _ if !is_serving(node, listen).await => {
-                sleep(START_PAUSE).await;
-                continue;
-            }
-            Ok(targets) => match timeout(CHECK_TIMEOUT, visit(node, &targets, reach)).await {
-                Ok(Ok(true)) => None,
-                Ok(Ok(false)) => {
-                    pause = FAILED_PAUSE;
-                    None
-                }
-                Ok(Err(reason)) => Some(reason),
-                Err(_) => Some(format!("nothing responds there within {CHECK_TIMEOUT:?}")),
-            },
-            Err(reason) => Some(reason),
-        };
-        let pause = found.as_ref().map_or(pause, |_| FAILED_PAUSE);
-        drop(fault.send_replace(found.map(|why| format!("{why}; the node listens on {listen}"))));
-        sleep(pause).await;
+/// What a client finds at an advertised address.
+#[derive(Debug)]
+pub(super) enum Visit {
+    /// The listener is not open yet.
+    TooEarly,
+    /// The address is that of the listener itself.
+    Own,
+    /// What responds there may be the listener. With TLS, it shows these certificates.
+    Answers(Option<Chain>),
+    /// A node of this cluster responds, but there is no telling which.
+    Unknown,
+    /// This node cannot connect, for this reason. Clients elsewhere may be able to.
+    Unreachable(String),
+    /// Something else responds there.
+    Wrong(String),
+}
+
+/// Connects to the advertised address of `listener`, which is one of `all`.
+pub(super) async fn visit(node: &ClusterCoordinator, listener: &Listener, all: &[Listener]) -> Visit {
+    let targets = resolve(&listener.advertised).await;
+    let leads_to = |l: &Listener| targets.iter().flatten().any(|at| is_own(*at, l.port.listen));
+    if leads_to(listener) {
+        return Visit::Own;
+    }
+    if let Some(other) = all.iter().find(|other| leads_to(other)) {
+        return Visit::Wrong(format!("its listener {} responds there", other.name));
+    }
+    if !is_serving(node, listener.port.listen).await {
+        return Visit::TooEarly;
+    }
+    let connected = match &targets {
+        Ok(targets) => timeout(CHECK_TIMEOUT, TcpStream::connect(targets.as_slice())).await,
+        Err(reason) => return Visit::Unreachable(reason.clone()),
+    };
+    let stream = match connected {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return Visit::Unreachable(format!("connecting fails ({})", error.kind())),
+        Err(_) => return Visit::Unreachable("connecting times out".to_owned()),
+    };
+    match timeout(CHECK_TIMEOUT, identify(node, stream, listener)).await {
+        Ok(Ok(visit)) => visit,
+        Ok(Err(reason)) => Visit::Wrong(reason.to_owned()),
+        Err(_) => Visit::Wrong(format!("nothing responds there within {CHECK_TIMEOUT:?}")),
     }
 }
 
@@ -116,30 +127,36 @@ async fn is_serving(node: &ClusterCoordinator, listen: SocketAddr) -> bool {
     node.session().is_active() && matches!(connect.await, Ok(Ok(_)))
 }
 
-/// Connects as a client would, and finds out who responds. Returns false if that is a node of this
-/// cluster, but there is no telling which.
-async fn visit(
+/// Finds out who responds on `stream`.
+async fn identify(
     node: &ClusterCoordinator,
-    targets: &[SocketAddr],
-    reach: Reach,
-) -> Result<bool, String> {
-    let stream = TcpStream::connect(targets).await;
-    let mut stream = stream.map_err(|error| format!("connecting fails ({})", error.kind()))?;
+    mut stream: TcpStream,
+    listener: &Listener,
+) -> Result<Visit, &'static str> {
+    if listener.tls.is_some() {
+        let chain = certificate::shown_at(&mut stream, &listener.advertised).await;
+        return Ok(Visit::Answers(Some(chain.ok_or("what listens there does not speak TLS")?)));
+    }
+    let reach = listener.port.reach;
     if reach == Reach::Connection {
-        return Ok(true);
+        if !listener.protocol.is_empty() {
+            call(&mut stream, &ApiVersionsRequest::default(), 0).await.ok_or(NOT_KAFKA)?;
+        }
+        return Ok(Visit::Answers(None));
     }
     let request = MetadataRequest::default().with_topics(Some(Vec::new()));
     let metadata = call(&mut stream, &request, METADATA_VERSION).await;
     let cluster = node.cluster_state().cluster_id().map(|id| id.to_string());
     if metadata.ok_or(NOT_KAFKA)?.cluster_id.as_deref() != cluster.as_deref() {
-        return Err("a broker of another cluster responds there".to_owned());
+        return Err("a broker of another cluster responds there");
     }
     if reach == Reach::ClusterId {
-        return Ok(true);
+        return Ok(Visit::Answers(None));
     }
     match leads_elsewhere(node, &mut stream).await {
-        Some(true) => Err("another node of this cluster responds there".to_owned()),
-        known => Ok(known.is_some()),
+        Some(true) => Err("another node of this cluster responds there"),
+        Some(false) => Ok(Visit::Answers(None)),
+        None => Ok(Visit::Unknown),
     }
 }
 

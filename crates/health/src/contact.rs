@@ -82,7 +82,7 @@ impl Contacts {
             });
         }
         let mut peers = probes.join_all().await;
-        peers.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        peers.sort_unstable_by(|a, b| crate::natural_order(&a.name, &b.name));
         self.settle(&mut peers, asked, Instant::now());
         peers
     }

@@ -3,21 +3,34 @@
 
 mod access;
 mod cluster;
+mod faults;
+mod listeners;
 mod logs;
 mod nodes;
+mod outages;
+mod progress;
+mod settings;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use rivven_cluster::coordinator::reports::Evidence;
+use rivven_cluster::types::text::quoted;
 use rivven_cluster::types::{FencedState, NodeName, TopicName};
 
 use super::contact::Contact;
 use super::model::{Cause, Finding, Group, PartitionHealth, Severity, Verdict};
+use super::moves::Stuck;
+use super::natural_order;
+use super::offsets::Stray;
+use outages::Root;
 
 /// Maximum number of subjects in a finding, and in its message.
 const MAX_SUBJECTS: usize = 10;
 const MAX_NAMED: usize = 3;
+/// Maximum number of symptoms below an outage.
+const MAX_SYMPTOMS: usize = 3;
 /// Maximum length of a group's name in a message, in characters.
 const MAX_NAME_CHARS: usize = 80;
 
@@ -32,6 +45,16 @@ pub(super) struct Facts<'a> {
     pub(super) nodes: &'a [NodeFacts],
     pub(super) partitions: &'a [TroubledPartition],
     pub(super) groups: &'a [Group],
+    pub(super) strays: &'a [Stray],
+    pub(super) stuck: &'a [Stuck],
+}
+
+impl<'a> Facts<'a> {
+    /// The nodes that have sent evidence. An older build sends none.
+    fn evidence(&self) -> impl Iterator<Item = (&'a NodeFacts, &'a Evidence)> + use<'a> {
+        let nodes = self.nodes.iter();
+        nodes.filter_map(|node| Some((node, node.contact.report()?.evidence.as_ref()?)))
+    }
 }
 
 /// Whether this node's metadata is current.
@@ -63,6 +86,7 @@ pub(super) struct NodeFacts {
     /// The state of the broker; `None` until it has registered.
     pub(super) broker: Option<FencedState>,
     pub(super) client_address: Option<String>,
+    pub(super) rack: Option<String>,
 }
 
 /// A partition that is not healthy.
@@ -73,22 +97,23 @@ pub(super) struct TroubledPartition {
     pub(super) health: PartitionHealth,
     /// The replicas that could mend it: those outside the ISR, or all if it has no leader.
     pub(super) missing: Vec<NodeName>,
+    /// Such replicas on removed nodes, which never return. `missing` leaves them out.
+    pub(super) removed: Vec<NodeName>,
 }
 
 /// Returns the root causes, the most severe first. A stale view always has a critical one.
 pub(super) fn diagnose(facts: &Facts<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
     let own_secret = cluster::own_secret(facts);
     let explained =
         |node: &&NodeFacts| own_secret.is_some() && node.contact == Contact::WrongSecret;
-    for node in facts.nodes.iter().filter(|node| !explained(node)) {
-        findings.extend(nodes::availability(facts, node));
-        findings.extend(logs::conflict(node));
-    }
-    if facts.standing == Standing::Current {
-        add_partitions(facts.partitions, &mut findings);
-        findings.extend(lag(facts.groups));
-    }
+    let nodes = || facts.nodes.iter().filter(|node| !explained(node));
+    let absent = nodes().filter_map(|node| Some((node, nodes::availability(facts, node)?)));
+    let mut roots = outages::join(facts, absent.collect());
+    roots.extend(nodes().filter_map(|n| Some((logs::conflict(n)?, vec![n.name.as_str()]))));
+    let mut findings = match facts.standing {
+        Standing::Current => with_effects(facts, roots),
+        _ => roots.into_iter().map(|(finding, _)| finding).collect(),
+    };
     match (own_secret, cluster::standing(facts)) {
         (Some(mut root), standing) => {
             root.consequences.extend(standing);
@@ -98,11 +123,15 @@ pub(super) fn diagnose(facts: &Facts<'_>) -> Vec<Finding> {
     }
     for node in facts.nodes {
         findings.extend(nodes::rejected_peers(facts, node));
-        findings.extend(nodes::certificate(facts, node));
         findings.extend(logs::findings(node));
         findings.extend(nodes::client_address(facts, node));
     }
+    findings.extend(nodes::certificates(facts));
     findings.extend(cluster::version_skew(facts));
+    findings.extend(listeners::findings(facts));
+    findings.extend(settings::differences(facts));
+    findings.sort_by_key(|finding| (finding.severity, finding.cause));
+    add_faults(facts, &mut findings);
     for finding in &mut findings {
         finding.consequences.sort_by_key(|f| (f.severity, f.cause));
         let worst = finding.consequences.iter().map(|f| f.severity).min();
@@ -112,17 +141,78 @@ pub(super) fn diagnose(facts: &Facts<'_>) -> Vec<Finding> {
     findings
 }
 
+/// Whether a node or a partition is out of service, which makes requests and jobs fail elsewhere.
+pub(super) fn is_outage(cause: Cause) -> bool {
+    cause <= Cause::NodeFenced || matches!(cause, Cause::PartitionOffline | Cause::UnderMinIsr)
+}
+
+/// Puts each fault below a finding that explains it, or else beside them.
+fn add_faults(facts: &Facts<'_>, findings: &mut Vec<Finding>) {
+    let (mut faults, mut symptoms) = (faults::findings(facts), 0);
+    faults.sort_by_key(|(fault, _)| (fault.severity, fault.cause));
+    for (fault, is_symptom) in faults {
+        let explains = |root: &&mut Finding| match root.cause {
+            // A reload fails on the same files.
+            Cause::RestartWouldFail => {
+                fault.cause == Cause::JobFailing && fault.subjects == root.subjects
+            }
+            Cause::ListenerMismatch => is_symptom && fault.cause == Cause::RequestsRefused,
+            cause => is_symptom && is_outage(cause),
+        };
+        match findings.iter_mut().find(explains) {
+            Some(root) if symptoms < MAX_SYMPTOMS => {
+                symptoms += 1;
+                root.consequences.push(fault);
+            }
+            Some(_) => {}
+            None => findings.push(fault),
+        }
+    }
+}
+
 /// What an operator should know, although it does not change the verdict.
 pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
-    logs::notices(facts).chain(access::notices(facts)).collect()
+    let notices = logs::notices(facts).chain(access::notices(facts));
+    notices.chain(listeners::notices(facts)).chain(faults::notices(facts)).collect()
 }
 
 pub(super) fn verdict(findings: &[Finding]) -> Verdict {
-    match findings.iter().map(|finding| finding.severity).min() {
-        None => Verdict::Healthy,
-        Some(Severity::Warning) => Verdict::Degraded,
-        Some(Severity::Critical) => Verdict::Unhealthy,
+    Verdict::of(findings)
+}
+
+/// The values of each key. Keys and values keep the order in which they first appear.
+fn grouped<K: PartialEq, V>(pairs: impl IntoIterator<Item = (K, V)>) -> Vec<(K, Vec<V>)> {
+    let mut groups: Vec<(K, Vec<V>)> = Vec::new();
+    for (key, value) in pairs {
+        match groups.iter_mut().find(|(known, _)| *known == key) {
+            Some((_, values)) => values.push(value),
+            None => groups.push((key, vec![value])),
+        }
     }
+    groups
+}
+
+/// Values, each with the nodes that have it. The most common is first.
+type Sides<'a> = [(&'a str, Vec<&'a str>)];
+
+fn by_majority<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Box<Sides<'a>> {
+    let mut groups = grouped(pairs);
+    groups.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
+    groups.into()
+}
+
+fn minority<'a>(groups: &Sides<'a>) -> Vec<&'a str> {
+    groups.iter().skip(1).flat_map(|(_, nodes)| nodes).copied().collect()
+}
+
+/// As in "5 on node-2, but 3 on node-1 and node-3".
+fn sides(groups: &Sides<'_>) -> String {
+    let side = |(value, nodes): &(&str, Vec<&str>)| format!("{value} on {}", list(nodes));
+    let Some((common, others)) = groups.split_first() else {
+        return String::new();
+    };
+    let named: Vec<_> = others.iter().take(MAX_NAMED).map(side).collect();
+    format!("{}, but {}", list_of(&named, others.len()), side(common))
 }
 
 fn finding(
@@ -141,6 +231,7 @@ fn finding(
         message,
         action: action.into(),
         consequences: Vec::new(),
+        unreachable: Vec::new(),
     }
 }
 
@@ -158,16 +249,39 @@ fn list_of(names: &[impl AsRef<str>], count: usize) -> String {
     }
 }
 
-fn list(names: &[impl AsRef<str>]) -> String {
+pub(super) fn list(names: &[impl AsRef<str>]) -> String {
     list_of(names, names.len())
 }
 
-/// Puts each partition below the finding of a node that it misses, or else beside them.
-fn add_partitions(partitions: &[TroubledPartition], nodes: &mut Vec<Finding>) {
-    let subjects = nodes.iter().enumerate();
-    let roots: BTreeMap<&str, usize> = subjects
-        .filter_map(|(index, finding)| Some((finding.subjects.first()?.as_str(), index)))
-        .collect();
+/// Adds what the metadata shows. Each partition and move goes below the finding of a node that it
+/// misses, or else beside them.
+fn with_effects(facts: &Facts<'_>, found: Vec<Root<'_>>) -> Vec<Finding> {
+    let (mut findings, mut roots) = (Vec::new(), BTreeMap::new());
+    for (index, (finding, names)) in found.into_iter().enumerate() {
+        roots.extend(names.into_iter().map(|name| (name, index)));
+        findings.push(finding);
+    }
+    add_partitions(facts.partitions, &roots, &mut findings);
+    for stuck in facts.stuck {
+        let root = match stuck {
+            Stuck::Target { node, .. } => roots.get(node.as_str()),
+            Stuck::Drain { .. } => None,
+        };
+        match root {
+            Some(index) => findings[*index].consequences.push(progress::stuck(stuck)),
+            None => findings.push(progress::stuck(stuck)),
+        }
+    }
+    findings.extend(lag(facts.groups));
+    findings.extend(progress::offsets(facts.strays));
+    findings
+}
+
+fn add_partitions(
+    partitions: &[TroubledPartition],
+    roots: &BTreeMap<&str, usize>,
+    nodes: &mut Vec<Finding>,
+) {
     let mut sorted: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for partition in partitions {
         let cause = match partition.health {
@@ -197,10 +311,13 @@ fn partition_finding(cause: Cause, partitions: &[&TroubledPartition], has_root: 
         1 => ("1 partition".to_owned(), "is", "has"),
         _ => (format!("{count} partitions"), "are", "have"),
     };
-    let mut missing: Vec<_> = partitions.iter().flat_map(|p| &p.missing).collect();
-    missing.sort_unstable();
-    missing.dedup();
-    let missing = list(&missing);
+    let nodes = |of: fn(&TroubledPartition) -> &Vec<NodeName>| {
+        let names: BTreeSet<_> = partitions.iter().flat_map(|p| of(p)).collect();
+        let mut names: Vec<_> = names.into_iter().map(NodeName::as_str).collect();
+        names.sort_unstable_by(|a, b| natural_order(a, b));
+        names
+    };
+    let (missing, removed) = (nodes(|p| &p.missing), nodes(|p| &p.removed));
     let (severity, what) = match cause {
         Cause::PartitionOffline => (Severity::Critical, format!("{has} no leader")),
         Cause::UnderMinIsr => (
@@ -209,21 +326,44 @@ fn partition_finding(cause: Cause, partitions: &[&TroubledPartition], has_root: 
         ),
         _ => (Severity::Warning, format!("{is} under-replicated")),
     };
-    let action = match cause {
-        Cause::PartitionOffline => format!(
-            "Bring back the replicas on {missing}. If their data is lost, hold an unclean election."
-        ),
-        _ if has_root => format!("Bring back the replicas on {missing}."),
-        _ => format!(
-            "Wait for the replicas on {missing} to catch up. If they do not, check the disk and the \
-             network there. Reassign the replicas of a removed node."
-        ),
-    };
+    let action = partition_action(cause, &missing, &removed, has_root);
     let message = format!("{subject} {what}: {}.", list_of(&names, count));
     Finding {
         count,
         ..finding(cause, severity, &names, message, action)
     }
+}
+
+fn partition_action(cause: Cause, missing: &[&str], removed: &[&str], has_root: bool) -> String {
+    const ELECT: &str = "hold an unclean election with `rivven-node topic elect-unclean`";
+    let mut sentences = Vec::new();
+    if !missing.is_empty() {
+        let missing = list(missing);
+        sentences.push(match cause {
+            Cause::PartitionOffline => {
+                format!("Bring back the replicas on {missing}. If their data is lost, {ELECT}.")
+            }
+            _ if has_root => format!("Bring back the replicas on {missing}."),
+            _ => format!(
+                "Wait for the replicas on {missing} to catch up. If they do not, check the disk \
+                 and the network there."
+            ),
+        });
+    }
+    if !removed.is_empty() {
+        let was = if removed.len() == 1 { "was" } else { "were" };
+        let fix = match cause {
+            Cause::PartitionOffline if missing.is_empty() => {
+                "no replica is left, so reassign or delete these partitions"
+            }
+            _ => {
+                "`rivven-node rebalance` replaces those replicas. With too few nodes, add one or \
+                 lower the replication factor with `rivven-node set-replicas`"
+            }
+        };
+        sentences.push(format!("{} {was} removed: {fix}.", list(removed)));
+    }
+    sentences.join(" ")
 }
 
 /// One finding for all groups whose lag grows, the largest lag first.
@@ -243,7 +383,7 @@ fn lag(groups: &[Group]) -> Option<Finding> {
             0 => ", no members",
             _ => "",
         };
-        format!("{name:?} ({} records{topic}{members})", group.lag)
+        format!("{} ({} records{topic}{members})", quoted(&name), group.lag)
     };
     let described: Vec<_> = growing.iter().take(MAX_NAMED).map(describe).collect();
     let groups = if growing.len() == 1 {

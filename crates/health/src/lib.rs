@@ -2,12 +2,20 @@
 #![deny(clippy::print_stdout)]
 
 mod address;
+mod certificate;
 mod contact;
 mod diagnosis;
 mod history;
+mod incidents;
 mod lag;
+mod lasting;
+mod listeners;
 pub mod model;
+mod moves;
 mod observer;
+mod offsets;
+mod order;
+pub mod probe;
 mod snapshot;
 mod tables;
 
@@ -15,12 +23,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rivven_cluster::coordinator::ClusterCoordinator;
-use rivven_cluster::coordinator::reports::{ClientPortReport, ReportCollector};
+use rivven_cluster::coordinator::reports::{ClientPortReport, Evidence, FaultReport, ReportCollector};
 use tokio::sync::watch;
 
 pub use address::{ClientPort, Reach};
 use contact::Contacts;
+pub use incidents::{Gravity, Incidents};
+use lasting::Lasting;
+use listeners::Checks;
+pub use listeners::{Listener, ListenerTls};
+use model::{Cause, Severity};
 use observer::Observer;
+pub use order::natural_order;
 pub use snapshot::Snapshot;
 
 /// The pause between two rounds, if the metadata does not change.
@@ -35,12 +49,20 @@ const PAUSE_PER_WORK: u32 = 20;
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 /// How late a round may be before the last snapshot counts as stale.
 const MAX_DELAY: Duration = Duration::from_secs(10);
+/// How long a cluster with a SASL listener may be without users. The first is created at the start.
+const FIRST_USER_TIME: Duration = Duration::from_secs(10);
+
+/// Precedes the value of a setting that the node has derived from its machine. Such values may
+/// differ, unless a node has the setting in its configuration.
+pub const DERIVED: char = '~';
 
 /// This node's view of the cluster, refreshed in the background. Clones share it.
 #[derive(Clone)]
 pub struct Monitor {
     coordinator: ClusterCoordinator,
-    client_port: ClientPort,
+    listeners: Arc<[Listener]>,
+    settings: Arc<[(String, String)]>,
+    incidents: Incidents,
     traffic: Arc<dyn Fn() -> (u64, u64) + Send + Sync>,
     /// The latest snapshot, and when it expires.
     latest: watch::Sender<(Arc<Snapshot>, Option<Instant>)>,
@@ -61,12 +83,36 @@ impl Monitor {
         traffic: impl Fn() -> (u64, u64) + Send + Sync + 'static,
     ) -> Self {
         let first = Snapshot::starting(coordinator.config().node.name.to_string(), now_ms());
+        let advertised = coordinator.config().node.client_addr.clone();
         Self {
             coordinator,
-            client_port,
+            listeners: [Listener::new("default", client_port, advertised)].into(),
+            settings: Arc::default(),
+            incidents: Incidents::default(),
             traffic: Arc::new(traffic),
             latest: watch::Sender::new((Arc::new(first), None)),
         }
+    }
+
+    /// Checks all these listeners, instead of only the one that the broker registers.
+    #[must_use]
+    pub fn with_listeners(mut self, listeners: Vec<Listener>) -> Self {
+        self.listeners = listeners.into();
+        self
+    }
+
+    /// Compares these keys and values with those of the other nodes. They must hold no secret.
+    #[must_use]
+    pub fn with_settings(mut self, settings: Vec<(String, String)>) -> Self {
+        self.settings = settings.into();
+        self
+    }
+
+    /// Draws findings from `incidents`, which the program feeds.
+    #[must_use]
+    pub fn with_incidents(mut self, incidents: Incidents) -> Self {
+        self.incidents = incidents;
+        self
     }
 
     /// The latest view. The call is cheap.
@@ -81,19 +127,29 @@ impl Monitor {
     /// Refreshes the view until aborted. Spawn it on the control runtime, which a stalled disk does
     /// not block. The work that grows with the number of partitions runs on blocking threads.
     pub async fn run(self) {
-        let (fault, faults) = watch::channel(None);
-        let check = address::keep_checking(&self.coordinator, self.client_port, fault);
-        tokio::join!(check, self.refresh(faults));
+        let checks = Checks::new(&self.listeners);
+        let check = checks.run(&self.coordinator, &self.listeners, &self.incidents);
+        tokio::join!(check, self.refresh(&checks));
     }
 
-    async fn refresh(&self, address_faults: watch::Receiver<Option<String>>) {
+    async fn refresh(&self, checks: &Checks) {
         let mut collector = ReportCollector::new(self.coordinator.clone());
         let mut observer = Observer::new(self.coordinator.clone());
         let mut contacts = Contacts::default();
         let mut metadata = self.coordinator.watch_cluster_state();
         let mut session = self.coordinator.watch_session();
+        let (origin, mut leftovers) = (Instant::now(), probe::Leftovers::default());
+        let (mut without_users, mut had_outage) = (Lasting::default(), true);
         loop {
-            self.report_client_port(address_faults.borrow().clone());
+            let previous = self.snapshot();
+            leftovers.remove(origin.elapsed(), &self.coordinator, &previous).await;
+            let has_outage = previous.has_outage() || previous.overview().stale.is_some();
+            if std::mem::replace(&mut had_outage, has_outage) && !has_outage {
+                self.incidents.forget_symptoms();
+            }
+            let mut faults = previous.own_faults.clone();
+            faults.extend(self.login_fault(&mut without_users, origin.elapsed()));
+            self.publish(checks, faults);
             let asked = Instant::now();
             let report = collector.collect(REPORT_DEADLINE).await;
             let peers = contacts.update(&report.nodes, asked).await;
@@ -127,14 +183,37 @@ impl Monitor {
         }
     }
 
-    fn report_client_port(&self, address_fault: Option<String>) {
+    /// Whether a listener wants a login that nobody has.
+    fn login_fault(&self, lasting: &mut Lasting<()>, now: Duration) -> Option<FaultReport> {
+        let has_sasl = self.listeners.iter().any(|l| l.protocol.starts_with("SASL"));
+        let node = &self.coordinator;
+        let is_locked = has_sasl && node.session().is_active() && node.security().user_count() == 0;
+        lasting.update(now, FIRST_USER_TIME, is_locked.then_some(())).pop()?;
+        let detail = "the cluster has no user; set `access.admin_user_file`";
+        let (cause, severity) = (Cause::RequestsRefused, Some(Severity::Warning));
+        Some(incidents::fault(cause, severity, "nobody can log in", detail))
+    }
+
+    /// Puts what this node knows about itself into its report.
+    fn publish(&self, checks: &Checks, faults: Vec<FaultReport>) {
+        let mut evidence = Evidence::default();
+        evidence.listeners = checks.reports(&self.incidents);
+        evidence.settings = self.settings.to_vec();
+        evidence.faults = [faults, self.incidents.faults()].concat();
+        let rank = |f: &FaultReport| (f.severity == incidents::NOTICE, f.severity != Severity::Critical.name());
+        evidence.faults.sort_by_key(rank);
+
+        // An older build reads only this part.
         let mut report = ClientPortReport::default();
         (report.bytes_in, report.bytes_out) = (self.traffic)();
-        // Clients exchange records only with advertised addresses. So the address works for them,
-        // even if this node cannot reach it from behind NAT.
-        let has_clients = report.bytes_in > 0 || report.bytes_out > 0;
-        report.address_fault = address_fault.filter(|_| !has_clients);
+        let registered = self.coordinator.config().node.client_addr.to_string();
+        if let Some(listener) = evidence.listeners.iter_mut().find(|l| l.address == registered) {
+            // A program that reports no events of its clients still counts their bytes.
+            listener.is_reached |= !listener.is_used && (report.bytes_in, report.bytes_out) != (0, 0);
+            report.address_fault = listener.address_fault.clone().filter(|_| !listener.is_reached);
+        }
         self.coordinator.set_client_port_report(report);
+        self.coordinator.set_evidence(evidence);
     }
 }
 

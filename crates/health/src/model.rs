@@ -32,12 +32,56 @@ pub struct Overview {
     pub findings: Vec<Finding>,
     /// The number of findings left out of `findings`.
     pub more_findings: usize,
-    /// Kept records, and gaps in the protection of the client ports. They do not count for the verdict.
+    /// What is worth knowing, but does not count for the verdict.
     pub notices: Vec<Finding>,
     pub totals: Totals,
     /// Sorted by name. Removed nodes are left out.
     pub nodes: Vec<Node>,
     pub moves: Moves,
+}
+
+/// What to do about an address that only its own node cannot reach.
+pub(crate) const BEHIND_NAT: &str = "Nothing, if the node is behind NAT or a port mapping.";
+
+impl Overview {
+    /// Turns a finding about unreachable addresses into a notice if the caller, which stands where
+    /// clients do, reaches them all.
+    pub fn check_from_outside(&mut self, reaches: impl Fn(&str) -> bool) {
+        self.demote(|finding| {
+            let addresses = &finding.unreachable;
+            if addresses.is_empty() || !addresses.iter().all(|address| reaches(address)) {
+                return false;
+            }
+            finding.cause = Cause::AddressUnreachable;
+            finding.message = format!(
+                "This host reaches {}, but the node that advertises it does not.",
+                addresses.join(", ")
+            );
+            BEHIND_NAT.clone_into(&mut finding.action);
+            true
+        });
+    }
+
+    /// Turns the findings with these causes into notices. Their consequences stay findings.
+    pub fn ignore(&mut self, causes: &[Cause]) {
+        let mut orphans = Vec::new();
+        for root in &mut self.findings {
+            root.consequences.retain(|effect| !causes.contains(&effect.cause));
+            if causes.contains(&root.cause) {
+                orphans.append(&mut root.consequences);
+            }
+        }
+        self.findings.append(&mut orphans);
+        self.demote(|finding| causes.contains(&finding.cause));
+    }
+
+    fn demote(&mut self, is_notice: impl FnMut(&mut Finding) -> bool) {
+        let known = self.notices.len();
+        self.notices.extend(self.findings.extract_if(.., is_notice));
+        if self.notices.len() > known && self.stale.is_none() && self.more_findings == 0 {
+            self.verdict = Verdict::of(&self.findings);
+        }
+    }
 }
 
 /// The overall health.
@@ -55,6 +99,14 @@ pub enum Verdict {
 }
 
 impl Verdict {
+    pub(crate) fn of(findings: &[Finding]) -> Self {
+        match findings.iter().map(|finding| finding.severity).min() {
+            None => Self::Healthy,
+            Some(Severity::Warning) => Self::Degraded,
+            Some(Severity::Critical) => Self::Unhealthy,
+        }
+    }
+
     pub const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
@@ -118,6 +170,14 @@ macro_rules! causes {
                     Self::Other => "other",
                 }
             }
+
+            /// The cause with this code, or else [`Self::Other`].
+            pub fn of(code: &str) -> Self {
+                match code {
+                    $($code => Self::$variant,)*
+                    _ => Self::Other,
+                }
+            }
         }
     };
 }
@@ -171,6 +231,28 @@ causes! {
     OpenPort = "open_port",
     /// A notice: a certificate that a node shows to clients expires within 14 days, or has expired.
     ClientCertificateExpiring = "client_certificate_expiring",
+    /// The nodes differ in the names or protocols of their listeners.
+    ListenerMismatch = "listener_mismatch",
+    /// Clients cannot accept a listener's certificate.
+    WrongCertificate = "wrong_certificate",
+    /// A node refuses connections or requests.
+    RequestsRefused = "requests_refused",
+    /// A node could not start with its files as they are now.
+    RestartWouldFail = "restart_would_fail",
+    /// A background job of a node fails.
+    JobFailing = "job_failing",
+    /// SWIM does not see a running node as alive.
+    GossipFailing = "gossip_failing",
+    /// The nodes differ in settings that must be equal.
+    SettingsDiffer = "settings_differ",
+    /// A drain or a reassignment makes no progress.
+    MoveStuck = "move_stuck",
+    /// A group's committed offset lies outside the log, so the group skips records.
+    OffsetOutOfRange = "offset_out_of_range",
+    /// A notice: clients reach an advertised address, but its node does not.
+    AddressUnreachable = "address_unreachable",
+    /// A notice: a client keeps sending requests that are wrong or not allowed.
+    ClientErrors = "client_errors",
 }
 
 /// What the subjects of a finding are.
@@ -189,7 +271,7 @@ impl Cause {
             Self::PartitionOffline | Self::UnderMinIsr | Self::UnderReplicated => {
                 SubjectKind::Partition
             }
-            Self::ConsumerLagGrowing => SubjectKind::Group,
+            Self::ConsumerLagGrowing | Self::OffsetOutOfRange => SubjectKind::Group,
             _ => SubjectKind::Node,
         }
     }
@@ -212,6 +294,9 @@ pub struct Finding {
     /// Findings that follow from this one. They have no consequences of their own.
     #[serde(default)]
     pub consequences: Vec<Self>,
+    /// The addresses that nodes cannot connect to, if that is all that is wrong.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -362,6 +447,9 @@ pub struct Group {
     /// The sum of the known lags of these partitions, in records.
     pub lag: u64,
     pub is_lag_growing: bool,
+    /// The records between its committed offsets outside the log and the log.
+    #[serde(default)]
+    pub skipped: u64,
     /// The lag by topic, sorted by topic.
     pub topics: Vec<TopicLag>,
 }
@@ -380,6 +468,8 @@ pub struct PartitionLag {
     pub topic: String,
     pub partition: u32,
     pub committed: u64,
+    #[serde(default)]
+    pub log_start: Option<u64>,
     pub high_watermark: Option<u64>,
     pub lag: Option<u64>,
 }

@@ -1,12 +1,12 @@
 //! Builds a snapshot from the reports of one round. It rebuilds a table only if its sources have
 //! changed, so an idle cluster costs no work for its partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rivven_cluster::coordinator::ClusterCoordinator;
-use rivven_cluster::coordinator::reports::ClusterReport;
+use rivven_cluster::coordinator::reports::{ClusterReport, FaultReport};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::{Member, RaftStatus};
 use rivven_cluster::swim::MemberState;
@@ -15,13 +15,19 @@ use rivven_cluster::types::{FencedState, NodeName};
 use super::contact::{Contact, Peer};
 use super::diagnosis::{self, Facts, NodeFacts, Standing, TroubledPartition};
 use super::history::History;
+use super::incidents::fault;
 use super::lag::LagTrend;
-use super::model::{Group, MAX_NUMBER, Node, Overview, Staleness, Topic, Totals};
+use super::lasting::Lasting;
+use super::model::{Cause, Severity, Group, MAX_NUMBER, Node, Overview, Staleness, Topic, Totals};
+use super::moves::Progress;
+use super::offsets::{Stray, Strays};
 use super::snapshot::{Snapshot, Sources};
 use super::tables::{self, sum};
 
 /// Maximum number of root causes in the overview.
 const MAX_FINDINGS: usize = 20;
+/// How long SWIM may take to see that a node runs.
+const GOSSIP_TIME: Duration = Duration::from_secs(15);
 
 /// What is remembered between rounds.
 pub(super) struct Observer {
@@ -33,6 +39,10 @@ pub(super) struct Observer {
     groups: Arc<[Group]>,
     trends: BTreeMap<String, LagTrend>,
     history: History,
+    outside: Strays,
+    strays: Vec<Stray>,
+    progress: Progress,
+    unseen: Lasting<String>,
     /// When the view was last current.
     current_at_ms: Option<u64>,
 }
@@ -48,6 +58,10 @@ impl Observer {
             groups: Arc::default(),
             trends: BTreeMap::new(),
             history: History::default(),
+            outside: Strays::default(),
+            strays: Vec::new(),
+            progress: Progress::default(),
+            unseen: Lasting::default(),
             current_at_ms: None,
         }
     }
@@ -76,6 +90,12 @@ impl Observer {
         }
         let state = &self.sources.state;
         let nodes: Vec<_> = peers.into_iter().map(|p| facts(p, state, &raft)).collect();
+        let now = self.origin.elapsed();
+        let stuck = self.progress.stuck(now, &self.coordinator, state);
+        let copying = self.progress.own_fault(now, &self.coordinator, &self.sources);
+        let rows: Vec<_> = nodes.iter().map(|node| self.row(node, &raft)).collect();
+        let has_swim = self.coordinator.membership().is_some() && stale.is_none();
+        let gossip = gossip_fault(&mut self.unseen, now, if has_swim { &rows } else { &[] });
         let own = self.coordinator.config().node.name.as_str();
         let facts = Facts {
             own,
@@ -84,6 +104,8 @@ impl Observer {
             nodes: &nodes,
             partitions: &self.troubled,
             groups: &self.groups,
+            strays: &self.strays,
+            stuck: &stuck,
         };
         let findings = diagnosis::diagnose(&facts);
         let history = self.history.samples();
@@ -101,7 +123,7 @@ impl Observer {
             more_findings: findings.len().saturating_sub(MAX_FINDINGS),
             notices: diagnosis::notices(&facts),
             totals,
-            nodes: nodes.iter().map(|node| self.row(node, &raft)).collect(),
+            nodes: rows,
             moves: tables::moves(&self.sources),
         };
         Snapshot {
@@ -111,6 +133,7 @@ impl Observer {
             topics: Arc::clone(&self.topics),
             groups: Arc::clone(&self.groups),
             sources: self.sources.clone(),
+            own_faults: copying.into_iter().chain(gossip).collect(),
         }
     }
 
@@ -127,11 +150,15 @@ impl Observer {
         if has_new_state {
             self.troubled = tables::troubled(&sources.state);
         }
-        if has_new_logs || !Arc::ptr_eq(&before.groups, &sources.groups) {
+        let has_new_groups = has_new_logs || !Arc::ptr_eq(&before.groups, &sources.groups);
+        if has_new_groups {
             let groups = &sources.groups.groups;
             self.groups = groups.iter().map(|g| tables::group(sources, g)).collect();
             let exists = |name: &String| groups.binary_search_by(|g| g.id.cmp(name)).is_ok();
             self.trends.retain(|name, _| exists(name));
+        }
+        if has_new_groups || !self.outside.is_empty() {
+            self.find_strays(peers);
         }
         self.follow_lag();
 
@@ -146,6 +173,21 @@ impl Observer {
         let has_new_rates = self.history.sample(self.origin.elapsed(), time_ms, lag);
         if has_new_logs || has_new_rates {
             self.topics = tables::topics(&self.sources, self.history.topic_rates()).into();
+        }
+    }
+
+    fn find_strays(&mut self, peers: &[Peer]) {
+        let reported = peers.iter().filter(|peer| peer.contact.report().is_some());
+        let reported: BTreeSet<_> = reported.map(|peer| peer.name.as_str()).collect();
+        let state = &self.sources.state;
+        let has_reported = |id| state.broker(id).is_some_and(|b| reported.contains(b.info.name.as_str()));
+        self.strays = self.outside.update(self.origin.elapsed(), &self.sources, &has_reported);
+        for strays in self.strays.chunk_by(|a, b| a.group == b.group) {
+            let skipped = sum(strays.iter().map(Stray::skipped));
+            let found = self.groups.binary_search_by(|g| g.name.cmp(&strays[0].group));
+            if let Some(index) = found.ok().filter(|at| self.groups[*at].skipped != skipped) {
+                Arc::make_mut(&mut self.groups)[index].skipped = skipped;
+            }
         }
     }
 
@@ -211,7 +253,7 @@ impl Observer {
             raft_role: raft_role.to_owned(),
             swim: swim.map(str::to_owned),
             draining: broker.is_some_and(|b| state.is_draining(b.id)),
-            rack: broker.and_then(|b| b.info.rack.as_ref().map(ToString::to_string)),
+            rack: node.rack.clone(),
             cluster_address: node.address.clone(),
             client_address: node.client_address.clone(),
             version: report.map(|report| report.version.clone()),
@@ -222,6 +264,17 @@ impl Observer {
             certificate_expires_ms: expires.map(|at| at.saturating_mul(1_000).min(MAX_NUMBER)),
         }
     }
+}
+
+/// The nodes that are up, and that this node's SWIM has not seen as alive for a while.
+fn gossip_fault(unseen: &mut Lasting<String>, now: Duration, nodes: &[Node]) -> Option<FaultReport> {
+    let is_unseen = |node: &&Node| node.state == "up" && node.swim.as_deref() != Some("alive");
+    let names = nodes.iter().filter(is_unseen).map(|node| node.name.clone());
+    let mut names = unseen.update(now, GOSSIP_TIME, names);
+    names.sort_by(|a, b| crate::natural_order(a, b));
+    let what = "SWIM does not see every running node as alive";
+    let detail = format!("it misses {}", diagnosis::list(&names));
+    (!names.is_empty()).then(|| fault(Cause::GossipFailing, Some(Severity::Warning), what, &detail))
 }
 
 fn lists(members: &[Member], name: &str) -> bool {
@@ -239,6 +292,7 @@ fn facts(peer: Peer, state: &ClusterState, raft: &RaftStatus) -> NodeFacts {
         contact: peer.contact,
         broker: broker.map(|broker| broker.state),
         client_address: broker.map(|broker| broker.info.client_addr.to_string()),
+        rack: broker.and_then(|b| b.info.rack.as_ref().map(ToString::to_string)),
     }
 }
 

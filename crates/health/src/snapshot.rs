@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rivven_cluster::coordinator::reports::{GroupsReport, LogReport};
+use rivven_cluster::coordinator::reports::{FaultReport, GroupsReport, LogReport};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::types::{PartitionId, TopicName};
 
@@ -30,6 +30,8 @@ pub struct Snapshot {
     pub(super) topics: Arc<[Topic]>,
     pub(super) groups: Arc<[Group]>,
     pub(super) sources: Sources,
+    /// What this node has found out about itself in this round.
+    pub(super) own_faults: Vec<FaultReport>,
 }
 
 impl Snapshot {
@@ -61,6 +63,12 @@ impl Snapshot {
             since_ms: Some(self.overview.time_ms),
         });
         expired
+    }
+
+    /// Whether a node or a partition is out of service, or the view is stale.
+    pub(super) fn has_outage(&self) -> bool {
+        let mut findings = self.findings.iter();
+        findings.any(|finding| crate::diagnosis::is_outage(finding.cause))
     }
 
     /// The verdict, the most severe findings and the nodes.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::reports::GroupReport;
 use rivven_cluster::metadata::{ClusterState, TopicRecord};
-use rivven_cluster::types::{BrokerId, NodeName, Offset, PartitionId, PartitionState, TopicId};
+use rivven_cluster::types::{BrokerId, FencedState, NodeName, Offset, PartitionId, PartitionState, TopicId};
 
 use super::diagnosis::TroubledPartition;
 use super::model::{
@@ -66,15 +66,18 @@ fn health(state: &ClusterState, partition: &PartitionState) -> PartitionHealth {
 pub(super) fn troubled(state: &ClusterState) -> Vec<TroubledPartition> {
     let troubled = state.partitions().filter_map(|partition| {
         let health = Some(health(state, partition)).filter(|h| *h != PartitionHealth::Healthy)?;
-        let missing = match health {
-            PartitionHealth::Offline => names(state, &partition.replicas).cloned().collect(),
-            _ => names(state, missing(state, partition)).cloned().collect(),
+        let absent = match health {
+            PartitionHealth::Offline => partition.replicas.iter().collect(),
+            _ => missing(state, partition).collect::<Vec<_>>(),
         };
+        let is_removed = |id: &&BrokerId| state.broker(**id).is_some_and(|b| b.state == FencedState::Removed);
+        let (removed, missing): (Vec<_>, Vec<_>) = absent.into_iter().partition(is_removed);
         Some(TroubledPartition {
             topic: state.topic_by_id(&partition.id.topic)?.name.clone(),
             index: partition.id.index.get(),
             health,
-            missing,
+            missing: names(state, missing).cloned().collect(),
+            removed: names(state, removed).cloned().collect(),
         })
     });
     let mut troubled: Vec<_> = troubled.collect();
@@ -156,6 +159,7 @@ pub(super) fn group(sources: &Sources, group: &GroupReport) -> Group {
         partitions,
         lag: sum(lags.values().copied()),
         is_lag_growing: false,
+        skipped: 0,
         topics: topics.collect(),
     }
 }
@@ -167,6 +171,7 @@ pub(super) fn positions(sources: &Sources, group: &GroupReport) -> Vec<Partition
             topic: sources.state.topic_by_id(&id.topic)?.name.to_string(),
             partition: id.index.get(),
             committed: (*committed).min(MAX_NUMBER),
+            log_start: sources.logs.get(id).map(|log| number(log.log_start)),
             high_watermark,
             lag: high_watermark.map(|end| end.saturating_sub(*committed)),
         })

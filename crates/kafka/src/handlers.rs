@@ -18,6 +18,7 @@ mod init_producer_id;
 mod list_offsets;
 mod metadata;
 mod offset_for_leader_epoch;
+mod outcome;
 pub(crate) mod produce;
 mod quotas;
 mod sasl;
@@ -30,11 +31,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use kafka_protocol::protocol::Encodable;
-use rivven_core_types::{BoxFuture, PartitionId};
+use rivven_core_types::{BoxFuture, PartitionId, TopicId};
 
 use crate::access::AccessControl;
 use crate::apis::for_all_apis;
 use crate::broker::Broker;
+use crate::broker::snapshot::ClusterSnapshot;
 use crate::config::KafkaConfig;
 use crate::protocol::api::{ApiKey, Call};
 use crate::protocol::frame::{EncodeError, Frame};
@@ -44,6 +46,7 @@ use crate::resources::admission::Admission;
 use crate::resources::client::Client;
 
 pub(crate) use api_versions::unsupported_version;
+pub(crate) use outcome::Outcome;
 
 /// Maximum timeout of a request, regardless of the client's value.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -54,28 +57,6 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const BROKER_GRACE: Duration = Duration::from_secs(5);
 /// A response up to this size is built without waiting for memory.
 const SMALL_RESPONSE_BYTES: usize = 64 * 1024;
-
-/// How a request ended, as a metric label.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// The response has no error code.
-    Ok,
-    /// The response has at least one error code.
-    Error,
-}
-
-impl Outcome {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Error => "error",
-        }
-    }
-
-    pub(crate) const fn of(failed: bool) -> Self {
-        if failed { Self::Error } else { Self::Ok }
-    }
-}
 
 /// The result of handling a request.
 #[derive(Debug)]
@@ -162,6 +143,12 @@ impl Context {
             .0
     }
 
+    /// Tells the observer that the client was served on a topic or group.
+    fn served(&self, subject: &str) {
+        let client = self.client.identity();
+        self.admission.observer.served(client, subject);
+    }
+
     /// Closes the connection, which sends the client to another broker, if this broker leads one of
     /// `partitions` but has lost the controller and cannot commit records.
     fn redirect_if_isolated(&self, mut partitions: impl Iterator<Item = PartitionId>) {
@@ -217,6 +204,12 @@ macro_rules! dispatch {
 }
 
 for_all_apis!(dispatch);
+
+/// The name of a topic that a request has named, or else identified by `id`.
+fn topic_name<'a>(cluster: &'a ClusterSnapshot, name: &'a str, id: [u8; 16]) -> &'a str {
+    let by_id = cluster.topic_by_id(&TopicId::from_bytes(id));
+    by_id.map_or(name, |topic| topic.name.as_str())
+}
 
 /// Converts a client's timeout in milliseconds, clamped to the allowed range.
 fn bounded_timeout(millis: i32) -> Duration {

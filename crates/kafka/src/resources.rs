@@ -6,6 +6,7 @@ pub(crate) mod client;
 pub(crate) mod fetch_sessions;
 pub(crate) mod logins;
 pub(crate) mod memory;
+pub(crate) mod observer;
 pub(crate) mod order;
 pub(crate) mod rates;
 pub(crate) mod sequences;

@@ -15,6 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_coordinator::reports::ClientEvent;
 use rivven_core_types::metrics::Metric;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
@@ -49,6 +50,7 @@ pub struct KafkaServer {
     local_addr: SocketAddr,
     stop: watch::Sender<bool>,
     listeners: JoinHandle<()>,
+    admission: Arc<Admission>,
 }
 
 /// An address that is bound but does not accept connections yet. See [`KafkaServer::reserve`].
@@ -166,12 +168,19 @@ impl KafkaServer {
             local_addr: first,
             stop,
             listeners: tokio::spawn(run(ports, stopped)),
+            admission,
         })
     }
 
     /// The address of the first listener.
     pub const fn local_addr(&self) -> SocketAddr {
         self.local_addr
+    }
+
+    /// Calls `observer` for every refused connection and request, and for a sample of the served
+    /// ones. It runs on the connection's task, so it must not block. Only the first call counts.
+    pub fn observe(&self, observer: impl Fn(ClientEvent<'_>) + Send + Sync + 'static) {
+        self.admission.observer.set(Box::new(observer));
     }
 
     /// Stops accepting connections and reading requests, responds to the requests in flight for up
@@ -231,7 +240,7 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
                         }
                         Err(refused) => {
                             let reason = refused.name();
-                            metrics::rejected(reason);
+                            shared.rejected(reason, &refused.explanation());
                             if let Some(suppressed) = gate.pass() {
                                 tracing::warn!(%peer, reason, suppressed, "refused a Kafka connection");
                             }
@@ -240,7 +249,7 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
                     pace.rest().await;
                 }
                 Err(error) => {
-                    metrics::rejected("accept");
+                    shared.rejected("accept", &error);
                     if let Some(suppressed) = gate.pass() {
                         tracing::warn!(%error, suppressed, "cannot accept a Kafka connection");
                     }

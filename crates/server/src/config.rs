@@ -18,6 +18,8 @@ mod listeners;
 mod options;
 mod ports;
 mod resolve;
+mod restart;
+mod shared;
 mod value;
 
 pub use effective::Effective;
@@ -28,6 +30,7 @@ pub use ports::Port;
 
 pub(crate) use access::{AdminAccess, ClientAccess};
 pub(crate) use limits::LogFormat;
+pub(crate) use listeners::KafkaListener;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -110,7 +113,9 @@ impl Input {
 
     /// Merges the layers and validates the result.
     pub fn load(&self) -> Result<Loaded, ConfigError> {
-        resolve::resolve(Layers::read(self)?, self.memory)
+        let mut loaded = resolve::resolve(Layers::read(self)?, self.memory)?;
+        loaded.restart = restart::RestartCheck::new(self, &loaded);
+        Ok(loaded)
     }
 }
 
@@ -126,6 +131,7 @@ pub struct Loaded {
     pub(crate) max_labelled_series: usize,
     /// What the operator should know about it.
     pub notices: Vec<Notice>,
+    pub(crate) restart: restart::RestartCheck,
     config: ClusterConfig,
     /// The source of each key that is set.
     sources: BTreeMap<&'static str, String>,
@@ -138,6 +144,11 @@ impl Loaded {
     pub fn into_effective(mut self) -> Effective {
         self.fit_open_files();
         Effective::new(&self)
+    }
+
+    /// The file with the CAs of the certificates between nodes.
+    pub(crate) fn cluster_ca_file(&self) -> Option<PathBuf> {
+        self.config.security.as_ref()?.ca_file.clone()
     }
 
     /// Raises the limit on open files, and divides it between clients and partition logs.

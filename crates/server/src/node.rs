@@ -1,6 +1,7 @@
 //! Assembles a node: two runtimes, the coordinator, the Kafka port, the admin port and signal
 //! handling.
 
+mod checks;
 mod client_ports;
 mod reload;
 
@@ -24,7 +25,7 @@ use self::client_ports::ClientPorts;
 use crate::admin::Admin;
 use crate::config::Loaded;
 use crate::error::NodeError;
-use crate::telemetry::{self, AuditLog, Exporter};
+use crate::telemetry::{self, AuditLog, Exporter, INCIDENTS};
 
 const LOG: &str = "rivven_node::node";
 
@@ -58,6 +59,8 @@ async fn serve(
     let mut spawn = |task: BoxFuture<'static, ()>| drop(tasks.spawn(task));
     spawn(Box::pin(telemetry::report_suppressed_lines()));
     loaded.fit_open_files();
+    let (settings, cluster_ca) = (loaded.shared_settings(), loaded.cluster_ca_file());
+    spawn(Box::pin(loaded.restart.watch(INCIDENTS.clone())));
     let (mut resolved, access) = (loaded.resolved, loaded.access);
     let admin_listener = match &resolved.admin_listen {
         Some(address) => Some(listen(resolve(address).await?).await?),
@@ -77,7 +80,10 @@ async fn serve(
     let admin_listen = admin_listener.as_ref().and_then(|l| l.local_addr().ok());
     spawn(Box::pin(client_ports.announce(&coordinator, admin_listen)?));
     spawn(Box::pin(telemetry::audit_members(coordinator.clone())));
-    let monitor = monitor(&coordinator, client_port, traffic.clone());
+    let monitor = monitor(&coordinator, client_port, traffic.clone())
+        .with_listeners(client_ports.described(cluster_ca.as_deref()))
+        .with_settings(settings)
+        .with_incidents(INCIDENTS.clone());
     spawn(Box::pin(monitor.clone().run()));
     spawn(Box::pin(telemetry::feed(
         coordinator.clone(),

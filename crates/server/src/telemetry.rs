@@ -1,6 +1,7 @@
 //! The node's logs and metrics.
 
 mod audit;
+mod evidence;
 mod exporter;
 mod exposition;
 mod gauges;
@@ -13,6 +14,7 @@ mod repeats;
 mod series;
 
 pub(crate) use audit::AuditLog;
+pub(crate) use evidence::INCIDENTS;
 pub(crate) use exporter::Exporter;
 pub(crate) use gauges::feed;
 pub(crate) use logging::{install_logging, report_suppressed_lines};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use rivven_health::model::{Finding, Node, Overview, Severity, Verdict};
 
-use super::OlderStatus;
+use super::{OlderStatus, Probe};
 use crate::console::table;
 
 /// Maximum number of root causes and of nodes on the screen. `--json` has more.
@@ -39,8 +39,12 @@ impl Screen {
         }
     }
 
-    pub(super) fn overview(self, overview: &Overview) -> String {
+    pub(super) fn overview(self, overview: &Overview, probe: Option<&Probe>) -> String {
         let mut text = self.headline(overview);
+        for failure in probe.iter().flat_map(|probe| probe.failures()).take(MAX_FINDINGS) {
+            text += "\n";
+            text += &self.line("critical", Some(RED), &failure);
+        }
         for finding in overview.findings.iter().take(MAX_FINDINGS) {
             text += "\n";
             text += &self.finding(finding);
@@ -56,7 +60,7 @@ impl Screen {
         if !overview.nodes.is_empty() {
             text += &format!("\n{}\n{}", nodes(&overview.nodes), totals(overview));
         }
-        text
+        text + &probe.map(Probe::table).unwrap_or_default()
     }
 
     pub(super) fn older(self, verdict: Verdict, status: &OlderStatus) -> String {
@@ -93,9 +97,13 @@ impl Screen {
         let node = &overview.node;
         let Some(stale) = &overview.stale else {
             let up = overview.nodes.iter().filter(|n| n.state == "up").count();
-            let controller = overview.controller.as_deref().unwrap_or("being elected");
+            let controller = overview.controller.as_ref().map(|name| {
+                let found = overview.nodes.iter().find(|node| node.name == *name);
+                with_broker(name, found.and_then(|node| node.broker))
+            });
+            let controller = controller.as_deref().unwrap_or("being elected");
             let summary = format!(
-                "{up} of {} nodes up, controller {controller} (as {node} sees it)",
+                "{up} of {} nodes up, controller {controller}, as {node} sees it",
                 overview.nodes.len()
             );
             return self.verdict(overview.verdict, &summary);
@@ -160,6 +168,11 @@ impl Screen {
     }
 }
 
+/// A node's name, with its broker id if it has one.
+pub(super) fn with_broker(name: &str, broker: Option<u32>) -> String {
+    broker.map_or_else(|| name.to_owned(), |id| format!("{name} (broker {id})"))
+}
+
 /// The table of nodes. If they are too many, it keeps those that are not up.
 fn nodes(nodes: &[Node]) -> String {
     let mut shown: Vec<_> = nodes.iter().collect();
@@ -172,6 +185,7 @@ fn nodes(nodes: &[Node]) -> String {
         let draining = if node.draining { ", draining" } else { "" };
         vec![
             node.name.clone(),
+            or_dash(node.broker.map(|id| id.to_string())),
             format!("{}{draining}", node.state),
             node.raft_role.clone(),
             or_dash(node.swim.clone()),
@@ -183,6 +197,7 @@ fn nodes(nodes: &[Node]) -> String {
     });
     let header = [
         "NODE",
+        "BROKER",
         "STATE",
         "RAFT",
         "SWIM",
@@ -243,7 +258,7 @@ mod tests {
     #[test]
     fn a_large_outage_fits_a_narrow_terminal_and_keeps_the_failed_nodes() {
         let state = |n| if n == 99 { "down" } else { "up" };
-        let node = |n| json!({"name": format!("node-{n}"), "state": state(n)});
+        let node = |n| json!({"name": format!("node-{n}"), "broker": n + 1, "state": state(n)});
         let finding = json!({
             "cause": "node_down", "severity": "warning", "subjects": [], "count": 0,
             "message": "word \x1b[2J ".repeat(10), "action": "Start it.",
@@ -258,11 +273,11 @@ mod tests {
             width: Some(80),
             has_color: false,
         };
-        let text = screen.overview(&overview);
+        let text = screen.overview(&overview, None);
         assert!(text.lines().count() <= 40, "{text}");
         assert!(text.lines().all(|line| line.len() <= 80), "{text}");
         assert!(!text.contains('\x1b'));
-        for expected in ["node-99  down", "45 more", "and 91 more"] {
+        for expected in ["node-99  100     down", "45 more", "and 91 more"] {
             assert!(text.contains(expected), "{expected}: {text}");
         }
     }

@@ -13,6 +13,9 @@ use crate::settings::{SecretFiles, Secrets};
 /// How often the files are read. They are small, and a change takes two intervals to take effect.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The name of the reload in a diagnosis.
+const JOB: &str = "the reload of the secrets";
+
 impl ClusterCoordinator {
     /// Reads the certificate files now, instead of at their next check. New connections use the new
     /// certificates. It blocks while it reads, and does nothing without mutual TLS.
@@ -53,9 +56,11 @@ impl SecretFiles {
             };
             let polled = poll(&mut self, &mut seen, is_requested, &security, &coordinator).await;
             let (file, has_previous) = (self.primary.display(), self.held.previous.is_some());
+            if polled.is_ok() && !std::mem::take(&mut last_error).is_empty() {
+                tracing::info!(%file, recovered_job = JOB, "the secret files are valid again");
+            }
             match polled {
                 Ok(false) => {
-                    last_error.clear();
                     if is_requested && seen == self.held {
                         tracing::info!(%file, has_previous, "the secrets are unchanged");
                     } else if is_requested {
@@ -63,7 +68,6 @@ impl SecretFiles {
                     }
                 }
                 Ok(true) => {
-                    last_error.clear();
                     count("ok");
                     tracing::info!(%file, has_previous, "replaced the secrets");
                 }
@@ -71,7 +75,7 @@ impl SecretFiles {
                 Err(reason) if reason == last_error && !is_requested => {}
                 Err(reason) => {
                     count("failed");
-                    tracing::warn!(%file, %reason, "the new secrets are not used; the old ones stay");
+                    tracing::warn!(%file, %reason, failing_job = JOB, "the new secrets are not used; the old ones stay");
                     last_error = reason;
                 }
             }

@@ -201,10 +201,11 @@ impl ReportCollector {
     ) -> Result<(ReportReply, Bytes), RpcError> {
         let context = self.node.context();
         let mut encoded = messages::request(RpcKind::NODE_REPORT, &request, deadline)?;
-        encoded.body = Bytes::from_static(WANTS_ALL);
+        let settings = self.node.report_server().settings_hash();
+        encoded.body = [WANTS_ALL, &settings].concat().into();
         let RpcResponse { meta, body } = match target.name.as_ref().filter(|_| target.is_member) {
             Some(name) if name == context.name() => {
-                server::respond(self.node.clone(), request, encoded.body).await?
+                server::respond(self.node.clone(), request, Bytes::from_static(WANTS_ALL)).await?
             }
             Some(name) => context.network.rpc.call(name, encoded).await?,
             None => {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rivven_core_types::{PartitionId, RpcError, wire};
 use serde::{Deserialize, Serialize};
 
-use super::{AccessReport, GroupsReport, LogReport, NodeReport};
+use super::{AccessReport, Evidence, GroupsReport, LogReport, NodeReport};
 use crate::messages;
 
 /// Maximum number of logs in one response.
@@ -15,9 +15,10 @@ pub(super) const MAX_GROUP_BYTES: usize = 4 << 20;
 const MAX_BODY_BYTES: usize = MAX_GROUP_BYTES + (1 << 20);
 const BODY_VERSION: u8 = 1;
 /// The body of a request says which later parts of a report its sender can read: the first byte
-/// stands for the [`AccessReport`], the second for the [`LogRemarks`](super::LogRemarks). A build
-/// ignores the bytes that it does not know.
-pub(super) const WANTS_ALL: &[u8] = &[1, 1];
+/// stands for the [`AccessReport`], the second for the [`LogRemarks`](super::LogRemarks), the
+/// third for the [`Evidence`]. The hash of the sender's settings may follow. A build ignores the
+/// bytes that it does not know.
+pub(super) const WANTS_ALL: &[u8] = &[1, 1, 1];
 /// No access report starts with this byte, which would be its number of open listeners.
 const REMARKS_FOLLOW: u8 = 127;
 
@@ -50,9 +51,18 @@ impl ReportReply {
     /// The parts that `wants` names follow the other fields. Older builds would refuse those bytes.
     pub(super) fn encode(&self, wants: &[u8]) -> Result<Bytes, RpcError> {
         match (wants, &self.node.access) {
-            ([1, 1, ..], access) => {
+            ([1, 1, more @ ..], access) => {
                 let remarks = self.node.logs.clone().fields().map(Option::take);
-                messages::encode(&(self, REMARKS_FOLLOW, access, remarks.as_slice()))
+                let older = (self, REMARKS_FOLLOW, access, remarks.as_slice());
+                let ([1, hash @ ..], Some(mut evidence)) = (more, self.node.evidence.clone())
+                else {
+                    return messages::encode(&older);
+                };
+                if hash.starts_with(&evidence.settings_hash()) {
+                    evidence.settings.clear();
+                }
+                // A report that is too long would make the node look like another build.
+                messages::encode(&(older, evidence)).or_else(|_| messages::encode(&older))
             }
             ([1, ..], Some(access)) => messages::encode(&(self, access)),
             _ => messages::encode(self),
@@ -60,9 +70,13 @@ impl ReportReply {
     }
 
     pub(crate) fn decode(meta: &[u8]) -> Result<Self, RpcError> {
-        type Newest = (ReportReply, u8, Option<AccessReport>, Vec<Option<String>>);
-        if let Ok((mut reply, REMARKS_FOLLOW, access, remarks)) = messages::decode::<Newest>(meta) {
-            reply.node.access = access;
+        type Remarked = (ReportReply, u8, Option<AccessReport>, Vec<Option<String>>);
+        let decoded = match messages::decode::<(Remarked, Evidence)>(meta) {
+            Ok((older, evidence)) => Ok((older, Some(evidence))),
+            Err(_) => messages::decode::<Remarked>(meta).map(|older| (older, None)),
+        };
+        if let Ok(((mut reply, REMARKS_FOLLOW, access, remarks), evidence)) = decoded {
+            (reply.node.access, reply.node.evidence) = (access, evidence);
             for (field, remark) in reply.node.logs.fields().into_iter().zip(remarks) {
                 *field = remark;
             }
@@ -128,5 +142,27 @@ mod tests {
             let decoded = ReportReply::decode(&all.encode(wants).unwrap());
             assert_eq!(&decoded.unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn evidence_reaches_only_callers_that_ask_and_equal_settings_stay_at_home() {
+        let mut reply = ReportReply {
+            node: NodeReport::default(),
+            seen: Cursor::default(),
+            has_more: false,
+        };
+        let older = reply.encode(&[1, 1]).unwrap();
+        let evidence = Evidence {
+            settings: vec![("raft.voters".to_owned(), "3".to_owned())],
+            ..Evidence::default()
+        };
+        reply.node.evidence = Some(evidence.clone());
+        assert_eq!(reply.encode(&[1, 1]).unwrap(), older);
+        let received = |hash: [u8; 8]| {
+            let encoded = reply.encode(&[WANTS_ALL, &hash].concat()).unwrap();
+            ReportReply::decode(&encoded).unwrap().node.evidence
+        };
+        assert_eq!(received(evidence.settings_hash()), Some(Evidence::default()));
+        assert_eq!(received([0; 8]), Some(evidence));
     }
 }

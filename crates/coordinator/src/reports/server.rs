@@ -13,7 +13,7 @@ use rivven_raft_store::RaftState;
 
 use super::led_logs::LedLogs;
 use super::messages::{Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest};
-use super::{AccessReport, ClientPortReport, GroupReport, GroupsReport, LogReport, NodeReport};
+use super::{AccessReport, ClientPortReport, Evidence, GroupReport, GroupsReport, LogReport, NodeReport};
 use crate::broker::storage_fault::StorageFault;
 use crate::messages;
 use crate::node::ClusterCoordinator;
@@ -41,6 +41,8 @@ pub(super) struct ReportServer {
     disk: Arc<DiskSpace>,
     client_port: Mutex<ClientPortReport>,
     access: Mutex<Option<AccessReport>>,
+    /// With the hash of its settings.
+    evidence: Mutex<Option<(Evidence, [u8; 8])>>,
     rejected_peers: Mutex<Vec<NodeName>>,
 }
 
@@ -55,6 +57,10 @@ impl ReportServer {
     pub(super) fn set_rejected_peers(&self, peers: impl Iterator<Item = NodeName>) {
         *lock(&self.rejected_peers) = peers.take(MAX_REJECTED_PEERS).collect();
     }
+
+    pub(super) fn settings_hash(&self) -> [u8; 8] {
+        lock(&self.evidence).as_ref().map_or([0; 8], |own| own.1)
+    }
 }
 
 impl ClusterCoordinator {
@@ -66,6 +72,13 @@ impl ClusterCoordinator {
     pub fn set_client_port_report(&self, mut report: ClientPortReport) {
         report.address_fault = report.address_fault.as_deref().map(shortened);
         *lock(&self.report_server().client_port) = report;
+    }
+
+    /// Sets what this node's [`NodeReport`] says about its listeners, its settings and its faults.
+    pub fn set_evidence(&self, mut evidence: Evidence) {
+        evidence.bound();
+        let hash = evidence.settings_hash();
+        *lock(&self.report_server().evidence) = Some((evidence, hash));
     }
 
     /// Sets what this node's [`NodeReport`] says about the protection of the program's ports.
@@ -181,6 +194,7 @@ fn node_report(node: &ClusterCoordinator) -> NodeReport {
         rejected_peers: lock(&server.rejected_peers).clone(),
         client_port: lock(&server.client_port).clone(),
         access: lock(&server.access).clone(),
+        evidence: lock(&server.evidence).as_ref().map(|own| own.0.clone()),
         ..NodeReport::default()
     }
 }

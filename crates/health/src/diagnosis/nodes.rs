@@ -4,7 +4,7 @@ use bytesize::ByteSize;
 use rivven_cluster::coordinator::reports::NodeReport;
 use rivven_cluster::types::FencedState;
 
-use super::{Facts, NodeFacts, Standing, finding, list};
+use super::{Facts, NodeFacts, Standing, finding, grouped, list};
 use crate::contact::Contact;
 use crate::model::{Cause, Finding, Severity};
 
@@ -162,19 +162,28 @@ pub(super) fn expiry(facts: &Facts<'_>, expires: u64) -> Option<(Severity, Strin
     ))
 }
 
-pub(super) fn certificate(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
-    let (severity, when) = expiry(facts, node.contact.report()?.certificate_expires?)?;
-    let name = &node.name;
-    let message = format!("The certificate of {name} {when}.");
-    let action = "Issue a new one with `rivven-node certs` and replace the files. No restart is \
-                  needed.";
-    let cause = Cause::CertificateExpiring;
-    Some(finding(cause, severity, &[name], message, action))
+/// One finding for the certificates between nodes that expire at the same time.
+pub(super) fn certificates(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
+    let expiring = facts.nodes.iter().filter_map(|node| {
+        let when = expiry(facts, node.contact.report()?.certificate_expires?)?;
+        Some((when, node.name.clone()))
+    });
+    grouped(expiring).into_iter().map(|((severity, when), names)| {
+        let each = if names.len() == 1 { "" } else { "each of " };
+        let message = format!("The certificate of {each}{} {when}.", list(&names));
+        let action = "Issue a new one with `rivven-node certs --renew` and replace the files. No \
+                      restart is needed.";
+        finding(Cause::CertificateExpiring, severity, &names, message, action)
+    })
 }
 
+/// The address of a node whose build reports no listeners.
 pub(super) fn client_address(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
     let fault = |node: &NodeFacts| node.contact.report()?.client_port.address_fault.clone();
     let (name, address) = (&node.name, node.client_address.as_ref()?);
+    if node.contact.report().is_some_and(|r| r.evidence.is_some()) {
+        return None;
+    }
     let mut action = format!(
         "Correct `advertised_client_addr` of {name}, or its listener's `advertised_addr`, and restart it."
     );

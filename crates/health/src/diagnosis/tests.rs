@@ -1,5 +1,6 @@
 //! A cluster of three voters, seen from node-1.
 
+mod evidence;
 mod findings;
 mod notices;
 
@@ -14,10 +15,16 @@ struct Scene {
     nodes: Vec<NodeFacts>,
     partitions: Vec<TroubledPartition>,
     groups: Vec<Group>,
+    strays: Vec<Stray>,
+    stuck: Vec<Stuck>,
 }
 
 impl Scene {
     fn healthy() -> Self {
+        Self::of(3)
+    }
+
+    fn of(count: usize) -> Self {
         let node = |n| NodeFacts {
             name: format!("node-{n}"),
             address: format!("node-{n}:9093"),
@@ -25,12 +32,15 @@ impl Scene {
             is_voter: true,
             broker: Some(FencedState::Active),
             client_address: Some(format!("node-{n}:9092")),
+            rack: None,
         };
         Self {
             standing: Standing::Current,
-            nodes: (1..=3).map(node).collect(),
+            nodes: (1..=count).map(node).collect(),
             partitions: Vec::new(),
             groups: Vec::new(),
+            strays: Vec::new(),
+            stuck: Vec::new(),
         }
     }
 
@@ -52,6 +62,7 @@ impl Scene {
             index,
             health,
             missing: vec![NodeName::new(missing).unwrap()],
+            removed: Vec::new(),
         };
         self.partitions.extend((0..count).map(partition));
     }
@@ -68,6 +79,8 @@ impl Scene {
             nodes: &self.nodes,
             partitions: &self.partitions,
             groups: &self.groups,
+            strays: &self.strays,
+            stuck: &self.stuck,
         }
     }
 

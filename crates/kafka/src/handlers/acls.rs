@@ -130,13 +130,13 @@ pub(super) async fn create(context: Context, call: Call, entries: Vec<AclFields>
         change.finish(failure.as_ref().map(|failure| failure.error));
     }
     let failure = failure.map(Refused::from);
-    let (mut out, mut failed) = (Writer::new(call), false);
+    let (mut out, mut outcome) = (Writer::new(call), Outcome::Ok);
     out.not_throttled().structs(&checked, |out, checked| {
         let refused = checked.as_ref().err().or(failure.as_ref());
-        failed |= refused.is_some();
+        outcome.add_refused(refused);
         write_error(out, refused);
     });
-    Ok(Reply::write(out.finish()?, Outcome::of(failed)))
+    Ok(Reply::write(out.finish()?, outcome))
 }
 
 pub(super) async fn delete(context: Context, call: Call, entries: Vec<AclFields>) -> Handled {
@@ -148,11 +148,11 @@ pub(super) async fn delete(context: Context, call: Call, entries: Vec<AclFields>
     };
     let bytes = deleted.iter().map(Vec::len).sum::<usize>() * ACL_BYTES;
     let build = move || {
-        let (mut out, mut failed) = (Writer::new(call), false);
+        let (mut out, mut outcome) = (Writer::new(call), Outcome::Ok);
         let mut deleted = deleted.into_iter();
         out.not_throttled().structs(&checked, |out, checked| {
             let refused = checked.as_ref().err().or(failure.as_ref());
-            failed |= refused.is_some();
+            outcome.add_refused(refused);
             write_error(out, refused);
             let acls = checked.as_ref().ok().and_then(|_| deleted.next());
             out.structs(acls.unwrap_or_default(), |out, acl| {
@@ -161,7 +161,7 @@ pub(super) async fn delete(context: Context, call: Call, entries: Vec<AclFields>
                 write_entry(out, &acl);
             });
         });
-        Ok(Reply::write(out.finish()?, Outcome::of(failed)))
+        Ok(Reply::write(out.finish()?, outcome))
     };
     context.respond(bytes, build).await
 }

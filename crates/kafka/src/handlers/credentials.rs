@@ -136,7 +136,7 @@ pub(super) async fn alter(
         .structs(&results, |out, (user, result)| {
             security_change::write_result(out.string(user), result);
         });
-    let outcome = Outcome::of(results.iter().any(|(_, result)| result.is_err()));
+    let outcome = Outcome::of_results(results.iter().map(|(_, result)| result));
     Ok(Reply::write(out.finish()?, outcome))
 }
 

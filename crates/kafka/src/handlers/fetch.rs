@@ -15,7 +15,7 @@ use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 use super::throttle::{self, Verdict};
-use super::{Context, Outcome, Pending, Reply};
+use super::{topic_name, Context, Outcome, Pending, Reply};
 use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::reader::ReadOutcome;
@@ -49,10 +49,27 @@ pub(super) fn start(context: &Context, call: Call, mut request: FetchRequest) ->
             error: error.code(),
             ..FetchResponse::default()
         });
-        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-        let outcome = Outcome::of(response.error != 0 || partitions.any(|p| p.error != 0));
+        let outcome = outcome(&context, &response);
         Ok(Reply::write(response.write(call)?, outcome))
     })
+}
+
+/// Finds the gravest error, and reports a sample of the topics that were read.
+fn outcome(context: &Context, response: &FetchResponse) -> Outcome {
+    let mut outcome = Outcome::of_codes([response.error]);
+    let is_sample = !response.topics.is_empty() && context.client.takes_sample();
+    for topic in &response.topics {
+        let codes = || topic.partitions.iter().map(|partition| partition.error);
+        if is_sample || codes().any(|code| code != 0) {
+            let cluster = context.broker.cluster();
+            let name = topic_name(&cluster, &topic.name, topic.id);
+            codes().for_each(|code| outcome.add(code, name, &""));
+            if is_sample && codes().any(|code| code == 0) {
+                context.served(name);
+            }
+        }
+    }
+    outcome
 }
 
 /// Reads the partitions of the request and its session. `Err` is an error of the session.

@@ -25,9 +25,10 @@ fn require_read(context: &Context, call: Call, group: &str) -> Result<(), Denied
     rights.require(Operation::Read, Resource::Group(group))
 }
 
-/// Responds with an error, without asking the coordinator.
-fn refuse(call: Call, response: &impl Encodable) -> Pending {
-    let reply = Reply::encode(call, response, Outcome::Error);
+/// Responds with a denial, without asking the coordinator.
+fn refuse(call: Call, response: &impl Encodable, denied: Denied, group: &str) -> Pending {
+    let outcome = Outcome::of_code(denied.code(), group, &"");
+    let reply = Reply::encode(call, response, outcome);
     Box::pin(std::future::ready(reply))
 }
 

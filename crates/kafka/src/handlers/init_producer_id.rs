@@ -43,6 +43,6 @@ pub(super) async fn start(context: Context, call: Call, request: InitProducerIdR
             .with_producer_id(NO_ID.into())
             .with_producer_epoch(-1),
     };
-    let outcome = Outcome::of(response.error_code != 0);
+    let outcome = Outcome::of_codes([response.error_code]);
     Reply::encode(call, &response, outcome)
 }

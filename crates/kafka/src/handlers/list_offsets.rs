@@ -63,12 +63,12 @@ pub(super) fn start(context: &Context, call: Call, request: ListOffsetsRequest) 
         drop((cluster, repeats));
         let late = BrokerError::TimedOut.list_offsets_code(call.version);
         let mut replies = all_within(limit, asked, Err(late)).await.into_iter();
-        let mut failed = false;
+        let mut outcome = Outcome::Ok;
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for (partition, reply) in topic.partitions.iter().zip(&mut replies) {
-                failed |= reply.is_err();
+                outcome.add(reply.as_ref().err().map_or(0, |code| *code), &topic.name, &"");
                 partitions.push(response(call.version, partition.index, reply));
             }
             topics.push(
@@ -79,7 +79,7 @@ pub(super) fn start(context: &Context, call: Call, request: ListOffsetsRequest) 
         }
         let response = ListOffsetsResponse::default().with_topics(topics);
         let version = call.version.min(LAST_ENCODED_VERSION);
-        Reply::encode(Call { version, ..call }, &response, Outcome::of(failed))
+        Reply::encode(Call { version, ..call }, &response, outcome)
     })
 }
 

@@ -105,7 +105,11 @@ fn respond(
     }
     let asked = request.include_cluster_authorized_operations;
     let operations = authorized::operations(asked, rights, Resource::Cluster);
-    let failed = topics.iter().any(|topic| topic.error_code != 0);
+    let mut outcome = Outcome::Ok;
+    for topic in topics.iter().filter(|topic| topic.error_code != 0) {
+        let name = topic.name.as_ref().map_or("", |name| name.as_str());
+        outcome.add(topic.error_code, name, &"");
+    }
     // An admin client asks for no topics before it sends a request to every broker, so it is not
     // told of the dead ones. They are listed only to help producers and consumers fail over.
     let has_topics = request
@@ -123,7 +127,7 @@ fn respond(
         .with_controller_id(controller.into())
         .with_cluster_authorized_operations(operations)
         .with_topics(topics);
-    Reply::encode(call, &response, Outcome::of(failed))
+    Reply::encode(call, &response, outcome)
 }
 
 /// Creates the requested topics that are unknown, if auto-creation is allowed. Returns, for each of

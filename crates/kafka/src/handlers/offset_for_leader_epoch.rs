@@ -39,12 +39,12 @@ pub(super) async fn start(
     drop(cluster);
     let late = Err(code(BrokerError::TimedOut));
     let mut replies = all_within(DEFAULT_TIMEOUT, asked, late).await.into_iter();
-    let mut failed = false;
+    let mut outcome = Outcome::Ok;
     let mut topics = Vec::with_capacity(request.topics.len());
     for (name, partitions) in request.topics {
         let mut results = Vec::with_capacity(partitions.len());
         for (partition, reply) in partitions.iter().zip(&mut replies) {
-            failed |= reply.is_err();
+            outcome.add(reply.as_ref().err().map_or(0, |code| *code), &topic.name, &"");
             results.push(result(partition.index, reply));
         }
         topics.push(
@@ -54,7 +54,7 @@ pub(super) async fn start(
         );
     }
     let response = OffsetForLeaderEpochResponse::default().with_topics(topics);
-    Reply::encode(call, &response, Outcome::of(failed))
+    Reply::encode(call, &response, outcome)
 }
 
 fn look_up(

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use self::refusal::Refusal;
 use self::validation::Validator;
 use super::throttle;
-use super::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
+use super::{topic_name, Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
@@ -128,8 +128,9 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     Box::pin(async move {
         let late = Err(Refusal::from(BrokerError::TimedOut));
         let results = all_within(timeout, queued, late).await;
-        let outcome = Outcome::of(results.iter().any(Result::is_err));
-        if outcome == Outcome::Error {
+        let outcome = outcome(&context, &cluster, &shape, &results);
+        let has_failed = outcome != Outcome::Ok;
+        if has_failed {
             context.redirect_if_isolated(written.into_iter());
             context.client.order.request_failed();
             if turn.was_stopped() {
@@ -140,17 +141,46 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
             return Ok(Reply {
                 frame: None,
                 outcome,
-                close: outcome == Outcome::Error,
+                close: has_failed,
             });
         }
         // After an error, use fresh metadata for the leader hints.
-        let cluster = match outcome {
-            Outcome::Ok => cluster,
-            Outcome::Error => context.broker.cluster(),
+        let cluster = match has_failed {
+            false => cluster,
+            true => context.broker.cluster(),
         };
         let frame = respond(&context, call, &cluster, shape, results, throttle_time_ms)?;
         Ok(Reply::write(frame, outcome))
     })
+}
+
+/// Finds the gravest error, and reports a sample of the topics that took records.
+fn outcome(
+    context: &Context,
+    cluster: &ClusterSnapshot,
+    shape: &[(TopicProduceResponse, Vec<i32>)],
+    results: &[AppendResult],
+) -> Outcome {
+    let is_sample = context.client.takes_sample();
+    let mut outcome = Outcome::Ok;
+    if !is_sample && results.iter().all(Result::is_ok) {
+        return outcome;
+    }
+    let mut results = results.iter();
+    for (topic, indexes) in shape {
+        let name = topic_name(cluster, &topic.name, topic.topic_id.into_bytes());
+        let mut is_served = false;
+        for result in results.by_ref().take(indexes.len()) {
+            match result {
+                Ok(_) => is_served = true,
+                Err(refusal) => outcome.add(refusal.code, name, &refusal.message),
+            }
+        }
+        if is_sample && is_served {
+            context.served(name);
+        }
+    }
+    outcome
 }
 
 pub(crate) fn find_topic<'a>(

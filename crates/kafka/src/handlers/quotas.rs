@@ -167,7 +167,7 @@ pub(super) async fn alter(context: Context, call: Call, request: AlterQuotasRequ
                 out.string(entity_type).nullable_string(name.as_deref());
             });
         });
-    let outcome = Outcome::of(results.iter().any(Result::is_err));
+    let outcome = Outcome::of_results(&results);
     Ok(Reply::write(out.finish()?, outcome))
 }
 

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::{QuotaKey, QuotaName};
+use rivven_coordinator::reports::Blame;
 use rivven_core_types::BoxFuture;
 use tokio::time::{Instant, sleep};
 
-use super::Context;
+use super::{Context, DEFAULT_TIMEOUT};
 use crate::resources::memory::Progress;
 use crate::resources::rates::{BURST, Quota};
 
@@ -26,6 +27,9 @@ const MIN_HOLD: Duration = Duration::from_secs(2);
 pub(crate) const MAX_HOLD: Duration = Duration::from_secs(20);
 /// The longest that a connection is not read. Its client may have left unnoticed.
 const MAX_MUTE: Duration = Duration::from_secs(300);
+
+/// A shorter throttle time is not reported. One beyond a client's usual timeout counts as a refusal.
+const NOTICEABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The decision about a fetch.
 #[derive(Debug, Clone, Copy)]
@@ -146,11 +150,29 @@ fn throttle(context: &Context, quota: &Quota, is_served: bool, time: Duration) -
         crate::metrics::THROTTLE_SECONDS
             .with([api])
             .record(time.as_secs_f64());
+        report(context, quota, api, time);
     }
     Verdict {
         is_served,
         throttle_time_ms: i32::try_from(millis).unwrap_or(i32::MAX),
     }
+}
+
+/// Tells the observer of a pause that a client notices.
+fn report(context: &Context, quota: &Quota, api: &str, pause: Duration) {
+    let blame = match pause {
+        _ if pause >= DEFAULT_TIMEOUT => Blame::Cluster,
+        _ if pause >= NOTICEABLE_PAUSE => Blame::Client,
+        _ => return,
+    };
+    context.admission.observer.tell(ClientEvent::Refused {
+        blame,
+        what: &format!("a quota holds back {api} requests"),
+        principal: context.client.identity().principal().as_str(),
+        subject: "",
+        detail: &format!("a pause of {} s at {} bytes per second", pause.as_secs(), quota.rate),
+        pause: pause.min(MAX_MUTE),
+    });
 }
 
 /// Waits until `quota` no longer applies.

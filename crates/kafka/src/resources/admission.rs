@@ -14,6 +14,7 @@ use crate::metrics::OpenConnection;
 use crate::resources::fetch_sessions::FetchSessions;
 use crate::resources::logins::Logins;
 use crate::resources::memory::MemoryPool;
+use crate::resources::observer::Observer;
 use crate::resources::rates::RateTrackers;
 use crate::resources::sessions::Sessions;
 
@@ -30,6 +31,16 @@ impl Refused {
         match self {
             Self::Total => "connections",
             Self::Source => "connections_per_source",
+        }
+    }
+
+    /// The reason for an operator.
+    pub(crate) const fn explanation(self) -> &'static str {
+        match self {
+            Self::Total => {
+                "the limit `clients.max_connections` is reached, which the limit on open files may lower"
+            }
+            Self::Source => "the limit `clients.max_connections_per_address` is reached",
         }
     }
 }
@@ -60,6 +71,7 @@ pub(crate) struct Admission {
     pub(crate) sessions: Arc<Sessions>,
     /// Limits the warnings about batches that exceed the request budget.
     pub(crate) too_small: LogGate,
+    pub(crate) observer: Observer,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +95,7 @@ impl Admission {
             sessions: Arc::default(),
             rates: RateTrackers::default(),
             too_small: LogGate::default(),
+            observer: Observer::default(),
             processors,
             max: config.max_connections,
             max_per_source: config.max_connections_per_source,

@@ -33,6 +33,8 @@ pub(crate) struct Client {
     opened: Instant,
     /// The end of the throttle time, in microseconds since `opened`. Zero if there is none.
     muted_until: AtomicU64,
+    /// The second since `opened` from which the next success is reported.
+    sample_at: AtomicU64,
     redirect: Notify,
     restart: Notify,
     /// Whether the client's last fetch returned only a few bytes.
@@ -59,6 +61,7 @@ impl Client {
             order: Order::default(),
             throttles: Throttles::default(),
             opened: Instant::now(),
+            sample_at: AtomicU64::new(0),
             redirect: Notify::new(),
             restart: Notify::new(),
             is_caught_up: AtomicBool::new(false),
@@ -68,6 +71,12 @@ impl Client {
     /// Who the client is. Re-authentication cannot change it.
     pub(crate) const fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// Whether a success should be reported to the observer. That is so once per second.
+    pub(crate) fn takes_sample(&self) -> bool {
+        let now = self.opened.elapsed().as_secs();
+        self.sample_at.fetch_max(now + 1, Ordering::Relaxed) <= now
     }
 
     /// Starts no further request of this connection for `time` (KIP-219). A longer throttle time

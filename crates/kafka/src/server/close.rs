@@ -66,7 +66,7 @@ pub(crate) enum Close {
     SessionExpired,
     #[error("the client's user was deleted")]
     UserDeleted,
-    #[error("the limit on {} is reached", .0.name())]
+    #[error("{}", .0.explanation())]
     Refused(Refused),
     #[error("the server is shutting down")]
     Shutdown,

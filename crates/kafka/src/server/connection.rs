@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kafka_protocol::ResponseError;
 use rivven_auth::Principal;
+use rivven_coordinator::reports::ClientEvent;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -25,7 +27,7 @@ use crate::access::AccessControl;
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
 use crate::handlers::throttle::Gate;
-use crate::handlers::{self, Context, Pending};
+use crate::handlers::{self, Context, Outcome, Pending};
 use crate::identity::Identity;
 use crate::listener::Listener;
 use crate::metrics::{self, ByteCounter, Requests};
@@ -58,6 +60,13 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// Counts and reports a connection that was refused or closed.
+    pub(super) fn rejected(&self, reason: &'static str, detail: &dyn std::fmt::Display) {
+        metrics::rejected(reason);
+        let observer = &self.admission.observer;
+        observer.closed(self.listener.name(), reason, detail);
+    }
+
     fn context(&self, principal: Principal, host: IpAddr) -> Context {
         let identity = Identity::new(principal, host, Arc::clone(&self.listener.name));
         Context {
@@ -129,9 +138,13 @@ pub(super) async fn serve(
         }
     };
     let listener = listener.name();
+    if matches!(close, Close::LoginFailed) {
+        let observer = &shared.admission.observer;
+        observer.closed(listener, "login_failed", &close);
+    }
     match close.rejection() {
         Some(reason) => {
-            metrics::rejected(reason);
+            shared.rejected(reason, &close);
             if let Some(suppressed) = gate.pass() {
                 tracing::warn!(%peer, listener, %close, suppressed, "closed a Kafka connection");
             }
@@ -148,6 +161,8 @@ async fn run_logged_in(
     login: LoggedIn,
     stop: watch::Receiver<bool>,
 ) -> Close {
+    let (observer, listener) = (&shared.admission.observer, shared.listener.name());
+    observer.tell(ClientEvent::Connected { listener });
     let _ticket = match shared.admission.admit(host) {
         Ok(ticket) => ticket,
         Err(refused) => return Close::Refused(refused),
@@ -371,7 +386,7 @@ async fn write(context: &Context, output: WriteHalf, mut queue: mpsc::Receiver<S
         let Some(started) = next else {
             break;
         };
-        if let Err(close) = reply(started, &mut output, &mut requests).await {
+        if let Err(close) = reply(context, started, &mut output, &mut requests).await {
             return close;
         }
     }
@@ -385,6 +400,7 @@ async fn write(context: &Context, output: WriteHalf, mut queue: mpsc::Receiver<S
 
 /// Awaits one response and sends it.
 async fn reply(
+    context: &Context,
     mut started: Started,
     output: &mut Output<'_>,
     requests: &mut Requests,
@@ -436,6 +452,7 @@ async fn reply(
             return Err(Close::Encode { api, error });
         }
     };
+    report(context, api, &reply.outcome);
     if let Some(frame) = reply.frame {
         output.send(frame).await?;
     }
@@ -444,6 +461,23 @@ async fn reply(
         return Err(Close::Unacknowledged);
     }
     Ok(())
+}
+
+/// Tells the observer of a refused request. Every response passes here.
+fn report(context: &Context, api: ApiKey, outcome: &Outcome) {
+    let Outcome::Refused(cause) = outcome else {
+        return;
+    };
+    let error = ResponseError::try_from_code(cause.code);
+    let error = error.map_or_else(|| format!("error {}", cause.code), |e| e.to_string());
+    context.admission.observer.tell(ClientEvent::Refused {
+        blame: cause.blame,
+        what: &format!("{} requests are refused with {error}", api.name()),
+        principal: context.client.identity().principal().as_str(),
+        subject: &cause.subject,
+        detail: &cause.detail,
+        pause: Duration::ZERO,
+    });
 }
 
 /// The sending half of a connection.

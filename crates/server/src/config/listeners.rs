@@ -14,7 +14,7 @@ pub(crate) struct KafkaListener {
     pub(crate) advertised: Address,
     pub(crate) security: Listener,
     /// Its entry in `listeners`, with the defaults filled in.
-    pub(super) effective: ListenerSettings,
+    pub(crate) effective: ListenerSettings,
 }
 
 /// Returns the listener and its settings with their defaults. The error names the listener.

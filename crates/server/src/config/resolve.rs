@@ -49,6 +49,7 @@ pub(super) fn resolve(mut layers: Layers<'_>, memory: Option<u64>) -> Result<Loa
         },
         max_labelled_series: series.unwrap_or(limits::DEFAULT_LABELLED_SERIES),
         notices: layers.notices,
+        restart: super::restart::RestartCheck::default(),
         config,
         sources,
         hidden: layers.hidden,

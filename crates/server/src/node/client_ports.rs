@@ -1,21 +1,23 @@
 //! Opens the Kafka listeners, and tells the cluster and the operator how the ports are protected.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::coordinator::reports::AccessReport;
-use rivven_health::{ClientPort, Reach};
+use rivven_health::ClientPort;
 use rivven_kafka::security::{Endpoint, SecurityError};
 use rivven_kafka::{
     CoordinatorBroker, KafkaConfig, KafkaServer, Listener, ReservedAddress, Traffic,
 };
 use tokio::runtime::Handle;
 
-use super::resolve;
+use super::{checks, resolve};
 use crate::config::ClientAccess;
 use crate::error::NodeError;
+use crate::telemetry::INCIDENTS;
 
 const LOG: &str = "rivven_node::node::client_ports";
 
@@ -47,15 +49,16 @@ impl ClientPorts {
     /// The listener whose advertised address the broker registers.
     pub(super) fn registered(&self) -> ClientPort {
         let index = self.access.registered;
-        let listener = &self.access.listeners[index].security;
-        let reach = if listener.tls().is_some() || listener.authenticates() {
-            Reach::Connection
-        } else if self.access.control.is_open() {
-            Reach::Partitions
-        } else {
-            Reach::ClusterId
-        };
-        ClientPort::new(self.reserved[index].0, reach)
+        checks::port(&self.access, &self.access.listeners[index], self.reserved[index].0)
+    }
+
+    /// All listeners, for the diagnosis. `cluster_ca` is the file of `security.ca_file`.
+    pub(super) fn described(&self, cluster_ca: Option<&Path>) -> Vec<rivven_health::Listener> {
+        let all = self.reserved.iter().zip(&self.access.listeners);
+        let all = all.map(|((listen, _), listener)| {
+            checks::listener(listener, checks::port(&self.access, listener, *listen), cluster_ca)
+        });
+        all.collect()
     }
 
     /// Publishes the listeners and the first admin user, and warns about open ports. The returned
@@ -144,6 +147,7 @@ impl ClientPorts {
             .collect();
         let _data = data.enter();
         let server = KafkaServer::serve_listeners(ports, config, self.access.control, broker)?;
+        server.observe(|event| INCIDENTS.client(event));
         for (listen, name, protocol) in described {
             tracing::info!(target: LOG, %listen, %name, %protocol, "clients are served");
         }

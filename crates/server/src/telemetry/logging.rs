@@ -9,6 +9,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, Layer, fmt, registry};
 
 use super::audit::AuditLog;
+use super::evidence::{self, INCIDENTS, Tap};
 use super::log_filter;
 use super::repeats::{Repeats, Suppressed};
 use crate::config::LogFormat;
@@ -47,6 +48,7 @@ pub(crate) fn install_logging(format: LogFormat, audit: &AuditLog) {
             tracing::error!(target: LOG, thread = thread.name(), %backtrace, "{panic}");
         }));
     }
+    evidence::record_panics();
 }
 
 /// `filter` applies to everything but the audit events.
@@ -61,7 +63,10 @@ pub(super) fn subscriber(
     registry()
         .with(output(format, audit))
         .with(REPEATS.clone())
-        .with(filter)
+        .with(Tap {
+            filter,
+            incidents: INCIDENTS.clone(),
+        })
 }
 
 fn output<S>(format: LogFormat, audit: &AuditLog) -> Box<dyn Layer<S> + Send + Sync>

@@ -32,7 +32,7 @@ const MESSAGE_SUBJECT_BYTES: usize = 64;
 const REPORTED_SUBJECTS: usize = 3;
 
 /// The fields that say what a line is about.
-const SUBJECT_FIELDS: [&str; 19] = [
+pub(super) const SUBJECT_FIELDS: [&str; 19] = [
     "address",
     "broker",
     "command",

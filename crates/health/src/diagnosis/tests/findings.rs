@@ -127,6 +127,6 @@ fn growing_lag_names_the_worst_group_first_and_quotes_its_name() {
             ..Group::default()
         });
     }
-    let expected = r#"Consumer lag is growing in groups "b\n" (9 records) and "a" (5 records)."#;
+    let expected = r#"Consumer lag is growing in groups $'b\x0a' (9 records) and "a" (5 records)."#;
     assert_eq!(scene.findings()[0].message, expected);
 }

@@ -185,7 +185,7 @@ fn respond(
     request: &AlterConfigsRequest,
     results: Vec<Result<(), Refused>>,
 ) -> Handled {
-    let outcome = Outcome::of(results.iter().any(Result::is_err));
+    let outcome = Outcome::of_results(&results);
     // The two APIs have the same response under different types.
     macro_rules! encode {
         ($response:ident, $module:ident) => {{

@@ -54,7 +54,7 @@ pub(in crate::handlers) async fn start(
         within(timeout, added).await.unwrap_or_default()
     }
     .into_iter();
-    let mut failed = false;
+    let mut outcome = Outcome::Ok;
     let mut results = Vec::with_capacity(slots.len());
     for (topic, slot) in request.topics.into_iter().zip(slots) {
         let result = slot.and_then(|change| {
@@ -63,7 +63,7 @@ pub(in crate::handlers) async fn start(
                 .unwrap_or_else(|| Err(TopicFailure::timed_out()));
             Ok(audited(change, added)?)
         });
-        failed |= result.is_err();
+        outcome.add_refused(result.as_ref().err());
         let response = CreatePartitionsTopicResult::default().with_name(topic.name.into());
         results.push(match result {
             Ok(()) => response.with_error_message(None),
@@ -73,7 +73,7 @@ pub(in crate::handlers) async fn start(
         });
     }
     let response = CreatePartitionsResponse::default().with_results(results);
-    Reply::encode(call, &response, Outcome::of(failed))
+    Reply::encode(call, &response, outcome)
 }
 
 /// Runs the checks that need only the metadata snapshot. `Broker::create_partitions` does the

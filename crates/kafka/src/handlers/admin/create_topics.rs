@@ -6,6 +6,7 @@ use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
 use rivven_auth::Operation::{Create, DescribeConfigs};
+use rivven_coordinator::reports::Blame;
 use rivven_coordinator::metadata::{ConfigChange, ConfigResource, Configs, Rejection, TopicLayout};
 use rivven_core_types::{BrokerId, InvalidId, TopicId, TopicName};
 use uuid::Uuid;
@@ -63,7 +64,19 @@ pub(in crate::handlers) async fn start(
         context.broker.default_min_isr(),
     );
     let build = move || {
-        let outcome = Outcome::of(results.iter().any(Result::is_err));
+        let mut outcome = Outcome::of_results(&results);
+        for (topic, result) in request.topics.iter().zip(&results) {
+            // With enough brokers, a drain or a placement limit is to blame.
+            let (wanted, brokers) = (topic.replication_factor, cluster.brokers().count());
+            let is_fair = usize::try_from(wanted).map_or(wanted == -1, |n| (1..=brokers).contains(&n));
+            let no_room = BrokerError::InvalidReplicationFactor.code();
+            if let Err(Refused { code, message }) = result
+                && is_fair
+                && *code == no_room
+            {
+                outcome.add_blamed(Blame::Cluster, no_room, &topic.name, message);
+            }
+        }
         let topics = request
             .topics
             .into_iter()

@@ -46,12 +46,12 @@ pub(in crate::handlers) async fn start(
     drop(cluster);
     let late = Err(BrokerError::TimedOut.code());
     let mut results = all_within(timeout, deletions, late).await.into_iter();
-    let mut failed = false;
+    let mut outcome = Outcome::Ok;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for ((index, _), result) in topic.partitions.iter().zip(&mut results) {
-            failed |= result.is_err();
+            outcome.add(result.err().unwrap_or(0), &topic.name, &"");
             let low_watermark = result.map_or(UNKNOWN, Offset::get);
             let code = result.err().unwrap_or(0);
             partitions.push(
@@ -68,7 +68,7 @@ pub(in crate::handlers) async fn start(
         );
     }
     let response = DeleteRecordsResponse::default().with_topics(topics);
-    Reply::encode(call, &response, Outcome::of(failed))
+    Reply::encode(call, &response, outcome)
 }
 
 /// Validates the deletion from one partition, and starts it.

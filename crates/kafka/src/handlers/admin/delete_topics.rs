@@ -50,7 +50,7 @@ pub(in crate::handlers) async fn start(
     drop(cluster);
     let late = TopicFailure::timed_out().into();
     let results = all_within(timeout, deletions, Err(late)).await;
-    let failed = results.iter().any(Result::is_err);
+    let outcome = Outcome::of_results(&results);
     let responses = named.into_iter().zip(results).map(|((name, id), result)| {
         let response = DeletableTopicResult::default()
             .with_name(name.map(|name| StrBytes::from_string(name).into()))
@@ -63,7 +63,7 @@ pub(in crate::handlers) async fn start(
         }
     });
     let response = DeleteTopicsResponse::default().with_responses(responses.collect());
-    Reply::encode(call, &response, Outcome::of(failed))
+    Reply::encode(call, &response, outcome)
 }
 
 /// The name in the request, or else that of the requested id if the client may describe the topic.

@@ -86,11 +86,11 @@ pub(in crate::handlers) async fn start(
     let results = changes.into_iter().zip(results);
     let results = results.map(|(change, result)| Ok(audited(Some(change), result)?));
     let response = response(topics, results);
-    let mut results = response
+    let results = response
         .replica_election_results
         .iter()
         .flat_map(|t| &t.partition_result);
-    let outcome = Outcome::of(results.any(|result| result.error_code != 0));
+    let outcome = Outcome::of_codes(results.map(|result| result.error_code));
     Reply::encode(call, &response, outcome)
 }
 

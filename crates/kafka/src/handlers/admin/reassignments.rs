@@ -107,14 +107,14 @@ fn respond(
     request: AlterPartitionReassignmentsRequest,
     mut results: impl Iterator<Item = Result<(), Refused>>,
 ) -> Handled {
-    let mut failed = response.error_code != 0;
+    let mut outcome = Outcome::of_codes([response.error_code]);
     for (name, partitions) in request.topics {
         let partitions = partitions
             .iter()
             .zip(&mut results)
             .map(|((index, _), result)| {
                 let refused = result.err();
-                failed |= refused.is_some();
+                outcome.add_refused(refused.as_ref());
                 ReassignablePartitionResponse::default()
                     .with_partition_index(*index)
                     .with_error_code(refused.as_ref().map_or(0, |refused| refused.code))
@@ -125,7 +125,7 @@ fn respond(
             .responses
             .push(topic.with_partitions(partitions.collect()));
     }
-    Reply::encode(call, &response, Outcome::of(failed))
+    Reply::encode(call, &response, outcome)
 }
 
 /// The partitions that a request names more than once. Their target is ambiguous.

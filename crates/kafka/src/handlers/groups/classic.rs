@@ -38,9 +38,9 @@ pub(in crate::handlers) fn join(
 ) -> Pending {
     if let Err(denied) = require_read(context, call, &request.group) {
         let response = join_error(call.version, denied.code(), StrBytes::default());
-        return refuse(call, &response);
+        return refuse(call, &response, denied, &request.group);
     }
-    let requested_member = request.member.clone();
+    let (requested_member, group) = (request.member.clone(), request.group.clone());
     let random = context.broker.groups().random_id();
     let client = client(context, &request.client_id);
     let asked = join_request(request, client, random, call.version).map(Request::Join);
@@ -53,9 +53,9 @@ pub(in crate::handlers) fn join(
                 _ => Err(GroupError::LoadInProgress),
             },
         };
-        let failed = outcome.is_err();
+        let ended = Outcome::of_group(outcome.as_ref().err(), &group);
         let response = join_response(call.version, requested_member, outcome);
-        Reply::encode(call, &response, Outcome::of(failed))
+        Reply::encode(call, &response, ended)
     })
 }
 
@@ -143,7 +143,7 @@ pub(in crate::handlers) fn sync(
 ) -> Pending {
     if let Err(denied) = require_read(context, call, &request.group) {
         let response = SyncGroupResponse::default().with_error_code(denied.code());
-        return refuse(call, &response);
+        return refuse(call, &response, denied, &request.group);
     }
     let asked = sync_request(request).map(Request::Sync);
     let (reply, rights) = (call_if_valid(context, asked), context.rights(call));
@@ -164,9 +164,9 @@ pub(in crate::handlers) fn sync(
         {
             synced.assignment = visible;
         }
-        let failed = outcome.is_err();
+        let ended = Outcome::of_group(outcome.as_ref().err(), "");
         let response = sync_response(call.version, outcome);
-        Reply::encode(call, &response, Outcome::of(failed))
+        Reply::encode(call, &response, ended)
     })
 }
 
@@ -242,7 +242,7 @@ pub(in crate::handlers) fn heartbeat(
 ) -> Pending {
     if let Err(denied) = require_read(context, call, &request.group) {
         let response = HeartbeatResponse::default().with_error_code(denied.code());
-        return refuse(call, &response);
+        return refuse(call, &response, denied, &request.group);
     }
     let asked = || {
         Ok(Request::ClassicHeartbeat(ClassicHeartbeat {
@@ -260,7 +260,7 @@ pub(in crate::handlers) fn heartbeat(
         };
         let code = outcome.as_ref().map_or_else(GroupError::code, |()| 0);
         let response = HeartbeatResponse::default().with_error_code(code);
-        Reply::encode(call, &response, Outcome::of(code != 0))
+        Reply::encode(call, &response, Outcome::of_codes([code]))
     })
 }
 
@@ -271,7 +271,7 @@ pub(in crate::handlers) fn leave(
 ) -> Pending {
     if let Err(denied) = require_read(context, call, &request.group) {
         let response = LeaveGroupResponse::default().with_error_code(denied.code());
-        return refuse(call, &response);
+        return refuse(call, &response, denied, &request.group);
     }
     let asked = || {
         let leaving = |(member, instance): &(StrBytes, Option<StrBytes>)| {
@@ -316,8 +316,8 @@ pub(in crate::handlers) fn leave(
                 response.with_members(members.collect())
             }
         };
-        let failed = outcome.is_err();
-        Reply::encode(call, &response, Outcome::of(failed))
+        let ended = Outcome::of_group(outcome.as_ref().err(), "");
+        Reply::encode(call, &response, ended)
     })
 }
 

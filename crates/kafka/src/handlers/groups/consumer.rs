@@ -27,10 +27,10 @@ pub(in crate::handlers) fn heartbeat(
         let response = ConsumerGroupHeartbeatResponse::default()
             .with_error_code(denied.code())
             .with_error_message(Some(text(&denied.message())));
-        return refuse(call, &response);
+        return refuse(call, &response, denied, &request.group);
     }
     let groups = context.broker.groups();
-    let client = client(context, &request.client_id);
+    let (client, group) = (client(context, &request.client_id), request.group.clone());
     let asked = heartbeat_request(request, client, groups.random_id());
     let reply = asked.map(|beat| match rights.viewer() {
         Some(viewer) => groups.call(Request::HeartbeatOf(Box::new(beat), viewer)),
@@ -51,8 +51,8 @@ pub(in crate::handlers) fn heartbeat(
             let cluster = context.broker.latest_cluster();
             *assignment = visible(assignment, &context.rights(call), &cluster);
         }
-        let failed = outcome.is_err();
-        Reply::encode(call, &response(outcome), Outcome::of(failed))
+        let ended = Outcome::of_group(outcome.as_ref().err(), &group);
+        Reply::encode(call, &response(outcome), ended)
     })
 }
 

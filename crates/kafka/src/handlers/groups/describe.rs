@@ -77,8 +77,8 @@ pub(in crate::handlers) fn list(
                     response.with_groups(listed.collect())
                 }
             };
-            let failed = response.error_code != 0;
-            Reply::encode(call, &response, Outcome::of(failed))
+            let outcome = Outcome::of_codes([response.error_code]);
+            Reply::encode(call, &response, outcome)
         };
         context.respond(bytes, build).await
     })
@@ -136,8 +136,8 @@ pub(in crate::handlers) fn describe(
                 }
             });
             let response = DescribeGroupsResponse::default().with_groups(described.collect());
-            let failed = response.groups.iter().any(|g| g.error_code != 0);
-            Reply::encode(call, &response, Outcome::of(failed))
+            let outcome = Outcome::of_codes(response.groups.iter().map(|g| g.error_code));
+            Reply::encode(call, &response, outcome)
         };
         context.respond(bytes, build).await
     })
@@ -240,8 +240,8 @@ pub(in crate::handlers) fn consumer_describe(
             });
             let response =
                 ConsumerGroupDescribeResponse::default().with_groups(described.collect());
-            let failed = response.groups.iter().any(|g| g.error_code != 0);
-            Reply::encode(call, &response, Outcome::of(failed))
+            let outcome = Outcome::of_codes(response.groups.iter().map(|g| g.error_code));
+            Reply::encode(call, &response, outcome)
         };
         context.respond(bytes, build).await
     })
@@ -356,8 +356,8 @@ pub(in crate::handlers) fn delete(
                 .with_error_code(outcome.err().unwrap_or(0));
             results.push(result);
         }
-        let failed = results.iter().any(|r| r.error_code != 0);
+        let outcome = Outcome::of_codes(results.iter().map(|r| r.error_code));
         let response = DeleteGroupsResponse::default().with_results(results);
-        Reply::encode(call, &response, Outcome::of(failed))
+        Reply::encode(call, &response, outcome)
     })
 }

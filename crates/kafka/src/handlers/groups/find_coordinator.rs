@@ -57,7 +57,10 @@ pub(in crate::handlers) async fn start(
         Err(denied) => failure(denied.code(), &denied.message()).with_key(key),
     };
     let mut coordinators: Vec<_> = request.keys.into_iter().zip(allowed).map(one).collect();
-    let outcome = Outcome::of(coordinators.iter().any(|c| c.error_code != 0));
+    let mut outcome = Outcome::Ok;
+    for found in &coordinators {
+        outcome.add(found.error_code, &found.key, &"");
+    }
     let response = FindCoordinatorResponse::default();
     let response = match coordinators.pop_if(|_| call.version < 4) {
         None => response.with_coordinators(coordinators),

@@ -131,6 +131,8 @@ pub(in crate::handlers) fn commit(
     };
     let call_group = |request| (!is_empty).then(|| context.broker.groups().call(request));
     let reply = asked().map(call_group);
+    let group = request.group.clone();
+    let sample = (!is_empty && context.client.takes_sample()).then(|| context.clone());
     Box::pin(async move {
         let outcome = match reply {
             Err(error) => Err(error),
@@ -146,8 +148,15 @@ pub(in crate::handlers) fn commit(
             Err(GroupError::StateFull(_)) => ResponseError::InvalidCommitOffsetSize.code(),
             Err(error) => error.code(),
         };
-        let failed = outcome.is_err() || in_group.is_err();
-        Reply::encode(call, &commit_response(checked, code), Outcome::of(failed))
+        let ended = match (&outcome, in_group) {
+            (_, Err(denied)) => Outcome::of_code(denied.code(), &group, &""),
+            (Err(error), _) => Outcome::of_code(code, &group, error),
+            (Ok(()), _) => Outcome::Ok,
+        };
+        if let Some(context) = sample.filter(|_| ended == Outcome::Ok) {
+            context.served(&group);
+        }
+        Reply::encode(call, &commit_response(checked, code), ended)
     })
 }
 
@@ -228,7 +237,7 @@ pub(in crate::handlers) fn fetch(
                 (group, code, found)
             });
             let found: Vec<_> = found.collect();
-            let outcome = Outcome::of(found.iter().any(|(_, code, _)| *code != 0));
+            let outcome = Outcome::of_codes(found.iter().map(|(_, code, _)| *code));
             Reply::encode(call, &fetch_response(call.version, found), outcome)
         };
         context.respond(bytes, build).await
@@ -371,7 +380,7 @@ pub(in crate::handlers) fn delete(
     let rights = context.rights(call);
     if let Err(denied) = rights.require(Operation::Delete, Resource::Group(&request.group)) {
         let response = OffsetDeleteResponse::default().with_error_code(denied.code());
-        return refuse(call, &response);
+        return refuse(call, &response, denied, &request.group);
     }
     let context = context.clone();
     let groups = context.broker.groups();
@@ -423,7 +432,7 @@ pub(in crate::handlers) fn delete(
         } else {
             response
         };
-        Reply::encode(call, &response, Outcome::of(code != 0))
+        Reply::encode(call, &response, Outcome::of_codes([code]))
     })
 }
 

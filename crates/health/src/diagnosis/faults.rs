@@ -1,0 +1,68 @@
+//! Findings and notices from the faults that the nodes report about themselves.
+
+use rivven_cluster::coordinator::reports::FaultReport;
+
+use super::{Facts, finding, grouped, list};
+use crate::incidents::NOTICE;
+use crate::model::{Cause, Finding, Severity};
+
+/// Maximum number of notices from faults.
+const MAX_NOTICES: usize = 3;
+
+/// One finding for each fault, however many nodes have it, and whether an outage may explain it.
+pub(super) fn findings(facts: &Facts<'_>) -> Vec<(Finding, bool)> {
+    merged(facts, false)
+}
+
+pub(super) fn notices(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
+    let notices = merged(facts, true).into_iter();
+    notices.map(|(notice, _)| notice).take(MAX_NOTICES)
+}
+
+fn merged(facts: &Facts<'_>, wants_notices: bool) -> Vec<(Finding, bool)> {
+    let faults = facts.evidence().flat_map(|(node, evidence)| {
+        let faults = evidence.faults.iter();
+        let wanted = faults.filter(move |fault| (fault.severity == NOTICE) == wants_notices);
+        wanted.map(move |fault| ((&fault.cause, &fault.what), (node.name.as_str(), fault)))
+    });
+    let merged = grouped(faults).into_iter();
+    merged.map(|(_, reported)| of(&reported)).collect()
+}
+
+fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
+    let names: Vec<_> = reported.iter().map(|(name, _)| *name).collect();
+    let (first, fault) = reported[0];
+    let is_same = reported.iter().all(|(_, other)| other.detail == fault.detail);
+    let detail = match fault.detail.trim_end_matches('.') {
+        "" => String::new(),
+        detail if is_same => format!(": {detail}"),
+        detail => format!("; on {first}: {detail}"),
+    };
+    let message = format!("On {}, {}{detail}.", list(&names), fault.what);
+    let is_critical = |(_, f): &(&str, &FaultReport)| f.severity == Severity::Critical.name();
+    let severity = match reported.iter().any(is_critical) {
+        true => Severity::Critical,
+        false => Severity::Warning,
+    };
+    let cause = Cause::of(&fault.cause);
+    let action = match cause {
+        Cause::RequestsRefused => {
+            "Raise the limit, or undo the change, that causes it. The finding ends at most 30 s \
+             after the last refusal."
+        }
+        Cause::ClientErrors => "Correct the client, or give it what it lacks.",
+        Cause::RestartWouldFail => {
+            "Correct the files before the node restarts. `rivven-node --check` lists all problems."
+        }
+        Cause::GossipFailing => {
+            "Let UDP through between the cluster addresses, and give all nodes the same gossip \
+             secret. Otherwise restart the node that is not seen."
+        }
+        Cause::MoveStuck => {
+            "Raise the replication throttle or free disk space, or cancel the move with \
+             `rivven-node reassign --cancel`."
+        }
+        _ => "Remove the cause. The node's log has more.",
+    };
+    (finding(cause, severity, &names, message, action), fault.is_symptom)
+}

@@ -1,0 +1,254 @@
+//! The one source of findings about refusals and failing jobs.
+//!
+//! The Kafka port reports every refusal, and the log every warning. No rule here names a limit or a
+//! job. How an incident recurs decides whether it is a fault, and the fault ends when it stops.
+
+mod streak;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use rivven_cluster::coordinator::reports::{Blame, ClientEvent, FaultReport};
+use rivven_cluster::types::Unpoisoned as _;
+use rivven_cluster::types::text::quoted;
+
+use crate::model::{Cause, Severity};
+use streak::{Pattern, Streak};
+
+/// Maximum number of streaks of each pattern. Clients choose names, and must not crowd out the rest.
+const MAX_STREAKS: usize = 256;
+/// Maximum number of remembered pairs of a principal and what it was served.
+const MAX_SERVED: usize = 16_384;
+/// For how long a client that is refused counts as one that used to be served.
+const SERVED_MEMORY: Duration = Duration::from_secs(600);
+/// Maximum length of a name or a reason, in characters.
+const MAX_TEXT_CHARS: usize = 300;
+/// The severity of a fault that does not count for the verdict.
+pub(crate) const NOTICE: &str = "notice";
+
+/// How grave a line of the log is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Gravity {
+    /// A warning. It is a fault if it repeats every few seconds.
+    Warning,
+    /// A warning that gives an error. It is also a fault if it repeats at a slow, steady pace.
+    FailedAttempt,
+    /// An error. One is a fault.
+    Error,
+    /// A panic, which has ended a task.
+    Panic,
+}
+
+/// How often clients have used a listener. Only an increase has a meaning.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub(crate) connected: u64,
+    pub(crate) served: u64,
+}
+
+/// What has gone wrong on this node lately. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Incidents(Arc<Mutex<Log>>);
+
+#[derive(Debug, Default)]
+struct Log {
+    streaks: BTreeMap<Pattern, BTreeMap<u64, Streak>>,
+    /// When a principal was last served on a topic or group.
+    served: HashMap<u64, Instant>,
+    usage: BTreeMap<String, Usage>,
+    /// The jobs that fail until they say otherwise, with the cause and the reason.
+    failing: BTreeMap<String, (Cause, String)>,
+}
+
+/// A fault of this node. `severity` is `None` for a notice.
+pub(crate) fn fault(
+    cause: Cause,
+    severity: Option<Severity>,
+    what: &str,
+    detail: &str,
+) -> FaultReport {
+    let mut fault = FaultReport::default();
+    fault.cause = cause.code().to_owned();
+    fault.severity = severity.map_or(NOTICE, Severity::name).to_owned();
+    (fault.what, fault.detail) = (what.to_owned(), detail.to_owned());
+    fault
+}
+
+fn key(parts: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    parts.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn cut(text: &str) -> String {
+    text.chars().take(MAX_TEXT_CHARS).collect()
+}
+
+impl Incidents {
+    fn log(&self) -> MutexGuard<'_, Log> {
+        self.0.lock().unpoisoned()
+    }
+
+    /// Takes in an event of the Kafka port.
+    pub fn client(&self, event: ClientEvent<'_>) {
+        self.log().client(event, Instant::now());
+    }
+
+    /// Takes in a line of the log. Lines with the same `source` and `subject` are one incident.
+    pub fn logged(&self, gravity: Gravity, source: &str, subject: &str, line: &str) {
+        let key = key((source, subject));
+        self.log().logged(gravity, key, line, Instant::now());
+    }
+
+    /// Says why `job` fails, or that it works again. `job` is a phrase such as "the reload".
+    pub fn set_failing(&self, job: &str, reason: Option<&str>) {
+        self.set(Cause::JobFailing, format!("{} fails", cut(job)), reason);
+    }
+
+    /// Says why the node could not start with its files as they are now, or that it could.
+    pub fn set_restart_fault(&self, reason: Option<&str>) {
+        let what = "a restart would fail".to_owned();
+        self.set(Cause::RestartWouldFail, what, reason);
+    }
+
+    fn set(&self, cause: Cause, what: String, reason: Option<&str>) {
+        let failing = &mut self.log().failing;
+        failing.remove(&what);
+        if let Some(reason) = reason.filter(|_| failing.len() < MAX_STREAKS) {
+            failing.insert(what, (cause, cut(reason)));
+        }
+    }
+
+    pub(crate) fn usage(&self, listener: &str) -> Usage {
+        self.log().usage.get(listener).copied().unwrap_or_default()
+    }
+
+    /// Forgets what an outage that has just ended may have caused. What goes on comes back.
+    pub(crate) fn forget_symptoms(&self) {
+        self.log().streaks.retain(|pattern, _| !pattern.is_symptom());
+    }
+
+    /// What is wrong now, one fault for each kind of incident.
+    pub fn faults(&self) -> Vec<FaultReport> {
+        self.log().faults(Instant::now())
+    }
+}
+
+impl Log {
+    fn client(&mut self, event: ClientEvent<'_>, now: Instant) {
+        match event {
+            ClientEvent::Connected { listener } => self.usage_of(listener).connected += 1,
+            ClientEvent::Served {
+                listener,
+                principal,
+                subject,
+            } => {
+                self.usage_of(listener).served += 1;
+                let client = key((principal, subject));
+                if self.served.len() < MAX_SERVED || self.served.contains_key(&client) {
+                    self.served.insert(client, now);
+                }
+            }
+            ClientEvent::Refused {
+                blame,
+                what,
+                principal,
+                subject,
+                detail,
+                pause,
+            } => {
+                // The mistakes of different clients, and the elections of different topics, do not
+                // add up to something that lasts.
+                let (pattern, id) = match blame {
+                    Blame::Client => (Pattern::ClientError, key((what, principal, subject))),
+                    Blame::Transient => (Pattern::Transient, key((what, subject))),
+                    _ => (Pattern::Refusal, key(what)),
+                };
+                let Some(streak) = self.hit(pattern, id, now) else {
+                    return;
+                };
+                streak.pause = pause;
+                streak.client = key((principal, subject));
+                streak.what = cut(what);
+                streak.detail = describe(principal, subject, detail);
+            }
+            _ => {}
+        }
+    }
+
+    fn usage_of(&mut self, listener: &str) -> &mut Usage {
+        self.usage.entry(listener.to_owned()).or_default()
+    }
+
+    fn logged(&mut self, gravity: Gravity, id: u64, line: &str, now: Instant) {
+        let (pattern, what) = match gravity {
+            Gravity::Warning => (Pattern::Warning, "a warning keeps recurring"),
+            Gravity::FailedAttempt => (Pattern::FailedAttempt, "a background job keeps failing"),
+            Gravity::Error => (Pattern::Error, "a background job has failed"),
+            Gravity::Panic => (Pattern::Panic, "a task has panicked"),
+        };
+        if let Some(streak) = self.hit(pattern, id, now) {
+            (streak.what, streak.detail) = (what.to_owned(), cut(line));
+        }
+    }
+
+    /// Counts an incident. Returns its streak if the texts are due to be written, once per second.
+    fn hit(&mut self, pattern: Pattern, id: u64, now: Instant) -> Option<&mut Streak> {
+        let streaks = self.streaks.entry(pattern).or_default();
+        if streaks.len() >= MAX_STREAKS && !streaks.contains_key(&id) {
+            return None;
+        }
+        let streak = streaks.entry(id).or_insert_with(|| Streak::new(now));
+        streak.hit(pattern, now).then_some(streak)
+    }
+
+    /// The faults at `now`, one for each kind of incident. Drops what is over.
+    fn faults(&mut self, now: Instant) -> Vec<FaultReport> {
+        self.served.retain(|_, at| now < *at + SERVED_MEMORY);
+        let warning = Some(Severity::Warning);
+        let failing = self.failing.iter();
+        let failing = failing.map(|(what, (cause, reason))| fault(*cause, warning, what, reason));
+        let mut faults: Vec<_> = failing.collect();
+        for (pattern, streaks) in &mut self.streaks {
+            streaks.retain(|_, streak| !streak.is_over(*pattern, now));
+            for streak in streaks.values().filter(|s| s.is_fault(*pattern, now)) {
+                let served = self.served.get(&streak.client);
+                let has_lost_service = served.is_some_and(|at| *at <= streak.first);
+                let mut what = streak.what.clone();
+                let (cause, severity) = match pattern {
+                    Pattern::ClientError if has_lost_service => {
+                        what += ", for a client that was served before";
+                        (Cause::RequestsRefused, warning)
+                    }
+                    Pattern::ClientError => (Cause::ClientErrors, None),
+                    Pattern::Refusal if !streak.has_recurred() => (Cause::RequestsRefused, warning),
+                    Pattern::Refusal | Pattern::Transient => {
+                        (Cause::RequestsRefused, Some(Severity::Critical))
+                    }
+                    _ => (Cause::JobFailing, warning),
+                };
+                if faults.iter().all(|fault| fault.what != what) {
+                    let mut fault = fault(cause, severity, &what, &streak.detail);
+                    fault.is_symptom = pattern.is_symptom();
+                    faults.push(fault);
+                }
+            }
+        }
+        faults
+    }
+}
+
+fn describe(principal: &str, subject: &str, detail: &str) -> String {
+    let named = |word, name: &str| (!name.is_empty()).then(|| format!("{word} {}", quoted(&cut(name))));
+    let who: Vec<_> = [named("by", principal), named("on", subject)].into_iter().flatten().collect();
+    match (cut(detail), who.join(" ")) {
+        (detail, who) if who.is_empty() => detail,
+        (detail, who) if detail.is_empty() => format!("the latest was {who}"),
+        (detail, who) => format!("{detail} (the latest was {who})"),
+    }
+}

@@ -1,0 +1,63 @@
+//! Tells the program which clients are served and which are refused.
+
+use std::fmt::{self, Display};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use rivven_coordinator::reports::{Blame, ClientEvent};
+
+use crate::identity::Identity;
+
+type Callback = Box<dyn Fn(ClientEvent<'_>) + Send + Sync>;
+
+/// The callback of [`KafkaServer::observe`](crate::KafkaServer::observe), once it is set.
+#[derive(Default)]
+pub(crate) struct Observer(OnceLock<Callback>);
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Observer")
+    }
+}
+
+impl Observer {
+    pub(crate) fn set(&self, callback: Callback) {
+        drop(self.0.set(callback));
+    }
+
+    pub(crate) fn tell(&self, event: ClientEvent<'_>) {
+        if let Some(callback) = self.0.get() {
+            callback(event);
+        }
+    }
+
+    pub(crate) fn served(&self, client: &Identity, subject: &str) {
+        self.tell(ClientEvent::Served {
+            listener: client.listener(),
+            principal: client.principal().as_str(),
+            subject,
+        });
+    }
+
+    /// Reports a connection that was refused or closed. `reason` is its metric label. One that is
+    /// not listed counts against the cluster.
+    pub(crate) fn closed(&self, listener: &str, reason: &str, detail: &dyn Display) {
+        let blame = match reason {
+            "frame_length" | "login_failed" | "login_timeout" | "login_too_long" | "malformed"
+            | "session_expired" | "slow_frame" | "slow_reader" | "tls_handshake"
+            | "unauthenticated" | "unsupported_version" | "user_deleted" | "wrong_protocol" => {
+                Blame::Client
+            }
+            "evicted" | "isolated" | "login_displaced" | "overloaded" => Blame::Transient,
+            _ => Blame::Cluster,
+        };
+        self.tell(ClientEvent::Refused {
+            blame,
+            what: &format!("connections to the listener {listener} are closed ({reason})"),
+            principal: "",
+            subject: "",
+            detail: &detail.to_string(),
+            pause: Duration::ZERO,
+        });
+    }
+}
