@@ -55,6 +55,28 @@ tests:
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="b:9094",cause="node_down",node="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="requests_refused",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="wrong_certificate",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="job_failing",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="restart_would_fail",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="gossip_failing",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="move_stuck",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="offset_out_of_range",group="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="settings_differ",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="listener_mismatch",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="address_unreachable",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="client_errors",node="c"}'
+        values: 1x70
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 0m
@@ -86,6 +108,17 @@ tests:
           - { labels: '{alertname="RivvenLogRemovalFailing", cause="log_removal_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenLogsSetAside", cause="logs_set_aside", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenRecordsTruncated", cause="records_truncated", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenRequestsRefused", cause="requests_refused", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenWrongCertificate", cause="wrong_certificate", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenJobFailing", cause="job_failing", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenRestartWouldFail", cause="restart_would_fail", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenMoveStuck", cause="move_stuck", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenOffsetOutOfRange", cause="offset_out_of_range", group="c"}', value: 1 }
+          - { labels: '{alertname="RivvenSettingsDiffer", cause="settings_differ", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenListenerMismatch", cause="listener_mismatch", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenAddressUnreachable", cause="address_unreachable", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenClientErrors", cause="client_errors", node="c"}', value: 1 }
     alert_rule_test:
       - alertname: RivvenUnderMinIsr
         eval_time: 2m

@@ -218,6 +218,105 @@ groups:
             raise the cleaner's rate or memory.
           runbook: docs/operate/troubleshooting.md#cleaner-behind
 
+      - alert: RivvenRequestsRefused
+        expr: max by (job, cause, node) (rivven_health_finding{cause="requests_refused"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Node {{ $labels.node }} refuses clients"
+          description: "`rivven-node status` names the error and the limit."
+          runbook: docs/operate/troubleshooting.md#requests-refused
+
+      - alert: RivvenWrongCertificate
+        expr: max by (job, cause, node) (rivven_health_finding{cause="wrong_certificate"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Clients may refuse a certificate of node {{ $labels.node }}"
+          description: "`rivven-node status` names the listener and the reason. Replace the certificate."
+          runbook: docs/operate/troubleshooting.md#wrong-certificate
+
+      - alert: RivvenJobFailing
+        expr: max by (job, cause, node) (rivven_health_finding{cause="job_failing"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A background job of node {{ $labels.node }} fails"
+          description: "`rivven-node status` quotes the line of its log."
+          runbook: docs/operate/troubleshooting.md#job-failing
+
+      - alert: RivvenRestartWouldFail
+        expr: max by (job, cause, node) (rivven_health_finding{cause="restart_would_fail"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} could not start again"
+          description: "Correct its configuration or the files that it names. `rivven-node status` has the error."
+          runbook: docs/operate/troubleshooting.md#restart-would-fail
+
+      - alert: RivvenGossipFailing
+        expr: max by (job, cause, node) (rivven_health_finding{cause="gossip_failing"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "SWIM on node {{ $labels.node }} misses running nodes"
+          description: "Check UDP between the cluster addresses, and the gossip secret."
+          runbook: docs/operate/troubleshooting.md#gossip-failing
+
+      - alert: RivvenMoveStuck
+        expr: max by (job, cause, node) (rivven_health_finding{cause="move_stuck"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A drain or move on node {{ $labels.node }} makes no progress"
+          description: "`rivven-node status` says why."
+          runbook: docs/operate/troubleshooting.md#move-stuck
+
+      - alert: RivvenOffsetOutOfRange
+        expr: max by (job, cause, group) (rivven_health_finding{cause="offset_out_of_range"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Group {{ $labels.group }} skips records"
+          description: "A committed offset lies outside the log. Reset the offsets, or delete the group."
+          runbook: docs/operate/troubleshooting.md#offset-out-of-range
+
+      - alert: RivvenSettingsDiffer
+        expr: max by (job, cause, node) (rivven_health_finding{cause="settings_differ"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} differs in settings that must be equal"
+          description: "`rivven-node status` names the keys. Correct them and restart the node."
+          runbook: docs/operate/troubleshooting.md#settings-differ
+
+      - alert: RivvenListenerMismatch
+        expr: max by (job, cause, node) (rivven_health_finding{cause="listener_mismatch"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} has other listeners than its peers"
+          description: "Clients cannot use every node. Give all nodes the same listeners."
+          runbook: docs/operate/troubleshooting.md#listener-mismatch
+
+      - alert: RivvenAddressUnreachable
+        expr: max by (job, cause, node) (rivven_health_notice{cause="address_unreachable"})
+        for: 1h
+        labels: { severity: info }
+        annotations:
+          summary: "Node {{ $labels.node }} cannot reach an address that it advertises"
+          description: "Clients reach it. That is normal behind NAT."
+          runbook: docs/operate/troubleshooting.md#notices
+
+      - alert: RivvenClientErrors
+        expr: max by (job, cause, node) (rivven_health_notice{cause="client_errors"})
+        for: 1h
+        labels: { severity: info }
+        annotations:
+          summary: "A client of node {{ $labels.node }} keeps failing"
+          description: "Its requests are wrong or not allowed. `rivven-node status` names the error."
+          runbook: docs/operate/troubleshooting.md#notices
+
       - alert: RivvenLogConflict
         expr: max by (job, cause, node) (rivven_health_finding{cause="log_conflict"})
         for: 2m

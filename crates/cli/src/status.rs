@@ -27,6 +27,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout for connecting to an address that its own node cannot reach.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The Kafka port of a command that was given none. It may belong to another cluster.
+const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 /// Moves the cursor home and clears the terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 
@@ -59,7 +61,13 @@ pub(super) struct StatusArgs {
     probe: bool,
     /// The Kafka port for --probe
     /// [default: $RIVVEN_BOOTSTRAP, the settings file, or the ports that the nodes advertise]
-    #[arg(short, long, verbatim_doc_comment, value_name = "HOST:PORT", requires = "probe")]
+    #[arg(
+        short,
+        long,
+        verbatim_doc_comment,
+        value_name = "HOST:PORT",
+        requires = "probe"
+    )]
     #[arg(aliases = ["brokers", "bootstrap-server"], help_heading = "Connection")]
     #[arg(value_delimiter = ',', value_parser = reach::address, action = clap::ArgAction::Set)]
     bootstrap: Vec<Address>,
@@ -162,7 +170,10 @@ pub(super) fn run(args: StatusArgs, console: Console) -> Result<(), Failure> {
         false => look(&client, &args.ignore)?,
     };
     let mut view = view.map_err(Failure::Failed)?;
-    let probe = args.probe.then(|| probe(&args, &mut view, console)).transpose();
+    let probe = args
+        .probe
+        .then(|| probe(&args, &mut view, console))
+        .transpose();
     let output = Output {
         view: &view,
         probe: probe.as_ref().ok().and_then(Option::as_ref),
@@ -190,8 +201,15 @@ fn probe(args: &StatusArgs, view: &mut View, console: Console) -> Result<Probe, 
     };
     let (mut addresses, connector) = target.resolve()?;
     let advertised = overview.nodes.iter().filter(|node| node.state == "up");
-    let advertised: Vec<_> = advertised.filter_map(|n| n.client_address.as_ref()?.parse().ok()).collect();
-    if !target.names_address()? && !advertised.is_empty() {
+    let advertised: Vec<_> = advertised
+        .filter_map(|n| n.client_address.as_ref()?.parse().ok())
+        .collect();
+    let is_named = !args.bootstrap.is_empty() || admin.node_file.is_some();
+    let is_default = !is_named
+        && addresses
+            .iter()
+            .any(|at| at.to_string() == DEFAULT_BOOTSTRAP);
+    if is_default && !advertised.is_empty() {
         addresses = advertised;
     }
     let probe = probe::run((addresses, connector), overview, console)?;
@@ -211,19 +229,29 @@ fn wait(
     let (started, mut healthy_at, mut said) = (Instant::now(), None, None);
     loop {
         let view = look(client, &args.ignore)?;
-        let is_healthy = view.as_ref().is_ok_and(|view| view.verdict() == Verdict::Healthy);
+        let is_healthy = view
+            .as_ref()
+            .is_ok_and(|view| view.verdict() == Verdict::Healthy);
         let (is_done, obstacle) = match &view {
-            Ok(View::Full(overview)) if is_healthy => {
-                (*healthy_at.get_or_insert(overview.time_ms) != overview.time_ms, None)
-            }
+            Ok(View::Full(overview)) if is_healthy => (
+                *healthy_at.get_or_insert(overview.time_ms) != overview.time_ms,
+                None,
+            ),
             Ok(View::Full(overview)) => {
                 let first = overview.findings.first();
-                (false, first.map(|finding| (finding.cause.code(), finding.message.as_str())))
+                (
+                    false,
+                    first.map(|finding| (finding.cause.code(), finding.message.as_str())),
+                )
             }
             Ok(View::Older { .. }) => (is_healthy, None),
             Err(error) => (false, error.lines().next().map(|line| ("", line))),
         };
-        if is_done || args.timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
+        if is_done
+            || args
+                .timeout
+                .is_some_and(|timeout| started.elapsed() >= timeout)
+        {
             return Ok(view);
         }
         healthy_at = healthy_at.filter(|_| is_healthy);

@@ -19,7 +19,10 @@ use crate::messages::{
 };
 use crate::recovery::generation::messages::{Announcement, Report};
 use crate::reports::messages::{Changes, Cursor, ReportReply, ReportRequest};
-use crate::reports::{AccessReport, Evidence, FaultReport, GroupReport, GroupsReport, ListenerReport, LogReport, NodeReport};
+use crate::reports::{
+    AccessReport, Evidence, FaultReport, GroupReport, GroupsReport, ListenerReport, LogReport,
+    NodeReport,
+};
 
 const DECODERS: [fn(&[u8]) -> bool; 27] = [
     is::<Announcement>,
@@ -160,5 +163,10 @@ fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 4] {
         settings: vec![("raft.voters".to_owned(), "3".to_owned())],
     };
     let newest = encode(&(&reply, 127_u8, Some(&access), vec![Some("t-0")], evidence));
-    [encode(&reply), encode(&(&reply, access)), newest, changes.encode()]
+    [
+        encode(&reply),
+        encode(&(&reply, access)),
+        newest,
+        changes.encode(),
+    ]
 }

@@ -73,9 +73,18 @@ pub(super) enum Visit {
 }
 
 /// Connects to the advertised address of `listener`, which is one of `all`.
-pub(super) async fn visit(node: &ClusterCoordinator, listener: &Listener, all: &[Listener]) -> Visit {
+pub(super) async fn visit(
+    node: &ClusterCoordinator,
+    listener: &Listener,
+    all: &[Listener],
+) -> Visit {
     let targets = resolve(&listener.advertised).await;
-    let leads_to = |l: &Listener| targets.iter().flatten().any(|at| is_own(*at, l.port.listen));
+    let leads_to = |l: &Listener| {
+        targets
+            .iter()
+            .flatten()
+            .any(|at| is_own(*at, l.port.listen))
+    };
     if leads_to(listener) {
         return Visit::Own;
     }
@@ -91,7 +100,9 @@ pub(super) async fn visit(node: &ClusterCoordinator, listener: &Listener, all: &
     };
     let stream = match connected {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return Visit::Unreachable(format!("connecting fails ({})", error.kind())),
+        Ok(Err(error)) => {
+            return Visit::Unreachable(format!("connecting fails ({})", error.kind()));
+        }
         Err(_) => return Visit::Unreachable("connecting times out".to_owned()),
     };
     match timeout(CHECK_TIMEOUT, identify(node, stream, listener)).await {
@@ -135,12 +146,16 @@ async fn identify(
 ) -> Result<Visit, &'static str> {
     if listener.tls.is_some() {
         let chain = certificate::shown_at(&mut stream, &listener.advertised).await;
-        return Ok(Visit::Answers(Some(chain.ok_or("what listens there does not speak TLS")?)));
+        return Ok(Visit::Answers(Some(
+            chain.ok_or("what listens there does not speak TLS")?,
+        )));
     }
     let reach = listener.port.reach;
     if reach == Reach::Connection {
         if !listener.protocol.is_empty() {
-            call(&mut stream, &ApiVersionsRequest::default(), 0).await.ok_or(NOT_KAFKA)?;
+            call(&mut stream, &ApiVersionsRequest::default(), 0)
+                .await
+                .ok_or(NOT_KAFKA)?;
         }
         return Ok(Visit::Answers(None));
     }

@@ -80,7 +80,9 @@ struct Handshake(ClientConnection, Arc<Keeper>);
 impl Handshake {
     fn new(address: &Address) -> Option<Self> {
         let keeper = Arc::new(Keeper::default());
-        let mut config = tls::builder(RootCertStore::empty()).ok()?.with_no_client_auth();
+        let mut config = tls::builder(RootCertStore::empty())
+            .ok()?
+            .with_no_client_auth();
         config.dangerous().set_certificate_verifier(keeper.clone());
         let client = ClientConnection::new(Arc::new(config), tls::server_name(address).ok()?);
         Some(Self(client.ok()?, keeper))
@@ -110,7 +112,10 @@ impl Handshake {
 
 /// The certificates that a listener with `config` shows to a client of `address`.
 pub(super) fn shown_by(config: Arc<ServerConfig>, address: &Address) -> Option<Chain> {
-    let (mut client, mut server) = (Handshake::new(address)?, ServerConnection::new(config).ok()?);
+    let (mut client, mut server) = (
+        Handshake::new(address)?,
+        ServerConnection::new(config).ok()?,
+    );
     server.read_tls(&mut client.output().as_slice()).ok()?;
     server.process_new_packets().ok()?;
     let mut response = Vec::new();
@@ -167,7 +172,9 @@ pub(super) fn judge(chain: &Chain, address: &Address, cas: Chain, now: UnixTime)
             let fault = match error {
                 E::Expired | E::ExpiredContext { .. } => Some("it or its issuer has expired"),
                 E::NotValidYet | E::NotValidYetContext { .. } => Some("it is not valid yet"),
-                E::InvalidPurpose | E::InvalidPurposeContext { .. } => Some("it is not for servers"),
+                E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
+                    Some("it is not for servers")
+                }
                 // Clients may trust other CAs, and other TLS libraries are more lenient.
                 _ => None,
             };
@@ -187,7 +194,9 @@ fn issuer(chain: &Chain) -> u64 {
         return 0;
     };
     let parsed = webpki::EndEntityCert::try_from(last).ok();
-    let at = last.windows(AUTHORITY_KEY.len()).position(|w| w == AUTHORITY_KEY);
+    let at = last
+        .windows(AUTHORITY_KEY.len())
+        .position(|w| w == AUTHORITY_KEY);
     let key = at.and_then(|at| {
         let (length, rest) = last.get(at + AUTHORITY_KEY.len()..)?.split_first()?;
         rest.get(..usize::from(*length))
@@ -237,6 +246,9 @@ mod tests {
         let other = judged(&foreign, "node-1:1", &ca, 50);
         assert!(other.fault.is_none() && other.signer != CLUSTER_CA);
         // The two CAs have the same name.
-        assert_ne!(other.signer, judged(&chain, "node-1:1", &Chain::new(), 50).signer);
+        assert_ne!(
+            other.signer,
+            judged(&chain, "node-1:1", &Chain::new(), 50).signer
+        );
     }
 }

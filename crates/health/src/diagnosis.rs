@@ -173,7 +173,10 @@ fn add_faults(facts: &Facts<'_>, findings: &mut Vec<Finding>) {
 /// What an operator should know, although it does not change the verdict.
 pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
     let notices = logs::notices(facts).chain(access::notices(facts));
-    notices.chain(listeners::notices(facts)).chain(faults::notices(facts)).collect()
+    notices
+        .chain(listeners::notices(facts))
+        .chain(faults::notices(facts))
+        .collect()
 }
 
 pub(super) fn verdict(findings: &[Finding]) -> Verdict {
@@ -202,7 +205,12 @@ fn by_majority<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Box<Sides
 }
 
 fn minority<'a>(groups: &Sides<'a>) -> Vec<&'a str> {
-    groups.iter().skip(1).flat_map(|(_, nodes)| nodes).copied().collect()
+    groups
+        .iter()
+        .skip(1)
+        .flat_map(|(_, nodes)| nodes)
+        .copied()
+        .collect()
 }
 
 /// As in "5 on node-2, but 3 on node-1 and node-3".

@@ -130,7 +130,9 @@ impl Incidents {
 
     /// Forgets what an outage that has just ended may have caused. What goes on comes back.
     pub(crate) fn forget_symptoms(&self) {
-        self.log().streaks.retain(|pattern, _| !pattern.is_symptom());
+        self.log()
+            .streaks
+            .retain(|pattern, _| !pattern.is_symptom());
     }
 
     /// What is wrong now, one fault for each kind of incident.
@@ -244,8 +246,12 @@ impl Log {
 }
 
 fn describe(principal: &str, subject: &str, detail: &str) -> String {
-    let named = |word, name: &str| (!name.is_empty()).then(|| format!("{word} {}", quoted(&cut(name))));
-    let who: Vec<_> = [named("by", principal), named("on", subject)].into_iter().flatten().collect();
+    let named =
+        |word, name: &str| (!name.is_empty()).then(|| format!("{word} {}", quoted(&cut(name))));
+    let who: Vec<_> = [named("by", principal), named("on", subject)]
+        .into_iter()
+        .flatten()
+        .collect();
     match (cut(detail), who.join(" ")) {
         (detail, who) if who.is_empty() => detail,
         (detail, who) if detail.is_empty() => format!("the latest was {who}"),

@@ -39,7 +39,10 @@ mod tests {
     fn an_interruption_starts_the_time_again() {
         let (mut lasting, seconds) = (Lasting::default(), Duration::from_secs);
         let mut at = |now, holding: &str| lasting.update(seconds(now), seconds(4), holding.chars());
-        assert_eq!([at(0, "ab"), at(2, "a"), at(4, "ab")], [&[][..], &[], &['a']]);
+        assert_eq!(
+            [at(0, "ab"), at(2, "a"), at(4, "ab")],
+            [&[][..], &[], &['a']]
+        );
         assert_eq!(at(8, "b"), ['b']);
     }
 }

@@ -23,7 +23,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rivven_cluster::coordinator::ClusterCoordinator;
-use rivven_cluster::coordinator::reports::{ClientPortReport, Evidence, FaultReport, ReportCollector};
+use rivven_cluster::coordinator::reports::{
+    ClientPortReport, Evidence, FaultReport, ReportCollector,
+};
 use tokio::sync::watch;
 
 pub use address::{ClientPort, Reach};
@@ -142,7 +144,9 @@ impl Monitor {
         let (mut without_users, mut had_outage) = (Lasting::default(), true);
         loop {
             let previous = self.snapshot();
-            leftovers.remove(origin.elapsed(), &self.coordinator, &previous).await;
+            leftovers
+                .remove(origin.elapsed(), &self.coordinator, &previous)
+                .await;
             let has_outage = previous.has_outage() || previous.overview().stale.is_some();
             if std::mem::replace(&mut had_outage, has_outage) && !has_outage {
                 self.incidents.forget_symptoms();
@@ -185,13 +189,23 @@ impl Monitor {
 
     /// Whether a listener wants a login that nobody has.
     fn login_fault(&self, lasting: &mut Lasting<()>, now: Duration) -> Option<FaultReport> {
-        let has_sasl = self.listeners.iter().any(|l| l.protocol.starts_with("SASL"));
+        let has_sasl = self
+            .listeners
+            .iter()
+            .any(|l| l.protocol.starts_with("SASL"));
         let node = &self.coordinator;
         let is_locked = has_sasl && node.session().is_active() && node.security().user_count() == 0;
-        lasting.update(now, FIRST_USER_TIME, is_locked.then_some(())).pop()?;
+        lasting
+            .update(now, FIRST_USER_TIME, is_locked.then_some(()))
+            .pop()?;
         let detail = "the cluster has no user; set `access.admin_user_file`";
         let (cause, severity) = (Cause::RequestsRefused, Some(Severity::Warning));
-        Some(incidents::fault(cause, severity, "nobody can log in", detail))
+        Some(incidents::fault(
+            cause,
+            severity,
+            "nobody can log in",
+            detail,
+        ))
     }
 
     /// Puts what this node knows about itself into its report.
@@ -200,17 +214,30 @@ impl Monitor {
         evidence.listeners = checks.reports(&self.incidents);
         evidence.settings = self.settings.to_vec();
         evidence.faults = [faults, self.incidents.faults()].concat();
-        let rank = |f: &FaultReport| (f.severity == incidents::NOTICE, f.severity != Severity::Critical.name());
+        let rank = |f: &FaultReport| {
+            (
+                f.severity == incidents::NOTICE,
+                f.severity != Severity::Critical.name(),
+            )
+        };
         evidence.faults.sort_by_key(rank);
 
         // An older build reads only this part.
         let mut report = ClientPortReport::default();
         (report.bytes_in, report.bytes_out) = (self.traffic)();
         let registered = self.coordinator.config().node.client_addr.to_string();
-        if let Some(listener) = evidence.listeners.iter_mut().find(|l| l.address == registered) {
+        if let Some(listener) = evidence
+            .listeners
+            .iter_mut()
+            .find(|l| l.address == registered)
+        {
             // A program that reports no events of its clients still counts their bytes.
-            listener.is_reached |= !listener.is_used && (report.bytes_in, report.bytes_out) != (0, 0);
-            report.address_fault = listener.address_fault.clone().filter(|_| !listener.is_reached);
+            listener.is_reached |=
+                !listener.is_used && (report.bytes_in, report.bytes_out) != (0, 0);
+            report.address_fault = listener
+                .address_fault
+                .clone()
+                .filter(|_| !listener.is_reached);
         }
         self.coordinator.set_client_port_report(report);
         self.coordinator.set_evidence(evidence);

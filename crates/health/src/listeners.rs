@@ -166,7 +166,12 @@ impl Checked {
         };
         let shown = shown.as_ref().unwrap_or(&own);
         report.certificates = Some((certificate::hash(&own), certificate::hash(shown)));
-        let judgement = certificate::judge(shown, &listener.advertised, tls.cluster_cas(), UnixTime::now());
+        let judgement = certificate::judge(
+            shown,
+            &listener.advertised,
+            tls.cluster_cas(),
+            UnixTime::now(),
+        );
         self.take(judgement, usage);
     }
 
@@ -176,7 +181,8 @@ impl Checked {
             return;
         }
         self.before_certificate = usage;
-        report.is_signer_new = !report.signer.is_empty() && signer != report.signer && signer != CLUSTER_CA;
+        report.is_signer_new =
+            !report.signer.is_empty() && signer != report.signer && signer != CLUSTER_CA;
         (report.certificate_fault, report.signer) = (fault, signer);
     }
 }

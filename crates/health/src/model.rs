@@ -66,7 +66,8 @@ impl Overview {
     pub fn ignore(&mut self, causes: &[Cause]) {
         let mut orphans = Vec::new();
         for root in &mut self.findings {
-            root.consequences.retain(|effect| !causes.contains(&effect.cause));
+            root.consequences
+                .retain(|effect| !causes.contains(&effect.cause));
             if causes.contains(&root.cause) {
                 orphans.append(&mut root.consequences);
             }

@@ -46,11 +46,16 @@ pub(super) struct Progress {
 }
 
 fn name(state: &ClusterState, id: BrokerId) -> String {
-    state.broker(id).map(|b| b.info.name.to_string()).unwrap_or_default()
+    state
+        .broker(id)
+        .map(|b| b.info.name.to_string())
+        .unwrap_or_default()
 }
 
 fn partition_name(state: &ClusterState, id: &PartitionId) -> String {
-    let topic = state.topic_by_id(&id.topic).map(|topic| topic.name.as_str());
+    let topic = state
+        .topic_by_id(&id.topic)
+        .map(|topic| topic.name.as_str());
     format!("{}-{}", topic.unwrap_or_default(), id.index)
 }
 
@@ -77,10 +82,14 @@ impl Progress {
                 false => absent.entry(broker).or_insert((id, 0)).1 += 1,
             }
         }
-        let lasting = self.absent_targets.update(now, IDLE_TIME, absent.keys().copied());
+        let lasting = self
+            .absent_targets
+            .update(now, IDLE_TIME, absent.keys().copied());
         let target = |broker| Stuck::Target {
             node: name(state, broker),
-            is_removed: state.broker(broker).is_some_and(|b| b.state == FencedState::Removed),
+            is_removed: state
+                .broker(broker)
+                .is_some_and(|b| b.state == FencedState::Removed),
             example: partition_name(state, absent[&broker].0),
             count: absent[&broker].1,
         };
@@ -88,7 +97,9 @@ impl Progress {
 
         // Each finished move changes the number of replicas.
         let is_idle = !is_copying && absent.is_empty();
-        let draining = state.draining().filter(|b| is_idle && state.replica_count(**b) > 0);
+        let draining = state
+            .draining()
+            .filter(|b| is_idle && state.replica_count(**b) > 0);
         let draining: Vec<_> = draining.copied().collect();
         let left = draining.iter().map(|b| state.replica_count(*b)).sum();
         if std::mem::replace(&mut self.replicas_left, left) > left {
@@ -125,12 +136,22 @@ impl Progress {
             return None;
         }
         let why = match replication.takes_records() {
-            true => "the replication throttle, the network or the disk is too slow for their writes",
+            true => {
+                "the replication throttle, the network or the disk is too slow for their writes"
+            }
             false => "the disk is full",
         };
-        let detail = format!("{why}; they are {behind} records behind, and one is {}", example?);
+        let detail = format!(
+            "{why}; they are {behind} records behind, and one is {}",
+            example?
+        );
         let what = "the new replicas of a move do not catch up";
-        Some(fault(Cause::MoveStuck, Some(Severity::Warning), what, &detail))
+        Some(fault(
+            Cause::MoveStuck,
+            Some(Severity::Warning),
+            what,
+            &detail,
+        ))
     }
 }
 

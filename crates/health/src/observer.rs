@@ -18,7 +18,7 @@ use super::history::History;
 use super::incidents::fault;
 use super::lag::LagTrend;
 use super::lasting::Lasting;
-use super::model::{Cause, Severity, Group, MAX_NUMBER, Node, Overview, Staleness, Topic, Totals};
+use super::model::{Cause, Group, MAX_NUMBER, Node, Overview, Severity, Staleness, Topic, Totals};
 use super::moves::Progress;
 use super::offsets::{Stray, Strays};
 use super::snapshot::{Snapshot, Sources};
@@ -92,7 +92,9 @@ impl Observer {
         let nodes: Vec<_> = peers.into_iter().map(|p| facts(p, state, &raft)).collect();
         let now = self.origin.elapsed();
         let stuck = self.progress.stuck(now, &self.coordinator, state);
-        let copying = self.progress.own_fault(now, &self.coordinator, &self.sources);
+        let copying = self
+            .progress
+            .own_fault(now, &self.coordinator, &self.sources);
         let rows: Vec<_> = nodes.iter().map(|node| self.row(node, &raft)).collect();
         let has_swim = self.coordinator.membership().is_some() && stale.is_none();
         let gossip = gossip_fault(&mut self.unseen, now, if has_swim { &rows } else { &[] });
@@ -180,11 +182,19 @@ impl Observer {
         let reported = peers.iter().filter(|peer| peer.contact.report().is_some());
         let reported: BTreeSet<_> = reported.map(|peer| peer.name.as_str()).collect();
         let state = &self.sources.state;
-        let has_reported = |id| state.broker(id).is_some_and(|b| reported.contains(b.info.name.as_str()));
-        self.strays = self.outside.update(self.origin.elapsed(), &self.sources, &has_reported);
+        let has_reported = |id| {
+            state
+                .broker(id)
+                .is_some_and(|b| reported.contains(b.info.name.as_str()))
+        };
+        self.strays = self
+            .outside
+            .update(self.origin.elapsed(), &self.sources, &has_reported);
         for strays in self.strays.chunk_by(|a, b| a.group == b.group) {
             let skipped = sum(strays.iter().map(Stray::skipped));
-            let found = self.groups.binary_search_by(|g| g.name.cmp(&strays[0].group));
+            let found = self
+                .groups
+                .binary_search_by(|g| g.name.cmp(&strays[0].group));
             if let Some(index) = found.ok().filter(|at| self.groups[*at].skipped != skipped) {
                 Arc::make_mut(&mut self.groups)[index].skipped = skipped;
             }
@@ -267,7 +277,11 @@ impl Observer {
 }
 
 /// The nodes that are up, and that this node's SWIM has not seen as alive for a while.
-fn gossip_fault(unseen: &mut Lasting<String>, now: Duration, nodes: &[Node]) -> Option<FaultReport> {
+fn gossip_fault(
+    unseen: &mut Lasting<String>,
+    now: Duration,
+    nodes: &[Node],
+) -> Option<FaultReport> {
     let is_unseen = |node: &&Node| node.state == "up" && node.swim.as_deref() != Some("alive");
     let names = nodes.iter().filter(is_unseen).map(|node| node.name.clone());
     let mut names = unseen.update(now, GOSSIP_TIME, names);

@@ -98,7 +98,10 @@ mod tests {
     fn a_group_that_keeps_up_with_a_growing_log_is_never_beyond_its_end_for_long() {
         let at = |second, offset| (Duration::from_secs(second), offset);
         assert_eq!(first_seen(Some(at(0, 110)), at(2, 210), 0, 200), at(2, 210));
-        assert_eq!(first_seen(Some(at(0, 5_000)), at(2, 5_000), 0, 200), at(0, 5_000));
+        assert_eq!(
+            first_seen(Some(at(0, 5_000)), at(2, 5_000), 0, 200),
+            at(0, 5_000)
+        );
         assert_eq!(first_seen(Some(at(0, 5)), at(2, 50), 90, 200), at(0, 5));
     }
 }

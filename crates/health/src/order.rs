@@ -23,7 +23,16 @@ mod tests {
 
     #[test]
     fn numbers_sort_by_value() {
-        let sorted = ["a", "a-02", "a-2", "a-2b", "a-10", "a-99999999999999999999999", "a-b", "b1"];
+        let sorted = [
+            "a",
+            "a-02",
+            "a-2",
+            "a-2b",
+            "a-10",
+            "a-99999999999999999999999",
+            "a-b",
+            "b1",
+        ];
         let mut names = sorted;
         names.reverse();
         names.sort_by(|a, b| natural_order(a, b));

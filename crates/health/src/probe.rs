@@ -23,7 +23,9 @@ pub fn name(random: u64) -> String {
 }
 
 fn is_probe(candidate: &str) -> bool {
-    let random = candidate.strip_prefix(PREFIX).map(|hex| u64::from_str_radix(hex, 16));
+    let random = candidate
+        .strip_prefix(PREFIX)
+        .map(|hex| u64::from_str_radix(hex, 16));
     matches!(random, Some(Ok(random)) if name(random) == candidate)
 }
 
@@ -41,7 +43,12 @@ pub(super) struct Leftovers(Lasting<String>);
 
 impl Leftovers {
     /// Deletes the topic and the group of one probe that has outlived [`LIFETIME`].
-    pub(super) async fn remove(&mut self, now: Duration, node: &ClusterCoordinator, view: &Snapshot) {
+    pub(super) async fn remove(
+        &mut self,
+        now: Duration,
+        node: &ClusterCoordinator,
+        view: &Snapshot,
+    ) {
         let names = probes(view.topics(), |t| &t.name).chain(probes(view.groups(), |g| &g.name));
         let old = self.0.update(now, LIFETIME, names);
         if old.is_empty() || view.overview().stale.is_some() {
@@ -50,15 +57,22 @@ impl Leftovers {
         // Each takes its turn, so that one that cannot be deleted holds up no other.
         let name = &old[now.subsec_micros() as usize % old.len()];
         let state = node.cluster_state();
-        if let Some(topic) = TopicName::new(name).ok().and_then(|name| state.topic(&name))
-            && node.delete_topic(&topic.name, topic.id, DEADLINE).await.is_ok()
+        if let Some(topic) = TopicName::new(name)
+            .ok()
+            .and_then(|name| state.topic(&name))
+            && node
+                .delete_topic(&topic.name, topic.id, DEADLINE)
+                .await
+                .is_ok()
         {
             tracing::info!(target: LOG, topic = name, "deleted the topic of an interrupted probe");
         }
         if let Ok(group) = GroupId::new(name)
             && node.groups().is_coordinator()
         {
-            let deleted = node.groups().call(Request::Propose(Op::DeleteGroup { group }));
+            let deleted = node
+                .groups()
+                .call(Request::Propose(Op::DeleteGroup { group }));
             drop(tokio::time::timeout(DEADLINE, deleted).await);
         }
     }
@@ -70,7 +84,12 @@ mod tests {
 
     #[test]
     fn only_the_exact_name_of_a_probe_is_deleted() {
-        let others = ["A", "__rivven-probe-+00000000000000f", "__rivven-probe-1", "orders"];
+        let others = [
+            "A",
+            "__rivven-probe-+00000000000000f",
+            "__rivven-probe-1",
+            "orders",
+        ];
         let mut rows = others.map(str::to_owned).to_vec();
         rows.extend([name(7), name(7) + "-mine", name(u64::MAX)]);
         rows.sort();

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::reports::GroupReport;
 use rivven_cluster::metadata::{ClusterState, TopicRecord};
-use rivven_cluster::types::{BrokerId, FencedState, NodeName, Offset, PartitionId, PartitionState, TopicId};
+use rivven_cluster::types::{
+    BrokerId, FencedState, NodeName, Offset, PartitionId, PartitionState, TopicId,
+};
 
 use super::diagnosis::TroubledPartition;
 use super::model::{
@@ -70,7 +72,11 @@ pub(super) fn troubled(state: &ClusterState) -> Vec<TroubledPartition> {
             PartitionHealth::Offline => partition.replicas.iter().collect(),
             _ => missing(state, partition).collect::<Vec<_>>(),
         };
-        let is_removed = |id: &&BrokerId| state.broker(**id).is_some_and(|b| b.state == FencedState::Removed);
+        let is_removed = |id: &&BrokerId| {
+            state
+                .broker(**id)
+                .is_some_and(|b| b.state == FencedState::Removed)
+        };
         let (removed, missing): (Vec<_>, Vec<_>) = absent.into_iter().partition(is_removed);
         Some(TroubledPartition {
             topic: state.topic_by_id(&partition.id.topic)?.name.clone(),

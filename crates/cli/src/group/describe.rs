@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::Outcome;
 use super::output::{self, Row, render};
-use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
+use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed, skipped};
 use crate::kafka_client::{Client, ClientError, Result, check, text};
 
 pub(super) const CONSUMER_DESCRIBE_VERSION: i16 = 1;
@@ -86,6 +86,8 @@ struct PartitionRow {
     end: Option<i64>,
     /// The lag in records. `None` without a committed offset, which is different from 0.
     lag: Option<i64>,
+    /// The records between a committed offset outside the log and the log.
+    skipped: i64,
     /// The age of the oldest batch that is not fully consumed.
     time_lag_ms: Option<i64>,
     member: Option<String>,
@@ -108,7 +110,7 @@ impl Row for PartitionRow {
             self.partition.to_string(),
             output::number(self.committed),
             output::number(self.end),
-            output::number(self.lag),
+            output::lag(output::number(self.lag), self.skipped),
             output::duration(self.time_lag_ms),
             output::or_dash(self.member.as_deref().unwrap_or_default()),
         ]
@@ -233,6 +235,9 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
         };
         partitions.push(PartitionRow {
             committed: done,
+            skipped: done.map_or(0, |done| {
+                skipped(done, starts.get(&at).copied().flatten(), end)
+            }),
             end,
             lag,
             time_lag_ms,

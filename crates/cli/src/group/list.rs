@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::describe::{CLASSIC_DESCRIBE_VERSION, CONSUMER_DESCRIBE_VERSION, EMPTY};
 use super::output::{self, Row, render};
-use super::positions::{LATEST, Leaders, committed_of};
+use super::positions::{EARLIEST, LATEST, Leaders, committed_of, skipped};
 use crate::kafka_client::{Client, Result, check, text};
 
 const LIST_GROUPS_VERSION: i16 = 5;
@@ -29,6 +29,8 @@ struct Listed {
     lag: Option<i64>,
     /// The number of partitions with a committed offset whose leader does not respond.
     lag_unknown: usize,
+    /// The records between offsets outside the log and the log.
+    skipped: i64,
 }
 
 impl Row for Listed {
@@ -41,6 +43,7 @@ impl Row for Listed {
             (Some(lag), _) => format!("{lag}+"),
             (None, _) => "unknown".to_owned(),
         };
+        let lag = output::lag(lag, self.skipped);
         let names = names.into_iter().map(|cell| output::or_dash(cell));
         names.chain([output::number(self.members), lag]).collect()
     }
@@ -59,6 +62,7 @@ pub(super) fn run(client: &mut Client, states: &[String], json: bool) -> Result<
         state: group.group_state.to_string(),
         lag: None,
         lag_unknown: 0,
+        skipped: 0,
     });
     let mut listed: Vec<Listed> = listed.collect();
     for some in listed.chunks_mut(GROUPS_AT_ONCE) {
@@ -109,10 +113,14 @@ fn add_lag(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
         .cloned()
         .collect();
     let topics = partitions.iter().map(|(topic, _)| topic.clone()).collect();
-    let ends = Leaders::of(client, &topics)?.list_offsets(client, &partitions, LATEST)?;
+    let leaders = Leaders::of(client, &topics)?;
+    let ends = leaders.list_offsets(client, &partitions, LATEST)?;
+    let starts = leaders.list_offsets(client, &partitions, EARLIEST)?;
     for group in groups {
         for (at, done) in committed.get(&group.group).into_iter().flatten() {
-            match ends.get(at).copied().flatten() {
+            let [start, end] = [&starts, &ends].map(|all| all.get(at).copied().flatten());
+            group.skipped = group.skipped.saturating_add(skipped(*done, start, end));
+            match end {
                 Some(end) => {
                     let lag = end.saturating_sub(*done).max(0);
                     group.lag = Some(group.lag.unwrap_or(0).saturating_add(lag));

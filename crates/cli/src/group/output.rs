@@ -30,6 +30,14 @@ pub(super) fn number<N: ToString>(number: Option<N>) -> String {
     number.map_or_else(|| "-".to_owned(), |n| n.to_string())
 }
 
+/// A lag, followed by the records that offsets outside the log skip.
+pub(super) fn lag(lag: String, skipped: i64) -> String {
+    match skipped {
+        0 => lag,
+        _ => format!("{lag} (skips {skipped})"),
+    }
+}
+
 /// Formats milliseconds in a readable unit.
 pub(super) fn duration(millis: Option<i64>) -> String {
     let Some(millis) = millis else {

@@ -34,6 +34,14 @@ pub(super) const LATEST: i64 = -1;
 /// The ListOffsets timestamp for the start of the log.
 pub(super) const EARLIEST: i64 = -2;
 
+/// The records between a committed offset and a log that it lies outside of.
+pub(super) fn skipped(committed: i64, start: Option<i64>, end: Option<i64>) -> i64 {
+    let before = start.map_or(0, |start| start.saturating_sub(committed));
+    before
+        .max(end.map_or(0, |end| committed.saturating_sub(end)))
+        .max(0)
+}
+
 /// Committed offsets, by partition.
 type Offsets = BTreeMap<TopicPartition, i64>;
 
@@ -249,6 +257,12 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn an_offset_skips_the_records_between_it_and_the_log() {
+        let skips = [5, 90, 100, 5_000].map(|offset| skipped(offset, Some(90), Some(100)));
+        assert_eq!((skips, skipped(5, None, None)), ([85, 0, 0, 4_900], 0));
+    }
 
     #[test]
     fn a_compacted_partition_has_a_time() {

@@ -28,7 +28,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::console::{Console, table};
 use crate::failure::Failure;
-use crate::kafka_client::{Client, ClientError, Operation, Resource, Result, address, reason, text};
+use crate::kafka_client::{
+    Client, ClientError, Operation, Resource, Result, address, reason, text,
+};
 
 const CREATE_TOPICS_VERSION: i16 = 7;
 const DELETE_TOPICS_VERSION: i16 = 6;
@@ -71,18 +73,34 @@ impl Probe {
     pub(super) fn failures(&self) -> Vec<String> {
         let rows = self.nodes.iter().filter_map(|row| {
             let node = super::screen::with_broker(&row.node, row.broker);
-            Some(format!("The probe through {node} fails: {}.", row.error.as_ref()?))
+            Some(format!(
+                "The probe through {node} fails: {}.",
+                row.error.as_ref()?
+            ))
         });
-        let whole = self.error.iter().map(|error| format!("The probe fails: {error}."));
+        let whole = self
+            .error
+            .iter()
+            .map(|error| format!("The probe fails: {error}."));
         whole.chain(rows).collect()
     }
 
     pub(super) fn table(&self) -> String {
-        let header = ["PROBE", "BROKER", "CONNECT", "PRODUCE", "CONSUME", "COMMIT", "RESULT"];
+        let header = [
+            "PROBE", "BROKER", "CONNECT", "PRODUCE", "CONSUME", "COMMIT", "RESULT",
+        ];
         let rows = self.nodes.iter().map(|row| {
-            let times = [row.connect_ms, row.produce_ms, row.consume_ms, row.commit_ms];
-            let times = times.map(|ms| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms")));
-            let broker = row.broker.map_or_else(|| "-".to_owned(), |id| id.to_string());
+            let times = [
+                row.connect_ms,
+                row.produce_ms,
+                row.consume_ms,
+                row.commit_ms,
+            ];
+            let times =
+                times.map(|ms| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms")));
+            let broker = row
+                .broker
+                .map_or_else(|| "-".to_owned(), |id| id.to_string());
             let result = if row.error.is_some() { "failed" } else { "ok" };
             let cells = [row.node.clone(), broker].into_iter().chain(times);
             cells.chain([result.to_owned()]).collect()
@@ -100,7 +118,9 @@ enum Event {
 }
 
 fn client(addresses: Vec<Address>, connector: &Connector) -> Client {
-    Client::new(addresses, connector.clone(), |text| Console::new(false).note(text))
+    Client::new(addresses, connector.clone(), |text| {
+        Console::new(false).note(text)
+    })
 }
 
 /// Fails if the caller's login or rights do not allow a probe, which says nothing about the cluster.
@@ -141,8 +161,13 @@ pub(super) fn run(
             ..Row::default()
         };
         let late = Some(format!("it has not finished in {} s", TOTAL_TIME.as_secs()));
-        rows.push(Row { error: late, ..row.clone() });
-        let partition = (0..).zip(&leaders).find(|(_, id)| Some(**id) == broker(node));
+        rows.push(Row {
+            error: late,
+            ..row.clone()
+        });
+        let partition = (0..)
+            .zip(&leaders)
+            .find(|(_, id)| Some(**id) == broker(node));
         let (partition, address) = (partition.map(|(index, _)| index), address.clone());
         let (sender, connector, name) = (sender.clone(), connector.clone(), name.clone());
         std::thread::spawn(move || {
@@ -165,11 +190,16 @@ pub(super) fn run(
     }
     if let Err(error) = delete(&mut admin, &name) {
         let seconds = LIFETIME.as_secs();
-        console.note(&format!("The nodes will delete {name} in {seconds} s: {error}"));
+        console.note(&format!(
+            "The nodes will delete {name} in {seconds} s: {error}"
+        ));
     }
     match is_interrupted {
         true => Err(Failure::Status(INTERRUPTED)),
-        false => Ok(Probe { error: None, nodes: rows }),
+        false => Ok(Probe {
+            error: None,
+            nodes: rows,
+        }),
     }
 }
 
@@ -181,19 +211,27 @@ fn broker(node: &Node) -> Option<i32> {
 fn addresses(client: &mut Client, overview: &Overview) -> Result<Vec<Option<Address>>> {
     let metadata = client.metadata(&[])?;
     if overview.cluster.is_some() && metadata.cluster_id.as_deref() != overview.cluster.as_deref() {
-        let text = "the Kafka port and the admin port belong to different clusters; pass --bootstrap";
+        let text =
+            "the Kafka port and the admin port belong to different clusters; pass --bootstrap";
         return Err(ClientError::BadInput(text.to_owned()));
     }
     let of = |node| {
-        let found = metadata.brokers.iter().find(|b| Some(b.node_id.0) == broker(node));
-        found.map(|found| address(&found.host, found.port)).transpose()
+        let found = metadata
+            .brokers
+            .iter()
+            .find(|b| Some(b.node_id.0) == broker(node));
+        found
+            .map(|found| address(&found.host, found.port))
+            .transpose()
     };
     overview.nodes.iter().map(of).collect()
 }
 
 /// Sends an event at the first SIGINT, SIGTERM or SIGHUP, and ends the process at the second.
 fn catch_signals(sender: Sender<Event>) -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let entered = runtime.enter();
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -224,7 +262,11 @@ fn create(client: &mut Client, name: &str, leaders: &[i32]) -> Result<()> {
         return Err(ClientError::Failed("no node can take its topic".to_owned()));
     }
     let assignment = |(index, first): (i32, usize)| {
-        let replicas = leaders.iter().cycle().skip(first).take(leaders.len().min(MAX_REPLICAS));
+        let replicas = leaders
+            .iter()
+            .cycle()
+            .skip(first)
+            .take(leaders.len().min(MAX_REPLICAS));
         CreatableReplicaAssignment::default()
             .with_partition_index(index)
             .with_broker_ids(replicas.map(|id| (*id).into()).collect())
@@ -234,7 +276,9 @@ fn create(client: &mut Client, name: &str, leaders: &[i32]) -> Result<()> {
         .with_num_partitions(-1)
         .with_replication_factor(-1)
         .with_assignments((0..).zip(0..leaders.len()).map(assignment).collect());
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(STEP_MS);
+    let request = CreateTopicsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(STEP_MS);
     let created = client.any(CREATE_TOPICS_VERSION, &request)?.topics.pop();
     let created = created.ok_or_else(ClientError::no_result)?;
     client.require(created.error_code, Operation::Create, Resource::Topic(name))?;
@@ -243,19 +287,26 @@ fn create(client: &mut Client, name: &str, leaders: &[i32]) -> Result<()> {
         return Ok(());
     }
     let reason = reason(created.error_code, created.error_message.as_ref());
-    Err(ClientError::Failed(format!("its topic cannot be created: {reason}")))
+    Err(ClientError::Failed(format!(
+        "its topic cannot be created: {reason}"
+    )))
 }
 
 /// Deletes the topic first, so that no late commit creates the group again.
 fn delete(client: &mut Client, name: &str) -> Result<()> {
     let topic = DeleteTopicState::default().with_name(Some(text(name).into()));
-    let request = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(STEP_MS);
+    let request = DeleteTopicsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(STEP_MS);
     let topics = client.any(DELETE_TOPICS_VERSION, &request)?.responses;
     let request = DeleteGroupsRequest::default().with_groups_names(vec![text(name).into()]);
     let groups = client.at_coordinator(name, DELETE_GROUPS_VERSION, &request, |response| {
         response.results.first().map_or(0, |group| group.error_code)
     })?;
-    let gone = [ResponseError::UnknownTopicOrPartition, ResponseError::GroupIdNotFound];
+    let gone = [
+        ResponseError::UnknownTopicOrPartition,
+        ResponseError::GroupIdNotFound,
+    ];
     let codes = topics.iter().map(|topic| topic.error_code);
     let codes = codes.chain(groups.results.iter().map(|group| group.error_code));
     codes
@@ -285,7 +336,11 @@ fn through(
     partition: Option<i32>,
 ) -> Result<(), String> {
     let mut client = client(vec![at.clone()], connector);
-    row.connect_ms = timed("connect", || client.call(at, METADATA_VERSION, &requests::metadata([])).map(|_| 0))?;
+    row.connect_ms = timed("connect", || {
+        client
+            .call(at, METADATA_VERSION, &requests::metadata([]))
+            .map(|_| 0)
+    })?;
     let Some(partition) = partition else {
         return Ok(());
     };
@@ -303,7 +358,12 @@ fn through(
         Ok(result.error_code)
     })?;
     let topic = FetchTopic::default().with_topic(text(name).into());
-    let request = requests::fetch(topic, &[(partition, offset)], STEP_MS, (MAX_FETCH_BYTES, MAX_FETCH_BYTES));
+    let request = requests::fetch(
+        topic,
+        &[(partition, offset)],
+        STEP_MS,
+        (MAX_FETCH_BYTES, MAX_FETCH_BYTES),
+    );
     row.consume_ms = timed("consume", || {
         let topic = client.call(at, FETCH_VERSION, &request)?.responses.pop();
         let result = topic.and_then(|mut topic| topic.partitions.pop());
@@ -312,9 +372,9 @@ fn through(
         let read = next_batch(&mut result.records.unwrap_or_else(Bytes::new));
         let read = read.map_err(ClientError::Failed)?;
         match result.error_code {
-            0 if read.is_none_or(|read| !holds(read.payload(), &row.node)) => {
-                Err(ClientError::Failed("the record has not come back".to_owned()))
-            }
+            0 if read.is_none_or(|read| !holds(read.payload(), &row.node)) => Err(
+                ClientError::Failed("the record has not come back".to_owned()),
+            ),
             code => Ok(code),
         }
     })?;
@@ -322,9 +382,16 @@ fn through(
     row.commit_ms = timed("commit", || {
         let code = |response: &OffsetCommitResponse| {
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-            partitions.next().map_or(0, |partition| partition.error_code)
+            partitions
+                .next()
+                .map_or(0, |partition| partition.error_code)
         };
-        Ok(code(&client.at_coordinator(name, OFFSET_COMMIT_VERSION, &request, code)?))
+        Ok(code(&client.at_coordinator(
+            name,
+            OFFSET_COMMIT_VERSION,
+            &request,
+            code,
+        )?))
     })?;
     Ok(())
 }

@@ -41,7 +41,11 @@ impl Screen {
 
     pub(super) fn overview(self, overview: &Overview, probe: Option<&Probe>) -> String {
         let mut text = self.headline(overview);
-        for failure in probe.iter().flat_map(|probe| probe.failures()).take(MAX_FINDINGS) {
+        for failure in probe
+            .iter()
+            .flat_map(|probe| probe.failures())
+            .take(MAX_FINDINGS)
+        {
             text += "\n";
             text += &self.line("critical", Some(RED), &failure);
         }

@@ -162,7 +162,10 @@ mod tests {
             let encoded = reply.encode(&[WANTS_ALL, &hash].concat()).unwrap();
             ReportReply::decode(&encoded).unwrap().node.evidence
         };
-        assert_eq!(received(evidence.settings_hash()), Some(Evidence::default()));
+        assert_eq!(
+            received(evidence.settings_hash()),
+            Some(Evidence::default())
+        );
         assert_eq!(received([0; 8]), Some(evidence));
     }
 }

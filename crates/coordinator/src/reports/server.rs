@@ -13,7 +13,9 @@ use rivven_raft_store::RaftState;
 
 use super::led_logs::LedLogs;
 use super::messages::{Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest};
-use super::{AccessReport, ClientPortReport, Evidence, GroupReport, GroupsReport, LogReport, NodeReport};
+use super::{
+    AccessReport, ClientPortReport, Evidence, GroupReport, GroupsReport, LogReport, NodeReport,
+};
 use crate::broker::storage_fault::StorageFault;
 use crate::messages;
 use crate::node::ClusterCoordinator;

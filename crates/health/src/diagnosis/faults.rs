@@ -32,7 +32,9 @@ fn merged(facts: &Facts<'_>, wants_notices: bool) -> Vec<(Finding, bool)> {
 fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
     let names: Vec<_> = reported.iter().map(|(name, _)| *name).collect();
     let (first, fault) = reported[0];
-    let is_same = reported.iter().all(|(_, other)| other.detail == fault.detail);
+    let is_same = reported
+        .iter()
+        .all(|(_, other)| other.detail == fault.detail);
     let detail = match fault.detail.trim_end_matches('.') {
         "" => String::new(),
         detail if is_same => format!(": {detail}"),
@@ -64,5 +66,8 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
         }
         _ => "Remove the cause. The node's log has more.",
     };
-    (finding(cause, severity, &names, message, action), fault.is_symptom)
+    (
+        finding(cause, severity, &names, message, action),
+        fault.is_symptom,
+    )
 }

@@ -28,7 +28,10 @@ fn names<'a>(ports: &[Port<'a>]) -> Vec<&'a str> {
 /// The first of `ports`, as the subject of a sentence that stands for all.
 fn first(ports: &[Port<'_>]) -> String {
     let (node, listener) = ports[0];
-    format!("the listener {} of {node}, {}", listener.name, listener.address)
+    format!(
+        "the listener {} of {node}, {}",
+        listener.name, listener.address
+    )
 }
 
 fn others(ports: &[Port<'_>]) -> String {
@@ -46,7 +49,8 @@ pub(super) fn findings(facts: &Facts<'_>) -> Vec<Finding> {
     let ports = ports(facts);
     let mut findings: Vec<_> = mismatch(facts, &ports).into_iter().collect();
     let misled = misleading(&ports);
-    let is_misled = |listener: &ListenerReport| misled.iter().any(|((_, l), ..)| std::ptr::eq(*l, listener));
+    let is_misled =
+        |listener: &ListenerReport| misled.iter().any(|((_, l), ..)| std::ptr::eq(*l, listener));
     if let Some((_, severity, why)) = misled.first() {
         let ports: Vec<_> = misled.iter().map(|(port, ..)| *port).collect();
         findings.push(wrong_address(&ports, *severity, why));
@@ -78,23 +82,41 @@ pub(super) fn notices(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let reached = select(&ports, |l| l.address_fault.is_some() && l.is_reached);
     let address = reached.first().and_then(|(_, listener)| {
         let (why, others) = (listener.address_fault.as_ref()?, others(&reached));
-        let message = format!("Clients reach {}, but the node does not: {why}.{others}", first(&reached));
+        let message = format!(
+            "Clients reach {}, but the node does not: {why}.{others}",
+            first(&reached)
+        );
         let (cause, action) = (Cause::AddressUnreachable, crate::model::BEHIND_NAT);
-        Some(finding(cause, Severity::Warning, &names(&reached), message, action))
+        Some(finding(
+            cause,
+            Severity::Warning,
+            &names(&reached),
+            message,
+            action,
+        ))
     });
     let accepted = select(&ports, |l| l.certificate_fault.is_some() && l.is_accepted);
-    address.into_iter().chain(certificate(&accepted, Severity::Warning))
+    address
+        .into_iter()
+        .chain(certificate(&accepted, Severity::Warning))
 }
 
 /// Listeners that a node lacks, or has with another protocol.
 fn mismatch(facts: &Facts<'_>, ports: &[Port<'_>]) -> Option<Finding> {
     const MISSING: &str = "missing";
-    let known = || facts.evidence().filter(|(_, e)| e.listeners.iter().any(|l| !l.protocol.is_empty()));
+    let known = || {
+        facts
+            .evidence()
+            .filter(|(_, e)| e.listeners.iter().any(|l| !l.protocol.is_empty()))
+    };
     let all: BTreeSet<_> = ports.iter().map(|(_, listener)| &listener.name).collect();
     let (mut described, mut odd, mut severity) = (Vec::new(), Vec::new(), Severity::Warning);
     for name in all {
         let groups = by_majority(known().filter_map(|(node, evidence)| {
-            let listener = evidence.listeners.iter().find(|listener| listener.name == *name);
+            let listener = evidence
+                .listeners
+                .iter()
+                .find(|listener| listener.name == *name);
             let protocol = listener.map_or(MISSING, |listener| &listener.protocol);
             (!protocol.is_empty()).then_some((protocol, node.name.as_str()))
         }));
@@ -170,26 +192,46 @@ fn wrong_address(ports: &[Port<'_>], severity: Severity, why: &str) -> Finding {
         "Correct `advertised_client_addr` of {}, or its listener's `advertised_addr`, and restart it.",
         list(&names)
     );
-    finding(Cause::WrongAdvertisedAddress, severity, &names, message, action)
+    finding(
+        Cause::WrongAdvertisedAddress,
+        severity,
+        &names,
+        message,
+        action,
+    )
 }
 
 fn certificate(ports: &[Port<'_>], severity: Severity) -> Option<Finding> {
     let why = ports.first()?.1.certificate_fault.as_ref()?;
     let (first, others) = (first(ports), others(ports));
-    let message = format!("Clients that verify the certificate of {first}, refuse it: {why}.{others}");
-    let action = "Replace it with a current one that names the advertised host. No restart is needed.";
-    Some(finding(Cause::WrongCertificate, severity, &names(ports), message, action))
+    let message =
+        format!("Clients that verify the certificate of {first}, refuse it: {why}.{others}");
+    let action =
+        "Replace it with a current one that names the advertised host. No restart is needed.";
+    Some(finding(
+        Cause::WrongCertificate,
+        severity,
+        &names(ports),
+        message,
+        action,
+    ))
 }
 
 /// Certificates from another CA than before or elsewhere, until a client has accepted them.
 fn signers(ports: &[Port<'_>]) -> Option<Finding> {
-    let with_tls = ports.iter().filter(|(_, listener)| !listener.signer.is_empty());
+    let with_tls = ports
+        .iter()
+        .filter(|(_, listener)| !listener.signer.is_empty());
     let mut odd = Vec::new();
     for (_, ports) in grouped(with_tls.map(|port| (&port.1.name, *port))) {
         let groups = by_majority(ports.iter().map(|(node, l)| (l.signer.as_str(), *node)));
         let minority = minority(&groups);
         let is_odd = |(node, l): &Port<'_>| l.is_signer_new || minority.contains(node);
-        odd.extend(ports.into_iter().filter(|port| is_odd(port) && !port.1.is_accepted));
+        odd.extend(
+            ports
+                .into_iter()
+                .filter(|port| is_odd(port) && !port.1.is_accepted),
+        );
     }
     let than = match odd.first()?.1.is_signer_new {
         true => "the one before it",
@@ -203,5 +245,11 @@ fn signers(ports: &[Port<'_>]) -> Option<Finding> {
     );
     let action = "Use a certificate of the usual CA, with its intermediate certificates. If the \
                   clients trust the new CA, `rivven-node status --probe` ends this finding.";
-    Some(finding(Cause::WrongCertificate, Severity::Warning, &names(&odd), message, action))
+    Some(finding(
+        Cause::WrongCertificate,
+        Severity::Warning,
+        &names(&odd),
+        message,
+        action,
+    ))
 }

@@ -76,5 +76,11 @@ pub(super) fn offsets(strays: &[Stray]) -> Option<Finding> {
     let action = "Choose where the group goes on with `rivven-node group reset`, or delete \
                   it if it is no longer used. If retention has overtaken it, keep records for longer.";
     let names: Vec<_> = groups.iter().map(|strays| &strays[0].group).collect();
-    Some(finding(Cause::OffsetOutOfRange, Severity::Warning, &names, message, action))
+    Some(finding(
+        Cause::OffsetOutOfRange,
+        Severity::Warning,
+        &names,
+        message,
+        action,
+    ))
 }

@@ -11,9 +11,16 @@ const MAX_SHOWN: usize = 3;
 
 /// One finding for all keys. A key that a node's build lacks is not compared there.
 pub(super) fn differences(facts: &Facts<'_>) -> Option<Finding> {
-    let own = &facts.evidence().find(|(node, _)| node.name == facts.own)?.1.settings;
+    let own = &facts
+        .evidence()
+        .find(|(node, _)| node.name == facts.own)?
+        .1
+        .settings;
     let is_equal = |settings: &Vec<_>| settings.is_empty() || settings == own;
-    if facts.evidence().all(|(_, evidence)| is_equal(&evidence.settings)) {
+    if facts
+        .evidence()
+        .all(|(_, evidence)| is_equal(&evidence.settings))
+    {
         return None;
     }
     let mut values: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
@@ -43,12 +50,24 @@ pub(super) fn differences(facts: &Facts<'_>) -> Option<Finding> {
     }
     described.truncate(MAX_SHOWN);
     if let Some(others) = keys.get(MAX_SHOWN..).filter(|others| !others.is_empty()) {
-        described.push(format!("the same holds for {}", list_of(others, others.len())));
+        described.push(format!(
+            "the same holds for {}",
+            list_of(others, others.len())
+        ));
     }
-    let message = format!("Settings that must be equal differ: {}.", described.join("; "));
+    let message = format!(
+        "Settings that must be equal differ: {}.",
+        described.join("; ")
+    );
     let action = format!(
         "Correct the configuration of {} and restart it, or finish the rolling change.",
         list(&odd)
     );
-    Some(finding(Cause::SettingsDiffer, Severity::Warning, &odd, message, action))
+    Some(finding(
+        Cause::SettingsDiffer,
+        Severity::Warning,
+        &odd,
+        message,
+        action,
+    ))
 }

@@ -43,7 +43,9 @@ impl Scene {
 
     fn faults(&mut self, second: u64) -> String {
         let faults = self.0.faults(self.at(second)).into_iter();
-        let faults: Vec<_> = faults.map(|f| format!("{} {}", f.severity, f.cause)).collect();
+        let faults: Vec<_> = faults
+            .map(|f| format!("{} {}", f.severity, f.cause))
+            .collect();
         faults.join(", ")
     }
 }
@@ -104,7 +106,10 @@ fn any_job_that_fails_at_its_own_pace_is_found_and_scattered_warnings_are_not() 
     scene.log(700..=710, Gravity::Warning);
     assert_eq!(scene.faults(710), "warning job_failing");
     scene.log([800], Gravity::Error);
-    assert_eq!([scene.faults(830), scene.faults(831)], ["warning job_failing", ""]);
+    assert_eq!(
+        [scene.faults(830), scene.faults(831)],
+        ["warning job_failing", ""]
+    );
 }
 
 #[test]
@@ -114,7 +119,12 @@ fn a_job_that_says_so_fails_until_it_recovers_and_the_end_of_an_outage_clears_on
     incidents.logged(Gravity::Error, "a.rs:1", "", "cannot");
     assert_eq!(incidents.faults().len(), 2);
     incidents.forget_symptoms();
-    let expected = fault(Cause::JobFailing, Some(Severity::Warning), "the reload fails", "no file");
+    let expected = fault(
+        Cause::JobFailing,
+        Some(Severity::Warning),
+        "the reload fails",
+        "no file",
+    );
     assert_eq!(incidents.faults(), [expected]);
     incidents.set_failing("the reload", None);
     assert_eq!(incidents.faults(), []);

@@ -15,7 +15,7 @@ use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 use super::throttle::{self, Verdict};
-use super::{topic_name, Context, Outcome, Pending, Reply};
+use super::{Context, Outcome, Pending, Reply, topic_name};
 use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::reader::ReadOutcome;

@@ -68,7 +68,11 @@ pub(super) fn start(context: &Context, call: Call, request: ListOffsetsRequest) 
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for (partition, reply) in topic.partitions.iter().zip(&mut replies) {
-                outcome.add(reply.as_ref().err().map_or(0, |code| *code), &topic.name, &"");
+                outcome.add(
+                    reply.as_ref().err().map_or(0, |code| *code),
+                    &topic.name,
+                    &"",
+                );
                 partitions.push(response(call.version, partition.index, reply));
             }
             topics.push(

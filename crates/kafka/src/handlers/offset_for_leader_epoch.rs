@@ -44,7 +44,7 @@ pub(super) async fn start(
     for (name, partitions) in request.topics {
         let mut results = Vec::with_capacity(partitions.len());
         for (partition, reply) in partitions.iter().zip(&mut replies) {
-            outcome.add(reply.as_ref().err().map_or(0, |code| *code), &topic.name, &"");
+            outcome.add(reply.as_ref().err().map_or(0, |code| *code), &name, &"");
             results.push(result(partition.index, reply));
         }
         topics.push(

@@ -53,7 +53,9 @@ impl Outcome {
     /// The outcome of a response with these codes.
     pub(crate) fn of_codes(codes: impl IntoIterator<Item = i16>) -> Self {
         let mut outcome = Self::Ok;
-        codes.into_iter().for_each(|code| outcome.add(code, "", &""));
+        codes
+            .into_iter()
+            .for_each(|code| outcome.add(code, "", &""));
         outcome
     }
 

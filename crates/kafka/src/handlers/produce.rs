@@ -22,7 +22,7 @@ use uuid::Uuid;
 use self::refusal::Refusal;
 use self::validation::Validator;
 use super::throttle;
-use super::{topic_name, Context, Outcome, Pending, Reply, all_within, bounded_timeout};
+use super::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
 use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
@@ -168,7 +168,7 @@ fn outcome(
     }
     let mut results = results.iter();
     for (topic, indexes) in shape {
-        let name = topic_name(cluster, &topic.name, topic.topic_id.into_bytes());
+        let name = super::topic_name(cluster, &topic.name, topic.topic_id.into_bytes());
         let mut is_served = false;
         for result in results.by_ref().take(indexes.len()) {
             match result {

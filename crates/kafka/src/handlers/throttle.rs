@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::{QuotaKey, QuotaName};
-use rivven_coordinator::reports::Blame;
+use rivven_coordinator::reports::{Blame, ClientEvent};
 use rivven_core_types::BoxFuture;
 use tokio::time::{Instant, sleep};
 
@@ -170,7 +170,11 @@ fn report(context: &Context, quota: &Quota, api: &str, pause: Duration) {
         what: &format!("a quota holds back {api} requests"),
         principal: context.client.identity().principal().as_str(),
         subject: "",
-        detail: &format!("a pause of {} s at {} bytes per second", pause.as_secs(), quota.rate),
+        detail: &format!(
+            "a pause of {} s at {} bytes per second",
+            pause.as_secs(),
+            quota.rate
+        ),
         pause: pause.min(MAX_MUTE),
     });
 }

@@ -43,11 +43,20 @@ impl Observer {
     /// not listed counts against the cluster.
     pub(crate) fn closed(&self, listener: &str, reason: &str, detail: &dyn Display) {
         let blame = match reason {
-            "frame_length" | "login_failed" | "login_timeout" | "login_too_long" | "malformed"
-            | "session_expired" | "slow_frame" | "slow_reader" | "tls_handshake"
-            | "unauthenticated" | "unsupported_version" | "user_deleted" | "wrong_protocol" => {
-                Blame::Client
-            }
+            "certificate_revoked"
+            | "frame_length"
+            | "login_failed"
+            | "login_timeout"
+            | "login_too_long"
+            | "malformed"
+            | "session_expired"
+            | "slow_frame"
+            | "slow_reader"
+            | "tls_handshake"
+            | "unauthenticated"
+            | "unsupported_version"
+            | "user_deleted"
+            | "wrong_protocol" => Blame::Client,
             "evicted" | "isolated" | "login_displaced" | "overloaded" => Blame::Transient,
             _ => Blame::Cluster,
         };

@@ -154,7 +154,7 @@ async fn the_written_cluster_serves_only_its_clients_and_prints_no_secret() {
 
     let mut printed = vec![
         cluster.run("config --config node-1/node.yaml"),
-        cluster.run("status --json"),
+        cluster.run("status --json --ignore settings_differ"),
     ];
     if has_tool("curl") {
         let login = format!("user = admin:{}", cluster.password());

@@ -41,7 +41,11 @@ fn named_files(loaded: &Loaded) -> Vec<PathBuf> {
     let paths = config.paths_mut().filter(|(key, _)| key.ends_with("_file"));
     let mut files: Vec<_> = paths.map(|(_, path)| path.clone()).collect();
     for listener in config.listeners {
-        let named = [listener.certificate_file, listener.key_file, listener.client_ca_file];
+        let named = [
+            listener.certificate_file,
+            listener.key_file,
+            listener.client_ca_file,
+        ];
         files.extend(named.into_iter().flatten());
     }
     files
@@ -60,7 +64,11 @@ impl RestartCheck {
             checked: Stamps::new(),
         };
         // Reading a pipe again would block, or find it empty.
-        if check.named.iter().any(|path| path.exists() && !path.is_file()) {
+        if check
+            .named
+            .iter()
+            .any(|path| path.exists() && !path.is_file())
+        {
             return Self::default();
         }
         check.checked = check.stamps();
@@ -71,7 +79,9 @@ impl RestartCheck {
         let own = self.file.iter().filter(|(_, text)| text.is_none());
         let paths = own.map(|(path, _)| path).chain(&self.named);
         let stamps = paths.map(|path| path.metadata().ok());
-        stamps.map(|m| m.map(|m| (m.ino(), m.ctime(), m.ctime_nsec()))).collect()
+        stamps
+            .map(|m| m.map(|m| (m.ino(), m.ctime(), m.ctime_nsec())))
+            .collect()
     }
 
     fn load(&self) -> Result<Loaded, ConfigError> {
@@ -102,7 +112,13 @@ impl RestartCheck {
                 (self.named, self.checked) = (named_files(&loaded), stamps);
                 None
             }
-            Err(error) => Some(error.to_string().split_whitespace().collect::<Vec<_>>().join(" ")),
+            Err(error) => Some(
+                error
+                    .to_string()
+                    .split_whitespace()
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            ),
         }
     }
 

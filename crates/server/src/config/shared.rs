@@ -4,9 +4,9 @@ use rivven_cluster::types::wire;
 use rivven_health::DERIVED;
 use serde_json::Value;
 
+use super::Loaded;
 use super::effective::{Effective, lookup};
 use super::keys::{Key, Kind};
-use super::Loaded;
 
 /// Every key of these sections must be equal, except for paths. So a new key needs no entry.
 const SECTIONS: [&str; 8] = [
@@ -51,12 +51,19 @@ impl Loaded {
     /// The number and a hash of the super users, of whom the first admin user is one.
     fn super_users(&self) -> String {
         let mut users = self.config.access.super_users.clone();
-        let admin = self.access.admin_user.iter().filter(|_| !self.access.control.is_open());
+        let admin = self
+            .access
+            .admin_user
+            .iter()
+            .filter(|_| !self.access.control.is_open());
         users.extend(admin.map(|user| format!("User:{}", user.name)));
         users.sort_unstable();
         users.dedup();
         let hash = wire::hash(0, &users) >> 48;
-        format!("a list of {} with the admin user (hash {hash:04x})", users.len())
+        format!(
+            "a list of {} with the admin user (hash {hash:04x})",
+            users.len()
+        )
     }
 }
 
@@ -70,7 +77,9 @@ mod tests {
     fn shared_settings_have_effective_values_and_nothing_of_the_node_itself() {
         let settings = |rest: &str| {
             let text = format!("cluster: {{ mode: standalone, {rest} }}");
-            load_text(&text, Path::new("node.yaml"), None).unwrap().shared_settings()
+            load_text(&text, Path::new("node.yaml"), None)
+                .unwrap()
+                .shared_settings()
         };
         let plain = settings("node_id: a, data_dir: a");
         let same = "node_id: b, data_dir: b, rack: r, session: { timeout_ms: 3s }";
@@ -78,7 +87,10 @@ mod tests {
         assert!(plain.iter().all(|(key, _)| !key.ends_with("_file")));
         let mut other = settings("node_id: a, groups: { offsets_retention_minutes: 5 }");
         other.retain(|setting| !plain.contains(setting));
-        let expected = ("groups.offsets_retention_minutes".to_owned(), "5".to_owned());
+        let expected = (
+            "groups.offsets_retention_minutes".to_owned(),
+            "5".to_owned(),
+        );
         assert_eq!(other, [expected]);
     }
 }

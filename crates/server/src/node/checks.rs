@@ -41,7 +41,11 @@ impl ListenerTls for Tls {
 }
 
 /// The listener that is bound to `listen`.
-pub(super) fn port(access: &ClientAccess, listener: &KafkaListener, listen: SocketAddr) -> ClientPort {
+pub(super) fn port(
+    access: &ClientAccess,
+    listener: &KafkaListener,
+    listen: SocketAddr,
+) -> ClientPort {
     let reach = if listener.security.tls().is_some() || listener.security.authenticates() {
         Reach::Connection
     } else if access.control.is_open() {
@@ -52,10 +56,18 @@ pub(super) fn port(access: &ClientAccess, listener: &KafkaListener, listen: Sock
     ClientPort::new(listen, reach)
 }
 
-pub(super) fn listener(given: &KafkaListener, port: ClientPort, cluster_ca: Option<&Path>) -> Listener {
+pub(super) fn listener(
+    given: &KafkaListener,
+    port: ClientPort,
+    cluster_ca: Option<&Path>,
+) -> Listener {
     let (security, settings) = (&given.security, &given.effective);
     let mut listener = Listener::new(security.name(), port, given.advertised.clone());
-    let mut terms: Vec<_> = security.mechanisms().iter().map(ToString::to_string).collect();
+    let mut terms: Vec<_> = security
+        .mechanisms()
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     terms.sort_unstable();
     terms.insert(0, security.protocol().to_owned());
     if let Some(tls) = security.tls() {

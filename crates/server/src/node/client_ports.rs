@@ -49,14 +49,22 @@ impl ClientPorts {
     /// The listener whose advertised address the broker registers.
     pub(super) fn registered(&self) -> ClientPort {
         let index = self.access.registered;
-        checks::port(&self.access, &self.access.listeners[index], self.reserved[index].0)
+        checks::port(
+            &self.access,
+            &self.access.listeners[index],
+            self.reserved[index].0,
+        )
     }
 
     /// All listeners, for the diagnosis. `cluster_ca` is the file of `security.ca_file`.
     pub(super) fn described(&self, cluster_ca: Option<&Path>) -> Vec<rivven_health::Listener> {
         let all = self.reserved.iter().zip(&self.access.listeners);
         let all = all.map(|((listen, _), listener)| {
-            checks::listener(listener, checks::port(&self.access, listener, *listen), cluster_ca)
+            checks::listener(
+                listener,
+                checks::port(&self.access, listener, *listen),
+                cluster_ca,
+            )
         });
         all.collect()
     }

@@ -39,7 +39,8 @@ pub(super) struct Tap {
 
 fn is_evidence(metadata: &Metadata<'_>) -> bool {
     let (target, level) = (metadata.target(), *metadata.level());
-    let is_warning = || level <= Level::WARN && !KNOWN.iter().any(|known| target.starts_with(known));
+    let is_warning =
+        || level <= Level::WARN && !KNOWN.iter().any(|known| target.starts_with(known));
     metadata.is_event()
         && target.starts_with("rivven")
         && !is_audit(metadata)
@@ -55,7 +56,9 @@ impl Tap {
             fields => format!("{} ({fields})", line.message),
         };
         if let Some((job, is_failing)) = line.job {
-            return self.incidents.set_failing(&job, is_failing.then_some(&*text));
+            return self
+                .incidents
+                .set_failing(&job, is_failing.then_some(&*text));
         }
         let has = |name| metadata.fields().field(name).is_some();
         let gravity = match *metadata.level() {
@@ -63,14 +66,19 @@ impl Tap {
             _ if has("error") || has("reason") => Gravity::FailedAttempt,
             _ => Gravity::Warning,
         };
-        self.incidents.logged(gravity, metadata.name(), &line.subject, &text);
+        self.incidents
+            .logged(gravity, metadata.name(), &line.subject, &text);
     }
 }
 
 impl<S: Subscriber> Layer<S> for Tap {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         let interest = Layer::<S>::register_callsite(&self.filter, metadata);
-        if is_evidence(metadata) { Interest::always() } else { interest }
+        if is_evidence(metadata) {
+            Interest::always()
+        } else {
+            interest
+        }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, context: Context<'_, S>) -> bool {
@@ -115,7 +123,10 @@ pub(super) fn record_panics() {
     let previous = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         previous(panic);
-        let place = panic.location().map(ToString::to_string).unwrap_or_default();
+        let place = panic
+            .location()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         // The panicking thread may hold the lock of the incidents.
         let record = move || INCIDENTS.logged(Gravity::Panic, &place, "", &format!("at {place}"));
         drop(std::thread::Builder::new().spawn(record));
@@ -166,7 +177,13 @@ mod tests {
             filter,
             incidents: incidents.clone(),
         };
-        let details = || incidents.faults().into_iter().map(|f| f.detail).collect::<Vec<_>>();
+        let details = || {
+            incidents
+                .faults()
+                .into_iter()
+                .map(|f| f.detail)
+                .collect::<Vec<_>>()
+        };
         tracing::subscriber::with_default(tracing_subscriber::registry().with(tap), || {
             tracing::error!(target: "openraft", "not ours");
             tracing::warn!(target: "rivven_new", "only once");

@@ -37,14 +37,38 @@ fn each_fault_of_a_listener_is_one_finding_about_its_node() {
     type Change = fn(&mut ListenerReport);
     let changes: [(Change, &str); 9] = [
         (|_| {}, "healthy: "),
-        (|l| l.name = "other".to_owned(), "degraded: listener_mismatch node-2"),
-        (|l| l.protocol = "PLAINTEXT".to_owned(), "unhealthy: listener_mismatch node-2"),
-        (|l| l.protocol += ", client CAs 1", "degraded: listener_mismatch node-2"),
-        (|l| l.address = "localhost:9092".to_owned(), "degraded: wrong_advertised_address node-2"),
-        (|l| l.certificates = Some((2, 3)), "unhealthy: wrong_advertised_address node-2"),
-        (|l| l.certificate_fault = Some("no".to_owned()), "unhealthy: wrong_certificate node-2"),
-        (|l| l.signer = "another".to_owned(), "degraded: wrong_certificate node-2"),
-        (|l| (l.signer, l.is_accepted) = ("another".to_owned(), true), "healthy: "),
+        (
+            |l| l.name = "other".to_owned(),
+            "degraded: listener_mismatch node-2",
+        ),
+        (
+            |l| l.protocol = "PLAINTEXT".to_owned(),
+            "unhealthy: listener_mismatch node-2",
+        ),
+        (
+            |l| l.protocol += ", client CAs 1",
+            "degraded: listener_mismatch node-2",
+        ),
+        (
+            |l| l.address = "localhost:9092".to_owned(),
+            "degraded: wrong_advertised_address node-2",
+        ),
+        (
+            |l| l.certificates = Some((2, 3)),
+            "unhealthy: wrong_advertised_address node-2",
+        ),
+        (
+            |l| l.certificate_fault = Some("no".to_owned()),
+            "unhealthy: wrong_certificate node-2",
+        ),
+        (
+            |l| l.signer = "another".to_owned(),
+            "degraded: wrong_certificate node-2",
+        ),
+        (
+            |l| (l.signer, l.is_accepted) = ("another".to_owned(), true),
+            "healthy: ",
+        ),
     ];
     for (change, expected) in changes {
         let mut scene = scene();
@@ -84,11 +108,18 @@ fn a_fault_of_all_nodes_is_one_finding_and_a_symptom_goes_below_the_outage() {
         let refusal = fault(Cause::RequestsRefused, warning, "x is refused", "a limit");
         scene.evidence(number).faults = vec![refusal, symptom.clone()];
     }
-    assert_eq!(scene.summary(), "degraded: requests_refused node-1, job_failing node-1");
-    assert_eq!(scene.findings()[0].message, "On node-1 and node-2, x is refused: a limit.");
+    assert_eq!(
+        scene.summary(),
+        "degraded: requests_refused node-1, job_failing node-1"
+    );
+    assert_eq!(
+        scene.findings()[0].message,
+        "On node-1 and node-2, x is refused: a limit."
+    );
     scene.node(3).contact = Contact::Closed;
     scene.evidence(2).faults[0].cause = "of_a_newer_build".to_owned();
-    let expected = "degraded: node_down node-3 > job_failing node-1, requests_refused node-1, other node-2";
+    let expected =
+        "degraded: node_down node-3 > job_failing node-1, requests_refused node-1, other node-2";
     assert_eq!(scene.summary(), expected);
 }
 
@@ -96,12 +127,17 @@ fn a_fault_of_all_nodes_is_one_finding_and_a_symptom_goes_below_the_outage() {
 fn settings_are_compared_where_a_build_has_them_and_unless_all_derive_them() {
     let settings = |voters: &str, limit: &str| {
         let pairs = [("limits.max_partitions", limit), ("raft.voters", voters)];
-        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec()
+        pairs
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .to_vec()
     };
     let mut scene = scene();
     scene.evidence(1).settings = settings("3", "~100");
     scene.evidence(2).settings = settings("3", "~50");
-    scene.evidence(2).settings.push(("swim.newer".to_owned(), "1".to_owned()));
+    scene
+        .evidence(2)
+        .settings
+        .push(("swim.newer".to_owned(), "1".to_owned()));
     assert_eq!(scene.summary(), "healthy: ");
     scene.evidence(2).settings = settings("5", "100");
     assert_eq!(scene.summary(), "degraded: settings_differ node-2");
@@ -122,8 +158,12 @@ fn a_lost_rack_is_one_finding_with_all_its_partitions() {
     }
     scene.trouble("a", 1, PartitionHealth::UnderReplicated, "node-2");
     scene.trouble("b", 1, PartitionHealth::UnderReplicated, "node-35");
-    assert_eq!(scene.summary(), "degraded: node_down node-2 > under_replicated a-0");
-    let expected = "The rack r2 is lost: none of its 12 nodes responds (node-2, node-5, node-8 and 9 more).";
+    assert_eq!(
+        scene.summary(),
+        "degraded: node_down node-2 > under_replicated a-0"
+    );
+    let expected =
+        "The rack r2 is lost: none of its 12 nodes responds (node-2, node-5, node-8 and 9 more).";
     assert_eq!(scene.findings()[0].message, expected);
     scene.node(2).contact = Contact::NoReport;
     let [rest, _] = &scene.findings()[..] else {
@@ -144,7 +184,10 @@ fn nobody_is_told_to_wait_for_a_removed_node() {
     for finding in scene.findings() {
         let action = finding.action;
         assert!(action.contains("node-4 was removed"), "{action}");
-        assert!(!action.contains("Wait") && !action.contains("Bring"), "{action}");
+        assert!(
+            !action.contains("Wait") && !action.contains("Bring"),
+            "{action}"
+        );
     }
 }
 

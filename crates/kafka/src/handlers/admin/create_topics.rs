@@ -6,8 +6,8 @@ use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
 };
 use rivven_auth::Operation::{Create, DescribeConfigs};
-use rivven_coordinator::reports::Blame;
 use rivven_coordinator::metadata::{ConfigChange, ConfigResource, Configs, Rejection, TopicLayout};
+use rivven_coordinator::reports::Blame;
 use rivven_core_types::{BrokerId, InvalidId, TopicId, TopicName};
 use uuid::Uuid;
 
@@ -68,7 +68,8 @@ pub(in crate::handlers) async fn start(
         for (topic, result) in request.topics.iter().zip(&results) {
             // With enough brokers, a drain or a placement limit is to blame.
             let (wanted, brokers) = (topic.replication_factor, cluster.brokers().count());
-            let is_fair = usize::try_from(wanted).map_or(wanted == -1, |n| (1..=brokers).contains(&n));
+            let is_fair =
+                usize::try_from(wanted).map_or(wanted == -1, |n| (1..=brokers).contains(&n));
             let no_room = BrokerError::InvalidReplicationFactor.code();
             if let Err(Refused { code, message }) = result
                 && is_fair
