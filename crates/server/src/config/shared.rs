@@ -36,6 +36,7 @@ impl Loaded {
         let setting = |key: &Key| {
             let value = match lookup(&effective, key.name) {
                 _ if key.name == SUPER_USERS => self.super_users(),
+                Value::Null if key.name == "security.gossip_encryption" => "off".to_owned(),
                 Value::Null => "not set".to_owned(),
                 Value::String(text) => text.clone(),
                 value if LIMITS.contains(&key.name) && !self.sources.contains_key(key.name) => {
