@@ -7,12 +7,18 @@
 
 mod bundle;
 mod config;
+mod formats;
 mod identity;
 mod issue;
+mod keys;
 pub mod pem_files;
 mod reload;
+mod revocation;
+#[cfg(test)]
+mod tests;
 mod validity;
 mod verify;
+mod x509;
 
 pub use config::{TlsConfig, TlsFiles};
 pub use identity::{CertificateIdentity, ClusterName};

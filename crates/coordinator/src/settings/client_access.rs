@@ -80,8 +80,14 @@ pub struct ListenerSettings {
     pub certificate_file: Option<PathBuf>,
     /// The private key of that certificate, in PEM.
     pub key_file: Option<PathBuf>,
+    /// The CAs that the clients trust. One of them must have signed that certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
     /// The CAs of client certificates, in PEM.
     pub client_ca_file: Option<PathBuf>,
+    /// The revocation lists of those CAs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_crl_file: Option<PathBuf>,
     /// Whether clients show a certificate. Default: `required` if `client_ca_file` is set.
     #[serde(default, deserialize_with = "lenient::optional_choice")]
     pub client_auth: Option<ClientAuthKind>,
@@ -105,7 +111,9 @@ impl ListenerSettings {
             session_lifetime_ms: None,
             certificate_file: None,
             key_file: None,
+            ca_file: None,
             client_ca_file: None,
+            client_crl_file: None,
             client_auth: None,
             principal_mapping_rules: Vec::new(),
         }
@@ -118,11 +126,13 @@ impl ListenerSettings {
         default.unwrap_or(0)
     }
 
-    pub(super) const fn files_mut(&mut self) -> [&mut Option<PathBuf>; 3] {
+    pub(super) const fn files_mut(&mut self) -> [&mut Option<PathBuf>; 5] {
         [
             &mut self.certificate_file,
             &mut self.key_file,
+            &mut self.ca_file,
             &mut self.client_ca_file,
+            &mut self.client_crl_file,
         ]
     }
 }
@@ -131,10 +141,13 @@ section! {
     /// The `tls` section: the certificate that `rivven-node` shows to its clients.
     #[derive(Default)]
     TlsSettings "tls" {
-        /// The certificate chain, leaf first, in PEM.
+        /// The certificate chain, in PEM.
         certificate_file: Option<PathBuf>, Path, "The certificate chain that clients are shown, in PEM";
-        /// The private key, in PEM, with file mode 600.
+        /// The private key, in PEM, with file mode 600 or 640.
         key_file: Option<PathBuf>, Path, "The private key of that certificate, in PEM";
+        /// The CAs that the clients trust. One of them must have signed the certificate.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ca_file: Option<PathBuf>, Path, "The CAs that clients trust; a renewed certificate must come from one";
     }
 }
 
@@ -189,6 +202,9 @@ section! {
         tls: Option<bool>, Switch, "Whether the admin port speaks HTTPS";
         /// The CAs of client certificates, in PEM. Such a certificate counts as a login.
         client_ca_file: Option<PathBuf>, Path, "The CAs of the admin port's client certificates, in PEM";
+        /// The revocation lists of those CAs.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        client_crl_file: Option<PathBuf>, Path, "The revocation lists of those CAs";
         /// The rules that turn the subject of a client certificate into a user name.
         #[serde(default, deserialize_with = "lenient::texts")]
         principal_mapping_rules: Vec<String>, RULES, "Turn the subject of such a certificate into a user name";

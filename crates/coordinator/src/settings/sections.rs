@@ -150,7 +150,7 @@ section! {
         ca_file: Option<PathBuf>, Path, "The trusted CAs, in PEM";
         /// The certificate of this node, in PEM. Required for `mutual_tls`.
         certificate_file: Option<PathBuf>, Path, "This node's certificate chain, in PEM";
-        /// The private key of the certificate, in PEM, with file mode 600. Required for `mutual_tls`.
+        /// The private key of the certificate, in PEM, with file mode 600 or 640. Required for `mutual_tls`.
         key_file: Option<PathBuf>, Path, "This node's private key, in PEM";
         /// The deny list for `mutual_tls`: peers that are rejected despite a valid certificate.
         denied_file: Option<PathBuf>, Path, "The list of denied peers";

@@ -236,6 +236,7 @@ impl Sources<'_> {
 
     #[cfg(feature = "tls")]
     fn mutual_tls(&self, node: Option<&NodeName>) -> Option<Chosen> {
+        use rivven_transport::pem_files::FileContents;
         use rivven_transport::{TlsConfig, TlsFiles};
 
         let security = self.security;
@@ -256,16 +257,28 @@ impl Sources<'_> {
         let gossip = (&security.gossip_secret_file, GOSSIP);
         let previous = (&security.previous_gossip_secret_file, PREVIOUS_GOSSIP);
         let secrets = self.secrets(gossip, previous, needed);
-        let tls = TlsConfig::files(TlsFiles {
+        let files = TlsFiles {
             ca: ca?,
             certificate: certificate?,
             key: key?,
             denied: security.denied_file.clone(),
-        });
-        let certificate = (&security.certificate_file, CERTIFICATE);
-        tls.check(node?)
-            .map_err(|e| self.invalid(certificate, e))
-            .ok()?;
+        };
+        let contents = FileContents::read(files.paths());
+        let tls = TlsConfig::files(files);
+        if let Err(error) = tls.check_contents(node?, &contents) {
+            let certificate = (&security.certificate_file, CERTIFICATE);
+            let all = [
+                certificate,
+                (&security.key_file, KEY),
+                (&security.ca_file, CA),
+                (&security.denied_file, DENIED),
+            ];
+            let at_fault = all
+                .into_iter()
+                .find(|(file, _)| file.as_ref() == Some(&error.path));
+            self.invalid(at_fault.unwrap_or(certificate), error);
+            return None;
+        }
         let (held, secrets) = secrets?;
         let swim = held.swim().map_err(|e| self.invalid(gossip, e)).ok()?;
         Some(Chosen {

@@ -33,7 +33,8 @@ pub(super) fn reload(pool: &Pool) -> Result<(), TransportError> {
     Ok(())
 }
 
-/// Reloads the certificates whenever a file changes, until shutdown.
+/// Reloads the certificates whenever a file changes, and until refused files load. Runs until
+/// shutdown.
 pub(super) async fn watch(pool: Arc<Pool>, _alive: mpsc::Sender<()>) {
     let shared = pool.shared();
     let Some(tls) = &shared.tls else {
@@ -43,6 +44,7 @@ pub(super) async fn watch(pool: Arc<Pool>, _alive: mpsc::Sender<()>) {
     let mut ticker = interval(WATCH_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned: Option<Instant> = None;
+    let mut refusal = None;
     loop {
         tokio::select! {
             _ = ticker.tick() => {}
@@ -62,11 +64,16 @@ pub(super) async fn watch(pool: Arc<Pool>, _alive: mpsc::Sender<()>) {
             tls.is_stale().then(|| reload(&pool))
         });
         match reloaded.await {
-            Ok(Some(Ok(()))) => tracing::info!("read the new certificates"),
-            Ok(Some(Err(error))) => {
-                tracing::warn!("the new certificates are not used, the old ones stay: {error}");
+            Ok(Some(Ok(()))) => {
+                refusal = None;
+                tracing::info!("read the new certificates");
             }
-            Ok(None) | Err(_) => {}
+            Ok(Some(Err(error))) => {
+                if refusal.replace(error.to_string()) != refusal {
+                    tracing::warn!("the new certificates are not used, the old ones stay: {error}");
+                }
+            }
+            Ok(None) | Err(_) => refusal = None,
         }
     }
 }

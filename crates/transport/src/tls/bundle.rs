@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rivven_core_types::NodeName;
+use rivven_core_types::{NodeName, text};
+use rustls::CertificateError::{BadSignature, UnknownIssuer};
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
@@ -12,10 +13,11 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
-use super::config::{Pem, Source, TlsConfig, TlsFiles};
+use super::config::{Source, TlsConfig, TlsFiles};
+use super::formats::{certificates, private_key};
 use super::identity::CertificateIdentity;
-use super::issue::{certificates, private_key};
-use super::pem_files::{certified_key, in_file, read_private_key};
+use super::keys;
+use super::pem_files::{FileContents, FileError};
 use super::validity::validity;
 use super::verify::{Denied, PeerVerifier, anchors};
 use crate::error::TransportError;
@@ -42,61 +44,74 @@ struct Material {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     denied: Denied,
-    /// The name of the certificate in error messages.
-    label: String,
+    /// The names of the parts in error messages.
+    names: TlsFiles,
 }
 
 impl TlsBundle {
     /// Loads the certificates and checks them. The key must match the certificate. The certificate
     /// must be valid now, name `node`, and be signed by a CA that this node trusts.
     pub(crate) fn load(config: &TlsConfig, node: &NodeName) -> Result<Self, TransportError> {
+        Ok(Self::load_from(config, node, &config.contents())?)
+    }
+
+    /// Like [`Self::load`], with these contents of the files.
+    pub(super) fn load_from(
+        config: &TlsConfig,
+        node: &NodeName,
+        contents: &FileContents,
+    ) -> Result<Self, FileError> {
         let material = match &config.source {
-            Source::Files(files) => from_files(files)?,
-            Source::Pem(pem) => from_pem(pem)?,
+            Source::Files(files) => from_files(files, contents)?,
+            Source::Pem(pem) => from_pem(&pem.ca, &pem.certificate, &pem.key)?,
             Source::Ephemeral { authority, .. } => {
-                let issued = authority.issue(node, EPHEMERAL_LEAF_DAYS)?;
-                let fail = TransportError::Certificate;
-                Material {
-                    authorities: certificates(authority.certificate_pem().as_bytes())
-                        .map_err(fail)?,
-                    chain: certificates(issued.certificate_pem.as_bytes()).map_err(fail)?,
-                    key: private_key(issued.key_pem.as_bytes()).map_err(fail)?,
-                    denied: Denied::default(),
-                    label: "the self-signed certificate".to_owned(),
-                }
+                let issued = authority.issue(node, EPHEMERAL_LEAF_DAYS);
+                let issued =
+                    issued.map_err(|e| FileError::new("the self-signed certificate", e))?;
+                let ca = authority.certificate_pem();
+                from_pem(ca, &issued.certificate_pem, &issued.key_pem)?
             }
         };
-        let label = material.label.clone();
         Self::build(material, node, &config.provider())
-            .map_err(|reason| TransportError::Certificate(format!("{label}: {reason}")))
     }
 
     fn build(
         material: Material,
         node: &NodeName,
         provider: &Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
-        let leaf = material.chain.first().ok_or("no certificate")?;
-        let identity = CertificateIdentity::of(leaf)?;
+    ) -> Result<Self, FileError> {
+        let names = &material.names;
+        let refused = |reason: String| FileError::new(&names.certificate, reason);
+        let key = keys::pair(material.chain, &material.key, provider)
+            .map_err(|error| FileError::unpaired(error, &names.certificate, &names.key))?;
+        let leaf = key.end_entity_cert().map_err(|e| refused(e.to_string()))?;
+        let identity = CertificateIdentity::of(leaf).map_err(refused)?;
         if identity.node != *node {
-            return Err(format!("it is for node {}, this is {node}", identity.node));
+            let other = identity.node;
+            return Err(refused(format!("it is for node {other}, this is {node}")));
         }
         let not_after = validity(leaf).map(|valid| *valid.end());
         #[cfg(feature = "quic")]
         let reset = crate::quic::ResetSecret::of_private_key(material.key.secret_der(), node);
-        let key = certified_key(material.chain, material.key, provider)?;
         let verifier = Arc::new(PeerVerifier::new(
-            anchors(&material.authorities)?,
+            anchors(&material.authorities).map_err(|reason| FileError::new(&names.ca, reason))?,
             identity.cluster,
             material.denied,
             Arc::clone(provider),
         ));
         // Fail the start or the reload if peers would refuse this certificate.
-        verifier
-            .identify(&key.cert, UnixTime::now())
-            .map_err(|e| format!("its peers will not trust it: {e}"))?;
+        let verified = verifier.identify(&key.cert, UnixTime::now());
+        verified.map_err(|error| {
+            let reason = match error {
+                rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
+                    format!("no CA in {} has signed it ({error})", names.ca.display())
+                }
+                _ => error.to_string(),
+            };
+            refused(format!("its peers will not trust it: {reason}"))
+        })?;
         let key = Arc::new(key);
-        let (server, client) = settings(provider, &verifier, &key)?;
+        let (server, client) = settings(provider, &verifier, &key).map_err(refused)?;
         Ok(Self {
             server: Arc::new(server),
             client: Arc::new(client),
@@ -138,46 +153,36 @@ fn settings(
     Ok((server, client))
 }
 
-fn from_pem(pem: &Pem) -> Result<Material, TransportError> {
+fn from_pem(ca: &str, certificate: &str, key: &str) -> Result<Material, FileError> {
     let failed = |text: &'static str| {
-        move |reason: String| {
-            TransportError::Certificate(format!("the PEM text of {text}: {reason}"))
-        }
+        move |reason: String| FileError::new(format!("the PEM text of {text}"), reason)
     };
     Ok(Material {
-        authorities: certificates(pem.ca.as_bytes()).map_err(failed("the CA"))?,
-        chain: certificates(pem.certificate.as_bytes()).map_err(failed("the certificate"))?,
-        key: private_key(pem.key.as_bytes()).map_err(failed("the key"))?,
+        authorities: certificates(ca.as_bytes()).map_err(failed("the CA"))?,
+        chain: certificates(certificate.as_bytes()).map_err(failed("the certificate"))?,
+        key: private_key(key.as_bytes()).map_err(failed("the key"))?,
         denied: Denied::default(),
-        label: "the node's certificate".to_owned(),
+        names: TlsFiles::new(
+            "the PEM text of the CA",
+            "the node's certificate",
+            "the node's key",
+        ),
     })
 }
 
-fn from_files(files: &TlsFiles) -> Result<Material, TransportError> {
+fn from_files(files: &TlsFiles, contents: &FileContents) -> Result<Material, FileError> {
     let denied = match &files.denied {
-        Some(path) => in_file(path, |bytes| {
-            let text = std::str::from_utf8(bytes).map_err(|e| e.to_string())?;
-            Denied::parse(text)
+        Some(path) => contents.parse(path, |bytes| {
+            Denied::parse(&text::decode(bytes).map_err(|e| e.to_string())?)
         })?,
         None => Denied::default(),
     };
-    let key = read_private_key(&files.key)?;
     Ok(Material {
-        authorities: in_file(&files.ca, certificates)?,
-        chain: in_file(&files.certificate, certificates)?,
-        key,
+        key: contents.private_key(&files.key)?,
+        authorities: contents.certificates(&files.ca)?,
+        chain: contents.certificates(&files.certificate)?,
         denied,
-        label: files.certificate.display().to_string(),
-    })
-}
-
-/// The node name in the certificate file.
-#[cfg(feature = "quic")]
-pub(super) fn node_of(files: &TlsFiles) -> Result<NodeName, TransportError> {
-    in_file(&files.certificate, |pem| {
-        let chain = certificates(pem)?;
-        let leaf = chain.first().ok_or("no certificate")?;
-        CertificateIdentity::of(leaf).map(|identity| identity.node)
+        names: files.clone(),
     })
 }
 

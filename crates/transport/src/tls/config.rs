@@ -2,14 +2,15 @@
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
-use rivven_core_types::NodeName;
+use rivven_core_types::{NodeName, Unpoisoned};
 use rustls::crypto::{CryptoProvider, ring};
 use zeroize::Zeroizing;
 
 use super::issue::CertificateAuthority;
+use super::pem_files::{FileContents, FileError};
 use crate::error::TransportError;
 
 /// The paths of a node's TLS files. The transport reads them when it binds and, once it serves,
@@ -19,10 +20,10 @@ pub struct TlsFiles {
     /// The trusted CA certificates, in PEM format. During a CA rotation, the file holds both the
     /// old and the new one.
     pub ca: PathBuf,
-    /// The node's certificate followed by any intermediate certificates, in PEM format.
+    /// The node's certificate and any intermediate certificates, in PEM format.
     pub certificate: PathBuf,
-    /// The node's private key, in PEM format. On Unix, only its owner may have access
-    /// (`chmod 600`).
+    /// The node's private key, in PEM format. On Unix, only its owner and its group may read it
+    /// (`chmod 600` or `640`), unless it is in a Kubernetes volume.
     pub key: PathBuf,
     /// A deny list of peers that are refused although their certificates are valid. Each line holds
     /// a node name or the SHA-256 fingerprint of a certificate in hexadecimal.
@@ -43,6 +44,12 @@ impl TlsFiles {
             denied: None,
         }
     }
+
+    /// All paths.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        let required = [&self.ca, &self.certificate, &self.key].into_iter();
+        required.chain(&self.denied).map(PathBuf::as_path)
+    }
 }
 
 /// A node's settings for mutual TLS: its certificate, its private key and the CAs that it trusts.
@@ -51,6 +58,8 @@ pub struct TlsConfig {
     pub(super) source: Source,
     /// `None` means ring. A provider is immutable, so a panic cannot leave it inconsistent.
     provider: Option<Arc<AssertUnwindSafe<CryptoProvider>>>,
+    /// What stands in for the files, if the program reads them.
+    pub(super) supplied: Option<Arc<Mutex<FileContents>>>,
 }
 
 #[derive(Clone)]
@@ -75,6 +84,7 @@ impl TlsConfig {
         Self {
             source,
             provider: None,
+            supplied: None,
         }
     }
 
@@ -138,6 +148,42 @@ impl TlsConfig {
         self
     }
 
+    /// The paths, if the certificates come from files.
+    pub const fn tls_files(&self) -> Option<&TlsFiles> {
+        match &self.source {
+            Source::Files(files) => Some(files),
+            Source::Pem(_) | Source::Ephemeral { .. } => None,
+        }
+    }
+
+    /// Takes the contents of the files from `contents`, for a program that also uses the files
+    /// elsewhere. The transport then neither reads nor watches them. To switch, the program calls
+    /// [`Self::check_contents`], replaces `contents`, and calls `Transport::reload_certificates`.
+    #[must_use]
+    pub fn with_contents(mut self, contents: Arc<Mutex<FileContents>>) -> Self {
+        self.supplied = Some(contents);
+        self
+    }
+
+    pub(super) fn contents(&self) -> FileContents {
+        match &self.supplied {
+            Some(contents) => contents.lock().unpoisoned().clone(),
+            None => FileContents::read(self.tls_files().into_iter().flat_map(TlsFiles::paths)),
+        }
+    }
+
+    /// Like [`Self::check`], with these contents of the files.
+    ///
+    /// # Errors
+    /// `node` could not use them. The error names the file that is at fault.
+    pub fn check_contents(
+        &self,
+        node: &NodeName,
+        contents: &FileContents,
+    ) -> Result<(), FileError> {
+        super::bundle::TlsBundle::load_from(self, node, contents).map(drop)
+    }
+
     pub(super) fn provider(&self) -> Arc<CryptoProvider> {
         let chosen = self.provider.as_ref().map(|provider| provider.0.clone());
         Arc::new(chosen.unwrap_or_else(ring::default_provider))
@@ -156,7 +202,10 @@ impl TlsConfig {
     #[cfg(feature = "quic")]
     pub(crate) fn node(&self) -> Result<Option<NodeName>, TransportError> {
         match &self.source {
-            Source::Files(files) => super::bundle::node_of(files).map(Some),
+            Source::Files(files) => {
+                let read = super::CertificateIdentity::in_chain;
+                Ok(Some(self.contents().parse(&files.certificate, read)?.node))
+            }
             Source::Pem(pem) => super::CertificateIdentity::from_pem(&pem.certificate)
                 .map(|identity| Some(identity.node)),
             Source::Ephemeral { node, .. } => Ok(node.clone()),

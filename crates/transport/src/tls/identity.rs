@@ -71,16 +71,23 @@ impl CertificateIdentity {
         format!("{SCHEME}{}{NODE}{}", self.cluster, self.node)
     }
 
-    /// Reads the identity from the first certificate in a PEM text, without verifying the certificate.
+    /// Reads the identity from the certificate chain in a PEM text, without verifying the certificate.
     ///
     /// # Errors
     /// The text has no certificate, or the certificate does not have exactly one valid `rivven://` URI.
     pub fn from_pem(certificate_pem: &str) -> Result<Self, TransportError> {
-        let read = || {
-            let chain = super::issue::certificates(certificate_pem.as_bytes())?;
-            Self::of(chain.first().ok_or("no certificate")?)
-        };
-        read().map_err(|reason| TransportError::Certificate(format!("the PEM text: {reason}")))
+        Self::in_chain(certificate_pem.as_bytes())
+            .map_err(|reason| TransportError::Certificate(format!("the PEM text: {reason}")))
+    }
+
+    /// The first identity in a chain, which may be in any order.
+    pub(super) fn in_chain(bytes: &[u8]) -> Result<Self, String> {
+        let chain = super::formats::certificates(bytes)?;
+        let found = chain
+            .iter()
+            .map(Self::of)
+            .reduce(|first, next| first.or_else(|e| next.or(Err(e))));
+        found.ok_or("no certificate")?
     }
 
     fn from_uri(uri: &str) -> Option<Self> {
@@ -95,8 +102,10 @@ impl CertificateIdentity {
     /// is hidden because its parameter is a rustls type; use [`Self::from_pem`].
     #[doc(hidden)]
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, String> {
-        let parsed = EndEntityCert::try_from(certificate)
-            .map_err(|e| format!("the certificate cannot be read: {e}"))?;
+        let parsed = EndEntityCert::try_from(certificate).map_err(|e| match e {
+            webpki::Error::UnsupportedCertVersion => super::keys::VERSION_1.to_owned(),
+            _ => format!("the certificate cannot be read: {e}"),
+        })?;
         let mut found = parsed
             .valid_uri_names()
             .filter(|uri| uri.starts_with(SCHEME));

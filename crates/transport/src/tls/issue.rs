@@ -4,16 +4,19 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
+    RevokedCertParams, SanType,
 };
 use rivven_core_types::NodeName;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, DnsName, PrivateKeyDer};
+use rustls_pki_types::DnsName;
 use zeroize::Zeroizing;
 
 use super::config::TlsConfig;
+use super::formats::certificates;
 use super::identity::{CertificateIdentity, ClusterName};
+use super::revocation::RevocationList;
+use super::x509::CertificateInfo;
 use crate::error::TransportError;
 
 /// Tolerated clock skew between hosts. A certificate's validity starts this much in the past.
@@ -230,6 +233,45 @@ impl CertificateAuthority {
         self.sign(parameters, vec![ExtendedKeyUsagePurpose::ClientAuth])
     }
 
+    /// Signs a revocation list, in PEM, with this CA's entries in `earlier` and with `revoked`.
+    ///
+    /// # Errors
+    /// A certificate in `revoked` names another issuer.
+    pub fn revoke(
+        &self,
+        earlier: &RevocationList,
+        revoked: &[CertificateInfo],
+    ) -> Result<String, TransportError> {
+        let own = certificates(self.certificate_pem.as_bytes()).map_err(failed)?;
+        let own = own.first().and_then(|own| CertificateInfo::parse(own));
+        let own = own.ok_or_else(|| failed("the CA's certificate is malformed"))?;
+        let (mut serials, now) = (earlier.of_issuer(&own.subject), SystemTime::now());
+        for certificate in revoked {
+            if certificate.issuer != own.subject {
+                return Err(failed("the certificate is from another CA"));
+            }
+            serials.entry(certificate.serial.clone()).or_insert(now);
+        }
+        let entries = serials.into_iter().map(|(serial, at)| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: at.into(),
+            reason_code: None,
+            invalidity_date: None,
+        });
+        // Each list needs a higher number than the one before.
+        let since = now.duration_since(SystemTime::UNIX_EPOCH).map_err(failed)?;
+        let list = CertificateRevocationListParams {
+            this_update: (now - SKEW).into(),
+            next_update: (*own.validity.end()).into(),
+            crl_number: u64::try_from(since.as_micros()).map_err(failed)?.into(),
+            issuing_distribution_point: None,
+            revoked_certs: entries.collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let signed = list.signed_by(&self.issuer).map_err(failed)?;
+        signed.pem().map_err(failed)
+    }
+
     fn issue_for(
         &self,
         node: &NodeName,
@@ -279,26 +321,6 @@ impl CertificateAuthority {
     pub fn key_pem(&self) -> &Zeroizing<String> {
         &self.key_pem
     }
-}
-
-/// Parses the certificates of a PEM text. Fails if there are none.
-pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let parsed = parsed.map_err(|e| format!("not PEM: {e}"))?;
-    if parsed.is_empty() {
-        return Err("it holds no certificate".to_owned());
-    }
-    Ok(parsed)
-}
-
-/// Parses the private key of a PEM text.
-pub(super) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    // PKCS#8 has the word in its label, and OpenSSL's older formats have it in a header.
-    let has = |mark: &[u8]| pem.windows(mark.len()).any(|bytes| bytes == mark);
-    if has(b"BEGIN ENCRYPTED") || has(b"4,ENCRYPTED") {
-        return Err("the private key is encrypted; decrypt it with `openssl pkey`".to_owned());
-    }
-    PrivateKeyDer::from_pem_slice(pem).map_err(|e| format!("it holds no private key: {e}"))
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use rustls_pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use sha2::{Digest, Sha256};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
+use super::formats::certificates;
 use super::identity::{CertificateIdentity, ClusterName};
-use super::issue::certificates;
 use crate::error::TransportError;
 
 /// Maximum length of a peer's certificate chain, including the leaf.
