@@ -375,11 +375,12 @@ groups:
           increase(rivven_tls_reloads_total{outcome="failed"}[15m]) > 0
           or increase(rivven_client_tls_reloads_total{outcome="failed"}[15m]) > 0
           or increase(rivven_secret_reloads_total{outcome="failed"}[15m]) > 0
+          or rivven_tls_refused_files > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} could not load new secrets or certificates"
           description: >-
-            It still uses the old ones, and would fail to start with these files. Its log names the file; correct it
+            It still uses the old ones, and a restart with these files would fail or lock clients out. Its log names the file; correct it
             and send SIGHUP.
           runbook: docs/operate/security.md#reloading-on-sighup
 

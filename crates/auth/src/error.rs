@@ -28,7 +28,10 @@ pub enum SecurityError {
         mechanism: ScramMechanism,
     },
     /// The credential to delete does not exist. (RESOURCE_NOT_FOUND)
-    #[error("user {user:?} has no {mechanism} credential")]
+    #[error(
+        "user {} has no {mechanism} credential",
+        rivven_core_types::text::quoted(user)
+    )]
     UnknownCredential {
         /// The user's name.
         user: String,

@@ -27,7 +27,7 @@ declare_metrics! {
         [Label::of("reason", "accept connections connections_per_source frame_length slow_frame \
             memory evicted isolated overloaded malformed unsupported_version slow_reader encode \
             wrong_protocol tls_handshake unauthenticated login_timeout login_too_long login_displaced \
-            session_expired user_deleted")],
+            session_expired user_deleted certificate_revoked")],
         "Kafka connections that were refused or closed";
     LOGINS: Counter = "rivven_kafka_logins_total",
         [Label::of("mechanism", "SCRAM-SHA-256 SCRAM-SHA-512 PLAIN certificate none"),

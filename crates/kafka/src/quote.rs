@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use rivven_core_types::text::quoted;
+
 /// Maximum number of input bytes that a message quotes.
 const MAX_QUOTED_BYTES: usize = 200;
 
@@ -11,7 +13,7 @@ pub(crate) struct Quoted<'a>(pub(crate) &'a str);
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = shorten(self.0);
-        write!(f, "{shown:?}")?;
+        f.write_str(&quoted(shown))?;
         if shown.len() < self.0.len() {
             write!(f, "... ({} bytes)", self.0.len())?;
         }

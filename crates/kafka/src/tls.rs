@@ -2,6 +2,7 @@
 
 pub(crate) mod principal_rules;
 pub(crate) mod subject;
+mod verifier;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,18 +12,22 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use rivven_auth::Principal;
-use rivven_coordinator::transport::pem_files::{self, FileStamp, WATCH_INTERVAL};
-use rivven_core_types::Unpoisoned;
-use rustls::crypto::{CryptoProvider, ring};
+use rivven_coordinator::transport::pem_files::{
+    self, FileContents, FileError, FileStamp, RevocationList, WATCH_INTERVAL,
+};
+use rivven_core_types::text::quoted;
+use rivven_core_types::{BoxFuture, Unpoisoned};
+use rustls::ServerConfig;
+use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
-use rustls::{RootCertStore, ServerConfig};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::principal_rules::PrincipalRules;
+use self::verifier::Verifier;
 use crate::error::KafkaError;
 use crate::metrics;
 use crate::quote::Quoted;
@@ -81,6 +86,7 @@ pub struct ServerTlsBuilder {
     key: PathBuf,
     client_auth: ClientAuth,
     client_ca: Option<PathBuf>,
+    revocation_list: Option<PathBuf>,
     rules: PrincipalRules,
 }
 
@@ -90,6 +96,13 @@ impl ServerTlsBuilder {
     pub fn client_auth(mut self, mode: ClientAuth, ca: impl Into<PathBuf>) -> Self {
         self.client_auth = mode;
         self.client_ca = (mode != ClientAuth::None).then(|| ca.into());
+        self
+    }
+
+    /// Refuses the client certificates that the revocation lists in `file` name, in PEM or DER. When
+    /// a reload revokes a certificate, a [`KafkaServer`](crate::KafkaServer) closes its connections.
+    pub fn revocation_list(mut self, file: impl Into<PathBuf>) -> Self {
+        self.revocation_list = Some(file.into());
         self
     }
 
@@ -106,40 +119,71 @@ impl ServerTlsBuilder {
     /// [`KafkaError::Security`], which names the file: it is invalid, other users can access the
     /// key, the key is not that of the certificate, or the certificate is not valid now.
     pub fn load(self) -> Result<ServerTls, KafkaError> {
-        let stamp = Mutex::new(self.stamp());
-        let current = ArcSwap::from_pointee(self.read().map_err(|invalid| invalid.error)?);
+        let stamp = FileStamp::of(self.paths());
+        let contents = FileContents::read(self.paths());
+        self.start(&contents, Some(stamp)).map_err(security)
+    }
+
+    /// Like [`Self::load`], for a program that reads the files itself because it also uses them
+    /// elsewhere. The files are then not watched; the program calls [`ServerTls::reload_from`].
+    ///
+    /// # Errors
+    /// Those of [`Self::load`].
+    pub fn load_from(self, contents: &FileContents) -> Result<ServerTls, FileError> {
+        self.start(contents, None)
+    }
+
+    fn start(
+        self,
+        contents: &FileContents,
+        stamp: Option<FileStamp>,
+    ) -> Result<ServerTls, FileError> {
+        let loaded = self.parse(contents)?;
         Ok(ServerTls(Arc::new(Shared {
             files: self,
-            current,
-            stamp,
+            revoked: watch::Sender::new(Arc::clone(&loaded.revoked)),
+            current: ArcSwap::from_pointee(loaded),
+            is_watched: stamp.is_some(),
+            last_read: Mutex::new(Ok(stamp.unwrap_or_default())),
             warned: Mutex::default(),
         })))
     }
 
-    fn stamp(&self) -> FileStamp {
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         let files = [&self.certificate, &self.key].into_iter();
-        FileStamp::of(files.chain(&self.client_ca))
+        files.chain(&self.client_ca).chain(&self.revocation_list)
     }
 
-    fn read(&self) -> Result<Loaded, Invalid> {
-        let file = self.certificate.display();
-        let key = pem_files::read_certified_key(&self.certificate, &self.key).map_err(invalid)?;
+    fn parse(&self, contents: &FileContents) -> Result<Loaded, FileError> {
+        let invalid = |reason: &str| FileError::new(&self.certificate, reason);
+        let key = contents.server_key(&self.certificate, &self.key)?;
         let validity = key.cert.first().and_then(|leaf| pem_files::validity(leaf));
-        let validity = validity.ok_or_else(|| invalid(format!("{file}: no validity period")))?;
+        let validity = validity.ok_or_else(|| invalid("no validity period"))?;
         let now = SystemTime::now();
         if now > *validity.end() {
-            return Err(invalid(format!("{file}: the certificate has expired")));
+            return Err(invalid("the certificate has expired"));
         }
         if now < *validity.start() {
-            let error = invalid(format!("{file}: the certificate is not valid yet")).error;
-            let is_early = true;
-            return Err(Invalid { error, is_early });
+            return Err(invalid("the certificate is not valid yet"));
         }
+        let revoked = self.revocation_list.as_deref();
+        let revoked = revoked.map(|file| contents.revocation_list(file));
+        let revoked = Arc::new(revoked.transpose()?.unwrap_or_default());
         let provider = Arc::new(ring::default_provider());
-        let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let verifier = match &self.client_ca {
+            None => WebPkiClientVerifier::no_client_auth(),
+            Some(ca) => {
+                let is_required = self.client_auth == ClientAuth::Required;
+                let (revoked, provider) = (Arc::clone(&revoked), Arc::clone(&provider));
+                let made =
+                    Verifier::new(contents.certificates(ca)?, is_required, revoked, provider);
+                Arc::new(made.map_err(|reason| FileError::new(ca, reason))?)
+            }
+        };
+        let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13, &TLS12])
-            .map_err(invalid)?
-            .with_client_cert_verifier(self.verifier(provider)?)
+            .map_err(|error| invalid(&error.to_string()))?
+            .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         // A resumed session would skip the check of the client's certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -147,54 +191,31 @@ impl ServerTlsBuilder {
         Ok(Loaded {
             config: Arc::new(config),
             expires: *validity.end(),
+            revoked,
         })
     }
-
-    fn verifier(
-        &self,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Arc<dyn ClientCertVerifier>, Invalid> {
-        let Some(ca) = &self.client_ca else {
-            return Ok(WebPkiClientVerifier::no_client_auth());
-        };
-        let mut roots = RootCertStore::empty();
-        for certificate in pem_files::read_certificates(ca).map_err(invalid)? {
-            let added = roots.add(certificate);
-            added.map_err(|e| invalid(format!("{}: not a CA certificate: {e}", ca.display())))?;
-        }
-        let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        if self.client_auth == ClientAuth::Requested {
-            verifier = verifier.allow_unauthenticated();
-        }
-        verifier.build().map_err(invalid)
-    }
 }
 
-/// Why the files cannot be used.
-struct Invalid {
-    error: KafkaError,
-    /// Whether the same files will become valid.
-    is_early: bool,
-}
-
-fn invalid(reason: impl fmt::Display) -> Invalid {
-    Invalid {
-        error: KafkaError::Security(reason.to_string()),
-        is_early: false,
-    }
+fn security(error: impl fmt::Display) -> KafkaError {
+    KafkaError::Security(error.to_string())
 }
 
 /// The result of reading the files once.
 struct Loaded {
     config: Arc<ServerConfig>,
     expires: SystemTime,
+    revoked: Arc<RevocationList>,
 }
 
 struct Shared {
     files: ServerTlsBuilder,
     current: ArcSwap<Loaded>,
-    /// The state of the files when they were last read. Its lock serializes the reloads.
-    stamp: Mutex<FileStamp>,
+    /// Tells the open connections of each new list.
+    revoked: watch::Sender<Arc<RevocationList>>,
+    is_watched: bool,
+    /// The state of the files when they were last read, or why they were refused. Its lock
+    /// serializes the reloads.
+    last_read: Mutex<Result<FileStamp, FileError>>,
     /// When the last warning about the expiry was logged.
     warned: Mutex<Option<Instant>>,
 }
@@ -211,15 +232,16 @@ impl fmt::Debug for ServerTls {
 }
 
 impl ServerTls {
-    /// Starts with the paths of two PEM files. `certificate` holds the server's certificate,
-    /// followed by any intermediate ones. `key` holds its RSA, ECDSA or Ed25519 key, unencrypted,
-    /// in PKCS#8, PKCS#1 or SEC1 format. On Unix, only the key's owner may have access to it.
+    /// Starts with the paths of two files, in PEM or DER. `certificate` holds the server's
+    /// certificate and any intermediate ones. `key` holds its RSA, ECDSA or Ed25519 key, unencrypted,
+    /// in PKCS#8, PKCS#1 or SEC1 format. On Unix, only the key's owner and group may read it.
     pub fn builder(certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> ServerTlsBuilder {
         ServerTlsBuilder {
             certificate: certificate.into(),
             key: key.into(),
             client_auth: ClientAuth::None,
             client_ca: None,
+            revocation_list: None,
             rules: PrincipalRules::default(),
         }
     }
@@ -259,60 +281,104 @@ impl ServerTls {
             Some(name) if !name.is_empty() => Ok(Principal::user(&name)),
             _ => Err(refused(format!(
                 "no principal mapping rule gives a name for the subject {}",
-                Quoted(&subject)
+                quoted(&subject)
             ))),
         }
     }
 
-    /// Reads the files again, and logs the outcome. New connections use the new certificates, and
-    /// open ones are not affected. This blocks.
+    /// Why a handshake refused the client's certificate, and what to do about it. `None` if it failed
+    /// for another reason.
+    pub fn explain_refusal(error: &rustls::Error) -> Option<String> {
+        verifier::explain(error)
+    }
+
+    /// Completes when a certificate of a client's `chain` is revoked. `None` if that cannot happen.
+    pub(crate) fn revocation(
+        &self,
+        chain: Option<&[CertificateDer<'_>]>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        self.0.files.revocation_list.as_ref()?;
+        let (chain, mut lists) = (verifier::parse_chain(chain?), self.0.revoked.subscribe());
+        let is_revoked = move |list: &Arc<RevocationList>| match &chain {
+            Some(chain) => verifier::is_revoked(chain, list),
+            None => **list != RevocationList::default(),
+        };
+        // The sender outlives the connection, which holds its listener.
+        Some(Box::pin(
+            async move { drop(lists.wait_for(is_revoked).await) },
+        ))
+    }
+
+    /// Checks that [`Self::reload_from`] would accept `contents`. This changes nothing.
+    ///
+    /// # Errors
+    /// Those of [`ServerTlsBuilder::load`].
+    pub fn check(&self, contents: &FileContents) -> Result<(), FileError> {
+        self.0.files.parse(contents).map(drop)
+    }
+
+    /// Like [`Self::reload`], with these contents of the files. It does not log a failure.
+    ///
+    /// # Errors
+    /// Those of [`ServerTlsBuilder::load`]. The old certificates then stay in use.
+    pub fn reload_from(&self, contents: &FileContents) -> Result<(), FileError> {
+        let Shared {
+            files,
+            current,
+            revoked,
+            ..
+        } = &*self.0;
+        let loaded = files.parse(contents);
+        metrics::certificate_reloaded(loaded.is_ok());
+        let loaded = Arc::new(loaded?);
+        metrics::certificate_expires(&files.certificate, loaded.expires);
+        current.store(Arc::clone(&loaded));
+        revoked.send_replace(Arc::clone(&loaded.revoked));
+        let certificate = files.certificate.display();
+        tracing::info!(%certificate, "read the certificates for clients");
+        Ok(())
+    }
+
+    /// Reads the files again, and logs the outcome. New connections use the new certificates. Open
+    /// ones stay, unless their certificate is revoked. This blocks.
     ///
     /// # Errors
     /// Those of [`ServerTlsBuilder::load`]. The old certificates then stay in use.
     pub fn reload(&self) -> Result<(), KafkaError> {
-        self.reload_if(|_, _| true)
+        self.read(true).map_err(security)
     }
 
-    fn reload_if(&self, needed: fn(&FileStamp, &FileStamp) -> bool) -> Result<(), KafkaError> {
-        let Shared { files, current, .. } = &*self.0;
-        let mut stamp = self.0.stamp.lock().unpoisoned();
-        let seen = files.stamp();
-        if !needed(&stamp, &seen) {
+    /// Reloads the files if that `is_requested`, or if they have changed or were refused.
+    fn read(&self, is_requested: bool) -> Result<(), FileError> {
+        let mut last = self.0.last_read.lock().unpoisoned();
+        let seen = FileStamp::of(self.0.files.paths());
+        if !is_requested && last.as_ref() == Ok(&seen) {
             return Ok(());
         }
-        *stamp = seen;
-        let (read, certificate) = (files.read(), files.certificate.display());
-        metrics::certificate_reloaded(read.is_ok());
-        match read {
-            Ok(loaded) => {
-                metrics::certificate_expires(&files.certificate, loaded.expires);
-                current.store(Arc::new(loaded));
-                tracing::info!(%certificate, "read the certificates for clients");
-                Ok(())
-            }
-            Err(Invalid { error, is_early }) => {
-                if is_early {
-                    *stamp = FileStamp::default();
-                }
-                tracing::warn!(
-                    "the new certificates for clients are not used, the old ones stay: {error}"
-                );
-                Err(error)
-            }
+        let outcome = self.reload_from(&FileContents::read(self.0.files.paths()));
+        if let Err(error) = &outcome
+            && (is_requested || last.as_ref() != Err(error))
+        {
+            tracing::warn!(
+                "the new certificates for clients are not used, the old ones stay: {error}"
+            );
         }
+        *last = outcome.clone().map(|()| seen);
+        outcome
     }
 
-    /// Checks the files every 10 seconds and reloads them after a change. Warns every hour from 14
-    /// days before the certificate expires. It never returns. A [`KafkaServer`](crate::KafkaServer)
-    /// runs this for its listeners.
+    /// Checks the files every 10 seconds, and reloads them after a change and until refused ones
+    /// load. Warns every hour from 14 days before the certificate expires. It never returns. A
+    /// [`KafkaServer`](crate::KafkaServer) runs this for its listeners.
     pub async fn watch(&self) {
         loop {
             self.report_expiry();
             tokio::time::sleep(WATCH_INTERVAL).await;
-            let tls = self.clone();
-            let reload = move || tls.reload_if(|last, seen| last != seen);
-            // The reload logs its own outcome.
-            drop(tokio::task::spawn_blocking(reload).await);
+            if self.0.is_watched {
+                let tls = self.clone();
+                // The reload logs its own outcome.
+                drop(tokio::task::spawn_blocking(move || tls.read(false)).await);
+            }
         }
     }
 

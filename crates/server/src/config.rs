@@ -16,6 +16,7 @@ mod limits;
 mod listener_list;
 mod listeners;
 mod options;
+mod port_tls;
 mod ports;
 mod resolve;
 mod value;
@@ -28,6 +29,7 @@ pub use ports::Port;
 
 pub(crate) use access::{AdminAccess, ClientAccess};
 pub(crate) use limits::LogFormat;
+pub(crate) use port_tls::{PortTls, verify};
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,11 @@
 //! Assembles a node: two runtimes, the coordinator, the Kafka port, the admin port and signal
 //! handling.
 
+mod certificates;
 mod client_ports;
 mod reload;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,6 +23,7 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 
+use self::certificates::Certificates;
 use self::client_ports::ClientPorts;
 use crate::admin::Admin;
 use crate::config::Loaded;
@@ -67,6 +71,8 @@ async fn serve(
     let client_port = client_ports.registered();
     // SIGHUP reloads them too, so the node must not poll them itself.
     let secrets = resolved.secrets.take();
+    let name = &resolved.coordinator.node.name;
+    let certificates = Certificates::new(&access, name, &mut resolved.security);
     let started = resolved.clone().start(TransportRuntimes {
         control: Handle::current(),
         data: data.clone(),
@@ -88,7 +94,7 @@ async fn serve(
         hangup,
         secrets,
         resolved.security,
-        (access.certificates(), audit.clone()),
+        (certificates, audit.clone()),
         coordinator.clone(),
     )));
     if let Some(listener) = admin_listener {

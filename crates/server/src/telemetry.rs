@@ -8,6 +8,7 @@ mod log_filter;
 mod logging;
 mod members;
 pub(crate) mod metrics;
+mod names;
 mod process;
 mod repeats;
 mod series;

@@ -3,13 +3,17 @@
 use std::fmt::{self, Display, Write as _};
 use std::net::IpAddr;
 
+use rivven_auth::MAX_NAME_BYTES;
+use rivven_core_types::text::is_unprintable;
+
 use super::TARGET;
 use crate::identity::Identity;
 
-/// Maximum length of a field in bytes, apart from the `...` that marks a longer one.
-const MAX_FIELD_BYTES: usize = 512;
+/// Maximum length of a field in bytes, apart from the `...` that marks a longer one. Any name that an
+/// ACL takes fits, with its type.
+const MAX_FIELD_BYTES: usize = MAX_NAME_BYTES + 32;
 /// The same for `detail`, which may hold an ACL or several configs.
-const MAX_DETAIL_BYTES: usize = 2_048;
+const MAX_DETAIL_BYTES: usize = 3 * MAX_FIELD_BYTES;
 
 /// One event. An empty field is omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,7 +82,7 @@ impl Record {
 }
 
 /// Formats a field. Characters that are not printable are escaped, so they cannot start a line or
-/// control a terminal.
+/// control a terminal. All others stay, so that a name is the one that an ACL takes.
 pub(super) fn bounded(value: impl Display) -> String {
     within(MAX_FIELD_BYTES, value)
 }
@@ -102,9 +106,9 @@ impl fmt::Write for Field {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for character in text.chars() {
             let length = self.text.len();
-            match character {
-                '"' | '\'' => self.text.push(character),
-                _ => self.text.extend(character.escape_debug()),
+            match is_unprintable(character) {
+                true => self.text.extend(character.escape_debug()),
+                false => self.text.push(character),
             }
             if self.text.len() > self.max_bytes {
                 self.text.truncate(length);
@@ -122,7 +126,9 @@ mod tests {
     #[test]
     fn a_field_is_bounded_and_cannot_start_a_line() {
         let forged = bounded("é\r\n\u{1b}[2J\u{2028}\u{202e}\\n");
-        assert_eq!(forged, r"é\r\n\u{1b}[2J\u{2028}\u{202e}\\n");
+        assert_eq!(forged, r"é\r\n\u{1b}[2J\u{2028}\u{202e}\n");
+        let name = "User:CN=Doe\\, Jane,O=हिंदी e\u{301}\u{a0}\"x\"";
+        assert_eq!(bounded(name), name);
         let fits = "a".repeat(MAX_FIELD_BYTES);
         assert_eq!(bounded(&fits), fits);
         let long = bounded("€".repeat(10_000));

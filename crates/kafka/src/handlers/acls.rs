@@ -175,7 +175,7 @@ async fn delete_matching(
     if filters.is_empty() {
         return Ok(Vec::new());
     }
-    let begin = |filter| context.begin_change("delete_acl", "", format_args!("{filter:?}"));
+    let begin = |filter| context.begin_change("delete_acl", "", describe_filter(filter));
     let changes: Vec<Change> = filters.iter().map(begin).collect();
     let deleted = match apply(context, SecurityCommand::DeleteAcls(filters)).await {
         Ok(SecurityResult::AclsDeleted(deleted)) => deleted,
@@ -203,6 +203,15 @@ async fn apply(
 ) -> Result<SecurityResult, TopicFailure> {
     let applied = within(DEFAULT_TIMEOUT, context.broker.change_security(command)).await;
     applied.unwrap_or_else(|| Err(TopicFailure::timed_out()))
+}
+
+/// A filter in the form of an ACL. A part that matches everything is `Any`.
+fn describe_filter(filter: &AclFilter) -> String {
+    let [principal, host, name] = [&filter.principal, &filter.host, &filter.resource_name]
+        .map(|part| part.as_deref().unwrap_or("Any"));
+    let (permission, operation) = (filter.permission, filter.operation);
+    let (kind, pattern) = (filter.resource_type, filter.pattern_type);
+    format!("{permission} {principal} from {host} to {operation} {kind}:{pattern}:{name}")
 }
 
 fn begin_change(context: &Context, operation: &str, acl: &Acl) -> Change {

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use rivven_auth::Principal;
+use rivven_core_types::text::quoted;
+
 use super::frame_reader::ReadError;
 use crate::listener::Listener;
 use crate::protocol::api::ApiKey;
@@ -66,6 +69,8 @@ pub(crate) enum Close {
     SessionExpired,
     #[error("the client's user was deleted")]
     UserDeleted,
+    #[error("the certificate of {} is revoked", quoted(.0.as_str()))]
+    CertificateRevoked(Principal),
     #[error("the limit on {} is reached", .0.name())]
     Refused(Refused),
     #[error("the server is shutting down")]
@@ -120,6 +125,7 @@ impl Close {
             Self::Displaced => Some("login_displaced"),
             Self::SessionExpired => Some("session_expired"),
             Self::UserDeleted => Some("user_deleted"),
+            Self::CertificateRevoked(_) => Some("certificate_revoked"),
             Self::Refused(refused) => Some(refused.name()),
             Self::Read(ReadError::Closed | ReadError::Idle(_) | ReadError::Io(_))
             | Self::Unacknowledged

@@ -140,8 +140,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Serves a connection that has authenticated. Deleting its user ends it at once, without the
-/// responses to the requests in flight.
+/// Serves a connection that has authenticated. Deleting its user or revoking its certificate ends
+/// it at once, without the responses to the requests in flight.
 async fn run_logged_in(
     shared: &Shared,
     host: IpAddr,
@@ -154,12 +154,26 @@ async fn run_logged_in(
     };
     let (context, sasl) = (shared.context(login.principal, host), login.sasl);
     let user = sasl.as_ref().and_then(|sasl| sasl.user().cloned());
+    let revocation = match (&login.stream, shared.listener.tls()) {
+        (Stream::Tls(stream), Some(tls)) => tls.revocation(stream.get_ref().1.peer_certificates()),
+        _ => None,
+    };
     let halves = match login.stream {
         Stream::Plain(stream) => halves(stream.into_split()),
         // These halves lock the stream only while one of them is polled.
         Stream::Tls(stream) => halves(tokio::io::split(stream)),
     };
     let served = Box::pin(run(&context, halves, sasl, stop));
+    let served = async {
+        let Some(revocation) = revocation else {
+            return served.await;
+        };
+        tokio::select! {
+            biased;
+            () = revocation => Close::CertificateRevoked(context.client.identity().principal().clone()),
+            close = served => close,
+        }
+    };
     let Some(user) = user else {
         return served.await;
     };

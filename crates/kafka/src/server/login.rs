@@ -188,12 +188,11 @@ fn certified(
 }
 
 fn no_handshake(context: &Context, listener: &Listener, error: io::Error) -> Close {
-    use rustls::Error::{InvalidCertificate, NoCertificatesPresented};
     match error.downcast::<rustls::Error>() {
-        Ok(error @ (InvalidCertificate(_) | NoCertificatesPresented)) => {
-            refuse(context, listener, &error.to_string())
-        }
-        Ok(error) => Close::Handshake(error),
+        Ok(error) => match ServerTls::explain_refusal(&error) {
+            Some(reason) => refuse(context, listener, &reason),
+            None => Close::Handshake(error),
+        },
         Err(error) => lost(error),
     }
 }

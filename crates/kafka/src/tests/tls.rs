@@ -1,9 +1,13 @@
 //! TLS on real sockets, and the reloading of certificates.
 
+use std::sync::Arc;
+
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
-use rivven_coordinator::transport::pem_files::WATCH_INTERVAL;
+use rivven_coordinator::transport::pem_files::{CertificateInfo, RevocationList, WATCH_INTERVAL};
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 
 use super::fake::batch;
@@ -164,4 +168,117 @@ async fn a_client_with_the_wrong_protocol_is_closed_at_once() {
         );
     }
     assert!(start.elapsed() < crate::server::login::LOGIN_TIMEOUT);
+}
+
+#[tokio::test]
+async fn a_revoked_certificate_loses_its_connections_and_gets_no_new_one() {
+    let certificates = Certificates::new();
+    let [alice, bob] = ["alice", "bob"].map(|name| certificates.ca.issue_client(name, 1).unwrap());
+    let publish = |revoked: &[CertificateInfo]| {
+        let list = certificates.ca.revoke(&RevocationList::default(), revoked);
+        certificates.write("crl.pem", &list.unwrap());
+    };
+    publish(&[]);
+    let tls = certificates
+        .builder()
+        .client_auth(ClientAuth::Required, certificates.path("ca.pem"));
+    let tls = tls
+        .revocation_list(certificates.path("crl.pem"))
+        .load()
+        .unwrap();
+    let (_server, address) = users().serve_one(Listener::default().with_tls(tls.clone()));
+    let connect = async |own| {
+        Client::tls(address, certificates.client(Some(own)))
+            .await
+            .unwrap()
+    };
+    let (mut revoked, mut other) = (connect(&alice).await, connect(&bob).await);
+    assert!(revoked.can_produce().await);
+
+    let der = CertificateDer::from_pem_slice(alice.certificate_pem.as_bytes()).unwrap();
+    publish(&[CertificateInfo::parse(&der).unwrap()]);
+    tls.reload().unwrap();
+    assert!(revoked.is_closed().await);
+    // A list that is lost revokes no less than before.
+    certificates.write("crl.pem", "");
+    assert!(tls.reload().is_err());
+    assert!(!connect(&alice).await.can_produce().await);
+    assert!(other.can_produce().await && connect(&bob).await.can_produce().await);
+}
+
+/// A certificate of version 1 with the names, the key and the period of `model`.
+fn version_1(model: &rcgen::Certificate, signer: &KeyPair) -> CertificateDer<'static> {
+    let parts =
+        |der: &[u8]| yasna::parse_der(der, |r| r.collect_sequence_of(|r| r.read_der())).unwrap();
+    let join = |parts: &[Vec<u8>]| {
+        yasna::construct_der(|w| {
+            w.write_sequence(|w| parts.iter().for_each(|p| w.next().write_der(p)))
+        })
+    };
+    let outer = parts(model.der());
+    let signed = join(&parts(&outer[0])[1..7]);
+    let signature = rcgen::SigningKey::sign(signer, &signed).unwrap();
+    let signature = yasna::construct_der(|w| w.write_bitvec_bytes(&signature, 8 * signature.len()));
+    join(&[signed, outer[1].clone(), signature]).into()
+}
+
+#[tokio::test]
+async fn client_certificates_of_version_1_and_listed_ones_log_in_if_they_are_trusted() {
+    let [ca_key, key, other_key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+    let parameters = |name: &str, end| {
+        let mut parameters = CertificateParams::default();
+        parameters.distinguished_name.push(DnType::CommonName, name);
+        parameters.not_after = date_time_ymd(end, 1, 1);
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        parameters
+    };
+    let own = |name, end| parameters(name, end).self_signed(&key).unwrap();
+    let (listed, ended, unlisted) = (own("listed", 2999), own("ended", 2020), own("listed", 2998));
+    let ca = parameters("ca", 2999);
+    let trusted = ca.self_signed(&ca_key).unwrap().pem() + &listed.pem() + &ended.pem();
+    let issuer = Issuer::from_params(&ca, &ca_key);
+    let old = |end, signer| {
+        version_1(
+            &parameters("old", end).signed_by(&key, &issuer).unwrap(),
+            signer,
+        )
+    };
+
+    let certificates = Certificates::new();
+    certificates.write("trusted.pem", &trusted);
+    let tls = certificates
+        .builder()
+        .client_auth(ClientAuth::Required, certificates.path("trusted.pem"));
+    let tls = tls.load().unwrap();
+    assert_eq!(
+        tls.principal(Some(&[old(2999, &ca_key)])).unwrap().name(),
+        "CN=old"
+    );
+    let (_server, address) = users().serve_one(Listener::default().with_tls(tls));
+    let clients = [
+        (old(2999, &ca_key), &key, true),
+        (old(2999, &ca_key), &other_key, false),
+        (old(2999, &other_key), &key, false),
+        (old(2020, &ca_key), &key, false),
+        (listed.der().clone(), &key, true),
+        (listed.der().clone(), &other_key, false),
+        (ended.der().clone(), &key, false),
+        (unlisted.der().clone(), &key, false),
+    ];
+    for (index, (certificate, key, expected)) in clients.into_iter().enumerate() {
+        let key = any_supported_type(&key.serialize_der().try_into().unwrap()).unwrap();
+        let own = Arc::new(SingleCertAndKey::from(CertifiedKey::new(
+            vec![certificate],
+            key,
+        )));
+        for version in [&TLS12, &TLS13] {
+            let mut config = client_config(certificates.ca.certificate_pem(), version, None);
+            config.client_auth_cert_resolver = Arc::<SingleCertAndKey>::clone(&own);
+            let is_served = match Client::tls(address, config).await {
+                Ok(mut client) => client.can_produce().await,
+                Err(_) => false,
+            };
+            assert_eq!(is_served, expected, "{index} {version:?}");
+        }
+    }
 }

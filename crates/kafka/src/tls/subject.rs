@@ -1,6 +1,7 @@
 //! Prints a certificate's subject in the form of RFC 2253, as Java does, so that ACLs and mapping
 //! rules from a Kafka cluster carry over.
 
+use rivven_coordinator::transport::pem_files::CertificateInfo;
 use rustls::pki_types::CertificateDer;
 use yasna::models::{ObjectIdentifier, TaggedDerValue};
 use yasna::tags::{
@@ -24,7 +25,10 @@ const KEYWORDS: [(&[u64], &str); 9] = [
 
 /// The subject of `certificate`, or `None` if it is malformed.
 pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<String> {
-    print(webpki::EndEntityCert::try_from(certificate).ok()?.subject())
+    match webpki::EndEntityCert::try_from(certificate) {
+        Ok(parsed) => print(parsed.subject()),
+        Err(_) => print(&CertificateInfo::parse(certificate)?.subject),
+    }
 }
 
 /// Prints the content of an X.501 `Name`: its relative names, from last to first.

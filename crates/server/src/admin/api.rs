@@ -3,6 +3,7 @@
 use axum::extract::{FromRef, State};
 use axum::http::Uri;
 use axum::routing::get;
+use rivven_core_types::text::quoted;
 use rivven_health::Monitor;
 use rivven_health::model::{Group, Partition, PartitionHealth, PartitionLag, Sample, Topic};
 use serde::Serialize;
@@ -82,7 +83,7 @@ async fn lag(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, parameters) = Selection::parse(&uri, &["group"])?;
     let group: String = parameters.required("group")?;
     render(move || {
-        let unknown = || Refusal::not_found(format!("there is no group {group:?}"));
+        let unknown = || Refusal::not_found(format!("there is no group {}", quoted(&group)));
         let positions = monitor.snapshot().group_lag(&group).ok_or_else(unknown)?;
         json(&selection.page(|| positions.iter().cloned()))
     })

@@ -27,7 +27,7 @@ use tokio::io::{
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::{TlsAcceptor, rustls};
+use tokio_rustls::TlsAcceptor;
 
 use super::access::LISTENER;
 use super::hosts::HostCounts;
@@ -220,10 +220,9 @@ impl Port {
 
 /// Audits a handshake that failed because of the client's certificate.
 fn audit_handshake(error: &io::Error, host: IpAddr) {
-    use rustls::Error::{InvalidCertificate, NoCertificatesPresented};
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    if let Some(cause @ (InvalidCertificate(_) | NoCertificatesPresented)) = cause {
-        certificate_failed(host, cause);
+    if let Some(reason) = cause.and_then(ServerTls::explain_refusal) {
+        certificate_failed(host, &reason);
     }
 }
 

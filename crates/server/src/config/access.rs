@@ -4,8 +4,9 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use rivven_cluster::transport::pem_files::FileContents;
 use rivven_coordinator::settings::{
-    AclMode, ClusterConfig, ConfigError, ListenerProtocol, ListenerSettings, Resolved, TlsSettings,
+    AclMode, ClusterConfig, ConfigError, ListenerProtocol, ListenerSettings, Resolved,
 };
 use rivven_kafka::security::Principal;
 use rivven_kafka::{AccessControl, ClientAuth, Listener, ServerTls};
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::admin_user::{self, AdminUser};
 use super::listeners::{self, KafkaListener};
+use super::port_tls::{Fault, PortFiles, PortTls};
 
 const DEFAULT_AUDIT_BYTES: u64 = 256 << 20;
 const MIN_AUDIT_BYTES: u64 = 64 << 10;
@@ -30,6 +32,9 @@ pub(crate) struct ClientAccess {
     pub(crate) control: AccessControl,
     pub(crate) admin_user: Option<AdminUser>,
     pub(crate) admin: AdminAccess,
+    /// The ports with TLS, and what their files held when they were loaded.
+    pub(crate) tls_ports: Vec<PortTls>,
+    pub(crate) tls_contents: FileContents,
     pub(crate) audit_file: Option<PathBuf>,
     pub(crate) audit_max_bytes: u64,
 }
@@ -37,8 +42,7 @@ pub(crate) struct ClientAccess {
 impl ClientAccess {
     /// The TLS settings of all ports.
     pub(crate) fn certificates(&self) -> Vec<ServerTls> {
-        let kafka = self.listeners.iter().filter_map(|l| l.security.tls());
-        kafka.chain(&self.admin.tls).cloned().collect()
+        self.tls_ports.iter().map(|port| port.tls.clone()).collect()
     }
 
     /// A key that an open Kafka port and an open admin port would contradict.
@@ -62,7 +66,9 @@ impl ClientAccess {
             let files = [
                 &mut settings.certificate_file,
                 &mut settings.key_file,
+                &mut settings.ca_file,
                 &mut settings.client_ca_file,
+                &mut settings.client_crl_file,
             ];
             for path in files.into_iter().flatten() {
                 *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
@@ -111,6 +117,22 @@ impl Problems {
         self.0.push(ConfigError::Missing { path, key, reason });
     }
 
+    /// Reports a fault in the files of the sections `tls` and `admin`.
+    fn keep_tls(&mut self, result: Result<ServerTls, Fault>) -> Option<ServerTls> {
+        let report = |(key, reason)| {
+            let key = match key {
+                "key_file" => "cluster.tls.key_file",
+                "ca_file" => "cluster.tls.ca_file",
+                "client_ca_file" => "cluster.admin.client_ca_file",
+                "client_crl_file" => "cluster.admin.client_crl_file",
+                "principal_mapping_rules" => "cluster.admin.principal_mapping_rules",
+                _ => "cluster.tls.certificate_file",
+            };
+            self.invalid(key, reason);
+        };
+        result.map_err(report).ok()
+    }
+
     fn keep<T>(&mut self, key: &'static str, result: Result<T, impl Display>) -> Option<T> {
         result.map_err(|reason| self.invalid(key, reason)).ok()
     }
@@ -122,10 +144,11 @@ pub(super) fn resolve(
     resolved: Option<&Resolved>,
 ) -> Result<Option<ClientAccess>, ConfigError> {
     let mut problems = Problems::default();
-    let is_shared_valid = check_shared_certificate(config, &mut problems);
+    let mut contents = FileContents::default();
+    let is_shared_valid = check_shared_certificate(config, &mut contents, &mut problems);
     let mut built = Vec::new();
     for given in &config.listeners {
-        let listener = listeners::build(given, &config.tls, is_shared_valid);
+        let listener = listeners::build(given, &config.tls, is_shared_valid, &mut contents);
         built.extend(problems.keep("cluster.listeners", listener).flatten());
     }
     let file = config
@@ -135,7 +158,7 @@ pub(super) fn resolve(
         .map(admin_user::read);
     let admin_user = file.and_then(|user| problems.keep("cluster.access.admin_user_file", user));
     let control = access_control(config, admin_user.as_ref(), &mut problems);
-    let mut admin = admin_access(config, is_shared_valid, &mut problems);
+    let mut admin = admin_access(config, is_shared_valid, &mut contents, &mut problems);
     let audit_max_bytes = check_audit(config, &mut problems);
     if !problems.0.is_empty() {
         return Err(ConfigError::Several(problems.0));
@@ -165,8 +188,11 @@ pub(super) fn resolve(
         .chain(&resolved.admin_listen);
     admin.own_hosts = own.map(|address| address.host().to_owned()).collect();
     admin.control = control.clone();
+    let listeners: Vec<_> = listeners.collect();
     Ok(Some(ClientAccess {
-        listeners: listeners.collect(),
+        tls_ports: tls_ports(config, &listeners, &admin),
+        tls_contents: contents,
+        listeners,
         is_short_form: config.listeners.is_empty(),
         registered: ListenerSettings::registered(&config.listeners),
         acls: config.access.acls.unwrap_or_default(),
@@ -176,6 +202,41 @@ pub(super) fn resolve(
         audit_file: config.audit.file.clone(),
         audit_max_bytes,
     }))
+}
+
+fn tls_ports(config: &ClusterConfig, kafka: &[KafkaListener], admin: &AdminAccess) -> Vec<PortTls> {
+    let kafka = kafka.iter().filter_map(|listener| {
+        Some(PortTls {
+            name: format!("the listener {}", listener.security.name()),
+            tls: listener.security.tls()?.clone(),
+            files: listeners::files(&listener.effective, &config.tls).ok()?,
+            hosts: vec![listener.advertised.host().to_owned()],
+        })
+    });
+    let admin = admin
+        .tls
+        .clone()
+        .zip(admin_files(config))
+        .map(|(tls, files)| PortTls {
+            name: "the admin port".to_owned(),
+            tls,
+            files,
+            hosts: [&admin.own_hosts[..], &admin.allowed_hosts].concat(),
+        });
+    kafka.chain(admin).collect()
+}
+
+fn admin_files(config: &ClusterConfig) -> Option<PortFiles> {
+    let (tls, admin) = (&config.tls, &config.admin);
+    Some(PortFiles {
+        client_ca: admin.client_ca_file.clone(),
+        client_crl: admin.client_crl_file.clone(),
+        ..PortFiles::new(
+            tls.certificate_file.as_ref()?,
+            tls.key_file.as_ref()?,
+            tls.ca_file.as_ref(),
+        )
+    })
 }
 
 /// Whether the admin port needs a login, and whether it has TLS.
@@ -190,13 +251,23 @@ pub(super) fn admin_login_and_tls(config: &ClusterConfig) -> (bool, bool) {
 }
 
 /// Checks the section `tls`. Returns false if it has a problem.
-fn check_shared_certificate(config: &ClusterConfig, problems: &mut Problems) -> bool {
+fn check_shared_certificate(
+    config: &ClusterConfig,
+    contents: &mut FileContents,
+    problems: &mut Problems,
+) -> bool {
     const CERTIFICATE: &str = "cluster.tls.certificate_file";
     let (login, admin_has_tls) = admin_login_and_tls(config);
     let uses_it = |l: &ListenerSettings| l.protocol.has_tls() && l.certificate_file.is_none();
     let is_used = login || admin_has_tls || config.listeners.iter().any(uses_it);
     let before = problems.0.len();
     match (&config.tls.certificate_file, &config.tls.key_file) {
+        (None, None) if config.tls.ca_file.is_some() => {
+            problems.missing(
+                CERTIFICATE,
+                "tls.ca_file needs the certificate that it checks",
+            );
+        }
         (None, None) => {}
         (None, Some(_)) => problems.missing(CERTIFICATE, "the key needs its certificate (PEM)"),
         (Some(_), None) => {
@@ -209,10 +280,8 @@ fn check_shared_certificate(config: &ClusterConfig, problems: &mut Problems) -> 
             problems.invalid(CERTIFICATE, reason);
         }
         (Some(certificate), Some(key)) => {
-            problems.keep(
-                CERTIFICATE,
-                listeners::load_tls((certificate, key), None, &[]),
-            );
+            let files = PortFiles::new(certificate, key, config.tls.ca_file.as_ref());
+            problems.keep_tls(files.load(contents, ClientAuth::None, &[]));
         }
     }
     problems.0.len() == before
@@ -286,9 +355,11 @@ fn why_nobody_administers(config: &ClusterConfig, listed: &[Principal]) -> Optio
 fn admin_access(
     config: &ClusterConfig,
     is_shared_valid: bool,
+    contents: &mut FileContents,
     problems: &mut Problems,
 ) -> AdminAccess {
     const CA: &str = "cluster.admin.client_ca_file";
+    const CRL: &str = "cluster.admin.client_crl_file";
     const RULES: &str = "cluster.admin.principal_mapping_rules";
     const HOSTS: &str = "cluster.admin.allowed_hosts";
     let given = &config.admin;
@@ -310,6 +381,7 @@ fn admin_access(
             ("cluster.admin.login", given.login == Some(true)),
             ("cluster.admin.tls", given.tls == Some(true)),
             (CA, given.client_ca_file.is_some()),
+            (CRL, given.client_crl_file.is_some()),
             (RULES, has_rules),
             (HOSTS, !given.allowed_hosts.is_empty()),
         ];
@@ -327,8 +399,10 @@ fn admin_access(
         problems.invalid(CA, "client certificates need admin.tls");
     } else if has_rules && given.client_ca_file.is_none() {
         problems.invalid(RULES, "needs client_ca_file");
+    } else if given.client_crl_file.is_some() && given.client_ca_file.is_none() {
+        problems.invalid(CRL, "needs client_ca_file");
     } else if has_tls && is_shared_valid {
-        tls = admin_tls(config, problems);
+        tls = admin_tls(config, contents, problems);
     }
     AdminAccess {
         tls,
@@ -338,13 +412,12 @@ fn admin_access(
     }
 }
 
-fn admin_tls(config: &ClusterConfig, problems: &mut Problems) -> Option<ServerTls> {
-    let TlsSettings {
-        certificate_file: Some(certificate),
-        key_file: Some(key),
-        ..
-    } = &config.tls
-    else {
+fn admin_tls(
+    config: &ClusterConfig,
+    contents: &mut FileContents,
+    problems: &mut Problems,
+) -> Option<ServerTls> {
+    let Some(files) = admin_files(config) else {
         let reason = match (config.admin.tls, config.admin.login) {
             (Some(_), _) => "admin.tls needs a certificate and its key_file",
             (None, Some(_)) => "admin.login needs TLS, and so a certificate and its key_file",
@@ -357,18 +430,8 @@ fn admin_tls(config: &ClusterConfig, problems: &mut Problems) -> Option<ServerTl
         return None;
     };
     // The probes of an orchestrator have no certificate.
-    let clients = config
-        .admin
-        .client_ca_file
-        .as_ref()
-        .map(|ca| (ClientAuth::Requested, ca));
-    let files = (certificate, key);
-    problems.keep(
-        "cluster.admin.client_ca_file",
-        listeners::load_tls(files, clients, &[]),
-    )?;
-    let tls = listeners::load_tls(files, clients, &config.admin.principal_mapping_rules);
-    problems.keep("cluster.admin.principal_mapping_rules", tls)
+    let rules = &config.admin.principal_mapping_rules;
+    problems.keep_tls(files.load(contents, ClientAuth::Requested, rules))
 }
 
 fn is_host_pattern(text: &str) -> bool {

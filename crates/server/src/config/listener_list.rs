@@ -7,7 +7,7 @@ use super::keys::{self, Kind};
 use super::value;
 
 /// The keys of a listener. The first `REQUIRED` have no default.
-pub(super) const FIELDS: [(&str, Kind); 11] = [
+pub(super) const FIELDS: [(&str, Kind); 13] = [
     ("name", Kind::Text),
     ("addr", Kind::Address),
     (
@@ -19,7 +19,9 @@ pub(super) const FIELDS: [(&str, Kind); 11] = [
     ("session_lifetime_ms", Kind::MILLIS),
     ("certificate_file", Kind::Path),
     ("key_file", Kind::Path),
+    ("ca_file", Kind::Path),
     ("client_ca_file", Kind::Path),
+    ("client_crl_file", Kind::Path),
     (
         "client_auth",
         Kind::Choice(&["none", "requested", "required"]),

@@ -1,11 +1,13 @@
 //! Turns the TLS and SASL settings of a listener into a [`Listener`], and reads its files.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
+use rivven_cluster::transport::pem_files::FileContents;
 use rivven_cluster::types::Address;
 use rivven_coordinator::settings::{ClientAuthKind, ListenerSettings, TlsSettings};
-use rivven_kafka::{ClientAuth, KafkaError, Listener, SaslMechanism, ServerTls};
+use rivven_kafka::{ClientAuth, KafkaError, Listener, SaslMechanism};
+
+use super::port_tls::PortFiles;
 
 /// A validated Kafka listener.
 #[derive(Debug, Clone)]
@@ -24,6 +26,7 @@ pub(super) fn build(
     given: &ListenerSettings,
     shared: &TlsSettings,
     is_shared_valid: bool,
+    contents: &mut FileContents,
 ) -> Result<Option<(Listener, ListenerSettings)>, String> {
     let named = |reason: String| format!("listener {:?}: {reason}", given.name);
     refuse_unused(given).map_err(named)?;
@@ -38,52 +41,53 @@ pub(super) fn build(
         listener = listener.with_session_lifetime(Duration::from_millis(millis));
     }
     if given.protocol.has_tls() {
-        let (certificate, key) = match (&given.certificate_file, &given.key_file, shared) {
-            (Some(certificate), Some(key), _) => (certificate, key),
-            (None, None, _) if !is_shared_valid => return Ok(None),
-            (
-                None,
-                None,
-                TlsSettings {
-                    certificate_file: Some(certificate),
-                    key_file: Some(key),
-                    ..
-                },
-            ) => (certificate, key),
-            (None, None, _) => {
-                let reason = "TLS needs a certificate; set certificate_file and key_file below \
-                              `tls:`, or in this listener";
-                return Err(named(reason.to_owned()));
-            }
-            _ => {
-                return Err(named(
-                    "set both certificate_file and key_file, or neither".to_owned(),
-                ));
-            }
-        };
+        if !is_shared_valid && given.certificate_file.is_none() && given.key_file.is_none() {
+            return Ok(None);
+        }
+        let files = files(given, shared).map_err(|reason| named(reason.to_owned()))?;
         let (kind, mode) = client_auth(given).map_err(named)?;
         effective.client_auth = Some(kind);
-        let clients = given.client_ca_file.as_ref().map(|ca| (mode, ca));
-        let tls = load_tls((certificate, key), clients, &given.principal_mapping_rules);
-        listener = listener.with_tls(tls.map_err(|error| named(error.to_string()))?);
+        let tls = files.load(contents, mode, &given.principal_mapping_rules);
+        let tls = tls.map_err(|(key, reason)| named(format!("{key}: {reason}")))?;
+        listener = listener.with_tls(tls);
     }
     listener.validate().map_err(|error| error.to_string())?;
     Ok(Some((listener, effective)))
 }
 
-pub(super) fn load_tls(
-    (certificate, key): (&PathBuf, &PathBuf),
-    clients: Option<(ClientAuth, &PathBuf)>,
-    rules: &[String],
-) -> Result<ServerTls, KafkaError> {
-    let mut builder = ServerTls::builder(certificate, key);
-    if let Some((mode, ca)) = clients {
-        builder = builder.client_auth(mode, ca);
-    }
-    if !rules.is_empty() {
-        builder = builder.principal_rules(rules.join(",").parse()?);
-    }
-    builder.load()
+/// The files of a listener with TLS.
+pub(super) fn files(
+    given: &ListenerSettings,
+    shared: &TlsSettings,
+) -> Result<PortFiles, &'static str> {
+    let shared_pair = shared
+        .certificate_file
+        .as_ref()
+        .zip(shared.key_file.as_ref());
+    let mut files = match (&given.certificate_file, &given.key_file, shared_pair) {
+        (Some(certificate), Some(key), _) => {
+            PortFiles::new(certificate, key, given.ca_file.as_ref())
+        }
+        (None, None, _) if given.ca_file.is_some() => {
+            return Err(
+                "ca_file belongs to a listener's own certificate_file; the CAs of client \
+                        certificates are client_ca_file",
+            );
+        }
+        (None, None, Some((certificate, key))) => {
+            PortFiles::new(certificate, key, shared.ca_file.as_ref())
+        }
+        (None, None, None) => {
+            return Err(
+                "TLS needs a certificate; set certificate_file and key_file below `tls:`, or \
+                        in this listener",
+            );
+        }
+        _ => return Err("set both certificate_file and key_file, or neither"),
+    };
+    files.client_ca.clone_from(&given.client_ca_file);
+    files.client_crl.clone_from(&given.client_crl_file);
+    Ok(files)
 }
 
 /// Rejects settings that have no effect, because the operator would expect protection from them.
@@ -107,7 +111,9 @@ fn refuse_unused(given: &ListenerSettings) -> Result<(), String> {
             has_tls,
         ),
         ("key_file", given.key_file.is_some(), has_tls),
+        ("ca_file", given.ca_file.is_some(), has_tls),
         ("client_ca_file", given.client_ca_file.is_some(), has_tls),
+        ("client_crl_file", given.client_crl_file.is_some(), has_tls),
         ("client_auth", given.client_auth.is_some(), has_tls),
         // With SASL, the principal is the user who logs in.
         ("principal_mapping_rules", has_rules, has_tls && !has_sasl),
@@ -121,6 +127,9 @@ fn refuse_unused(given: &ListenerSettings) -> Result<(), String> {
         return Err(format!(
             "protocol: {protocol} does not use {unused}; remove that, or change the protocol"
         ));
+    }
+    if given.client_crl_file.is_some() && given.client_ca_file.is_none() {
+        return Err("client_crl_file needs client_ca_file".to_owned());
     }
     if has_rules && given.client_ca_file.is_none() {
         return Err("principal_mapping_rules needs client_ca_file".to_owned());

@@ -44,7 +44,13 @@ pub(super) fn find(mut layers: Layers<'_>) -> Result<(Option<Port>, Port), Confi
     let ca_of = |certificate: Option<&PathBuf>| {
         let is_shared =
             |peers: &&settings::SecuritySettings| peers.certificate_file.as_ref() == certificate;
-        peers.filter(is_shared)?.ca_file.clone()
+        let mut own = config
+            .listeners
+            .iter()
+            .map(|l| (&l.certificate_file, &l.ca_file))
+            .chain([(&config.tls.certificate_file, &config.tls.ca_file)]);
+        let named = own.find_map(|(file, ca)| ca.clone().filter(|_| file.as_ref() == certificate));
+        named.or_else(|| peers.filter(is_shared)?.ca_file.clone())
     };
     let shared = config.tls.certificate_file.as_ref();
     let listener = config

@@ -10,6 +10,7 @@ use tracing_subscriber::{EnvFilter, Layer, fmt, registry};
 
 use super::audit::AuditLog;
 use super::log_filter;
+use super::names::ExactNames;
 use super::repeats::{Repeats, Suppressed};
 use crate::config::LogFormat;
 
@@ -74,7 +75,10 @@ where
         .with_ansi(false)
         .log_internal_errors(false);
     match format {
-        LogFormat::Text => layer.map_event_format(|log| audit.format(log)).boxed(),
+        LogFormat::Text => layer
+            .fmt_fields(ExactNames)
+            .map_event_format(|log| audit.format(log))
+            .boxed(),
         LogFormat::Json => layer
             .json()
             .with_span_list(false)

@@ -44,6 +44,8 @@ declare_metrics! {
         "Records between a group's committed offsets and the high watermarks; only on the controller";
     METRICS_FOLDED_SERIES: Gauge = "rivven_metrics_folded_series", [Label::open("kind")],
         "Topics, group-topic pairs or findings that exceed the bound on labelled series";
+    TLS_REFUSED_FILES: Gauge = "rivven_tls_refused_files", [],
+        "Sets of new certificate files that the node refuses; the old ones stay in use";
     AUDIT_EVENTS_LOST: Counter = "rivven_audit_events_lost_total", [],
         "Audit events that did not fit into the queue or could not be written";
     LOG_SUPPRESSED_LINES: Counter = "rivven_log_suppressed_lines_total", [],
