@@ -1,4 +1,9 @@
-//! `rivven-node certs`: creates a CA, node certificates and the gossip secret.
+//! `rivven-node certs`: creates a CA, node certificates and the gossip secret, and renews and
+//! revokes certificates.
+
+mod directory;
+mod renew;
+mod revoke;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -6,7 +11,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use rivven_cluster::transport::{CertificateAuthority, TransportError};
-use rivven_cluster::types::{Entropy as _, NodeName, OsEntropy};
+use rivven_cluster::types::{Entropy as _, NodeName, OsEntropy, text};
 
 use crate::console::Console;
 use crate::failure::Failure;
@@ -17,6 +22,10 @@ pub(crate) const DEFAULT_DAYS: u32 = 365;
 pub(crate) const CA_DAYS: u32 = 3650;
 pub(crate) const CA: &str = "ca.pem";
 pub(crate) const CA_KEY: &str = "ca.key";
+/// The revocation list of the CA.
+pub(crate) const CRL: &str = "crl.pem";
+/// Maximum size of a certificate or key file, in bytes.
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
 pub(crate) const GOSSIP: &str = "gossip.secret";
 /// The size of the gossip secret in bytes, before hex encoding.
 pub(crate) const GOSSIP_BYTES: usize = 32;
@@ -34,28 +43,32 @@ pub struct CertsOptions {
     pub days: u32,
 }
 
-/// Create a CA, node certificates and the gossip secret
+/// Create, renew or revoke certificates
 ///
 /// Writes the files for `mode: mutual_tls`: ca.pem with ca.key and gossip.secret (unless they exist),
 /// and NAME.pem with NAME.key for each node and client. Nothing is overwritten. Keep ca.key away from
 /// the nodes. For a new cluster, `rivven-node setup` writes these files and the configurations.
+///
+/// --renew and --revoke work on such a directory, and on that of `setup`.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 #[command(after_help = "Examples:
   rivven-node certs --out certs --cluster orders --node node-1 --node node-2 --node node-3
-  rivven-node certs --out certs --cluster orders --node node-4=kafka-4.example.com --client alice")]
+  rivven-node certs --out certs --cluster orders --node node-4=kafka-4.example.com --client alice
+  rivven-node certs --out certs --renew
+  rivven-node certs --out certs --revoke alice")]
 pub(crate) struct CertsArgs {
     /// The directory for the files
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The name or id of the cluster, which every certificate carries
-    #[arg(long, value_name = "NAME")]
-    cluster: String,
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["renew", "revoke"])]
+    cluster: Option<String>,
     /// A node that gets a certificate; may be repeated. With hosts, it also serves clients there
     #[arg(
         long = "node",
         value_name = "NAME[=HOST,...]",
-        required_unless_present = "clients"
+        required_unless_present_any = ["clients", "ca_only", "renew", "revoke"]
     )]
     nodes: Vec<String>,
     /// A client that gets a certificate with the subject CN=NAME; may be repeated
@@ -64,17 +77,48 @@ pub(crate) struct CertsArgs {
     /// How long the certificates are valid
     #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS)]
     days: u32,
+    /// Create no certificate but the CA's, for example to replace a CA
+    #[arg(long, conflicts_with_all = ["nodes", "clients", "days", "renew"])]
+    ca_only: bool,
+    /// Replace the certificates and their keys, and keep their names. --node and --client select some; hosts are added
+    #[arg(long)]
+    renew: bool,
+    /// With --renew, sign with the CA in this directory
+    #[arg(long, value_name = "DIR", conflicts_with = "revoke")]
+    ca: Option<PathBuf>,
+    /// Add client certificates to crl.pem, by name or file. Without one, only write the list
+    #[arg(long, value_name = "NAME|FILE", num_args = 0..)]
+    #[arg(conflicts_with_all = ["nodes", "clients", "days", "renew", "ca_only"])]
+    revoke: Option<Vec<String>>,
 }
 
 impl CertsArgs {
-    pub(crate) const fn has_clients(&self) -> bool {
-        !self.clients.is_empty()
+    /// A flag that [`CertsOptions`] cannot express, if one was given.
+    pub(crate) fn beyond_options(&self) -> Option<&'static str> {
+        let flags = [
+            ("--renew", self.renew),
+            ("--ca", self.ca.is_some()),
+            ("--ca-only", self.ca_only),
+            ("--revoke", self.revoke.is_some()),
+            ("--client", !self.clients.is_empty()),
+        ];
+        flags
+            .into_iter()
+            .find_map(|(flag, is_given)| is_given.then_some(flag))
+    }
+
+    fn check_cluster(&self, issuer: &directory::Issuer) -> Result<(), String> {
+        let own = issuer.authority.cluster().as_str();
+        match self.cluster.as_deref().filter(|given| *given != own) {
+            Some(given) => Err(format!("--cluster {given}: the CA is that of {own}")),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn into_options(self) -> CertsOptions {
         CertsOptions {
             out: self.out,
-            cluster: self.cluster,
+            cluster: self.cluster.unwrap_or_default(),
             nodes: self.nodes,
             days: self.days,
         }
@@ -82,9 +126,25 @@ impl CertsArgs {
 }
 
 pub(crate) fn execute(args: CertsArgs, console: Console) -> Result<(), Failure> {
+    if args.renew {
+        return renew::run(&args, console);
+    }
+    if let Some(given) = &args.revoke {
+        return revoke::run(&args, given, console);
+    }
+    if args.ca.is_some() {
+        return Err(Failure::BadInput("--ca needs --renew".to_owned()));
+    }
     let clients = args.clients.clone();
-    let files =
-        prepare(&args.into_options(), &clients).map_err(|e| Failure::BadInput(e.to_string()))?;
+    let (is_ca_only, options) = (args.ca_only, args.into_options());
+    let mut files = prepare(&options, &clients).map_err(|e| Failure::BadInput(e.to_string()))?;
+    files.retain(|file| !is_ca_only || !file.path.ends_with(GOSSIP));
+    if files.is_empty() {
+        let out = options.out.display();
+        return Err(Failure::BadInput(format!(
+            "{out} has a CA already; choose another --out"
+        )));
+    }
     let written = files.iter().try_for_each(NewFile::write);
     written.map_err(|e| Failure::Failed(e.to_string()))?;
     let paths = files.iter().map(|file| file.path.display().to_string());
@@ -106,7 +166,7 @@ pub enum CertsError {
         source: io::Error,
     },
     /// A certificate or key already exists. It is never overwritten.
-    #[error("{0} exists; remove it to make a new one")]
+    #[error("{0} exists; pass --renew to replace it and keep its names, or remove it")]
     Exists(PathBuf),
     /// A node name is invalid.
     #[error("--node {name:?}: {reason}")]
@@ -212,9 +272,9 @@ fn authority(
 }
 
 fn read(path: &Path) -> Result<String, CertsError> {
-    fs::read_to_string(path).map_err(|source| CertsError::File {
+    text::read(path, MAX_FILE_BYTES).map_err(|error| CertsError::File {
         path: path.to_owned(),
-        source,
+        source: error.into(),
     })
 }
 

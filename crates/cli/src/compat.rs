@@ -106,8 +106,10 @@ fn request(cli: Cli, matches: &ArgMatches) -> Result<Request, Failure> {
         Command::Placement(args) => placement::call(&args, json).map(Request::Placement),
         Command::Raft(args) => args.into_command(json).map(Request::Raft),
         Command::Certs(_) | Command::Log(_) if json => Err(beyond_request("--json")),
-        Command::Certs(args) if args.has_clients() => Err(beyond_request("--client")),
-        Command::Certs(args) => Ok(Request::Certs(args.into_options())),
+        Command::Certs(args) => match args.beyond_options() {
+            Some(flag) => Err(beyond_request(flag)),
+            None => Ok(Request::Certs(args.into_options())),
+        },
         Command::Log(LogArgs::Inspect { data_dir }) => Ok(Request::Log {
             data_dir,
             verify: false,

@@ -171,7 +171,8 @@ fn find(client: &mut Client, name: &str) -> Result<Option<User>, Failure> {
 
 fn unknown(name: &str) -> Failure {
     Failure::BadInput(format!(
-        "there is no user {name:?}; `rivven-node user list` shows the users"
+        "there is no user {}; `rivven-node user list` shows the users",
+        rivven_cluster::types::text::quoted(name)
     ))
 }
 
@@ -323,7 +324,8 @@ fn credentials(args: &CredentialsArgs, console: Console) -> Result<(), Failure> 
     );
     if !console.is_json() {
         console.note(
-            "Name the file as access.admin_user_file on every node, and restart them one by one.",
+            "Give every node this file as access.admin_user_file. The password applies to the whole \
+             cluster once one node has started with it.",
         );
     }
     Ok(())

@@ -14,6 +14,8 @@ mod admin_login;
 mod alerts;
 #[path = "operator/backup.rs"]
 mod backup;
+#[path = "operator/certificates.rs"]
+mod certificates;
 #[path = "operator/commands.rs"]
 mod commands;
 #[path = "operator/configuration.rs"]

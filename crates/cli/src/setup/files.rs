@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use rivven_cluster::transport::pem_files::RevocationList;
 use rivven_cluster::transport::{CertificateAuthority, TransportError};
 use rivven_cluster::types::Address;
 use rivven_kafka::scram;
@@ -11,7 +12,7 @@ use rivven_server::config::admin_user;
 use serde_json::json;
 
 use super::hosts::Node;
-use crate::certs::{CA, CA_DAYS, CA_KEY, GOSSIP, GOSSIP_BYTES, NewFile, random_hex};
+use crate::certs::{CA, CA_DAYS, CA_KEY, CRL, GOSSIP, GOSSIP_BYTES, NewFile, random_hex};
 
 pub(super) const CA_DIR: &str = "ca";
 pub(super) const CLIENT_DIR: &str = "client";
@@ -69,6 +70,16 @@ impl Plan {
             ]);
         }
         let dir = self.root.join(CLIENT_DIR);
+        // With an empty list in place, revoking a certificate needs no restart.
+        let revoked = authority
+            .revoke(&RevocationList::default(), &[])
+            .map_err(failed)?;
+        let holders = self
+            .nodes
+            .iter()
+            .map(|node| node.name.as_str())
+            .chain([CA_DIR]);
+        files.extend(holders.map(|dir| NewFile::public(self.root.join(dir).join(CRL), &revoked)));
         let operator = authority
             .issue_client(OPERATOR, self.days)
             .map_err(failed)?;
@@ -122,7 +133,7 @@ cluster:
     acls: enforce
     admin_user_file: admin.credentials
     super_users: ["User:CN={OPERATOR}"]
-  admin: {{ client_ca_file: {CA} }}
+  admin: {{ client_ca_file: {CA}, client_crl_file: {CRL} }}
   security:
     mode: mutual_tls
     ca_file: {CA}

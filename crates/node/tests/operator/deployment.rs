@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use rivven_cluster::transport::CertificateAuthority;
 use rivven_harness::process::{Ports, workspace_root};
 use rivven_harness::{Failure, free_address, http, wait};
 use serde_json::Value;
@@ -375,4 +376,102 @@ async fn the_pods_form_a_cluster_and_survive_new_addresses() {
     }
     pods.topic(2, "produce orders --timeout 90s", "after\n");
     assert_eq!(pods.topic(2, "consume orders -n 2", ""), "before\nafter\n");
+}
+
+/// Applies the JSON patch of `kubernetes-tls.yaml`.
+fn with_tls(mut set: Value) -> Value {
+    let patch: Vec<Value> = serde_saphyr::from_str(&shipped("kubernetes-tls.yaml")).unwrap();
+    for step in patch {
+        let path = step["path"].as_str().unwrap();
+        let (list, item) = path.rsplit_once('/').unwrap();
+        let list = set.pointer_mut(list).unwrap();
+        match (step["op"].as_str().unwrap(), item) {
+            ("test", _) => assert_eq!(list[item], step["value"]),
+            ("add", "-") => list.as_array_mut().unwrap().push(step["value"].clone()),
+            ("remove", _) => drop(list.as_array_mut().unwrap().remove(item.parse().unwrap())),
+            _ => panic!("{step}"),
+        }
+    }
+    set
+}
+
+/// Updates a mounted Secret as the kubelet does.
+fn project(dir: &Path, version: u32, files: &[(&str, &str)]) {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+    let data = dir.join(format!("..{version}"));
+    fs::create_dir_all(&data).unwrap();
+    for (name, text) in files {
+        fs::write(data.join(name), text).unwrap();
+        fs::set_permissions(data.join(name), fs::Permissions::from_mode(0o440)).unwrap();
+        drop(symlink(format!("..data/{name}"), dir.join(name)));
+    }
+    symlink(format!("..{version}"), dir.join("..data_tmp")).unwrap();
+    fs::rename(dir.join("..data_tmp"), dir.join("..data")).unwrap();
+}
+
+#[tokio::test]
+async fn a_pod_with_tls_takes_the_certificate_that_cert_manager_renews() {
+    if !has_tool("unshare") {
+        return;
+    }
+    let mut pods = Pods {
+        set: manifest("StatefulSet"),
+        image: shipped("Containerfile"),
+        dir: tempfile::tempdir().unwrap(),
+        ports: Ports::free().unwrap(),
+        ips: [30, 31, 32].map(|last| Ipv4Addr::new(127, 0, 0, last)),
+    };
+    fs::write(pods.dir.path().join("nsswitch.conf"), "hosts: files\n").unwrap();
+    pods.publish_names();
+    pods.mount_volumes(0);
+    pods.set = with_tls(pods.set);
+
+    let objects = shipped("cert-manager.yaml").replace(".default", ".shop");
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&objects).unwrap();
+    let wanted = &objects.last().unwrap()["spec"];
+    assert_eq!(
+        wanted["secretName"],
+        pods.pod()["volumes"][1]["secret"]["secretName"]
+    );
+    let hosts: Vec<String> = serde_json::from_value(wanted["dnsNames"].clone()).unwrap();
+    let ca = CertificateAuthority::create("shop".parse().unwrap(), 100).unwrap();
+    let etc = pods.dir.path().join(pods.name(0)).join("etc");
+    let renew = |days| {
+        let issued = ca.issue_server(&hosts, days).unwrap();
+        let files = [
+            ("tls.crt", issued.certificate_pem.as_str()),
+            ("tls.key", &issued.key_pem),
+            ("ca.crt", ca.certificate_pem()),
+        ];
+        project(&etc.join("rivven-tls"), days, &files);
+    };
+    renew(30);
+    fs::create_dir(etc.join("rivven-admin")).unwrap();
+    fs::write(etc.join("password"), SECRET).unwrap();
+    let in_pod = |line: &str| {
+        let mut command = pods.command(0);
+        success(run(command.current_dir(&etc).args(line.split(' ')), b""))
+    };
+    in_pod(
+        "user credentials admin --out rivven-admin/admin.credentials --new-password-file password",
+    );
+
+    // One pod stands for all three.
+    let mut node = pods.command(0);
+    node.env("RIVVEN_MODE", "standalone")
+        .env_remove("RIVVEN_SEEDS");
+    let _running = spawn(&mut node, &pods.log(0));
+    pods.expect_probe(0, "readinessProbe", 200).await;
+    renew(90);
+    let renewed = wait::until("both ports have switched", LIMIT, async || {
+        let log = fs::read_to_string(pods.log(0))?;
+        let count = log.matches("read the certificates for clients").count();
+        (count == 2).then_some(()).ok_or_else(|| Failure::new(log))
+    });
+    renewed.await.unwrap();
+    let port = pods.ports.client.port();
+    in_pod(&format!(
+        "topic list --bootstrap rivven-0.rivven-nodes.shop.svc.cluster.local:{port} \
+         --ca-file rivven-tls/ca.crt --user admin --password-file password"
+    ));
 }
