@@ -71,7 +71,7 @@ pub(crate) enum Close {
     UserDeleted,
     #[error("the certificate of {} is revoked", quoted(.0.as_str()))]
     CertificateRevoked(Principal),
-    #[error("the limit on {} is reached", .0.name())]
+    #[error("{}", .0.explanation())]
     Refused(Refused),
     #[error("the server is shutting down")]
     Shutdown,
