@@ -19,7 +19,7 @@ use rustls::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// The signer of a certificate that `security.ca_file` verifies.
+/// The signer of a certificate that a configured CA verifies.
 pub(super) const CLUSTER_CA: &str = "the cluster's CA";
 /// Maximum number of bytes that a server may send before its certificates are complete.
 const MAX_HANDSHAKE_BYTES: usize = 128 << 10;

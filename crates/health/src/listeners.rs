@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_secs(2);
 pub trait ListenerTls: Send + Sync + std::fmt::Debug {
     /// The settings for the next connection. It is the same `Arc` until they change.
     fn config(&self) -> Arc<ServerConfig>;
-    /// The CAs of the certificates between nodes. It may block.
+    /// The CAs that clients trust, or else those of the certificates between nodes. It may block.
     fn cluster_cas(&self) -> Vec<CertificateDer<'static>>;
     /// The CAs of the clients' certificates. It may block.
     fn client_cas(&self) -> Vec<CertificateDer<'static>>;

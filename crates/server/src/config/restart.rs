@@ -44,7 +44,9 @@ fn named_files(loaded: &Loaded) -> Vec<PathBuf> {
         let named = [
             listener.certificate_file,
             listener.key_file,
+            listener.ca_file,
             listener.client_ca_file,
+            listener.client_crl_file,
         ];
         files.extend(named.into_iter().flatten());
     }

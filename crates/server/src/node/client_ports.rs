@@ -60,10 +60,13 @@ impl ClientPorts {
     pub(super) fn described(&self, cluster_ca: Option<&Path>) -> Vec<rivven_health::Listener> {
         let all = self.reserved.iter().zip(&self.access.listeners);
         let all = all.map(|((listen, _), listener)| {
+            let name = format!("the listener {}", listener.security.name());
+            let port = self.access.tls_ports.iter().find(|port| port.name == name);
+            let trusted = port.and_then(|port| port.files.ca.as_deref());
             checks::listener(
                 listener,
                 checks::port(&self.access, listener, *listen),
-                cluster_ca,
+                trusted.or(cluster_ca),
             )
         });
         all.collect()
