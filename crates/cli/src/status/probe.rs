@@ -40,6 +40,8 @@ const OFFSET_COMMIT_VERSION: i16 = 8;
 /// How long a node may take for a request, and for how long a step is repeated.
 const STEP_TIME: Duration = Duration::from_secs(5);
 const STEP_MS: i32 = 5_000;
+/// How long the creation and the deletion of the topic may take, in milliseconds.
+const CHANGE_MS: i32 = 15_000;
 /// How long all steps may take. It is well below [`LIFETIME`].
 const TOTAL_TIME: Duration = Duration::from_secs(25);
 /// The most replicas of a partition of the probe.
@@ -278,7 +280,7 @@ fn create(client: &mut Client, name: &str, leaders: &[i32]) -> Result<()> {
         .with_assignments((0..).zip(0..leaders.len()).map(assignment).collect());
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
-        .with_timeout_ms(STEP_MS);
+        .with_timeout_ms(CHANGE_MS);
     let created = client.any(CREATE_TOPICS_VERSION, &request)?.topics.pop();
     let created = created.ok_or_else(ClientError::no_result)?;
     client.require(created.error_code, Operation::Create, Resource::Topic(name))?;
@@ -297,7 +299,7 @@ fn delete(client: &mut Client, name: &str) -> Result<()> {
     let topic = DeleteTopicState::default().with_name(Some(text(name).into()));
     let request = DeleteTopicsRequest::default()
         .with_topics(vec![topic])
-        .with_timeout_ms(STEP_MS);
+        .with_timeout_ms(CHANGE_MS);
     let topics = client.any(DELETE_TOPICS_VERSION, &request)?.responses;
     let request = DeleteGroupsRequest::default().with_groups_names(vec![text(name).into()]);
     let groups = client.at_coordinator(name, DELETE_GROUPS_VERSION, &request, |response| {
@@ -311,7 +313,7 @@ fn delete(client: &mut Client, name: &str) -> Result<()> {
     let codes = codes.chain(groups.results.iter().map(|group| group.error_code));
     codes
         .filter(|code| !gone.iter().any(|gone| gone.code() == *code))
-        .try_for_each(|code| crate::kafka_client::check(code, || "the probe cannot".to_owned()))
+        .try_for_each(|code| crate::kafka_client::check(code, || "cannot delete it".to_owned()))
 }
 
 /// Repeats `attempt` while its error code may pass. Returns the milliseconds of the last attempt.
