@@ -3,7 +3,7 @@
 
 mod configs;
 mod new_replicas;
-mod nodes;
+pub(crate) mod nodes;
 pub(crate) mod placement;
 pub(crate) mod queries;
 pub(crate) mod quorum;

@@ -169,6 +169,13 @@ pub(crate) enum RemoveReply {
     Retry { reason: String },
 }
 
+/// The response to `CLUSTER_TRANSFER`, whose message is the name of the next controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TransferReply {
+    Started,
+    NotAVoter,
+}
+
 /// `BOOTSTRAP_COMMIT`: announces the cluster id and the initial voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommitRequest {

@@ -3,14 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rivven_core_types::{LogIndex, NodeName};
+use rivven_core_types::{LogIndex, NodeName, Reply, RpcError, RpcKind};
 use rivven_raft_store::RaftStoreError;
 use rivven_swim::{MemberState, Membership};
 
 use crate::error::CoordinatorError;
 use crate::membership::listing::{self, ClusterNode};
-use crate::messages::RemoveTarget;
+use crate::messages::{self, RemoveTarget, TransferReply};
 use crate::node::ClusterCoordinator;
+
+/// Timeout of the call that forwards a transfer to the controller.
+const TRANSFER_DEADLINE: Duration = Duration::from_secs(2);
 
 impl ClusterCoordinator {
     /// The SWIM failure detector. `None` in standalone mode and until the node belongs to a
@@ -73,19 +76,44 @@ impl ClusterCoordinator {
     }
 
     /// Transfers the leadership of the metadata Raft group, and so the controller role, to the
-    /// voter `to`. Returns once the transfer has been requested.
+    /// voter `to`. Any node accepts this call. Returns once the controller has started the transfer.
     ///
     /// # Errors
-    /// [`CoordinatorError::RaftStore`] if this node is not the leader (the error names the leader)
-    /// or `to` is not a voter. Nothing changed.
+    /// - [`CoordinatorError::RaftStore`]: `to` is not a voter, no controller is known, or the
+    ///   controller (which the error names) runs a build that takes no forwarded transfer. Nothing
+    ///   changed.
+    /// - [`CoordinatorError::Rpc`]: the controller did not confirm the start. Retrying is safe.
     pub async fn transfer_controller(&self, to: &NodeName) -> Result<(), CoordinatorError> {
-        let (own, raft) = (self.context().name(), self.context().rafts.metadata());
-        match raft.leader() {
-            Some((leader, _)) if leader != *own => {
+        let raft = self.context().rafts.metadata();
+        let leader = match raft.leader() {
+            Some((leader, _)) if leader != *self.context().name() => leader,
+            _ => return Ok(raft.transfer_leadership(to).await?),
+        };
+        let deadline = self.config().raft.deadline(TRANSFER_DEADLINE);
+        let request = messages::request(RpcKind::CLUSTER_TRANSFER, to, deadline)?;
+        match self.context().rpc().call(&leader, request).await {
+            Ok(response) => match messages::decode(&response.meta)? {
+                TransferReply::Started => Ok(()),
+                TransferReply::NotAVoter => Err(RaftStoreError::UnknownMember(to.clone()).into()),
+            },
+            Err(RpcError::UnknownKind { .. }) => {
                 let leader = Some(leader);
                 Err(RaftStoreError::NotLeader { leader }.into())
             }
-            _ => Ok(raft.transfer_leadership(to).await?),
+            Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Handles `CLUSTER_TRANSFER`. It never forwards the request again.
+pub(crate) fn handle_transfer(node: ClusterCoordinator, meta: &[u8]) -> Result<Reply, RpcError> {
+    let to: NodeName = messages::decode(meta)?;
+    Ok(Reply::Later(Box::pin(async move {
+        let raft = node.context().rafts.metadata();
+        match raft.transfer_leadership(&to).await {
+            Ok(()) => messages::response(&TransferReply::Started),
+            Err(RaftStoreError::UnknownMember(_)) => messages::response(&TransferReply::NotAVoter),
+            Err(error) => Err(RpcError::Refused(error.to_string())),
+        }
+    })))
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use rivven_core_types::{PeerIdentity, Reply, RpcError, RpcHandler, RpcKind, RpcRequest};
 use rivven_raft_store::raft_group_of;
 
-use crate::admin::quorum;
+use crate::admin::{nodes, quorum};
 use crate::broker::replicas::Replicas;
 use crate::client::serve;
 use crate::controller::Controller;
@@ -108,6 +108,9 @@ impl RpcHandler for Router {
             RpcKind::BROKER_HEARTBEAT => self.controller.handle_heartbeat(peer, &request),
             RpcKind::CLUSTER_JOIN => self.members.handle_join(peer, &request.meta),
             RpcKind::CLUSTER_REMOVE => self.members.handle_remove(&request.meta),
+            RpcKind::CLUSTER_TRANSFER => {
+                self.handle_client(|node| nodes::handle_transfer(node, &request.meta))
+            }
             RpcKind::MEMBER_PROBE => probe::handle(self.detector.boot_id().unwrap_or(self.boot_id)),
             RpcKind::GENERATION => self.generations.handle_announcement(peer, &request.meta),
             RpcKind::LOG_CLAIMS => self.recovery.handle_claims(&request.meta),

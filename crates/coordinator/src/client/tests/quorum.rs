@@ -1,7 +1,10 @@
 use std::time::Duration;
 
+use rivven_core_types::NodeName;
+use rivven_raft_store::RaftStoreError;
+
 use super::cluster::{Cluster, DEADLINE};
-use crate::NewTopic;
+use crate::{CoordinatorError, NewTopic};
 
 #[tokio::test(start_paused = true)]
 async fn every_node_describes_the_quorum_with_the_progress_that_the_controller_sees() {
@@ -29,4 +32,31 @@ async fn every_node_describes_the_quorum_with_the_progress_that_the_controller_s
             assert!(!is_down || member.matched < applied, "{member:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_node_forwards_a_transfer_to_the_controller() {
+    let cluster = Cluster::start(3).await;
+    let controller = cluster.index_of(cluster.nodes[0].controller().unwrap());
+    let (asked, next) = (&cluster.nodes[(controller + 1) % 3], (controller + 2) % 3);
+    let stranger = NodeName::new("stranger").unwrap();
+    let refused = asked.transfer_controller(&stranger).await;
+    assert!(
+        matches!(
+            refused,
+            Err(CoordinatorError::RaftStore(RaftStoreError::UnknownMember(
+                _
+            )))
+        ),
+        "{refused:?}"
+    );
+    let name = cluster.nodes[next].context().name();
+    asked.transfer_controller(name).await.unwrap();
+    let mut status = asked.context().rafts.metadata().watch_status();
+    let elected = async {
+        while asked.controller() != Some(cluster.broker(next)) {
+            status.changed().await.unwrap();
+        }
+    };
+    tokio::time::timeout(DEADLINE, elected).await.unwrap();
 }
