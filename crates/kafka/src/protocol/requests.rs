@@ -27,7 +27,8 @@ pub(crate) use absent::AbsentRequest;
 pub(crate) use acls::AclFields;
 pub(crate) use api_versions::ApiVersionsRequest;
 pub(crate) use cluster::{
-    BROKER_ENDPOINT, DescribeClusterRequest, DescribeTopicPartitionsRequest, TopicPartitions,
+    BROKER_ENDPOINT, DescribeClusterRequest, DescribeTopicPartitionsRequest, NODE_NAMES_TAG,
+    TopicPartitions,
 };
 pub(crate) use configs::{
     AlterConfigsRequest, AlterResource, DescribeConfigsRequest, DescribeResource,

@@ -17,6 +17,8 @@ pub(crate) struct Writer {
     flexible: bool,
     /// A length that its field cannot hold.
     overflow: Option<usize>,
+    /// The tag and the bytes of a tagged field of the response itself.
+    tagged: Option<(u32, Vec<u8>)>,
 }
 
 impl Writer {
@@ -28,6 +30,7 @@ impl Writer {
             bytes,
             flexible: call.api.is_flexible(call.version),
             overflow: None,
+            tagged: None,
         }
     }
 
@@ -62,17 +65,20 @@ impl Writer {
         self.i32(0)
     }
 
+    fn varint(&mut self, mut rest: u32) -> &mut Self {
+        while rest >= 0x80 {
+            self.bytes.put_u8(rest.to_le_bytes()[0] | 0x80);
+            rest >>= 7;
+        }
+        self.raw(&rest.to_le_bytes()[..1])
+    }
+
     /// Writes a length, where `None` means null. In non-flexible versions, `wide` selects the
     /// four-byte length of arrays and bytes instead of the two-byte length of strings.
     fn length(&mut self, length: Option<usize>, wide: bool) -> &mut Self {
         let written = length.map_or(Ok(-1), i32::try_from).ok().and_then(|n| {
             if self.flexible {
-                let mut rest = n.cast_unsigned().wrapping_add(1);
-                while rest >= 0x80 {
-                    self.bytes.put_u8(rest.to_le_bytes()[0] | 0x80);
-                    rest >>= 7;
-                }
-                self.bytes.put_u8(rest.to_le_bytes()[0]);
+                self.varint(n.cast_unsigned().wrapping_add(1));
             } else if wide {
                 self.bytes.put_i32(n);
             } else {
@@ -129,12 +135,22 @@ impl Writer {
         self
     }
 
+    /// Gives a flexible response its only tagged field.
+    pub(crate) fn tagged(&mut self, tag: u32, bytes: Vec<u8>) {
+        self.tagged = Some((tag, bytes));
+    }
+
     /// Ends the response.
     pub(crate) fn finish(mut self) -> Result<Frame, EncodeError> {
         if let Some(length) = self.overflow {
             return Err(EncodeError::TooLong(length));
         }
-        self.end_struct();
+        if let Some((tag, bytes)) = self.tagged.take() {
+            let size = u32::try_from(bytes.len()).map_err(|_| EncodeError::TooLong(bytes.len()))?;
+            self.varint(1).varint(tag).varint(size).raw(&bytes);
+        } else {
+            self.end_struct();
+        }
         Frame::with_length_prefix(VecDeque::from([self.bytes.freeze()]))
     }
 }

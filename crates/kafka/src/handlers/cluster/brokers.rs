@@ -11,7 +11,7 @@ use crate::broker::error_mapping::{Operation, admin_failure};
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot};
 use crate::handlers::{Context, Handled, authorized};
 use crate::protocol::api::Call;
-use crate::protocol::requests::{BROKER_ENDPOINT, DescribeClusterRequest};
+use crate::protocol::requests::{BROKER_ENDPOINT, DescribeClusterRequest, NODE_NAMES_TAG};
 use crate::protocol::writer::Writer;
 
 const CONTROLLER_ENDPOINT: i8 = 2;
@@ -64,7 +64,17 @@ pub(in crate::handlers) async fn describe(
     let asked = request.include_authorized_operations;
     let rights = context.rights(call);
     out.i32(authorized::operations(asked, &rights, Resource::Cluster));
+    if let Some(node) = context.broker.node().filter(|_| request.include_node_names) {
+        out.tagged(NODE_NAMES_TAG, node_names(&node.cluster_state()));
+    }
     reply(out, code != 0)
+}
+
+/// `ID=NAME` for each broker, separated by commas. Removed brokers count, because partitions may
+/// still list them as replicas.
+fn node_names(state: &ClusterState) -> Vec<u8> {
+    let pairs = state.brokers().map(|b| format!("{}={}", b.id, b.info.name));
+    pairs.collect::<Vec<_>>().join(",").into_bytes()
 }
 
 /// Each registered broker, with whether it is fenced.

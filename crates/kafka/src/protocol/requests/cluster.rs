@@ -9,6 +9,9 @@ use crate::protocol::reader::{DecodeError, Reader};
 const MAX_LOG_DIRS: usize = 1_000;
 /// The endpoint type of a broker (KIP-919).
 pub(crate) const BROKER_ENDPOINT: i8 = 1;
+/// Our own tagged field of DescribeCluster. It asks for the names of the nodes, and holds them in
+/// the response. Kafka numbers its tags from 0.
+pub(crate) const NODE_NAMES_TAG: u32 = 10_000;
 
 /// Topic names, each with partition indexes.
 pub(crate) type TopicPartitions = Vec<(StrBytes, Vec<i32>)>;
@@ -20,6 +23,7 @@ pub(crate) struct DescribeClusterRequest {
     pub(crate) include_authorized_operations: bool,
     pub(crate) endpoint_type: i8,
     pub(crate) include_fenced_brokers: bool,
+    pub(crate) include_node_names: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -33,15 +37,20 @@ pub(crate) struct DescribeTopicPartitionsRequest {
 
 /// DescribeCluster (KIP-700).
 pub(crate) fn describe(reader: &mut Reader, version: i16) -> Result<DescribeClusterRequest> {
-    let request = DescribeClusterRequest {
+    let mut request = DescribeClusterRequest {
         include_authorized_operations: reader.bool("include_authorized_operations")?,
         endpoint_type: match version {
             0 => BROKER_ENDPOINT,
             _ => reader.i8("endpoint type")?,
         },
         include_fenced_brokers: version >= 2 && reader.bool("include_fenced_brokers")?,
+        include_node_names: false,
     };
-    reader.end(request)
+    reader.tags(|tag, _| {
+        request.include_node_names |= tag == NODE_NAMES_TAG;
+        Ok(false)
+    })?;
+    Ok(request)
 }
 
 /// DescribeLogDirs (KIP-113). `None` asks for all partitions.
