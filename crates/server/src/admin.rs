@@ -17,6 +17,7 @@ mod passwords;
 mod placement;
 mod plan;
 mod probes;
+mod replication_factor;
 mod reply;
 mod routes;
 mod sites;

@@ -6,20 +6,28 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse as _;
 use comfy_table::CellAlignment;
-use rivven_cluster::coordinator::{ClusterNode, CoordinatorError, MemberRole};
+use rivven_cluster::RaftStoreError;
+use rivven_cluster::coordinator::{ClusterCoordinator, ClusterNode, CoordinatorError, MemberRole};
 use rivven_cluster::metadata::MetadataLevel;
 use rivven_cluster::types::{BrokerId, FencedState, NodeName};
 use rivven_health::model::Staleness;
 use serde::Serialize;
 
 use super::Admin;
-use super::names::Names;
+use super::names::{Names, with_ids};
 use super::parameters::Parameters;
 use super::probes::staleness;
 use super::reply::{Refusal, Reply, done, json, render, table};
 
 /// How long a removal may take before it is reported as not finished.
 const REMOVE_DEADLINE: Duration = Duration::from_secs(20);
+/// How often a transfer is started before it is reported as failed. The controller accepts no
+/// change during one.
+const TRANSFER_ATTEMPTS: usize = 3;
+/// How long each attempt waits for the new controller.
+const TRANSFER_WAIT: Duration = Duration::from_secs(3);
+/// The pause between two checks for the new controller.
+const TRANSFER_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize)]
 struct Cluster {
@@ -143,15 +151,58 @@ pub(super) async fn remove_node(State(admin): State<Admin>, uri: Uri) -> Reply {
     let coordinator = &admin.coordinator;
     let removed = coordinator.remove_node(name.clone(), accept_loss, REMOVE_DEADLINE);
     removed.await.map_err(|e| failed(&admin, &e))?;
-    done(is_json, format!("{name} is removed"))
+    let message = format!("{name} is removed");
+    done(is_json, with_ids(coordinator, &message, &[name]))
 }
 
-/// `POST /cluster/transfer?node=NAME`.
+/// `POST /cluster/transfer?node=NAME`. It responds once the node is the controller.
 pub(super) async fn transfer(State(admin): State<Admin>, uri: Uri) -> Reply {
     let (parameters, is_json) = Parameters::of_change(&uri, &["node"])?;
     let name: NodeName = parameters.required("node")?;
-    let asked = admin.coordinator.transfer_controller(&name).await;
-    asked.map_err(|e| failed(&admin, &e))?;
-    let response = done(is_json, format!("{name} is asked to lead"))?;
-    Ok((StatusCode::ACCEPTED, response).into_response())
+    let coordinator = &admin.coordinator;
+    let (node, is_down) = match coordinator.cluster_state().broker_by_name(&name) {
+        Some(broker) => (
+            format!("{name} (broker {})", broker.id),
+            !broker.is_active() && !coordinator.seems_alive(&name),
+        ),
+        None => (name.to_string(), false),
+    };
+    if is_down {
+        let text = format!("{node} is down, so it cannot become the controller");
+        return Err(Refusal::new(StatusCode::CONFLICT, text));
+    }
+    let mut reason = String::new();
+    for _ in 0..TRANSFER_ATTEMPTS {
+        reason = match coordinator.transfer_controller(&name).await {
+            Ok(()) => "it may be down or lag behind".to_owned(),
+            Err(error @ CoordinatorError::RaftStore(RaftStoreError::UnknownMember(_))) => {
+                let text = format!("{node} is not a voter; `cluster status` shows the roles");
+                return Err(Refusal::of(StatusCode::CONFLICT, &error, text));
+            }
+            Err(CoordinatorError::RaftStore(RaftStoreError::NotLeader { leader })) => {
+                let Some(leader) = leader else {
+                    let text = "this node knows no controller; a transfer needs a quorum";
+                    return Err(Refusal::new(StatusCode::CONFLICT, text));
+                };
+                let text = format!("send this to {leader}: that controller takes no forwarded one");
+                return Err(Refusal::new(StatusCode::CONFLICT, text));
+            }
+            Err(error) => error.to_string(),
+        };
+        if becomes_controller(coordinator, &name).await {
+            let response = done(is_json, format!("{node} is the controller"))?;
+            return Ok((StatusCode::ACCEPTED, response).into_response());
+        }
+    }
+    let text = format!("{node} has not become the controller: {reason}");
+    Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text))
+}
+
+async fn becomes_controller(coordinator: &ClusterCoordinator, name: &NodeName) -> bool {
+    let elected = async {
+        while coordinator.raft_status().leader.as_ref() != Some(name) {
+            tokio::time::sleep(TRANSFER_POLL).await;
+        }
+    };
+    tokio::time::timeout(TRANSFER_WAIT, elected).await.is_ok()
 }

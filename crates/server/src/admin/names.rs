@@ -31,6 +31,14 @@ impl Names {
             .map_or_else(|| id.to_string(), ToString::to_string)
     }
 
+    /// A broker in a sentence.
+    pub(super) fn node(&self, id: BrokerId) -> String {
+        match self.brokers.get(&id) {
+            Some(name) => format!("{name} (broker {id})"),
+            None => format!("broker {id}"),
+        }
+    }
+
     pub(super) fn partition(&self, id: PartitionId) -> String {
         match self.topics.get(&id.topic) {
             Some(topic) => format!("{topic}-{}", id.index),
@@ -53,11 +61,21 @@ impl Names {
             if let Rejection::BrokerInUse { broker, .. }
             | Rejection::BrokerRemoved { broker }
             | Rejection::LastElectableReplica { broker, .. } = rejection
-                && let Some(name) = self.brokers.get(broker)
             {
-                text = text.replace(&format!("broker {broker}"), name.as_str());
+                text = text.replace(&format!("broker {broker}"), &self.node(*broker));
             }
         }
         Refusal::of(status, error, text)
+    }
+}
+
+/// Ends a sentence about `nodes` with their broker ids. A node has none until it has registered.
+pub(super) fn with_ids(coordinator: &ClusterCoordinator, text: &str, nodes: &[NodeName]) -> String {
+    let state = coordinator.cluster_state();
+    let id = |name| Some(state.broker_by_name(name)?.id.to_string());
+    match nodes.iter().map(id).collect::<Option<Vec<_>>>().as_deref() {
+        None | Some([]) => text.to_owned(),
+        Some([id]) => format!("{text} (broker {id})"),
+        Some(ids) => format!("{text} (brokers {})", ids.join(",")),
     }
 }

@@ -11,7 +11,7 @@ use rivven_health::model::Staleness;
 use serde::Serialize;
 
 use super::Admin;
-use super::names::Names;
+use super::names::{Names, with_ids};
 use super::parameters::{Parameters, parse};
 use super::probes::staleness;
 use super::reply::{Refusal, Reply, done, json, render};
@@ -64,7 +64,7 @@ pub(super) async fn show(State(admin): State<Admin>, uri: Uri) -> Reply {
         if is_json {
             json(&placement)
         } else {
-            Ok(text(&placement).into_response())
+            Ok(text(&placement, &admin.coordinator).into_response())
         }
     })
     .await
@@ -86,7 +86,7 @@ fn moves(coordinator: &ClusterCoordinator) -> Vec<Move> {
     moves.collect()
 }
 
-fn text(placement: &Placement) -> String {
+fn text(placement: &Placement, coordinator: &ClusterCoordinator) -> String {
     let mut lines = Vec::new();
     if let Some(Staleness { reason, .. }) = &placement.stale {
         lines.push(format!(
@@ -106,7 +106,8 @@ fn text(placement: &Placement) -> String {
         ));
     }
     for Draining { node, replicas } in &placement.draining {
-        lines.push(format!("draining {node}: {replicas} replicas left"));
+        let line = format!("draining {node}: {replicas} replicas left");
+        lines.push(with_ids(coordinator, &line, std::slice::from_ref(node)));
     }
     lines.join("\n") + "\n"
 }
@@ -123,11 +124,11 @@ pub(super) async fn drain(State(admin): State<Admin>, uri: Uri) -> Reply {
     let coordinator = &admin.coordinator;
     let set = coordinator.set_draining(&node, draining, COMMAND_DEADLINE);
     set.await.map_err(|e| failed(&admin, &e))?;
-    if draining {
-        done(is_json, format!("{node} is being drained"))
-    } else {
-        done(is_json, format!("{node} may be given replicas again"))
-    }
+    let message = match draining {
+        true => format!("{node} is being drained"),
+        false => format!("{node} may be given replicas again"),
+    };
+    done(is_json, with_ids(coordinator, &message, &[node]))
 }
 
 /// `POST /placement/rebalance?active=BOOL`.
@@ -168,7 +169,7 @@ pub(super) async fn reassign(State(admin): State<Admin>, uri: Uri) -> Reply {
         Some(_) => format!("{topic}-{partition} is being moved to {nodes}"),
         None => format!("{topic}-{partition} keeps its original replicas"),
     };
-    done(is_json, message)
+    done(is_json, with_ids(coordinator, &message, &names))
 }
 
 /// `POST /placement/add-partitions?topic=NAME&total=COUNT`.

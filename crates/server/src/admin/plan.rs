@@ -44,9 +44,10 @@ fn text(plan: &Plan, names: &Names, limits: &Limits) -> String {
             change(node.leaders),
             node.incoming.to_string(),
             node.outgoing.to_string(),
+            node.node.to_string(),
         ]
     });
-    let header = ["NODE", "REPLICAS", "LEADERS", "IN", "OUT"];
+    let header = ["NODE", "REPLICAS", "LEADERS", "IN", "OUT", "BROKER"];
     lines.push(table(header, nodes, CellAlignment::Right));
     let pair = |what: &str, pick: fn(&Stats) -> String| {
         format!("{what:22} {} -> {}", pick(&plan.before), pick(&plan.after))

@@ -116,7 +116,9 @@ pub(super) fn done(is_json: bool, message: impl Display) -> Reply {
 
 /// Runs `work` on a blocking thread. Without TLS, the port's runtime also runs Raft and the broker
 /// sessions, so it must not run anything that grows with the number of partitions.
-pub(super) async fn render(work: impl FnOnce() -> Reply + Send + 'static) -> Reply {
+pub(super) async fn render<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+) -> Result<T, Refusal> {
     static RENDERS: Semaphore = Semaphore::const_new(MAX_RENDERS);
     let permit = RENDERS.acquire().await.map_err(internal)?;
     let rendered = tokio::task::spawn_blocking(move || {

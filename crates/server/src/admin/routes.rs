@@ -9,7 +9,7 @@ use rivven_kafka::security::Operation;
 use tokio::runtime::Handle;
 
 use super::reply::{Reply, render};
-use super::{Admin, api, cluster, guard, page, placement, plan, probes};
+use super::{Admin, api, cluster, guard, page, placement, plan, probes, replication_factor};
 
 /// The paths that need no right.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
@@ -57,6 +57,7 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         ("/cluster", get(cluster::show)),
         ("/placement", get(placement::show)),
         ("/placement/plan", get(plan::show)),
+        ("/placement/replicas", get(replication_factor::show)),
         ("/api/whoami", get(guard::whoami)),
     ];
     routes.extend(api::routes());
@@ -74,6 +75,7 @@ pub(super) fn changes() -> Vec<Route> {
         ("/placement/elect-preferred", post(placement::elect)),
         ("/placement/reassign", post(placement::reassign)),
         ("/placement/add-partitions", post(placement::add_partitions)),
+        ("/placement/set-replicas", post(replication_factor::set)),
     ]
 }
 

@@ -6,12 +6,14 @@ use rivven_kafka::security::{Operation, Permission};
 use super::{Security, all_routes, basic, enforced, send};
 
 const OPEN: &str = "/livez /readyz";
-const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan /api/whoami \
+const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan \
+    /placement/replicas /api/whoami \
     /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag / /page/style.css \
     /page/icon.svg /page/api.js /page/dom.js /page/format.js /page/lists.js /page/main.js \
     /page/overview.js /page/plot.js /page/route.js /page/table.js";
 const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain /placement/rebalance \
-    /placement/elect-preferred /placement/reassign /placement/add-partitions";
+    /placement/elect-preferred /placement/reassign /placement/add-partitions \
+    /placement/set-replicas";
 /// No login, no ACL, `Describe`, `Alter`, and a super user.
 const CALLERS: [Option<&str>; 5] = [None, Some("eve"), Some("reader"), Some("ops"), Some("root")];
 

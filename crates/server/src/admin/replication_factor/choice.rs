@@ -1,0 +1,217 @@
+//! Chooses the replicas that a partition gains or loses. It moves no other replica.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::types::{BrokerId, RackId};
+
+/// What the choice knows about a broker.
+#[derive(Debug)]
+pub(super) struct Broker {
+    /// Brokers without a rack count as one rack.
+    pub(super) rack: Option<RackId>,
+    pub(super) weight: u32,
+    pub(super) is_active: bool,
+    /// Whether it is removed or draining.
+    pub(super) is_leaving: bool,
+    /// Its replicas of all topics.
+    pub(super) replicas: usize,
+    /// Its replicas of the topic that changes.
+    pub(super) of_topic: usize,
+}
+
+impl Broker {
+    const fn takes_replicas(&self) -> bool {
+        !self.is_leaving && self.weight > 0
+    }
+
+    /// Its replicas with `more`, relative to its weight.
+    fn load(&self, more: usize) -> u64 {
+        let load = ((self.replicas + more) as u64) << 20;
+        load.checked_div(self.weight.into()).unwrap_or(u64::MAX)
+    }
+}
+
+/// The brokers, with loads that include the choices so far.
+#[derive(Debug)]
+pub(super) struct Chooser {
+    brokers: BTreeMap<BrokerId, Broker>,
+    /// Maximum number of replicas on one broker.
+    cap: Option<usize>,
+    /// The number of racks that take replicas.
+    racks: usize,
+}
+
+impl Chooser {
+    pub(super) fn new(brokers: BTreeMap<BrokerId, Broker>, cap: Option<usize>) -> Self {
+        let usable = brokers.values().filter(|broker| broker.takes_replicas());
+        let racks = usable.map(|b| &b.rack).collect::<BTreeSet<_>>().len();
+        Self {
+            brokers,
+            cap,
+            racks,
+        }
+    }
+
+    /// `replicas` with `count` entries, or with fewer if too few brokers can hold the partition.
+    pub(super) fn resize(
+        &mut self,
+        replicas: &[BrokerId],
+        isr: &[BrokerId],
+        leader: Option<BrokerId>,
+        count: usize,
+    ) -> Vec<BrokerId> {
+        let mut replicas = replicas.to_vec();
+        while replicas.len() < count
+            && let Some(id) = self.to_add(&replicas)
+        {
+            replicas.push(id);
+            self.count(id, 1);
+        }
+        while replicas.len() > count
+            && let Some(id) = self.to_drop(&replicas, isr, leader)
+        {
+            replicas.retain(|other| *other != id);
+            self.count(id, -1);
+        }
+        replicas
+    }
+
+    /// Whether `replicas` could use more racks.
+    pub(super) fn is_crowded(&self, replicas: &[BrokerId]) -> bool {
+        let racks: BTreeSet<_> = self.racks_of(replicas).collect();
+        racks.len() < replicas.len().min(self.racks)
+    }
+
+    /// As for a new topic, a broker that is down gets a replica only if no other can.
+    fn to_add(&self, replicas: &[BrokerId]) -> Option<BrokerId> {
+        let free = self.brokers.iter().filter(|(id, broker)| {
+            let has_room = self.cap.is_none_or(|cap| broker.replicas < cap);
+            broker.takes_replicas() && has_room && !replicas.contains(id)
+        });
+        let best = free.min_by_key(|(_, broker)| {
+            let crowd = self.in_rack_of(broker, replicas);
+            (!broker.is_active, crowd, broker.load(1), broker.of_topic)
+        });
+        best.map(|(id, _)| *id)
+    }
+
+    /// A replica that is out of sync goes first, so that the records lose no copy that they need.
+    fn to_drop(
+        &self,
+        replicas: &[BrokerId],
+        isr: &[BrokerId],
+        leader: Option<BrokerId>,
+    ) -> Option<BrokerId> {
+        let held = self.brokers.iter().filter(|(id, _)| replicas.contains(id));
+        let worst = held.max_by_key(|(id, broker)| {
+            let leads = (replicas.first() == Some(id), leader == Some(**id));
+            (
+                !isr.contains(id),
+                broker.is_leaving,
+                self.in_rack_of(broker, replicas),
+                Reverse(leads),
+                broker.load(0),
+                broker.of_topic,
+            )
+        });
+        worst.map(|(id, _)| *id)
+    }
+
+    fn racks_of(&self, replicas: &[BrokerId]) -> impl Iterator<Item = &Option<RackId>> {
+        let known = replicas.iter().filter_map(|id| self.brokers.get(id));
+        known.map(|broker| &broker.rack)
+    }
+
+    fn in_rack_of(&self, broker: &Broker, replicas: &[BrokerId]) -> usize {
+        let racks = self.racks_of(replicas);
+        racks.filter(|rack| **rack == broker.rack).count()
+    }
+
+    fn count(&mut self, id: BrokerId, change: isize) {
+        if let Some(broker) = self.brokers.get_mut(&id) {
+            broker.replicas = broker.replicas.saturating_add_signed(change);
+            broker.of_topic = broker.of_topic.saturating_add_signed(change);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Brokers 1, 2, ... in the racks that the letters name, after `edit`.
+    fn chooser(racks: &str, edit: impl Fn(i32, &mut Broker)) -> Chooser {
+        let brokers = (1..).zip(racks.chars()).map(|(id, rack)| {
+            let mut broker = Broker {
+                rack: Some(RackId::new(rack.to_string()).unwrap()),
+                weight: 100,
+                is_active: true,
+                is_leaving: false,
+                replicas: 0,
+                of_topic: 0,
+            };
+            edit(id, &mut broker);
+            (BrokerId::new(id), broker)
+        });
+        Chooser::new(brokers.collect(), Some(100))
+    }
+
+    fn ids(numbers: &[i32]) -> Vec<BrokerId> {
+        numbers.iter().copied().map(BrokerId::new).collect()
+    }
+
+    fn resize(chooser: &mut Chooser, replicas: &[i32], isr: &[i32], count: usize) -> Vec<i32> {
+        let (replicas, isr) = (ids(replicas), ids(isr));
+        let after = chooser.resize(&replicas, &isr, isr.first().copied(), count);
+        after.into_iter().map(BrokerId::get).collect()
+    }
+
+    #[test]
+    fn the_replication_factor_rises_and_falls_over_all_racks_and_keeps_the_leaders() {
+        let mut chooser = chooser("aabbcc", |_, broker| broker.replicas = 2);
+        let mut layout: Vec<Vec<i32>> = (0..12).map(|index| vec![1 + index % 6]).collect();
+        for count in [3, 4, 6, 3, 2, 1] {
+            for (index, replicas) in (0..).zip(&mut layout) {
+                let after = resize(&mut chooser, replicas, replicas, count);
+                let kept = after.iter().filter(|id| replicas.contains(id)).count();
+                assert_eq!((after.len(), kept), (count, count.min(replicas.len())));
+                assert_eq!(after[0], 1 + index % 6);
+                assert!(!chooser.is_crowded(&ids(&after)), "{after:?}");
+                *replicas = after;
+            }
+            for broker in chooser.brokers.values() {
+                assert!(broker.replicas.abs_diff(2 * count) <= 1, "{chooser:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_broker_that_is_down_gets_a_replica_last_and_some_get_none() {
+        let mut chooser = chooser("aabcde", |id, broker| match id {
+            3 => broker.is_active = false,
+            4 => broker.is_leaving = true,
+            5 => broker.weight = 0,
+            6 => broker.replicas = 100,
+            _ => {}
+        });
+        assert_eq!(resize(&mut chooser, &[1], &[1], 2), [1, 2]);
+        assert!(chooser.is_crowded(&ids(&[1, 2])));
+        assert_eq!(resize(&mut chooser, &[1], &[1], 6), [1, 2, 3]);
+    }
+
+    #[test]
+    fn new_replicas_follow_the_weights() {
+        let mut chooser = chooser("abb", |id, b| b.weight = if id == 3 { 200 } else { 100 });
+        let second = (0..30).map(|_| resize(&mut chooser, &[1], &[1], 2)[1]);
+        assert_eq!(second.filter(|id| *id == 3).count(), 20);
+    }
+
+    #[test]
+    fn a_replica_that_is_out_of_sync_is_dropped_before_any_that_is_in_sync() {
+        let mut chooser = chooser("abbc", |id, broker| broker.is_leaving = id == 4);
+        assert_eq!(resize(&mut chooser, &[1, 2, 3], &[2, 3], 2), [2, 3]);
+        assert_eq!(resize(&mut chooser, &[4, 2, 3], &[4, 2, 3], 2), [2, 3]);
+        assert_eq!(resize(&mut chooser, &[1, 2, 4], &[4], 1), [4]);
+    }
+}
