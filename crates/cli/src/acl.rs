@@ -9,7 +9,8 @@ use rivven_kafka::security::{Acl, Permission, Principal};
 use serde_json::{Value, json};
 
 use self::selection::{Comparison, Selection};
-use super::console::{Console, or_dash, table};
+use super::confirm::Confirm;
+use super::console::{Console, counted, or_dash, table};
 use super::failure::Failure;
 use super::kafka_client::{Client, KafkaArgs, Result as ClientResult};
 
@@ -83,9 +84,8 @@ struct AddArgs {
 struct RemoveArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Do not ask. Required without a terminal
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: Confirm,
     /// Succeed if no ACL matches
     #[arg(long)]
     if_exists: bool,
@@ -137,7 +137,7 @@ fn add(args: &AddArgs, console: Console) -> Result<(), Failure> {
     let verb = if args.dry_run { "Would add" } else { "Added" };
     let value = json!({"added": to_json(&acls), "dry_run": args.dry_run});
     console.print(&value, || {
-        format!("{verb} {}:\n{}", counted(acls.len()), render(&acls))
+        format!("{verb} {}:\n{}", counted(acls.len(), "ACL"), render(&acls))
     });
     Ok(())
 }
@@ -167,15 +167,14 @@ fn remove(args: &RemoveArgs, console: Console) -> Result<(), Failure> {
             "no ACL matches; `rivven-node acl list` shows them, and a prefix needs --prefixed";
         return Err(Failure::BadInput(message.to_owned()));
     }
-    let count = counted(acls.len());
+    let count = counted(acls.len(), "ACL");
     if !args.dry_run && !acls.is_empty() {
-        if !args.yes {
-            console.confirm(
-                &format!("{}Remove {count}?", render(&acls)),
-                &format!("this removes {count}, which --dry-run shows"),
-            )?;
-            client.disconnect();
-        }
+        args.confirm.require(
+            console,
+            &format!("{}Remove {count}?", render(&acls)),
+            &format!("this removes {count}, which --dry-run shows"),
+        )?;
+        client.disconnect();
         // One exact filter each, so that an ACL that was added meanwhile stays.
         requests::delete(&mut client, &acls)?;
     }
@@ -186,10 +185,6 @@ fn remove(args: &RemoveArgs, console: Console) -> Result<(), Failure> {
         (false, false) => format!("Removed {count}:\n{}", render(&acls)),
     });
     Ok(())
-}
-
-fn counted(count: usize) -> String {
-    format!("{count} ACL{}", if count == 1 { "" } else { "s" })
 }
 
 fn to_json(acls: &BTreeSet<Acl>) -> Vec<Value> {

@@ -1,6 +1,5 @@
 //! The command line's client for the admin port of a running node.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
-use super::connection::{Port, SecurityArgs, Target};
+use super::connection::{AddressFlag as _, ConnectionArgs, Port, Target};
 use super::failure::Failure;
 
 /// Maximum size of a response, in bytes.
@@ -33,30 +32,15 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 pub(crate) struct AdminArgs {
     /// The admin port of any node, or several separated by commas
     /// [default: $RIVVEN_ADMIN, the settings file, or 127.0.0.1:9094]
-    #[arg(
-        verbatim_doc_comment,
-        long,
-        value_name = "HOST:PORT",
-        help_heading = "Connection"
-    )]
-    #[arg(value_delimiter = ',', value_parser = reach::address, action = clap::ArgAction::Set)]
+    #[arg(verbatim_doc_comment, long, addresses_instead_of = "config")]
     admin: Vec<Address>,
-    /// Take the admin port from a node's configuration
-    #[arg(short, long, value_name = "FILE", help_heading = "Connection")]
-    #[arg(overrides_with = "admin")]
-    pub(super) config: Option<PathBuf>,
     #[command(flatten)]
-    security: SecurityArgs,
+    connection: ConnectionArgs,
 }
 
 impl AdminArgs {
     pub(super) fn target(&self) -> Target<'_> {
-        Target {
-            port: Port::Admin,
-            addresses: &self.admin,
-            node_file: self.config.as_deref(),
-            security: &self.security,
-        }
+        self.connection.target(Port::Admin, &self.admin)
     }
 
     /// It may ask for the password, so a command calls it once.

@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::admin_client::{AdminArgs, AdminClient, AdminError};
+use super::confirm::{self, Confirm};
 use super::connection::security_help;
-use super::console::{Console, json_line};
+use super::console::{Console, counted, json_line};
 use super::failure::Failure;
 
 /// What `rivven-node cluster --help` prints.
@@ -20,13 +21,16 @@ Usage: rivven-node cluster COMMAND [options]
 Commands:
   status              List the nodes with their role, state, replicas and metadata lag. Fails if the
                       node has no quorum, because its view is then stale
-  remove-node NAME    Permanently remove a node that has lost its disk or is being retired. Its data
+  remove-node NODE    Permanently remove a node that has lost its disk or is being retired. Its data
                       directory can never rejoin. With an empty one, it joins as a new member and takes
                       over its replicas. Refused while the node is active and holds replicas
-  transfer NAME       Transfer the metadata leadership to the voter NAME; send it to the controller
+  transfer NODE       Make this voter the controller, and wait until it is
+
+NODE is the name of a node or its broker id.
 
 Options:
   --accept-loss       remove-node: even where no other electable replica holds a partition's records
+  -y, --yes           remove-node: do not ask. It asks only on a terminal
   --admin HOST:PORT   The admin port of any node, or several separated by commas
                       (default: $RIVVEN_ADMIN, the settings file, or 127.0.0.1:9094)
   --config FILE       Take the admin port from a node's configuration
@@ -76,18 +80,20 @@ pub(super) enum ClusterArgs {
     /// Permanently remove a node that has lost its disk or is being retired
     #[command(after_help = "Examples:\n  rivven-node cluster remove-node node-3")]
     RemoveNode {
-        /// The node; its data directory can never rejoin
+        /// The name or the broker id of the node; its data directory can never rejoin
         name: NodeName,
         /// Remove it even where no other electable replica holds a partition's records
         #[arg(long)]
         accept_loss: bool,
         #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Transfer the metadata leadership; send it to the controller
+    /// Make a voter the controller, and wait until it is
     #[command(after_help = "Examples:\n  rivven-node cluster transfer node-2")]
     Transfer {
-        /// The voter that becomes the controller
+        /// The name or the broker id of the voter
         name: NodeName,
         #[command(flatten)]
         admin: AdminArgs,
@@ -102,6 +108,7 @@ impl ClusterArgs {
                 name,
                 accept_loss,
                 admin,
+                ..
             } => {
                 let (name, accept_loss) = (name.clone(), *accept_loss);
                 (Action::RemoveNode { name, accept_loss }, admin)
@@ -120,6 +127,23 @@ pub(super) struct Members {
 }
 
 impl Members {
+    /// The node of this name, or else the one with this broker id.
+    fn find(&self, word: &NodeName) -> Result<&Member, Failure> {
+        let id = word.as_str().parse().ok();
+        let named = self.nodes.iter().find(|node| node.name == word.as_str());
+        let numbered = || self.nodes.iter().find(|n| id.is_some() && n.broker == id);
+        named.or_else(numbered).ok_or_else(|| {
+            let known: Vec<String> = self.nodes.iter().map(Member::label).collect();
+            let known = known.join(", ");
+            let what = if id.is_some() {
+                "has the name or broker id"
+            } else {
+                "is named"
+            };
+            Failure::BadInput(format!("no node {what} {word}; there are: {known}"))
+        })
+    }
+
     /// Why the node's view may be out of date, if it may.
     pub(super) fn staleness(&self) -> Option<&str> {
         match (&self.stale, &self.controller) {
@@ -134,13 +158,64 @@ impl Members {
 pub(super) struct Member {
     pub(super) name: String,
     pub(super) state: String,
+    broker: Option<i32>,
+    #[serde(default)]
+    replicas: usize,
+}
+
+impl Member {
+    fn label(&self) -> String {
+        match self.broker {
+            Some(id) => format!("{} (broker {id})", self.name),
+            None => self.name.clone(),
+        }
+    }
+}
+
+/// Replaces broker ids by the names of their nodes.
+pub(super) fn resolve(client: &AdminClient, nodes: &mut [NodeName]) -> Result<(), Failure> {
+    let is_number = |node: &NodeName| node.as_str().parse::<i32>().is_ok();
+    if nodes.iter().any(is_number) {
+        let members: Members = client.get_json("/cluster")?;
+        for node in nodes.iter_mut().filter(|node| is_number(node)) {
+            let name = NodeName::new(members.find(node)?.name.as_str());
+            *node = name.map_err(|error| Failure::Failed(error.to_string()))?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn execute(args: &ClusterArgs, console: Console) -> Result<(), Failure> {
-    let (action, admin) = args.parts(console.is_json());
-    perform(&admin.client()?, &action, console.is_json(), |text| {
+    let (mut action, admin) = args.parts(console.is_json());
+    let client = admin.client()?;
+    if let Action::RemoveNode { name, .. } | Action::Transfer { name } = &mut action {
+        resolve(&client, std::slice::from_mut(name))?;
+    }
+    if let ClusterArgs::RemoveNode { confirm, .. } = args
+        && let Action::RemoveNode { name, accept_loss } = &action
+        && confirm.asks()
+    {
+        let members: Members = client.get_json("/cluster")?;
+        confirm::ask(
+            console,
+            &removal_question(members.find(name)?, *accept_loss),
+        )?;
+    }
+    perform(&client, &action, console.is_json(), |text| {
         console.write(text)
     })
+}
+
+fn removal_question(node: &Member, accept_loss: bool) -> String {
+    let (label, replicas) = (node.label(), counted(node.replicas, "replica"));
+    let loss = match accept_loss && node.replicas > 0 {
+        true => " Records that only it holds are lost.",
+        false => "",
+    };
+    format!(
+        "{label} is {} and holds {replicas}. Its data directory can never rejoin.{loss}\nRemove it?",
+        node.state
+    )
 }
 
 pub(super) fn perform(
@@ -211,14 +286,40 @@ fn require_quorum(client: &AdminClient) -> Result<(), Failure> {
 /// Turns a refusal into bad input if the cluster has no node `name`. The node that was asked may
 /// have given another reason first, such as not being the controller.
 fn blame(client: &AdminClient, name: &NodeName, error: AdminError) -> Failure {
-    if matches!(error, AdminError::Refused { .. })
+    if matches!(error, AdminError::Refused { .. } | AdminError::BadInput(_))
         && let Ok(members) = client.get_json::<Members>("/cluster")
         && members.staleness().is_none()
-        && members.nodes.iter().all(|node| node.name != name.as_str())
+        && let Err(unknown) = members.find(name)
     {
-        let names: Vec<String> = members.nodes.into_iter().map(|node| node.name).collect();
-        let names = names.join(", ");
-        return Failure::BadInput(format!("no node is named {name}; there are: {names}"));
+        return unknown;
     }
     error.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_found_by_its_name_and_else_by_its_broker_id() {
+        let node = |name, broker: Option<i32>| json!({"name": name, "state": "", "broker": broker});
+        let nodes = [
+            node("new", None),
+            node("a", Some(1)),
+            node("b", Some(2)),
+            node("1", Some(3)),
+        ];
+        let members: Members = serde_json::from_value(json!({"nodes": nodes})).unwrap();
+        let find = |word| {
+            members
+                .find(&NodeName::new(word).unwrap())
+                .map(Member::label)
+        };
+        assert_eq!(find("2").unwrap(), "b (broker 2)");
+        assert_eq!(find("1").unwrap(), "1 (broker 3)");
+        for unknown in ["4", "c"] {
+            let message = find(unknown).unwrap_err().into_message();
+            assert!(message.contains("new, a (broker 1)"), "{message}");
+        }
+    }
 }

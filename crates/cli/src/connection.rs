@@ -39,6 +39,45 @@ TLS and login:
 }
 pub(super) use security_help;
 
+/// The flags that all commands with a connection share, besides the address.
+#[derive(Debug, Clone, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(super) struct ConnectionArgs {
+    /// Take the address from a node's configuration
+    #[arg(short, long, value_name = "FILE", help_heading = "Connection")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    security: SecurityArgs,
+}
+
+impl ConnectionArgs {
+    pub(super) fn target<'a>(&'a self, port: Port, addresses: &'a [Address]) -> Target<'a> {
+        Target {
+            port,
+            addresses,
+            node_file: self.config.as_deref(),
+            security: &self.security,
+        }
+    }
+}
+
+/// Lets `#[arg(..)]` declare a list of addresses.
+pub(super) trait AddressFlag {
+    /// Makes this a list of addresses. Of it and the flag `rival`, the later one counts.
+    fn addresses_instead_of(self, rival: &'static str) -> Self;
+}
+
+impl AddressFlag for clap::Arg {
+    fn addresses_instead_of(self, rival: &'static str) -> Self {
+        self.value_name("HOST:PORT")
+            .help_heading("Connection")
+            .value_delimiter(',')
+            .value_parser(rivven_kafka_client::reach::address)
+            .action(clap::ArgAction::Set)
+            .overrides_with(rival)
+    }
+}
+
 /// The flags for TLS and the login.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[command(about = None, long_about = None)]

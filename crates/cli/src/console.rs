@@ -1,12 +1,17 @@
 //! The output of a command, as text or JSON.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::Write as _;
 
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use serde::Serialize;
 
 use super::failure::Failure;
+
+/// Maximum number of names that a sentence lists.
+const MAX_NAMES: usize = 10;
+/// Maximum number of rows that show the effect of a change.
+const MAX_ROWS: usize = 50;
 
 /// Where a command writes. Results go to standard output and everything else to standard error.
 ///
@@ -59,21 +64,6 @@ impl Console {
     pub(crate) fn note(self, text: &str) {
         drop(writeln!(std::io::stderr(), "{text}"));
     }
-
-    /// Asks `question` before something is deleted. Without a terminal, it refuses with `effect`.
-    pub(super) fn confirm(self, question: &str, effect: &str) -> Result<(), Failure> {
-        let stdin = std::io::stdin();
-        if !stdin.is_terminal() {
-            return Err(Failure::BadInput(format!("{effect}; confirm with --yes")));
-        }
-        self.note(&format!("{question} [y/N]"));
-        let mut answer = String::new();
-        let is_read = stdin.read_line(&mut answer).is_ok();
-        if is_read && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-            return Ok(());
-        }
-        Err(Failure::Failed("nothing was deleted".to_owned()))
-    }
 }
 
 /// `value` as one line of JSON.
@@ -118,4 +108,32 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
         column.set_padding((0, 2));
     }
     table.trim_fmt() + "\n"
+}
+
+/// Like [`table`], but it only counts the rows that would not fit on a screen.
+pub(crate) fn short_table(
+    header: &[&str],
+    rows: impl ExactSizeIterator<Item = Vec<String>>,
+) -> String {
+    let more = rows.len().saturating_sub(MAX_ROWS);
+    let text = table(header, rows.take(MAX_ROWS));
+    match more {
+        0 => text,
+        _ => format!("{text}and {more} more (--json shows all)\n"),
+    }
+}
+
+/// A number with its noun, such as `1 topic` or `2 topics`.
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{plural}")
+}
+
+/// The first of `names`, and how many follow.
+pub(crate) fn some_of(names: &[impl AsRef<str>]) -> String {
+    let first: Vec<&str> = names.iter().take(MAX_NAMES).map(AsRef::as_ref).collect();
+    match names.len() - first.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
 }

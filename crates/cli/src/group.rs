@@ -2,6 +2,7 @@
 
 mod args;
 mod change;
+mod config;
 mod describe;
 mod list;
 mod output;
@@ -11,10 +12,12 @@ mod reset;
 use rivven_cluster::types::TopicName;
 
 pub(super) use self::args::GroupArgs;
+pub(super) use self::list::offsets_in;
+use super::confirm;
 use super::connection::{Target, security_help};
 use super::console::Console;
 use super::failure::Failure;
-use super::kafka_client::client_of;
+use super::kafka_client::{Client, client_of};
 
 /// What `rivven-node group --help` prints.
 pub const HELP: &str = concat!("\
@@ -30,9 +33,12 @@ Commands:
   reset GROUP                   Show what a reset of the committed offsets would change; with
                                 --execute, change it. Refused while the group has members
   remove-member GROUP           Remove a member from its group; it may join again
+  config GROUP                  Show the group's configs; with --set or --unset, change them
 
 Options:
-  --bootstrap HOST:PORT  The Kafka port of any node, or several separated by commas
+  -b, --bootstrap HOST:PORT
+                         The Kafka port of any node, or several separated by commas; also spelt
+                         --brokers and --bootstrap-server
                          (default: $RIVVEN_BOOTSTRAP, the settings file, or 127.0.0.1:9092)
   --config FILE          Take the Kafka port from a node's configuration
   --json                 Print results and errors as JSON
@@ -49,6 +55,9 @@ Options:
   --execute              reset: change the offsets; without it nothing changes
   --member ID            remove-member: the member's id, as describe shows it
   --instance ID          remove-member: its static id, group.instance.id
+  --set KEY=VALUE        config: set a config, such as consumer.session.timeout.ms=10s
+  --unset KEY            config: return a config to its default
+  -y, --yes              delete, delete-offsets: do not ask. They ask only on a terminal
 
 ", security_help!(), "
 Lag in time is the age of the oldest batch that the group has not read. Offsets beyond what the
@@ -149,8 +158,18 @@ pub struct Outcome {
 }
 
 pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> {
+    let args = match args {
+        GroupArgs::Action(args) => args,
+        GroupArgs::Config(args) => return config::run(&args, console),
+    };
+    let asks = args.asks();
     let (action, kafka) = args.into_parts()?;
-    let outcome = perform(kafka.target(), &action, console.is_json())?;
+    let client = &mut kafka.client()?;
+    if asks && let Some(question) = change::question(client, &action)? {
+        confirm::ask(console, &question)?;
+        client.disconnect();
+    }
+    let outcome = perform_with(client, &action, console.is_json())?;
     console.write(&outcome.text);
     // Only `describe` succeeds in part: it skips the names that are not groups.
     outcome
@@ -160,7 +179,10 @@ pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> 
 
 /// Works as a client of the Kafka port, so it sees the same state as any other Kafka tool.
 pub(super) fn perform(target: Target<'_>, action: &Action, json: bool) -> Result<Outcome, Failure> {
-    let client = &mut client_of(target)?;
+    perform_with(&mut client_of(target)?, action, json)
+}
+
+fn perform_with(client: &mut Client, action: &Action, json: bool) -> Result<Outcome, Failure> {
     let text = match action {
         Action::Describe { groups } => return Ok(describe::run(client, groups, json)?),
         Action::List { states } => list::run(client, states, json),

@@ -1,17 +1,16 @@
 //! The flags that name a Kafka port, and the exit status of each error of the client.
 
-use std::path::PathBuf;
-
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use rivven_cluster::types::Address;
 pub(crate) use rivven_kafka::security::Operation;
-use rivven_kafka_client::reach;
+use rivven_kafka_client::requests::METADATA_VERSION;
 pub(crate) use rivven_kafka_client::requests::text;
 pub(crate) use rivven_kafka_client::{
     Client, ClientError, Resource, Result, address, check, is_denial, reason,
 };
 
-use super::connection::{Port, SecurityArgs, Target};
+use super::connection::{AddressFlag as _, ConnectionArgs, Port, Target};
 use super::console::Console;
 use super::failure::Failure;
 
@@ -21,30 +20,16 @@ use super::failure::Failure;
 pub(super) struct KafkaArgs {
     /// The Kafka port of any node, or several separated by commas
     /// [default: $RIVVEN_BOOTSTRAP, the settings file, or 127.0.0.1:9092]
-    #[arg(
-        verbatim_doc_comment,
-        long,
-        value_name = "HOST:PORT",
-        help_heading = "Connection"
-    )]
-    #[arg(value_delimiter = ',', value_parser = reach::address, action = clap::ArgAction::Set)]
+    #[arg(verbatim_doc_comment, short, long, addresses_instead_of = "config")]
+    #[arg(visible_aliases = ["brokers", "bootstrap-server"])]
     bootstrap: Vec<Address>,
-    /// Take the Kafka port from a node's configuration
-    #[arg(short, long, value_name = "FILE", help_heading = "Connection")]
-    #[arg(overrides_with = "bootstrap")]
-    pub(super) config: Option<PathBuf>,
     #[command(flatten)]
-    security: SecurityArgs,
+    connection: ConnectionArgs,
 }
 
 impl KafkaArgs {
     pub(super) fn target(&self) -> Target<'_> {
-        Target {
-            port: Port::Kafka,
-            addresses: &self.bootstrap,
-            node_file: self.config.as_deref(),
-            security: &self.security,
-        }
+        self.connection.target(Port::Kafka, &self.bootstrap)
     }
 
     /// It may ask for the password, so a command calls it once.
@@ -58,6 +43,12 @@ pub(crate) fn client_of(target: Target<'_>) -> Result<Client, Failure> {
     Ok(Client::new(bootstrap, connector, |text| {
         Console::new(false).note(text)
     }))
+}
+
+/// The metadata of all topics that the client may describe.
+pub(crate) fn all_topics(client: &mut Client) -> Result<MetadataResponse> {
+    let request = MetadataRequest::default().with_topics(None);
+    client.any(METADATA_VERSION, &request)
 }
 
 impl From<ClientError> for Failure {

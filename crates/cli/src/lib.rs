@@ -9,18 +9,24 @@ pub mod certs;
 mod cluster;
 pub mod compat;
 mod config;
+mod configs;
+mod confirm;
 mod connection;
 mod console;
+mod defaults;
 mod dev;
 mod failure;
 mod group;
 mod kafka_client;
 pub mod logs;
+mod nodes;
 mod placement;
 mod progress;
 mod quota;
 mod raft;
 mod recover;
+mod refusal;
+mod set_replicas;
 mod setup;
 mod spelling;
 mod status;
@@ -48,14 +54,15 @@ Usage: rivven-node [--config FILE] [flags for keys] [--check]
 
 Start:
   dev              Run a node or a small cluster on this machine, without a configuration
-  setup            Write the certificates, admin user and configurations of a secure cluster
+  setup            Write the certificates, admin user and configurations of a secure cluster, or add a node
   config           Print the effective configuration; `config --help` lists every key
   certs            Create a CA, node certificates and the gossip secret
   completions      Print a completion script for a shell
 
 Use and watch a running cluster:
   status           Say whether the cluster is healthy, or what is wrong and what to do
-  topic            Create, inspect and change topics; produce and consume
+  topic            Create, inspect and change topics; produce, consume and delete records
+  defaults         List and change the defaults of all topics, such as their retention
   group            List, describe, reset and delete consumer groups
   cluster          List the nodes, remove one, or move the controller
 
@@ -70,7 +77,8 @@ Move replicas and leaders:
   rebalance        Balance replicas and leaders in waves
   drain            Move everything off a node, or replace it if it is dead
   reassign         Move one partition to the given nodes
-  elect-preferred  Elect the preferred replicas that are in sync
+  set-replicas     Change the replication factor of a topic
+  elect-preferred  Elect the preferred replicas that are in sync; see also `topic elect-unclean`
   add-partitions   Add partitions to a topic
 
 Inspect and recover a stopped node:

@@ -3,7 +3,9 @@
 use rivven_cluster::types::{NodeName, TopicName};
 use serde_json::{Value, json};
 
-use super::admin_client::AdminArgs;
+use super::admin_client::{AdminArgs, AdminClient};
+use super::cluster::resolve;
+use super::confirm::{self, Confirm};
 use super::console::Console;
 use super::failure::Failure;
 use super::progress::{self, WaitArgs, Work};
@@ -21,8 +23,6 @@ pub(super) enum PlacementArgs {
     Placement {
         #[command(flatten)]
         wait: WaitArgs,
-        #[command(flatten)]
-        admin: AdminArgs,
     },
     /// Balance replicas and leaders in waves
     #[command(
@@ -34,23 +34,19 @@ pub(super) enum PlacementArgs {
         stop: bool,
         #[command(flatten)]
         wait: WaitArgs,
-        #[command(flatten)]
-        admin: AdminArgs,
     },
     /// Move everything off a node, or replace it if it is dead
     #[command(
         after_help = "Examples:\n  rivven-node drain node-3 --wait\n  rivven-node drain node-3 --stop"
     )]
     Drain {
-        /// The name of the node
+        /// The name or the broker id of the node
         node: NodeName,
         /// End the drain, so that the node may be given replicas again
         #[arg(long, alias = "cancel", conflicts_with_all = ["wait", "timeout"])]
         stop: bool,
         #[command(flatten)]
         wait: WaitArgs,
-        #[command(flatten)]
-        admin: AdminArgs,
     },
     /// Move one partition to the given nodes
     #[command(after_help = "Examples:
@@ -62,7 +58,7 @@ pub(super) enum PlacementArgs {
         /// The index of the partition
         #[arg(allow_negative_numbers = true)]
         partition: u32,
-        /// Its new replicas, the preferred leader first
+        /// Its new replicas by name or broker id, the preferred leader first
         #[arg(
             value_name = "NODE",
             value_delimiter = ',',
@@ -73,9 +69,9 @@ pub(super) enum PlacementArgs {
         #[arg(long, alias = "stop", conflicts_with_all = ["nodes", "wait", "timeout"])]
         cancel: bool,
         #[command(flatten)]
-        wait: WaitArgs,
+        confirm: Confirm,
         #[command(flatten)]
-        admin: AdminArgs,
+        wait: WaitArgs,
     },
     /// Elect the preferred replicas that are in sync
     #[command(after_help = "Examples:\n  rivven-node elect-preferred --admin node-1:9094")]
@@ -100,12 +96,12 @@ impl PlacementArgs {
     pub(super) const fn admin(&self) -> &AdminArgs {
         match self {
             Self::Plan { admin }
-            | Self::Placement { admin, .. }
-            | Self::Rebalance { admin, .. }
-            | Self::Drain { admin, .. }
-            | Self::Reassign { admin, .. }
             | Self::ElectPreferred { admin }
             | Self::AddPartitions { admin, .. } => admin,
+            Self::Placement { wait }
+            | Self::Rebalance { wait, .. }
+            | Self::Drain { wait, .. }
+            | Self::Reassign { wait, .. } => &wait.admin,
         }
     }
 
@@ -163,8 +159,42 @@ impl PlacementArgs {
     }
 }
 
-pub(super) fn execute(args: &PlacementArgs, console: Console) -> Result<(), Failure> {
-    let (client, awaited) = (args.admin().client()?, args.awaited());
+/// The question before a reassignment that leaves fewer replicas. A node that cannot tell the
+/// present ones leaves the decision to the controller.
+fn question(client: &AdminClient, topic: &TopicName, index: u32, count: usize) -> Option<String> {
+    let path = format!("/api/partitions?topic={topic}&offset={index}&limit=1");
+    let page: Value = client.get_json(&path).ok()?;
+    let partition = Some(&page["items"][0]).filter(|item| item["partition"] == index)?;
+    let replicas = partition["replicas"].as_array()?.iter();
+    let replicas: Vec<&str> = replicas.filter_map(Value::as_str).collect();
+    (count < replicas.len()).then(|| {
+        let (now, names) = (replicas.len(), replicas.join(", "));
+        format!("{topic}-{index} has {now} replicas: {names}. Keep only {count}?")
+    })
+}
+
+pub(super) fn execute(mut args: PlacementArgs, console: Console) -> Result<(), Failure> {
+    let client = args.admin().client()?;
+    match &mut args {
+        PlacementArgs::Drain { node, .. } => resolve(&client, std::slice::from_mut(node))?,
+        PlacementArgs::Reassign {
+            topic,
+            partition,
+            nodes,
+            cancel: false,
+            confirm,
+            ..
+        } => {
+            resolve(&client, nodes)?;
+            if confirm.asks()
+                && let Some(question) = question(&client, topic, *partition, nodes.len())
+            {
+                confirm::ask(console, &question)?;
+            }
+        }
+        _ => {}
+    }
+    let awaited = args.awaited();
     match args.request(console.is_json()) {
         (target, Some(mut change)) => {
             let text = client.post(&target)?;

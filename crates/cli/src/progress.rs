@@ -8,7 +8,7 @@ use rivven_health::model::Staleness;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::admin_client::{AdminClient, AdminError};
+use super::admin_client::{AdminArgs, AdminClient, AdminError};
 use super::console::Console;
 use super::failure::Failure;
 
@@ -33,6 +33,8 @@ pub(super) struct WaitArgs {
     /// Stop waiting after this time, such as 90s or 1h30m, with exit status 1
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = super::time::duration)]
     pub(super) timeout: Option<Duration>,
+    #[command(flatten)]
+    pub(super) admin: AdminArgs,
 }
 
 /// The work to follow.
@@ -42,6 +44,8 @@ pub(super) enum Work {
     Rebalance,
     /// The partition, as `topic-index`.
     Reassign(String),
+    /// The moves of all partitions of this topic.
+    Replicas(String),
     All,
 }
 
@@ -93,6 +97,7 @@ impl Work {
             Self::Drain(node) => format!("drain {node}"),
             Self::Rebalance => "rebalance".to_owned(),
             Self::Reassign(partition) => format!("reassign {partition}"),
+            Self::Replicas(topic) => format!("set-replicas {topic}"),
             Self::All => "placement".to_owned(),
         }
     }
@@ -112,14 +117,18 @@ impl Work {
             }
             Self::Rebalance => balancing,
             Self::Reassign(_) if now.moves.is_none() => now.reassigning,
-            Self::Reassign(_) => self.moves(now).map(|_| 1).sum(),
+            Self::Reassign(_) | Self::Replicas(_) => self.moves(now).map(|_| 1).sum(),
             Self::All => balancing.max(now.draining.iter().map(|d| d.replicas).sum()),
         })
     }
 
     fn moves<'a>(&'a self, now: &'a Placement) -> impl Iterator<Item = &'a Move> {
         let all = now.moves.iter().flatten();
-        all.filter(move |m| !matches!(self, Self::Reassign(own) if *own != m.partition))
+        all.filter(move |m| match self {
+            Self::Reassign(own) => *own == m.partition,
+            Self::Replicas(own) => m.partition.rsplit_once('-').is_some_and(|(t, _)| t == own),
+            _ => true,
+        })
     }
 
     /// Says what the work waits for.
@@ -138,7 +147,7 @@ impl Work {
             }
         });
         let mut reasons: Vec<String> = named.collect();
-        if !matches!(self, Self::Reassign(_)) {
+        if !matches!(self, Self::Reassign(_) | Self::Replicas(_)) {
             if now.under_min_isr > 0 {
                 reasons.push(format!(
                     "{} partitions are under min ISR, so only lost replicas are replaced",
@@ -234,7 +243,10 @@ fn poll(
 }
 
 /// Reads from the node in use, or from another one if that has stopped responding.
-fn get<T: serde::de::DeserializeOwned>(client: &AdminClient, path: &str) -> Result<T, AdminError> {
+pub(super) fn get<T: serde::de::DeserializeOwned>(
+    client: &AdminClient,
+    path: &str,
+) -> Result<T, AdminError> {
     match client.get_json(path) {
         Err(AdminError::Unreachable { .. }) if client.addresses().len() > 1 => {
             client.get_json(path)
@@ -343,6 +355,8 @@ mod tests {
             (Work::Rebalance, false, 2),
             (Work::Reassign("t-1".into()), true, 1),
             (Work::Reassign("t-2".into()), true, 0),
+            (Work::Replicas("t".into()), true, 2),
+            (Work::Replicas("t-1".into()), true, 0),
             (Work::All, false, 7),
         ] {
             assert_eq!(

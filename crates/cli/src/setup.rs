@@ -1,5 +1,6 @@
 //! `setup`: writes everything that a secure cluster and its first clients need.
 
+mod addition;
 mod files;
 mod hosts;
 
@@ -8,13 +9,15 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
+use rivven_cluster::types::RackId;
+use serde_json::{Value, json};
 
 use super::console::{Console, table};
 use super::dev::{program, quote};
 use super::failure::Failure;
 use crate::certs::{DEFAULT_DAYS, NewFile};
-use files::{ADMIN, CLIENT_DIR, Plan};
+use addition::{Addition, Wanted};
+use files::{ADMIN, CLIENT_DIR, NODE_YAML, Plan};
 use hosts::Node;
 
 /// Write the certificates, secrets, admin user and configurations of a secure cluster
@@ -25,20 +28,28 @@ use hosts::Node;
 #[command(after_help = "Examples:
   rivven-node setup --out cluster
   rivven-node setup --out cluster --node kafka-1.example.com --node kafka-2.example.com --node kafka-3.example.com
-  rivven-node setup --out cluster --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3")]
+  rivven-node setup --out cluster --node a=10.0.0.1 --node b=10.0.0.2 --node c=10.0.0.3
+  rivven-node setup --out cluster --add-node kafka-4.example.com")]
 pub(super) struct SetupArgs {
-    /// The directory for the files; it must be new or empty
+    /// The directory for the files; it must be new or empty, except with --add-node
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// The host of a node, as peers and clients reach it; may be repeated [default: three nodes on 127.0.0.1]
     #[arg(long = "node", value_name = "[NAME=]HOST", value_delimiter = ',')]
     nodes: Vec<String>,
+    /// Add a node to the cluster that an earlier setup wrote to --out
+    #[arg(long, value_name = "[NAME=]HOST", conflicts_with_all = ["nodes", "cluster"])]
+    add_node: Vec<String>,
+    /// The rack of the added node
+    #[arg(long, value_name = "NAME", requires = "add_node")]
+    rack: Option<RackId>,
     /// The name of the cluster, which the nodes' certificates carry
     #[arg(long, value_name = "NAME", default_value = "rivven")]
     cluster: String,
     /// The Kafka port. The peer and admin ports follow; each further node on a host adds 100
-    #[arg(long, default_value_t = 9092, value_parser = clap::value_parser!(u16).range(1..))]
-    port: u16,
+    /// [default: 9092, or that of the other nodes]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
     /// The Kafka, peer and admin port of each node, in place of --port
     #[arg(
         long,
@@ -56,8 +67,14 @@ pub(super) struct SetupArgs {
 pub(super) fn run(args: SetupArgs, console: Console) -> Result<(), Failure> {
     let root =
         std::path::absolute(&args.out).map_err(|e| Failure::BadInput(format!("--out: {e}")))?;
+    match args.add_node.as_slice() {
+        [] => {}
+        [node] => return add(&root, node, &args, console),
+        _ => return Err(Failure::BadInput("add one node at a time".to_owned())),
+    }
+    let port = args.port.unwrap_or(hosts::DEFAULT_PORT);
     let plan = Plan {
-        nodes: hosts::plan(&args.nodes, args.port, &args.ports).map_err(Failure::BadInput)?,
+        nodes: hosts::plan(&args.nodes, port, &args.ports).map_err(Failure::BadInput)?,
         root,
         cluster: args.cluster,
         days: args.days,
@@ -74,6 +91,44 @@ pub(super) fn run(args: SetupArgs, console: Console) -> Result<(), Failure> {
     Ok(())
 }
 
+fn add(root: &Path, node: &str, args: &SetupArgs, console: Console) -> Result<(), Failure> {
+    let wanted = Wanted {
+        node,
+        rack: args.rack.as_ref(),
+        port: args.port,
+        ports: &args.ports,
+        days: args.days,
+    };
+    let Addition {
+        node,
+        model,
+        files,
+        mut notes,
+    } = addition::prepare(root, &wanted).map_err(Failure::BadInput)?;
+    let dir = root.join(node.name.as_str());
+    let failed = |reason| format!("{reason}; delete {} before you try again", dir.display());
+    write(&files).map_err(|reason| Failure::Failed(failed(reason)))?;
+    if let Err(error) = rivven_server::config::check(&dir.join(NODE_YAML)) {
+        notes.push(format!("it needs further files or changes: {error}"));
+    }
+    let (nodes, out) = (std::slice::from_ref(&node), &args.out);
+    let commands =
+        ["status --wait", "rebalance --wait"].map(|line| format!("{} {line}", program()));
+    let mut result = described(root, nodes, out, &files, &commands);
+    result["notes"] = json!(notes);
+    console.print(&result, || {
+        let notes: String = notes.iter().map(|note| format!("\nNote: {note}")).collect();
+        format!(
+            "{}\n\nThen give it a share of the topics:\n  {}\n\n\
+             It has the settings and secrets of {}, which must be the current ones.{notes}",
+            how_to_start(nodes, out),
+            commands.join("\n  "),
+            shown(out, &model),
+        )
+    });
+    Ok(())
+}
+
 fn require_empty(root: &Path) -> Result<(), Failure> {
     let reason = match std::fs::read_dir(root).map(|mut entries| entries.next()) {
         Ok(None) => return Ok(()),
@@ -82,7 +137,7 @@ fn require_empty(root: &Path) -> Result<(), Failure> {
         Err(error) => format!("cannot be used: {error}"),
     };
     Err(Failure::BadInput(format!(
-        "{} {reason}; choose another --out",
+        "{} {reason}; choose another --out, or extend its cluster with --add-node",
         root.display()
     )))
 }
@@ -100,78 +155,88 @@ fn write(files: &[NewFile]) -> Result<(), String> {
     Ok(())
 }
 
-/// Says what was written and what to do next. `out` is the directory as the user named it.
-fn announce(plan: &Plan, out: &Path, files: &[NewFile], console: Console) {
-    let program = program();
-    let shown = |path: &str| quote(&out.join(path).to_string_lossy());
-    let is_local = plan.nodes.iter().all(|node| node.kafka.is_loopback());
-    let start = plan
-        .nodes
-        .iter()
-        .map(|Node { name, kafka, .. }| match is_local {
-            true => format!(
-                "{program} --config {} 2> {} &",
-                shown(&format!("{name}/node.yaml")),
-                shown(&format!("{name}/node.log"))
-            ),
-            false => format!(
-                "rivven-node --config {name}/node.yaml   # on {}",
-                kafka.host()
-            ),
-        });
-    let start: Vec<_> = start.collect();
-    let client = |name: &str| quote(&plan.root.join(CLIENT_DIR).join(name).to_string_lossy());
-    let commands = [
-        format!("export RIVVEN_CLIENT_CONFIG={}", client("client.yaml")),
-        format!("{program} status"),
-        format!("{program} topic create hello"),
-        format!("kcat -F {} -L", shown("client/kcat.conf")),
-        format!(
-            "kafka-topics.sh --bootstrap-server {} --command-config {} --list",
-            plan.nodes[0].kafka,
-            shown("client/java.properties")
-        ),
-    ];
-    let described = plan.nodes.iter().map(|node| {
-        let config = plan.root.join(node.name.as_str()).join("node.yaml");
+/// A path below `out`, which is the directory as the user named it, for a shell.
+fn shown(out: &Path, path: &str) -> String {
+    quote(&out.join(path).to_string_lossy())
+}
+
+/// The command that starts `node`.
+fn start(node: &Node, out: &Path) -> String {
+    let (name, host) = (&node.name, node.kafka.host());
+    if !node.kafka.is_loopback() {
+        return format!("rivven-node --config {name}/{NODE_YAML}   # on {host}");
+    }
+    let [config, log] = [NODE_YAML, "node.log"].map(|file| shown(out, &format!("{name}/{file}")));
+    format!("{} --config {config} 2> {log} &", program())
+}
+
+fn how_to_start(nodes: &[Node], out: &Path) -> String {
+    let rows = nodes.iter().map(|node| {
+        let (name, page) = (node.name.as_str(), format!("https://{}/", node.admin));
+        vec![
+            name.to_owned(),
+            node.kafka.to_string(),
+            page,
+            shown(out, name),
+        ]
+    });
+    let which = if nodes.len() == 1 { "node" } else { "nodes" };
+    let how = match nodes.iter().all(|node| node.kafka.is_loopback()) {
+        true => "Start the",
+        false => "Copy each directory to its host, for example with `scp -rp`, and start the",
+    };
+    let start: Vec<_> = nodes.iter().map(|node| start(node, out)).collect();
+    let table = table(&["NODE", "KAFKA", "STATUS PAGE", "DIRECTORY"], rows);
+    format!("{table}\n{how} {which}:\n  {}", start.join("\n  "))
+}
+
+/// The result in JSON.
+fn described(
+    root: &Path,
+    nodes: &[Node],
+    out: &Path,
+    files: &[NewFile],
+    commands: &[String],
+) -> Value {
+    let described = nodes.iter().map(|node| {
+        let config = root.join(node.name.as_str()).join(NODE_YAML);
         json!({
             "name": node.name.as_str(), "kafka": node.kafka.to_string(),
             "admin": node.admin.to_string(), "config": config.to_string_lossy(),
         })
     });
-    let written: Vec<_> = files
-        .iter()
-        .map(|file| file.path.to_string_lossy())
-        .collect();
-    let result = json!({
-        "nodes": described.collect::<Vec<_>>(), "user": ADMIN, "written": written,
-        "start": start, "commands": commands,
-    });
-    console.print(&result, || {
-        let rows = plan.nodes.iter().map(|node| {
-            let page = format!("https://{}/", node.admin);
-            vec![
-                node.name.to_string(),
-                node.kafka.to_string(),
-                page,
-                shown(node.name.as_str()),
-            ]
-        });
-        let how = match is_local {
-            true => "Start the nodes:",
-            false => {
-                "Copy each directory to its host, for example with `scp -rp`, and start the nodes:"
-            }
-        };
+    json!({
+        "nodes": Value::from_iter(described), "user": ADMIN,
+        "written": Value::from_iter(files.iter().map(|file| file.path.to_string_lossy())),
+        "start": Value::from_iter(nodes.iter().map(|node| start(node, out))), "commands": commands,
+    })
+}
+
+/// Says what was written and what to do next.
+fn announce(plan: &Plan, out: &Path, files: &[NewFile], console: Console) {
+    let program = program();
+    let client = |name: &str| quote(&plan.root.join(CLIENT_DIR).join(name).to_string_lossy());
+    let commands = [
+        format!("export RIVVEN_CLIENT_CONFIG={}", client("client.yaml")),
+        format!("{program} status"),
+        format!("{program} topic create hello"),
+        format!("kcat -F {} -L", shown(out, "client/kcat.conf")),
         format!(
-            "{}\n{how}\n  {}\n\nThen use the cluster:\n  {}\n\n\
+            "kafka-topics.sh --bootstrap-server {} --command-config {} --list",
+            plan.nodes[0].kafka,
+            shown(out, "client/java.properties")
+        ),
+    ];
+    let result = described(&plan.root, &plan.nodes, out, files, &commands);
+    console.print(&result, || {
+        format!(
+            "{}\n\nThen use the cluster:\n  {}\n\n\
              The user is {ADMIN}, and its password is in {}.\n\
              Keep {} away from the nodes. You need it to renew the certificates within {} days.",
-            table(&["NODE", "KAFKA", "STATUS PAGE", "DIRECTORY"], rows),
-            start.join("\n  "),
+            how_to_start(&plan.nodes, out),
             commands.join("\n  "),
-            shown("client/admin.password"),
-            shown("ca"),
+            shown(out, "client/admin.password"),
+            shown(out, "ca"),
             plan.days,
         )
     });

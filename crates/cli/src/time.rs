@@ -108,6 +108,13 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     parsed.map_err(|reason| format!("{reason}; write a duration such as 90s, 1h30m or 2d"))
 }
 
+/// The time that lies `age` before now, in Unix milliseconds.
+pub(super) fn ago(age: Duration) -> i64 {
+    let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+    let now = jiff::Timestamp::now().as_millisecond();
+    now.saturating_sub(age).max(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,16 +3,19 @@
 mod change;
 mod cluster;
 mod codecs;
-mod configs;
 mod consume;
+mod delete;
+mod delete_records;
 mod describe;
 pub(crate) mod dump;
+mod elect_unclean;
 mod input;
 mod output;
 mod produce;
 
 use std::path::PathBuf;
 
+use super::configs;
 use super::console::Console;
 use super::failure::Failure;
 
@@ -24,6 +27,7 @@ use super::failure::Failure;
   rivven-node topic describe orders
   rivven-node topic alter orders --set segment.bytes=1GiB --unset retention.ms
   rivven-node topic delete orders --yes
+  rivven-node topic delete-records orders --older-than 7d
   rivven-node topic produce orders --key-separator :
   rivven-node topic consume orders --until-end")]
 pub(super) struct TopicArgs {
@@ -40,7 +44,9 @@ enum Action {
     Describe(describe::DescribeArgs),
     #[command(mut_arg("config", |arg| arg.value_parser(node_file)))]
     Alter(change::AlterArgs),
-    Delete(change::DeleteArgs),
+    Delete(delete::DeleteArgs),
+    DeleteRecords(delete_records::DeleteRecordsArgs),
+    ElectUnclean(elect_unclean::ElectUncleanArgs),
     Produce(produce::ProduceArgs),
     Consume(consume::ConsumeArgs),
 }
@@ -62,7 +68,9 @@ pub(super) fn run(args: TopicArgs, console: Console) -> Result<(), Failure> {
         Action::List(args) => describe::list(&args, console),
         Action::Describe(args) => describe::describe(&args, console),
         Action::Alter(args) => change::alter(&args, console),
-        Action::Delete(args) => change::delete(&args, console),
+        Action::Delete(args) => delete::run(&args, console),
+        Action::DeleteRecords(args) => delete_records::run(&args, console),
+        Action::ElectUnclean(args) => elect_unclean::run(&args, console),
         Action::Produce(args) => produce::run(args, console),
         Action::Consume(args) => consume::run(&args, console),
     }

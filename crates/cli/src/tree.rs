@@ -6,8 +6,8 @@ use clap_complete::Shell;
 use super::console::Console;
 use super::failure::Failure;
 use super::{
-    HELP, acl, backup, cluster, config, dev, group, placement, quota, raft, recover, setup, status,
-    topic, user,
+    HELP, acl, backup, cluster, config, defaults, dev, group, placement, quota, raft, recover,
+    set_replicas, setup, status, topic, user,
 };
 use crate::{certs, logs};
 
@@ -35,6 +35,8 @@ pub(super) enum Command {
     Status(status::StatusArgs),
     #[command(arg_required_else_help = false)]
     Topic(topic::TopicArgs),
+    #[command(arg_required_else_help = false)]
+    Defaults(defaults::DefaultsArgs),
     /// List the nodes, remove one, or move the controller
     #[command(subcommand, override_help = cluster::HELP, arg_required_else_help = false)]
     Cluster(cluster::ClusterArgs),
@@ -49,6 +51,7 @@ pub(super) enum Command {
     Quota(quota::QuotaArgs),
     #[command(flatten)]
     Placement(placement::PlacementArgs),
+    SetReplicas(set_replicas::SetReplicasArgs),
     Certs(certs::CertsArgs),
     #[command(arg_required_else_help = false)]
     Backup(backup::BackupArgs),
@@ -83,13 +86,15 @@ impl Cli {
             Command::Config(args) => config::run(args, console),
             Command::Status(args) => status::run(args, console),
             Command::Topic(args) => topic::run(args, console),
+            Command::Defaults(args) => defaults::run(args, console),
             Command::Backup(args) => backup::run(args, console),
             Command::Cluster(args) => cluster::execute(&args, console),
             Command::Group(args) => group::execute(args, console),
             Command::User(args) => user::run(args, console),
             Command::Acl(args) => acl::run(args, console),
             Command::Quota(args) => quota::run(args, console),
-            Command::Placement(args) => placement::execute(&args, console),
+            Command::Placement(args) => placement::execute(args, console),
+            Command::SetReplicas(args) => set_replicas::run(&args, console),
             Command::Certs(args) => certs::execute(args, console),
             Command::Log(args) => logs::execute(args, console),
             Command::Raft(args) => raft::execute(args, console),

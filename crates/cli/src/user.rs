@@ -15,6 +15,7 @@ use serde_json::json;
 use self::new_password::{NewPassword, NewPasswordArgs};
 use self::requests::User;
 use super::acl;
+use super::confirm::Confirm;
 use super::console::{Console, or_dash, quoted, table};
 use super::failure::Failure;
 use super::kafka_client::{Client, KafkaArgs};
@@ -85,9 +86,8 @@ struct SetPasswordArgs {
 struct DeleteArgs {
     /// The name of the user
     name: String,
-    /// Do not ask. Required without a terminal
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: Confirm,
     /// Succeed if the user does not exist
     #[arg(long)]
     if_exists: bool,
@@ -266,19 +266,16 @@ fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure> {
     // Counted first, because a user who deletes itself can ask nothing afterwards. A node that does
     // not use ACLs gives no count.
     let acls = acl::count(&mut client, &Principal::user(name)).ok();
-    if !args.yes {
-        let is_own = client.who() == Principal::user(name).as_str();
-        let own = if is_own {
-            ", as whom you are logged in"
-        } else {
-            ""
-        };
-        console.confirm(
-            &format!("Delete the user {name}{own}, and end its connections?"),
-            &format!("this deletes the user {name} and ends its connections"),
-        )?;
-        client.disconnect();
-    }
+    let own = match client.who() == Principal::user(name).as_str() {
+        true => ", as whom you are logged in",
+        false => "",
+    };
+    args.confirm.require(
+        console,
+        &format!("Delete the user {name}{own}, and end its connections?"),
+        &format!("this deletes the user {name} and ends its connections"),
+    )?;
+    client.disconnect();
     for (index, mechanism) in user.mechanisms().into_iter().enumerate() {
         requests::delete(&mut client, name, mechanism).map_err(|error| match index {
             0 => error.into(),

@@ -48,8 +48,8 @@ pub fn run(command: &ClusterCommand) -> Result<String, String> {
 pub(super) fn command(args: &ClusterArgs, json: bool) -> Result<ClusterCommand, Failure> {
     let (action, admin) = args.parts(json);
     super::refuse_security_flags(admin.target())?;
-    let endpoint = match &admin.config {
-        Some(path) => Endpoint::Config(path.clone()),
+    let endpoint = match admin.target().node_file {
+        Some(path) => Endpoint::Config(path.to_owned()),
         None => Endpoint::Address(super::only_address(admin)?),
     };
     Ok(ClusterCommand { endpoint, action })

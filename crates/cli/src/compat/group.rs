@@ -42,10 +42,13 @@ pub fn run(command: &GroupCommand) -> Result<Outcome, String> {
 }
 
 pub(super) fn command(args: GroupArgs, json: bool) -> Result<GroupCommand, Failure> {
+    let GroupArgs::Action(args) = args else {
+        return Err(super::beyond_request("group config"));
+    };
     let (action, kafka) = args.into_parts()?;
     super::refuse_security_flags(kafka.target())?;
-    let endpoint = match kafka.config {
-        Some(path) => Endpoint::Config(path),
+    let endpoint = match kafka.target().node_file {
+        Some(path) => Endpoint::Config(path.to_owned()),
         None => Endpoint::Bootstrap(kafka.target().addresses_only()?),
     };
     Ok(GroupCommand {

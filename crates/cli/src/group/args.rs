@@ -5,13 +5,23 @@ use std::time::Duration;
 use rivven_cluster::consumer_groups::GroupPhase;
 use rivven_cluster::types::TopicName;
 
+use super::config::ConfigArgs;
 use super::{Action, ResetTo, TopicChoice, Who};
+use crate::confirm::Confirm;
 use crate::failure::Failure;
 use crate::kafka_client::KafkaArgs;
 use crate::time;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum GroupArgs {
+    #[command(flatten)]
+    Action(ActionArgs),
+    Config(ConfigArgs),
+}
+
+// The commands that an `Action` expresses.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ActionArgs {
     /// List the groups with their state, members and lag
     #[command(after_help = "Examples:\n  rivven-node group list --state Stable")]
     List {
@@ -37,6 +47,8 @@ pub(crate) enum GroupArgs {
         #[arg(required = true, value_name = "GROUP")]
         groups: Vec<String>,
         #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
         kafka: KafkaArgs,
     },
     /// Delete committed offsets of topics that no member subscribes to
@@ -49,6 +61,8 @@ pub(crate) enum GroupArgs {
         /// This topic, or these partitions of it; may be repeated
         #[arg(long = "topic", value_name = "TOPIC[:P,...]", value_parser = topic, required = true)]
         topics: Vec<TopicChoice>,
+        #[command(flatten)]
+        confirm: Confirm,
         #[command(flatten)]
         kafka: KafkaArgs,
     },
@@ -134,12 +148,7 @@ fn only<T>(mut items: impl Iterator<Item = T>, needed: &str) -> Result<T, Failur
 
 impl Target {
     fn chosen(self) -> Result<ResetTo, Failure> {
-        let now = jiff::Timestamp::now().as_millisecond();
-        let ago = |age: Duration| {
-            let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-            now.saturating_sub(age).max(0)
-        };
-        let times = self.by_duration.into_iter().map(ago);
+        let times = self.by_duration.into_iter().map(time::ago);
         let all = (self.to_offset.into_iter().map(ResetTo::Offset))
             .chain(times.chain(self.to_datetime).map(ResetTo::Time))
             .chain(self.shift_by.into_iter().map(ResetTo::Shift))
@@ -149,16 +158,25 @@ impl Target {
     }
 }
 
-impl GroupArgs {
+impl ActionArgs {
+    /// Whether the command asks before it deletes something.
+    pub(super) fn asks(&self) -> bool {
+        match self {
+            Self::Delete { confirm, .. } | Self::DeleteOffsets { confirm, .. } => confirm.asks(),
+            _ => false,
+        }
+    }
+
     pub(crate) fn into_parts(self) -> Result<(Action, KafkaArgs), Failure> {
         Ok(match self {
             Self::List { states, kafka } => (Action::List { states }, kafka),
             Self::Describe { groups, kafka } => (Action::Describe { groups }, kafka),
-            Self::Delete { groups, kafka } => (Action::Delete { groups }, kafka),
+            Self::Delete { groups, kafka, .. } => (Action::Delete { groups }, kafka),
             Self::DeleteOffsets {
                 group,
                 topics,
                 kafka,
+                ..
             } => (Action::DeleteOffsets { group, topics }, kafka),
             Self::Reset {
                 group,

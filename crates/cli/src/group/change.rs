@@ -12,8 +12,9 @@ use serde::Serialize;
 
 use super::describe::describe;
 use super::positions::TopicPartition;
-use super::{TopicChoice, Who};
+use super::{Action, TopicChoice, Who};
 use super::{output, positions};
+use crate::console::{counted, or_dash, short_table};
 use crate::kafka_client::{Client, ClientError, Operation, Resource, Result, check, text};
 
 const DELETE_GROUPS_VERSION: i16 = 2;
@@ -22,6 +23,42 @@ const LEAVE_GROUP_VERSION: i16 = 5;
 
 fn done(lines: String, json: bool, value: &impl Serialize) -> Result<String> {
     if json { output::json(value) } else { Ok(lines) }
+}
+
+/// The question before a deletion, with the committed offsets that it deletes.
+pub(super) fn question(client: &mut Client, action: &Action) -> Result<Option<String>> {
+    let mut rows = Vec::new();
+    let mut add = |group: &str, (topic, index): &TopicPartition, offset: i64| {
+        rows.push(vec![
+            or_dash(group),
+            format!("{topic}-{index}"),
+            offset.to_string(),
+        ]);
+    };
+    let what = match action {
+        Action::Delete { groups } => {
+            let groups: BTreeSet<&String> = groups.iter().collect();
+            for group in &groups {
+                describe(client, group)?;
+                for (at, offset) in positions::committed(client, group)? {
+                    add(group, &at, offset);
+                }
+            }
+            format!("{} with ", counted(groups.len(), "group"))
+        }
+        Action::DeleteOffsets { group, topics } => {
+            let committed = positions::committed(client, group)?;
+            let chosen = choose(group, topics, committed.keys())?;
+            for (at, offset) in committed.iter().filter(|(at, _)| chosen.contains(at)) {
+                add(group, at, *offset);
+            }
+            String::new()
+        }
+        _ => return Ok(None),
+    };
+    let offsets = counted(rows.len(), "committed offset");
+    let shown = short_table(&["GROUP", "PARTITION", "OFFSET"], rows.into_iter());
+    Ok(Some(format!("{shown}Delete {what}{offsets}?")))
 }
 
 /// Deletes the groups in order, or none if a name is unknown. Stops at the first failure, whose

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
 };
@@ -46,12 +47,33 @@ impl Row for Listed {
     }
 }
 
-pub(super) fn run(client: &mut Client, states: &[String], json: bool) -> Result<String> {
+fn groups(client: &mut Client, states: &[String]) -> Result<Vec<ListedGroup>> {
     let request = ListGroupsRequest::default()
         .with_states_filter(states.iter().map(|state| text(state)).collect());
     let found = client.at_coordinator_of(None, LIST_GROUPS_VERSION, &request, |a| a.error_code)?;
     check(found.error_code, || "cannot list the groups".to_owned())?;
-    let listed = found.groups.into_iter().map(|group| Listed {
+    Ok(found.groups)
+}
+
+/// The committed offsets in `topic`, by partition, of each group that the client may describe.
+pub(crate) fn offsets_in(
+    client: &mut Client,
+    topic: &str,
+) -> Result<BTreeMap<String, BTreeMap<i32, i64>>> {
+    let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for some in groups(client, &[])?.chunks(GROUPS_AT_ONCE) {
+        let names: Vec<&str> = some.iter().map(|group| group.group_id.as_str()).collect();
+        for (group, offsets) in committed_of(client, &names)? {
+            for ((_, index), offset) in offsets.into_iter().filter(|(at, _)| at.0 == topic) {
+                all.entry(group.clone()).or_default().insert(index, offset);
+            }
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn run(client: &mut Client, states: &[String], json: bool) -> Result<String> {
+    let listed = groups(client, states)?.into_iter().map(|group| Listed {
         group: group.group_id.to_string(),
         kind: group.group_type.to_string(),
         protocol: group.protocol_type.to_string(),

@@ -15,6 +15,9 @@ use crate::certs::{CA, CA_DAYS, CA_KEY, GOSSIP, GOSSIP_BYTES, NewFile, random_he
 
 pub(super) const CA_DIR: &str = "ca";
 pub(super) const CLIENT_DIR: &str = "client";
+pub(super) const NODE_YAML: &str = "node.yaml";
+pub(super) const CREDENTIALS: &str = "admin.credentials";
+pub(super) const PREVIOUS_GOSSIP: &str = "previous-gossip.secret";
 /// The name of the first user.
 pub(super) const ADMIN: &str = "admin";
 /// The common name of the client certificate for the admin port.
@@ -52,20 +55,16 @@ impl Plan {
             NewFile::private(dir.join(GOSSIP), &gossip),
         ];
         for node in &self.nodes {
-            let (name, dir) = (&node.name, self.root.join(node.name.as_str()));
-            // The loopback names serve commands and tunnels on the node's own host.
-            let hosts = [node.kafka.host(), "localhost", "127.0.0.1"];
-            let issued = authority
-                .issue_with_hosts(name, &hosts, self.days)
-                .map_err(failed)?;
+            let dir = self.root.join(node.name.as_str());
             files.extend([
-                NewFile::public(dir.join("node.yaml"), &self.node_yaml(node)),
+                NewFile::public(dir.join(NODE_YAML), &self.node_yaml(node)),
                 ca(&dir),
-                NewFile::public(dir.join(format!("{name}.pem")), &issued.certificate_pem),
-                NewFile::private(dir.join(format!("{name}.key")), &issued.key_pem),
+            ]);
+            files.extend(self.identity(node, &authority)?);
+            files.extend([
                 NewFile::private(dir.join(GOSSIP), &gossip),
-                NewFile::private(dir.join("previous-gossip.secret"), ""),
-                NewFile::private(dir.join("admin.credentials"), &credentials),
+                NewFile::private(dir.join(PREVIOUS_GOSSIP), ""),
+                NewFile::private(dir.join(CREDENTIALS), &credentials),
             ]);
         }
         let dir = self.root.join(CLIENT_DIR);
@@ -92,11 +91,28 @@ impl Plan {
         Ok(files)
     }
 
+    /// The certificate and the key of a node.
+    pub(super) fn identity(
+        &self,
+        node: &Node,
+        authority: &CertificateAuthority,
+    ) -> Result<[NewFile; 2], String> {
+        let (name, dir) = (&node.name, self.root.join(node.name.as_str()));
+        // The loopback names serve commands and tunnels on the node's own host.
+        let hosts = [node.kafka.host(), "localhost", "127.0.0.1"];
+        let issued = authority.issue_with_hosts(name, &hosts, self.days);
+        let issued = issued.map_err(|error| error.to_string())?;
+        Ok([
+            NewFile::public(dir.join(format!("{name}.pem")), &issued.certificate_pem),
+            NewFile::private(dir.join(format!("{name}.key")), &issued.key_pem),
+        ])
+    }
+
     fn addresses(&self, of: fn(&Node) -> &Address) -> Vec<String> {
         self.nodes.iter().map(|node| of(node).to_string()).collect()
     }
 
-    fn node_yaml(&self, node: &Node) -> String {
+    pub(super) fn node_yaml(&self, node: &Node) -> String {
         let name = &node.name;
         let peers = match self.nodes.len() {
             1 => "mode: standalone".to_owned(),
@@ -120,7 +136,7 @@ cluster:
   tls: {{ certificate_file: {name}.pem, key_file: {name}.key }}
   access:
     acls: enforce
-    admin_user_file: admin.credentials
+    admin_user_file: {CREDENTIALS}
     super_users: ["User:CN={OPERATOR}"]
   admin: {{ client_ca_file: {CA} }}
   security:
@@ -129,7 +145,7 @@ cluster:
     certificate_file: {name}.pem
     key_file: {name}.key
     gossip_secret_file: {GOSSIP}
-    previous_gossip_secret_file: previous-gossip.secret
+    previous_gossip_secret_file: {PREVIOUS_GOSSIP}
     gossip_encryption: required
 {replicas}"#,
             cluster = listen(&node.peers),

@@ -5,11 +5,12 @@ use rivven_cluster::types::{Address, NodeName};
 use super::files::{CA_DIR, CLIENT_DIR};
 
 const DEFAULT_HOSTS: [&str; 3] = ["127.0.0.1"; 3];
+pub(super) const DEFAULT_PORT: u16 = 9092;
 /// The distance between the ports of two nodes on one host, as in `dev`.
 const PORT_STEP: usize = 100;
 
 /// A node with its advertised addresses.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Node {
     pub(super) name: NodeName,
     pub(super) kafka: Address,
@@ -31,47 +32,77 @@ pub(super) fn plan(given: &[String], first_port: u16, ports: &[u16]) -> Result<V
     }
     let mut nodes: Vec<Node> = Vec::new();
     for (index, text) in given.iter().enumerate() {
-        let refused = |reason: String| format!("--node {text}: {reason}");
-        let default_name = format!("node-{}", index + 1);
-        let (name, host) = text.split_once('=').unwrap_or((&default_name, text));
-        let name = node_name(name, &nodes).map_err(refused)?;
-        let host = parse_host(host).map_err(refused)?;
-        if nodes
-            .first()
-            .is_some_and(|first| first.kafka.is_loopback() != host.is_loopback())
-        {
-            return Err(refused(
-                "nodes on other hosts cannot reach a loopback address".to_owned(),
-            ));
-        }
-        let neighbours = || nodes.iter().filter(|node| is_same_host(&node.kafka, &host));
-        let first = usize::from(first_port) + PORT_STEP * neighbours().count();
-        let mut taken: Vec<u16> = neighbours()
-            .flat_map(|n| [&n.kafka, &n.peers, &n.admin].map(Address::port))
-            .collect();
-        let mut address = |offset: usize| {
-            let port = ports
-                .get(3 * index + offset)
-                .copied()
-                .or_else(|| u16::try_from(first + offset).ok());
-            let port = port.ok_or_else(|| {
-                format!("--port {first_port}: the ports that follow it would exceed 65535")
-            })?;
-            if taken.contains(&port) {
-                return Err(format!("--ports: {port} is used twice on {}", host.host()));
-            }
-            taken.push(port);
-            Address::new(host.host(), port).map_err(|error| refused(error.to_string()))
-        };
-        let (kafka, peers, admin) = (address(0)?, address(1)?, address(2)?);
-        nodes.push(Node {
-            name,
-            kafka,
-            peers,
-            admin,
-        });
+        let ports = ports.get(3 * index..).unwrap_or_default();
+        let node = next(&nodes, text, first_port, ports);
+        nodes.push(node.map_err(|reason| format!("--node {text}: {reason}"))?);
     }
     Ok(nodes)
+}
+
+/// A node that joins `nodes`. Without ports of its own, it gets those of the first.
+pub(super) fn further(
+    nodes: &[Node],
+    text: &str,
+    first_port: Option<u16>,
+    ports: &[u16],
+) -> Result<Node, String> {
+    if !matches!(ports.len(), 0 | 3) {
+        return Err(format!(
+            "--ports has {} ports, but the node needs three",
+            ports.len()
+        ));
+    }
+    let usual = nodes.iter().map(|node| node.kafka.port()).min();
+    let first_port = first_port.or(usual).unwrap_or(DEFAULT_PORT);
+    let node = next(nodes, text.trim(), first_port, ports);
+    node.map_err(|reason| format!("--add-node {text}: {reason}"))
+}
+
+/// The node after `nodes`. It gets the first three of `ports`, or else ports that are free on its host.
+fn next(nodes: &[Node], text: &str, first_port: u16, ports: &[u16]) -> Result<Node, String> {
+    let number = |node: &Node| node.name.as_str().strip_prefix("node-")?.parse().ok();
+    let last = nodes
+        .iter()
+        .filter_map(number)
+        .fold(nodes.len(), usize::max);
+    let default_name = format!("node-{}", last.saturating_add(1));
+    let (name, host) = text.split_once('=').unwrap_or((&default_name, text));
+    let (name, host) = (node_name(name, nodes)?, parse_host(host)?);
+    if nodes
+        .first()
+        .is_some_and(|first| first.kafka.is_loopback() != host.is_loopback())
+    {
+        return Err("nodes on other hosts cannot reach a loopback address".to_owned());
+    }
+    let neighbours = nodes.iter().filter(|node| is_same_host(&node.kafka, &host));
+    let mut taken: Vec<u16> = neighbours
+        .flat_map(|n| [&n.kafka, &n.peers, &n.admin].map(Address::port))
+        .collect();
+    let mut first = usize::from(first_port);
+    while taken
+        .iter()
+        .any(|port| (first..first + 3).contains(&usize::from(*port)))
+    {
+        first += PORT_STEP;
+    }
+    let mut address = |offset: usize| {
+        let port = ports.get(offset).copied();
+        let port = port.or_else(|| u16::try_from(first + offset).ok());
+        let port =
+            port.ok_or_else(|| format!("the ports after {first_port} would exceed 65535"))?;
+        if taken.contains(&port) {
+            return Err(format!("port {port} is used twice on {}", host.host()));
+        }
+        taken.push(port);
+        Address::new(host.host(), port).map_err(|error| error.to_string())
+    };
+    let (kafka, peers, admin) = (address(0)?, address(1)?, address(2)?);
+    Ok(Node {
+        name,
+        kafka,
+        peers,
+        admin,
+    })
 }
 
 fn is_same_host(a: &Address, b: &Address) -> bool {

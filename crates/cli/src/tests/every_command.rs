@@ -116,6 +116,19 @@ fn every_command_refuses_the_flags_of_the_others() {
 }
 
 #[test]
+fn every_command_for_a_kafka_port_takes_the_usual_spellings() {
+    let mut all = runnable();
+    all.retain(|(_, command)| long_flags(command).contains("--bootstrap"));
+    assert!(all.len() > 25, "{}", all.len());
+    for (line, command) in all {
+        for flag in ["-b", "--brokers", "--bootstrap-server"] {
+            let matches = matches(&command, &line, &[flag, "a:1,b:2"]).unwrap();
+            assert_eq!(matches.get_raw("bootstrap").unwrap().len(), 2, "{line:?}");
+        }
+    }
+}
+
+#[test]
 fn no_switch_of_any_command_reads_false_as_true() {
     let mut switches = 0;
     for (line, command) in runnable() {

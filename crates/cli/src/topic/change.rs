@@ -1,4 +1,4 @@
-//! `topic create`, `alter` and `delete`. Each validates its whole input before it changes anything.
+//! `topic create` and `alter`. Each validates its whole input before it changes anything.
 
 use std::collections::BTreeMap;
 
@@ -6,37 +6,22 @@ use clap::value_parser;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig,
-};
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
-    IncrementalAlterConfigsRequest,
-};
-use kafka_protocol::protocol::StrBytes;
-use rivven_kafka_client::{find_topic, is_retriable, name_of};
+use kafka_protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest};
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{self, topic_name};
-use super::configs::{self, Setting};
+use super::cluster::{self, TIMEOUT_MS, topic_name};
+use crate::configs::{self, ChangeArgs, Changes, Owner, Setting, readable};
+use crate::confirm::{self, Confirm};
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::kafka_client::{Client, KafkaArgs, Operation, Resource, is_denial, text};
+use crate::kafka_client::{Client, KafkaArgs, Operation, Resource, text};
+use crate::refusal::{Refusal, fail_on};
 
 const CREATE_TOPICS_VERSION: i16 = 7;
-const DELETE_TOPICS_VERSION: i16 = 6;
 const CREATE_PARTITIONS_VERSION: i16 = 3;
-const ALTER_CONFIGS_VERSION: i16 = 1;
-/// How long a broker may take for a change, in milliseconds.
-const TIMEOUT_MS: i32 = 20_000;
 /// The count that selects the cluster's default (KIP-464).
 const DEFAULT_COUNT: i16 = -1;
-/// The operations of IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
 
 /// Create topics
 #[derive(Debug, clap::Args)]
@@ -65,98 +50,37 @@ pub(super) struct CreateArgs {
 }
 
 /// Change a topic's configs, or add partitions
+///
+/// On a terminal, it asks before a change that can delete or lose records.
+/// `rivven-node set-replicas` changes the replication factor.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true)
+    .args(["set", "unset", "partitions", "replicas"]))]
 pub(super) struct AlterArgs {
     /// The name of the topic
     #[arg(value_parser = topic_name)]
     topic: String,
-    /// Set a config by its Kafka name, such as retention.ms=7d or segment.bytes=1GiB
-    #[arg(short, long, group = "change", value_name = "KEY=VALUE")]
-    #[arg(value_parser = configs::setting)]
-    set: Vec<Setting>,
-    /// Return a config to its default
-    #[arg(short, long, group = "change", value_name = "KEY")]
-    unset: Vec<String>,
+    #[command(flatten)]
+    configs: ChangeArgs,
     /// Add partitions up to this total. Keys then map to other partitions
-    #[arg(short, long, group = "change", value_name = "TOTAL")]
-    #[arg(value_parser = value_parser!(i32).range(1..))]
+    #[arg(short, long, value_name = "TOTAL", value_parser = value_parser!(i32).range(1..))]
     partitions: Option<i32>,
+    /// It exists only to be refused with the right command.
+    #[arg(
+        short,
+        long,
+        alias = "replication-factor",
+        value_name = "N",
+        hide = true
+    )]
+    replicas: Option<u16>,
     /// Only check that the change could be made
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    kafka: KafkaArgs,
-}
-
-/// Delete topics with all their records
-#[derive(Debug, clap::Args)]
-pub(super) struct DeleteArgs {
-    /// The names of the topics
-    #[arg(required = true, value_name = "TOPIC", value_parser = topic_name)]
-    topics: Vec<String>,
-    /// Do not ask. Required without a terminal
-    #[arg(short, long)]
-    yes: bool,
-    /// Skip a topic that does not exist
-    #[arg(long)]
-    if_exists: bool,
+    confirm: Confirm,
     #[command(flatten)]
     kafka: KafkaArgs,
-}
-
-/// An error code in a response, with its description.
-#[derive(Debug)]
-struct Refusal {
-    code: i16,
-    message: String,
-}
-
-impl Refusal {
-    /// Checks the result of `operation` on `topic`.
-    fn check(
-        client: &Client,
-        (operation, topic): (Operation, &str),
-        code: i16,
-        message: Option<&StrBytes>,
-    ) -> Result<(), Self> {
-        if code == 0 {
-            return Ok(());
-        }
-        let reason = client.explain(code, message, operation, Resource::Topic(topic));
-        let message = match is_denial(code) {
-            true => reason,
-            false => format!("{topic}: {reason}"),
-        };
-        Err(Self { code, message })
-    }
-
-    /// The failure for a request that only validated the config `keys` and the rest of the input.
-    fn of_validation(self, client: &mut Client, keys: &[&String]) -> Failure {
-        if is_retriable(self.code) || is_denial(self.code) {
-            return Failure::Failed(self.message);
-        }
-        let is_config = self.code == ResponseError::InvalidConfig.code();
-        match is_config.then(|| configs::suggest(client, keys)).flatten() {
-            Some(key) => Failure::BadInput(format!("{}; did you mean {key}?", self.message)),
-            None => Failure::BadInput(self.message),
-        }
-    }
-
-    /// The description for a request that was meant to change something.
-    fn of_change(self) -> String {
-        if self.code == ResponseError::RequestTimedOut.code() {
-            return format!("{}; the change may still take effect", self.message);
-        }
-        self.message
-    }
-}
-
-fn fail_on(errors: &[String]) -> Result<(), Failure> {
-    if errors.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::Failed(errors.join("\n")))
 }
 
 /// Refuses a `min.insync.replicas` above the replication factor. Like Kafka, the broker would store
@@ -182,13 +106,12 @@ struct Created {
 }
 
 pub(super) fn create(args: &CreateArgs, console: Console) -> Result<(), Failure> {
-    let keys: Vec<&String> = args.set.iter().map(|setting| &setting.key).collect();
-    configs::check_distinct("the topic", args.topics.iter())?;
-    configs::check_distinct("the config", keys.iter().copied())?;
+    configs::check_distinct("the topic", args.topics.iter().map(String::as_str))?;
+    let meant = Owner::Topic("").misspelt(&configs::changes(&args.set, &[])?);
     let mut client = args.kafka.client()?;
     let checked = send_create(&mut client, args, true)?.into_iter();
     let checked = checked.collect::<Result<Vec<_>, _>>();
-    let mut topics = checked.map_err(|refusal| refusal.of_validation(&mut client, &keys))?;
+    let mut topics = checked.map_err(|refusal| refusal.of_validation(meant))?;
     for topic in topics.iter().filter(|topic| topic.created) {
         check_min_isr(&topic.name, &args.set, topic.replicas.unwrap_or(i64::MAX))?;
     }
@@ -254,7 +177,7 @@ fn send_create(
         }
         let checked = Refusal::check(
             client,
-            (Operation::Create, &name),
+            (Operation::Create, Resource::Topic(&name)),
             code,
             topic.error_message.as_ref(),
         );
@@ -271,13 +194,18 @@ fn send_create(
 }
 
 pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
-    let keys = args.set.iter().map(|setting| &setting.key);
-    let keys: Vec<&String> = keys.chain(&args.unset).collect();
-    configs::check_distinct("the config", keys.iter().copied())?;
+    if let Some(replicas) = args.replicas {
+        return Err(Failure::BadInput(format!(
+            "replicas are moved through the admin port: run `rivven-node set-replicas {} {replicas}`",
+            args.topic
+        )));
+    }
+    let (owner, changes) = (Owner::Topic(&args.topic), args.configs.changes()?);
+    let ChangeArgs { set, unset } = &args.configs;
     let mut client = args.kafka.client()?;
     let (name, before) = (&args.topic, cluster::route(&mut client, &args.topic)?);
     let replicas = super::describe::replication_factor(&before.topic);
-    check_min_isr(name, &args.set, i64::try_from(replicas).unwrap_or(i64::MAX))?;
+    check_min_isr(name, set, i64::try_from(replicas).unwrap_or(i64::MAX))?;
     let before = before.partition_count();
     let total = args.partitions.unwrap_or(before);
     if total < before {
@@ -286,26 +214,29 @@ pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
         )));
     }
     let more = (total > before).then_some(total);
-    let checked = send_configs(&mut client, args, true)?;
+    let checked = owner.alter(&mut client, &changes, true)?;
     let checked = checked.and(send_partitions(&mut client, name, more, true)?);
-    checked.map_err(|refusal| refusal.of_validation(&mut client, &keys))?;
+    checked.map_err(|refusal| refusal.of_validation(owner.misspelt(&changes)))?;
     if !args.dry_run {
+        if args.confirm.asks() && !changes.is_empty() {
+            ask_if_dangerous(&mut client, name, &changes, console)?;
+        }
         let failed = |refusal: Refusal| Failure::Failed(refusal.of_change());
-        send_configs(&mut client, args, false)?.map_err(failed)?;
+        owner.alter(&mut client, &changes, false)?.map_err(failed)?;
         let added = send_partitions(&mut client, name, more, false);
         let added = added.and_then(|added| added.map_err(failed));
-        if added.is_err() && !keys.is_empty() {
+        if added.is_err() && !changes.is_empty() {
             console.note("The configs were changed.");
         }
         added?;
     }
-    let set: BTreeMap<_, _> = args.set.iter().map(|s| (&s.key, &s.value)).collect();
+    let set: BTreeMap<_, _> = set.iter().map(|s| (&s.key, &s.value)).collect();
     let json = json!({
-        "name": name, "set": set, "unset": args.unset, "partitions": total, "dry_run": args.dry_run,
+        "name": name, "set": set, "unset": unset, "partitions": total, "dry_run": args.dry_run,
     });
     console.print(&json, || {
         let mut changes: Vec<String> = set.iter().map(|(k, v)| format!("{k}={v}")).collect();
-        changes.extend(args.unset.iter().map(|key| format!("{key} to its default")));
+        changes.extend(unset.iter().map(|key| format!("{key} to its default")));
         changes.extend(more.map(|total| format!("partitions {before} to {total}")));
         match (changes.is_empty(), args.dry_run) {
             (true, _) => format!("{name} has {total} partitions already"),
@@ -316,34 +247,31 @@ pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
     Ok(())
 }
 
-fn send_configs(
+/// Asks the person at the terminal, if one of `changes` can cost records.
+fn ask_if_dangerous(
     client: &mut Client,
-    args: &AlterArgs,
-    validate_only: bool,
-) -> Result<Result<(), Refusal>, Failure> {
-    let set = args.set.iter().map(|s| (&s.key, SET, Some(text(&s.value))));
-    let unset = args.unset.iter().map(|key| (key, DELETE, None));
-    let configs = set.chain(unset).map(|(key, operation, value)| {
-        AlterableConfig::default()
-            .with_name(text(key))
-            .with_config_operation(operation)
-            .with_value(value)
+    topic: &str,
+    changes: &Changes<'_>,
+    console: Console,
+) -> Result<(), Failure> {
+    // AlterConfigs includes the right to describe them.
+    let current = configs::describe(client, topic)?;
+    let dangers = changes.iter().filter_map(|(key, value)| {
+        let config = current.iter().find(|config| config.name == *key)?;
+        let (from, to) = (
+            config.value.as_deref(),
+            value.or(config.inherited.as_deref()),
+        );
+        let danger = configs::danger(key, from, to)?;
+        let (from, to) = (readable(key, from), readable(key, to));
+        Some(format!("{key}: {from} -> {to}\n  {danger}\n"))
     });
-    let resource = AlterConfigsResource::default()
-        .with_resource_type(configs::TOPIC_RESOURCE)
-        .with_resource_name(text(&args.topic))
-        .with_configs(configs.collect());
-    if resource.configs.is_empty() {
-        return Ok(Ok(()));
+    let dangers: String = dangers.collect();
+    if !dangers.is_empty() {
+        confirm::ask(console, &format!("{dangers}Alter {topic}?"))?;
+        client.disconnect();
     }
-    let request = IncrementalAlterConfigsRequest::default()
-        .with_resources(vec![resource])
-        .with_validate_only(validate_only);
-    let response = client.any(ALTER_CONFIGS_VERSION, &request)?;
-    let mut results = response.responses.iter();
-    let right = (Operation::AlterConfigs, args.topic.as_str());
-    Ok(results
-        .try_for_each(|r| Refusal::check(client, right, r.error_code, r.error_message.as_ref())))
+    Ok(())
 }
 
 fn send_partitions(
@@ -365,62 +293,7 @@ fn send_partitions(
         .with_validate_only(validate_only);
     let response = client.any(CREATE_PARTITIONS_VERSION, &request)?;
     let mut results = response.results.iter();
-    let right = (Operation::Alter, name);
+    let right = (Operation::Alter, Resource::Topic(name));
     Ok(results
         .try_for_each(|r| Refusal::check(client, right, r.error_code, r.error_message.as_ref())))
-}
-
-pub(super) fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure> {
-    configs::check_distinct("the topic", args.topics.iter())?;
-    let mut client = args.kafka.client()?;
-    let metadata = if args.if_exists {
-        client.metadata(&args.topics)?
-    } else {
-        cluster::existing(&mut client, &args.topics)?
-    };
-    client.require_visible(&metadata)?;
-    let found = |name: &String| find_topic(&metadata, name);
-    let topics: Vec<_> = args.topics.iter().filter_map(found).collect();
-    let absent: Vec<_> = args.topics.iter().filter(|n| found(n).is_none()).collect();
-    if !args.yes && !topics.is_empty() {
-        let names: Vec<&str> = topics.iter().map(|topic| name_of(topic)).collect();
-        let names = names.join(", ");
-        console.confirm(
-            &format!("Delete {names} with all records?"),
-            &format!("this deletes all records of {names}"),
-        )?;
-        client.disconnect();
-    }
-    // By id, so that a topic that was recreated meanwhile stays.
-    let by_id = |topic: &&MetadataResponseTopic| {
-        DeleteTopicState::default()
-            .with_name(None)
-            .with_topic_id(topic.topic_id)
-    };
-    let request = DeleteTopicsRequest::default()
-        .with_topics(topics.iter().map(by_id).collect())
-        .with_timeout_ms(TIMEOUT_MS);
-    let response = client.any(DELETE_TOPICS_VERSION, &request)?;
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-    for (topic, result) in topics.iter().zip(response.responses) {
-        let name = name_of(topic);
-        let right = (Operation::Delete, name);
-        match Refusal::check(
-            &client,
-            right,
-            result.error_code,
-            result.error_message.as_ref(),
-        ) {
-            Ok(()) => deleted.push(name),
-            Err(refusal) => errors.push(refusal.of_change()),
-        }
-    }
-    if deleted.len() + absent.len() > 0 {
-        console.print(&json!({ "deleted": deleted, "absent": absent }), || {
-            let deleted = deleted.iter().map(|name| format!("Deleted {name}\n"));
-            let absent = absent.iter().map(|name| format!("{name} does not exist\n"));
-            deleted.chain(absent).collect()
-        });
-    }
-    fail_on(&errors)
 }

@@ -2,17 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
+use kafka_protocol::messages::{BrokerId, MetadataResponse};
 use rivven_cluster::types::TopicName;
 use rivven_kafka_client::requests::{self, METADATA_VERSION};
 use rivven_kafka_client::{Route, find_topic, name_of, pause};
 
 use crate::failure::Failure;
-use crate::kafka_client::{Client, Operation};
+use crate::kafka_client::{Client, Operation, all_topics};
 use crate::spelling::closest;
 
 /// How long a node may take to learn of a topic that was created through another node.
 const PROPAGATION: Duration = Duration::from_millis(500);
+/// How long the offsets of a partition are retried, which covers a leader that is starting.
+pub(super) const OFFSETS_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a broker may take for a change, in milliseconds.
+pub(super) const TIMEOUT_MS: i32 = 20_000;
 
 /// Parses a topic name on the command line.
 pub(super) fn topic_name(name: &str) -> Result<String, String> {
@@ -20,9 +24,8 @@ pub(super) fn topic_name(name: &str) -> Result<String, String> {
     checked.map(|_| name.to_owned())
 }
 
-pub(super) fn all_topics(client: &mut Client) -> Result<MetadataResponse, Failure> {
-    let request = MetadataRequest::default().with_topics(None);
-    Ok(client.any(METADATA_VERSION, &request)?)
+pub(super) fn ids(brokers: &[BrokerId]) -> Vec<i32> {
+    brokers.iter().map(|id| id.0).collect()
 }
 
 /// The metadata of topics that must all exist.
@@ -64,6 +67,18 @@ pub(super) fn may(client: &mut Client, operation: Operation, name: &str) -> Resu
 /// The route of a topic that must exist.
 pub(super) fn route(client: &mut Client, name: &str) -> Result<Route, Failure> {
     Ok(Route::new(&existing(client, &[name.to_owned()])?, name)?)
+}
+
+/// The partitions that are `named`, or else all, in order.
+pub(super) fn chosen_partitions(route: &Route, named: &[i32]) -> Result<Vec<i32>, Failure> {
+    let count = route.partition_count();
+    let check = |index: &i32| check_partition(route.name(), count, *index);
+    named
+        .iter()
+        .try_for_each(check)
+        .map_err(Failure::BadInput)?;
+    let is_chosen = |index: &i32| named.is_empty() || named.contains(index);
+    Ok((0..count).filter(is_chosen).collect())
 }
 
 pub(super) fn check_partition(topic: &str, count: i32, partition: i32) -> Result<(), String> {

@@ -1,9 +1,7 @@
 //! `topic list` and `describe`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use kafka_protocol::messages::BrokerId;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -11,14 +9,12 @@ use rivven_kafka_client::{NO_LEADER, Route, name_of};
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{self, topic_name};
-use super::configs::{self, Config};
+use super::cluster::{self, OFFSETS_PATIENCE, ids, topic_name};
+use crate::configs::{self, Config};
 use crate::console::{Console, table};
 use crate::failure::Failure;
-use crate::kafka_client::{Client, KafkaArgs, Operation, Resource};
-
-/// How long `describe` retries the offsets of a partition, which covers a leader that is starting.
-const OFFSETS_PATIENCE: Duration = Duration::from_secs(2);
+use crate::kafka_client::{Client, KafkaArgs, Operation, Resource, all_topics};
+use crate::nodes::NodeNames;
 
 /// List the topics
 #[derive(Debug, clap::Args)]
@@ -57,6 +53,7 @@ struct Described {
     configs: Vec<Config>,
     /// The Kafka address of each active broker.
     brokers: BTreeMap<i32, String>,
+    nodes: NodeNames,
 }
 
 #[derive(Debug, Serialize)]
@@ -93,7 +90,7 @@ fn summarize(topic: &MetadataResponseTopic) -> Listed<'_> {
 }
 
 pub(super) fn list(args: &ListArgs, console: Console) -> Result<(), Failure> {
-    let metadata = cluster::all_topics(&mut args.kafka.client()?)?;
+    let metadata = all_topics(&mut args.kafka.client()?)?;
     let mut topics: Vec<Listed<'_>> = metadata.topics.iter().map(summarize).collect();
     topics.retain(|topic| topic.name.contains(args.filter.as_deref().unwrap_or("")));
     topics.sort_by_key(|topic| topic.name);
@@ -137,6 +134,7 @@ pub(super) fn describe(args: &DescribeArgs, console: Console) -> Result<(), Fail
         partitions,
         configs,
         brokers: brokers.map(|(id, at)| (*id, at.to_string())).collect(),
+        nodes: NodeNames::of(&mut client),
     };
     console.print(&topic, || render(&topic));
     Ok(())
@@ -146,7 +144,6 @@ fn partitions(client: &mut Client, route: &mut Route) -> Result<Vec<Partition>, 
     let led = (0..route.partition_count()).filter(|index| route.leader(*index).is_some());
     let led: Vec<i32> = led.collect();
     let mut bounds = route.bounds(client, &led, None, OFFSETS_PATIENCE)?;
-    let ids = |brokers: &[BrokerId]| brokers.iter().map(|id| id.0).collect();
     let describe = |partition: &MetadataResponsePartition| {
         let bounds = bounds.remove(&partition.partition_index);
         let bounds = bounds.unwrap_or_else(|| Err(NO_LEADER.to_owned()));
@@ -166,19 +163,15 @@ fn partitions(client: &mut Client, route: &mut Route) -> Result<Vec<Partition>, 
 
 fn render(topic: &Described) -> String {
     let or_dash = |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |n| n.to_string());
-    let list = |ids: &[i32]| match ids {
-        [] => "-".to_owned(),
-        _ => ids.iter().map(i32::to_string).collect::<Vec<_>>().join(","),
-    };
     let partitions = topic.partitions.iter().map(|p| {
         let is_short = p.isr.len() < p.replicas.len();
         let remark = is_short.then(|| "under-replicated".to_owned());
         vec![
             p.partition.to_string(),
-            or_dash(p.leader.map(i64::from)),
+            topic.nodes.cell(p.leader.as_slice()),
             p.leader_epoch.to_string(),
-            list(&p.replicas),
-            list(&p.isr),
+            topic.nodes.cell(&p.replicas),
+            topic.nodes.cell(&p.isr),
             or_dash(p.start_offset),
             or_dash(p.end_offset),
             p.error.clone().or(remark).unwrap_or_default(),
@@ -194,19 +187,18 @@ fn render(topic: &Described) -> String {
         "END",
         "",
     ];
-    let configs = topic.configs.iter().map(|c| {
-        let source = if c.is_default { "default" } else { "topic" };
-        vec![c.name.clone(), c.readable(), source.to_owned()]
-    });
     let brokers = topic.brokers.iter();
-    let brokers = brokers.map(|(id, address)| vec![id.to_string(), address.clone()]);
+    let brokers = brokers.map(|(id, address)| {
+        let name = topic.nodes.name(*id).unwrap_or("-");
+        vec![id.to_string(), address.clone(), name.to_owned()]
+    });
     let mut parts = vec![
         format!("Topic {} (id {})\n", topic.name, topic.id),
         table(&header, partitions),
-        table(&["BROKER", "ADDRESS"], brokers),
+        table(&["BROKER", "ADDRESS", "NODE"], brokers),
     ];
     if !topic.configs.is_empty() {
-        parts.push(table(&["CONFIG", "VALUE", "SOURCE"], configs));
+        parts.push(configs::render(&topic.configs));
     }
     parts.join("\n")
 }

@@ -147,6 +147,11 @@ async fn a_cluster_is_operated_with_json_and_exit_statuses() {
     group_list_shows_lag(&cluster, &client).await;
     unknown_names_are_bad_input(&cluster).await;
     moves_are_followed(&cluster).await;
+    nodes_are_named_and_numbered(&cluster);
+    records_are_deleted_only_as_shown(&cluster);
+    defaults_reach_topics_without_an_override(&cluster);
+    replicas_are_added_and_dropped(&cluster);
+    a_lost_partition_is_given_up(&mut cluster).await;
 
     for node in [1, 2] {
         cluster.kill(node).unwrap();
@@ -239,4 +244,116 @@ async fn moves_are_followed(cluster: &ProcessCluster) {
         assert_eq!(run(cluster, "placement --json").json()["reassigning"], 0);
     }
     assert_eq!(run(cluster, "plan --json").json()["moves"], json!([]));
+}
+
+fn nodes_are_named_and_numbered(cluster: &ProcessCluster) {
+    let members = || run(cluster, "cluster status --json").json();
+    let before = members();
+    let mut others = before["nodes"].as_array().unwrap().iter().rev();
+    let next = others.find(|node| node["role"] == "voter").unwrap();
+    let (name, id) = (next["name"].as_str().unwrap(), &next["broker"]);
+    assert_eq!(
+        run(cluster, &format!("cluster transfer {id} --json")).json()["node"],
+        name
+    );
+    assert_eq!(members()["controller"], name);
+    // node-1, which is asked, is not the controller now.
+    run(cluster, "cluster transfer node-1 --json").json();
+    assert_eq!(members()["controller"], "node-1");
+
+    run(
+        cluster,
+        "topic create one --partitions 1 --replicas 1 --json",
+    )
+    .json();
+    run(cluster, &format!("reassign one 0 {id} --wait --json")).json();
+    let described = run(cluster, "topic describe one");
+    assert!(
+        described.out.contains(&format!("{name}({id})")),
+        "{described:?}"
+    );
+    run(cluster, "drain 9").assert_fails(2, &format!("{name} (broker {id})"));
+}
+
+/// The topic `t` has three records, which the group `g` has not read.
+fn records_are_deleted_only_as_shown(cluster: &ProcessCluster) {
+    let delete = |flags: &str| run(cluster, &format!("topic delete-records t {flags}"));
+    delete("--all").assert_fails(2, "--yes");
+    delete("--before-offset 1 --yes").assert_fails(2, "--partitions");
+    delete("--before-offset 9 -p 0 --yes").assert_fails(2, "ends at offset");
+    assert_eq!(delete("--before 2001-01-01 --json").json()["records"], 0);
+    let shown = delete("--before 2200-01-01 --dry-run --json").json();
+    assert_eq!(
+        (&shown["records"], &shown["unread"]),
+        (&json!(3), &json!({"g": 3}))
+    );
+    assert_eq!(
+        delete("--all --yes --json").json()["partitions"],
+        shown["partitions"]
+    );
+    assert_eq!(delete("--all --json").json()["records"], 0);
+}
+
+fn defaults_reach_topics_without_an_override(cluster: &ProcessCluster) {
+    let json = |line: &str| run(cluster, &format!("{line} --json")).json();
+    let retention = |topic: &str| {
+        let described = json(&format!("topic describe {topic}"));
+        let mut configs = described["configs"].as_array().unwrap().iter();
+        let found = configs
+            .find(|config| config["name"] == "retention.ms")
+            .unwrap();
+        json!([found["value"], found["source"]])
+    };
+    json("topic alter one --set retention.ms=1d");
+    run(cluster, "defaults set retention.ms=2d").assert_fails(2, "--yes");
+    run(cluster, "defaults set retension.ms=2d").assert_fails(2, "did you mean retention.ms");
+    assert_eq!(retention("t"), json!(["-1", "default"]));
+    let changed = json("defaults set retention.ms=2d --yes");
+    assert_eq!(changed["changes"][0]["topics"], json!(["t"]));
+    assert_eq!(retention("t"), json!(["172800000", "cluster"]));
+    assert_eq!(retention("one"), json!(["86400000", "topic"]));
+    json("defaults unset log.retention.ms");
+    assert_eq!(retention("t"), json!(["-1", "default"]));
+
+    let group = json("group config g --set consumer.session.timeout.ms=20s");
+    assert_eq!(group["configs"][2]["value"], "20000", "{group}");
+}
+
+fn replicas_are_added_and_dropped(cluster: &ProcessCluster) {
+    let replicas = || run(cluster, "topic list t --json").json()["topics"][0]["replicas"].clone();
+    run(cluster, "set-replicas t 4").assert_fails(2, "only 3 nodes");
+    run(cluster, "set-replicas t 1").assert_fails(2, "--yes");
+    run(cluster, "topic alter t --replicas 3").assert_fails(2, "set-replicas t 3");
+    assert_eq!(replicas(), 2);
+    for (flags, count) in [("3", 3), ("2 --yes", 2)] {
+        run(
+            cluster,
+            &format!("set-replicas t {flags} --wait --timeout 90s --json"),
+        )
+        .json();
+        assert_eq!(replicas(), count);
+    }
+}
+
+/// node-2 loses its disk with the only replica of the topic `one`.
+async fn a_lost_partition_is_given_up(cluster: &mut ProcessCluster) {
+    run(cluster, "reassign one 0 node-2 --wait --json").json();
+    cluster.stop(1, LIMIT).await.unwrap();
+    let elect = "topic elect-unclean --all";
+    until(cluster, elect, 1)
+        .await
+        .assert_fails(1, "one-0: none of its replicas is up");
+    until(cluster, "cluster remove-node node-2 --accept-loss", 0).await;
+    cluster.wipe(1).unwrap();
+    cluster.spawn(1).unwrap();
+    until(cluster, elect, 2).await.assert_fails(2, "--yes");
+    let elected = run(cluster, &format!("{elect} --yes --json")).json();
+    let (partitions, leader) = (&elected["partitions"], &elected["partitions"][0]["leader"]);
+    assert_eq!(partitions.as_array().unwrap().len(), 1);
+    assert_eq!(elected["nodes"][leader.to_string()], "node-2");
+
+    run(cluster, "topic delete o*").assert_fails(2, "all records of one;");
+    run(cluster, "topic delete x* --yes").assert_fails(2, "no topic matches");
+    let deleted = run(cluster, "topic delete o* *e --yes --json").json();
+    assert_eq!(deleted["deleted"], json!(["one"]));
 }

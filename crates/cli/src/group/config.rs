@@ -1,0 +1,37 @@
+//! `config`: shows and changes the configs of a group.
+
+use serde_json::json;
+
+use crate::configs::{self, ChangeArgs, Owner};
+use crate::console::Console;
+use crate::failure::Failure;
+use crate::kafka_client::KafkaArgs;
+
+/// Show or change the configs of a group of the consumer protocol; it need not exist
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  rivven-node group config billing
+  rivven-node group config billing --set consumer.session.timeout.ms=10s")]
+pub(crate) struct ConfigArgs {
+    /// The group
+    group: String,
+    #[command(flatten)]
+    change: ChangeArgs,
+    #[command(flatten)]
+    kafka: KafkaArgs,
+}
+
+pub(super) fn run(args: &ConfigArgs, console: Console) -> Result<(), Failure> {
+    let (owner, changes) = (Owner::Group(&args.group), args.change.changes()?);
+    let mut client = args.kafka.client()?;
+    let checked = owner.alter(&mut client, &changes, true)?;
+    checked.map_err(|refusal| refusal.of_validation(owner.misspelt(&changes)))?;
+    let altered = owner.alter(&mut client, &changes, false)?;
+    altered.map_err(|refusal| Failure::Failed(refusal.of_change()))?;
+    let mut configs = owner.describe(&mut client)?;
+    // The others are stored without effect.
+    configs.retain(|config| !config.is_default || config.name.starts_with("consumer."));
+    let value = json!({"group": args.group, "configs": configs});
+    console.print(&value, || configs::render(&configs));
+    Ok(())
+}
