@@ -14,6 +14,8 @@ use super::files::{CA_DIR, CREDENTIALS, NODE_YAML, PREVIOUS_GOSSIP, Plan};
 use super::hosts::{self, Node};
 use crate::certs::{CA, CA_KEY, GOSSIP, NewFile};
 
+/// The revocation list, which an older `setup` did not write.
+const REVOKED: &str = "crl.pem";
 /// The keys of a configuration that describe one node. All others are copied.
 const OWN_KEYS: [&str; 13] = [
     "node_id",
@@ -117,6 +119,12 @@ pub(super) fn prepare(root: &Path, wanted: &Wanted<'_>) -> Result<Addition, Stri
         NewFile::public(target.join(NODE_YAML), &yaml),
         NewFile::public(target.join(CA), &trusted),
     ];
+    if dir.join(REVOKED).exists() {
+        files.push(NewFile::public(
+            target.join(REVOKED),
+            &read(&dir.join(REVOKED))?,
+        ));
+    }
     files.extend(plan.identity(&node, &authority)?);
     for secret in [GOSSIP, PREVIOUS_GOSSIP, CREDENTIALS] {
         files.push(NewFile::private(
