@@ -88,6 +88,15 @@ pub(super) fn setting(pair: &str) -> Result<Setting, String> {
     Ok(Setting { key, value })
 }
 
+/// The failure for a config that does not exist, and that may misspell `meant`.
+pub(super) fn unknown(key: &str, meant: Option<&str>) -> Failure {
+    let hint = meant.map(|meant| format!("; did you mean {meant}?"));
+    Failure::BadInput(format!(
+        "there is no config {key}{}",
+        hint.unwrap_or_default()
+    ))
+}
+
 fn is_size(key: &str) -> bool {
     key.ends_with(".bytes") || key.ends_with(".rate")
 }

@@ -180,6 +180,12 @@ fn change(wanted: Vec<(&str, Option<&str>)>, how: &How, console: Console) -> Res
     checked.map_err(|refusal| refusal.of_validation(misspelt(&keys)))?;
 
     let set = Owner::Cluster.describe(&mut client)?;
+    // The cluster, like Kafka, takes the removal of any key.
+    for (key, _) in pairs().filter(|(key, to)| to.is_none() && key.value_in(&set).is_none()) {
+        if Key::all().all(|known| known.name != key.name) {
+            return Err(configs::unknown(key.name, misspelt(&[*key])));
+        }
+    }
     let changes = pairs().map(|(key, to)| {
         let (from, to) = (key.value_in(&set).or(key.built_in), to.or(key.built_in));
         Change {

@@ -1,5 +1,6 @@
 //! `config`: shows and changes the configs of a group.
 
+use rivven_cluster::metadata::ConfigKey;
 use serde_json::json;
 
 use crate::configs::{self, ChangeArgs, Owner};
@@ -24,6 +25,14 @@ pub(crate) struct ConfigArgs {
 pub(super) fn run(args: &ConfigArgs, console: Console) -> Result<(), Failure> {
     let (owner, changes) = (Owner::Group(&args.group), args.change.changes()?);
     let mut client = args.kafka.client()?;
+    // The cluster, like Kafka, takes the removal of any key.
+    let is_unknown = |key: &&String| ConfigKey::GROUP.iter().all(|known| known.name() != *key);
+    if let Some(key) = args.change.unset.iter().find(is_unknown) {
+        return Err(configs::unknown(
+            key,
+            owner.misspelt(&vec![(key.as_str(), None)]),
+        ));
+    }
     let checked = owner.alter(&mut client, &changes, true)?;
     checked.map_err(|refusal| refusal.of_validation(owner.misspelt(&changes)))?;
     let altered = owner.alter(&mut client, &changes, false)?;

@@ -132,6 +132,8 @@ fn find(client: &mut Client, args: &ElectUncleanArgs) -> Result<Vec<Offline>, Fa
         (metadata.topics).retain(|topic| topic.partitions.iter().any(|p| p.leader_id.0 < 0));
     }
     metadata.topics.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+    // Only a request for no topics omits at once a broker that is down.
+    let up = client.metadata(&[])?.brokers;
     let mut offline = Vec::new();
     for name in metadata.topics.iter().map(name_of) {
         let route = Route::new(&metadata, name)?;
@@ -139,7 +141,7 @@ fn find(client: &mut Client, args: &ElectUncleanArgs) -> Result<Vec<Offline>, Fa
         let leaderless = route.topic.partitions.iter().filter(|p| p.leader_id.0 < 0);
         for partition in leaderless.filter(|p| chosen.binary_search(&p.partition_index).is_ok()) {
             let mut candidates = ids(&partition.replica_nodes);
-            candidates.retain(|id| route.brokers.contains_key(id));
+            candidates.retain(|id| up.iter().any(|broker| broker.node_id.0 == *id));
             let eligible = eligible(client, name, partition.partition_index);
             offline.push(Offline {
                 topic: name.to_owned(),

@@ -312,6 +312,7 @@ fn defaults_reach_topics_without_an_override(cluster: &ProcessCluster) {
     assert_eq!(changed["changes"][0]["topics"], json!(["t"]));
     assert_eq!(retention("t"), json!(["172800000", "cluster"]));
     assert_eq!(retention("one"), json!(["86400000", "topic"]));
+    run(cluster, "defaults unset retension.ms").assert_fails(2, "did you mean retention.ms");
     json("defaults unset log.retention.ms");
     assert_eq!(retention("t"), json!(["-1", "default"]));
 

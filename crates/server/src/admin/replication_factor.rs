@@ -112,12 +112,16 @@ fn plan(admin: &Admin, parameters: &Parameters) -> Result<(Plan, Vec<ReassignTo>
         if from.len() == count {
             continue;
         }
-        if from.len() > count && partition.leader.is_none() {
+        // The former number cancels a reassignment, which gives up no original replica.
+        let moving = state.reassignment(&partition.id);
+        let former = moving.map(|r| &r.original).filter(|r| r.len() == count);
+        if from.len() > count && partition.leader.is_none() && former.is_none() {
             return Err(conflict(format!(
                 "{name}-{index} has no leader, so any of its replicas may be the last with its records"
             )));
         }
-        let to = chooser.resize(from, &partition.isr, partition.leader, count);
+        let resize = || chooser.resize(from, &partition.isr, partition.leader, count);
+        let to = former.cloned().unwrap_or_else(resize);
         if to.len() != count {
             return Err(Refusal::bad(format!(
                 "only {} nodes can hold {name}-{index}, so it cannot have {count} replicas. Nodes that \
