@@ -120,7 +120,9 @@ fn every_command_for_a_kafka_port_takes_the_usual_spellings() {
     let mut all = runnable();
     all.retain(|(_, command)| long_flags(command).contains("--bootstrap"));
     assert!(all.len() > 25, "{}", all.len());
-    for (line, command) in all {
+    for (mut line, command) in all {
+        // `status` uses a Kafka port only for its probe.
+        line.extend((command.get_name() == "status").then(|| "--probe".into()));
         for flag in ["-b", "--brokers", "--bootstrap-server"] {
             let matches = matches(&command, &line, &[flag, "a:1,b:2"]).unwrap();
             assert_eq!(matches.get_raw("bootstrap").unwrap().len(), 2, "{line:?}");
