@@ -12,10 +12,8 @@ use rivven_server::config;
 
 use super::files::{CA_DIR, CREDENTIALS, NODE_YAML, PREVIOUS_GOSSIP, Plan};
 use super::hosts::{self, Node};
-use crate::certs::{CA, CA_KEY, GOSSIP, NewFile};
+use crate::certs::{CA, CA_KEY, CRL, GOSSIP, NewFile};
 
-/// The revocation list, which an older `setup` did not write.
-const REVOKED: &str = "crl.pem";
 /// The keys of a configuration that describe one node. All others are copied.
 const OWN_KEYS: [&str; 13] = [
     "node_id",
@@ -119,11 +117,9 @@ pub(super) fn prepare(root: &Path, wanted: &Wanted<'_>) -> Result<Addition, Stri
         NewFile::public(target.join(NODE_YAML), &yaml),
         NewFile::public(target.join(CA), &trusted),
     ];
-    if dir.join(REVOKED).exists() {
-        files.push(NewFile::public(
-            target.join(REVOKED),
-            &read(&dir.join(REVOKED))?,
-        ));
+    // An older `setup` wrote no revocation list.
+    if dir.join(CRL).exists() {
+        files.push(NewFile::public(target.join(CRL), &read(&dir.join(CRL))?));
     }
     files.extend(plan.identity(&node, &authority)?);
     for secret in [GOSSIP, PREVIOUS_GOSSIP, CREDENTIALS] {
