@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, FencedState, HandshakeRefusal, LogIndex, NodeName, PartitionId, RpcError, RpcKind,
-    RpcResponse, TopicId,
+    Address, FencedState, HandshakeRefusal, LogIndex, NodeName, Offset, PartitionId, RpcError,
+    RpcKind, RpcResponse, TopicId,
 };
 use rivven_metadata::ClusterState;
 use tokio::time::{Instant, timeout};
@@ -40,6 +40,9 @@ struct Received {
     pruned_at: Option<LogIndex>,
     groups: Arc<GroupsReport>,
     groups_hash: u64,
+    /// The number of partitions of each topic when the metadata was first current. Any other
+    /// partition has been created since, so all records in its first report are new.
+    first_topics: Option<BTreeMap<TopicId, u32>>,
 }
 
 /// A node to ask.
@@ -107,7 +110,14 @@ impl ReportCollector {
         server.set_rejected_peers(rejected.filter_map(|peer| peer.name.clone()));
 
         let (received, state) = (Arc::clone(&self.received), self.node.cluster_state());
-        let merged = tokio::task::spawn_blocking(move || lock(&received).merge(sent, &state));
+        let merged = tokio::task::spawn_blocking(move || {
+            let mut received = lock(&received);
+            if is_confirmed && received.first_topics.is_none() {
+                received.first_topics =
+                    Some(state.topics().map(|t| (t.id, t.partitions)).collect());
+            }
+            received.merge(sent, &state)
+        });
         let new_records = merged.await.unwrap_or_default();
         let received = lock(&self.received);
         ClusterReport {
@@ -269,7 +279,12 @@ impl Received {
 
     /// Stores a log's report, and returns by how much its high watermark has advanced.
     fn update(&mut self, id: PartitionId, mut log: LogReport) -> u64 {
-        let before = self.logs.get(&id).copied().unwrap_or(log);
+        let first_count = (self.first_topics.as_ref()).map(|t| t.get(&id.topic).unwrap_or(&0));
+        let mut unreported = log;
+        if first_count.is_some_and(|count| id.index.get() >= *count) {
+            unreported.high_watermark = Offset::ZERO;
+        }
+        let before = self.logs.get(&id).copied().unwrap_or(unreported);
         if log.leader_epoch < before.leader_epoch {
             return 0;
         }
@@ -283,7 +298,7 @@ impl Received {
 
 #[cfg(test)]
 mod tests {
-    use rivven_core_types::{LeaderEpoch, Offset};
+    use rivven_core_types::LeaderEpoch;
 
     use super::*;
 
@@ -309,5 +324,25 @@ mod tests {
         assert_eq!(update(1, 90, 90), (0, 50), "a deposed leader");
         assert_eq!(update(2, 60, 60), (10, 60));
         assert_eq!(update(3, 20, 20), (0, 20), "an unclean election");
+    }
+
+    #[test]
+    fn the_first_report_of_a_partition_counts_only_if_the_partition_is_new() {
+        let [old, new] = [1, 2].map(|n| TopicId::from_bytes([n; 16]));
+        let end = Offset::new(50).unwrap();
+        let log = LogReport {
+            leader_epoch: LeaderEpoch::new(0),
+            log_start: Offset::ZERO,
+            high_watermark: end,
+            log_end: end,
+            size_bytes: 0,
+        };
+        let mut received = Received {
+            first_topics: Some([(old, 1)].into()),
+            ..Received::default()
+        };
+        for (topic, index, count) in [(old, 0, 0), (old, 1, 50), (new, 0, 50), (new, 0, 0)] {
+            assert_eq!(received.update(PartitionId::new(topic, index), log), count);
+        }
     }
 }
