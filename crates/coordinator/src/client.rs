@@ -9,6 +9,7 @@ mod consumer;
 mod error;
 mod fetch;
 mod group;
+pub(crate) mod members;
 pub(crate) mod messages;
 mod produce;
 mod record;
@@ -18,6 +19,7 @@ mod shared_poll;
 mod slots;
 #[cfg(test)]
 mod tests;
+mod topic_reader;
 
 use std::time::Duration;
 
@@ -29,7 +31,10 @@ pub use consumer::Consumer;
 pub use error::ClientError;
 pub use fetch::FetchedRecords;
 pub(crate) use fetch::await_remote_replicas;
+pub use members::MemberDescription;
+pub use messages::PartitionOffsets;
 pub use record::{NewRecord, Record, RecordPosition};
+pub use topic_reader::TopicReader;
 
 use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;

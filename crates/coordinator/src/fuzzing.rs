@@ -10,7 +10,8 @@ use serde::de::DeserializeOwned;
 
 use crate::admin::quorum::QuorumStatus;
 use crate::client::messages::{
-    FetchFrom, FetchReply, FetchRequest, FetchedSlice, ProduceReply, ProduceRequest, Refusal,
+    FetchFrom, FetchReply, FetchRequest, FetchedSlice, OffsetsReply, ProduceReply, ProduceRequest,
+    Refusal,
 };
 use crate::messages::{
     ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, GroupLeaderReply, HeartbeatReply,
@@ -21,7 +22,7 @@ use crate::recovery::generation::messages::{Announcement, Report};
 use crate::reports::messages::{Changes, Cursor, ReportReply, ReportRequest};
 use crate::reports::{AccessReport, GroupReport, GroupsReport, LogReport, NodeReport};
 
-const DECODERS: [fn(&[u8]) -> bool; 27] = [
+const DECODERS: [fn(&[u8]) -> bool; 29] = [
     is::<Announcement>,
     is::<Report>,
     is::<ProbeRequest>,
@@ -44,6 +45,8 @@ const DECODERS: [fn(&[u8]) -> bool; 27] = [
     is::<ProduceReply>,
     is::<FetchRequest>,
     is::<FetchReply>,
+    is::<OffsetsReply>,
+    |bytes| crate::client::members::decode(bytes).is_ok(),
     is::<ReportRequest>,
     |bytes| ReportReply::decode(bytes).is_ok(),
     |bytes| !bytes.is_empty() && Changes::decode(bytes).is_ok(),

@@ -63,7 +63,8 @@ pub use admin::quorum::{QuorumMember, QuorumStatus};
 pub use admin::reassignments::ReassignTo;
 pub use broker::session::SessionStatus;
 pub use client::{
-    Client, ClientError, Consumer, FetchedRecords, NewRecord, Record, RecordPosition, batch_rules,
+    Client, ClientError, Consumer, FetchedRecords, MemberDescription, NewRecord, PartitionOffsets,
+    Record, RecordPosition, TopicReader, batch_rules,
 };
 pub use config::{
     ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, StateLimits,

@@ -96,6 +96,12 @@ pub enum ClientError {
         /// Why the retry was refused.
         reason: String,
     },
+    /// The only attempt of a read has failed, for example because a leader is down. A retry may help.
+    #[error("{reason}")]
+    Unavailable {
+        /// Why the attempt failed.
+        reason: String,
+    },
     /// A consumer could not join its group, commit or leave.
     #[error(transparent)]
     Group(#[from] MemberError),

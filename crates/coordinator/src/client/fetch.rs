@@ -166,7 +166,18 @@ async fn fetch_remote(
         partitions: partitions.to_vec(),
         max_wait_ms: millis(wait),
     };
-    let request = (&request, Bytes::new());
+    call(node, leader, &request, partitions, wait).await
+}
+
+/// Sends `request`, which reads `partitions`, to another node.
+pub(super) async fn call(
+    node: &ClusterCoordinator,
+    leader: &NodeName,
+    request: &FetchRequest,
+    partitions: &[FetchFrom],
+    wait: Duration,
+) -> Result<Vec<PartitionData>, String> {
+    let request = (request, Bytes::new());
     let response = routing::call(node, leader, RpcKind::CLIENT_FETCH, request, wait);
     let (reply, body) = response.await?;
     let body = with_remaining_pieces(node, leader, partitions, &reply, body).await?;

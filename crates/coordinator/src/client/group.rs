@@ -60,7 +60,7 @@ async fn route(node: &ClusterCoordinator, request: MemberRequest) -> MemberRespo
     }
 }
 
-async fn find_coordinator(node: &ClusterCoordinator) -> Option<NodeName> {
+pub(super) async fn find_coordinator(node: &ClusterCoordinator) -> Option<NodeName> {
     let broker = node.group_coordinator().await?;
     Some(node.cluster_state().broker(broker)?.info.name.clone())
 }

@@ -38,6 +38,29 @@ pub(crate) enum FetchRequest {
     /// Read one partition again, for a batch that exceeds a frame. The response is a [`FetchReply`]
     /// with one entry, and its body is the part of the records from byte `position` on.
     Piece { from: FetchFrom, position: u32 },
+    /// Look up offsets. Those in `partitions` are ignored. The response is an [`OffsetsReply`].
+    Offsets {
+        partitions: Vec<FetchFrom>,
+        timestamp: Option<i64>,
+    },
+    /// Read at most `max_bytes` or one batch, without waiting. The response is a [`FetchReply`].
+    Slice { from: FetchFrom, max_bytes: u32 },
+}
+
+/// One entry for each requested partition, in the order of the request.
+pub(crate) type OffsetsReply = Vec<Result<PartitionOffsets, Refusal>>;
+
+/// A partition's readable range, in the result of [`crate::TopicReader::offsets`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PartitionOffsets {
+    /// The first offset of the log.
+    pub log_start: Offset,
+    /// The offset after the last readable record.
+    pub end: Offset,
+    /// Where to read for the first record with at least the given timestamp, if there is one. In a
+    /// compressed batch, earlier records may come first.
+    pub at_timestamp: Option<Offset>,
 }
 
 /// Where to read one partition.

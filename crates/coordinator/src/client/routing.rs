@@ -193,6 +193,7 @@ pub(super) fn describe(peer: &NodeName, error: &RpcError) -> String {
              upgraded, or it is still starting",
             kind.name()
         ),
+        RpcError::Malformed(_) => format!("{peer} may run an older version: {error}"),
         error => format!("{peer}: {error}"),
     }
 }

@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rivven_consumer_groups::MemberRequest;
 use rivven_core_types::{
     Compression, NodeName, PartitionId, RecordBatch, Reply, RpcError, RpcRequest, RpcResponse,
 };
-use rivven_isr::{Acks, FetchPartition, Produce, ReadRequest};
+use rivven_isr::{Acks, FetchPartition, OffsetRequest, OffsetTarget, Produce, ReadRequest};
 
-use super::batch_rules;
 use super::messages::{
-    FetchFrom, FetchReply, FetchRequest, FetchedSlice, MAX_FETCH_PARTITIONS, ProduceReply,
-    ProduceRequest, Refusal,
+    FetchFrom, FetchReply, FetchRequest, FetchedSlice, MAX_FETCH_PARTITIONS, OffsetsReply,
+    PartitionOffsets, ProduceReply, ProduceRequest, Refusal,
 };
 use super::slots::Slots;
+use super::{batch_rules, members};
 use crate::messages;
 use crate::node::ClusterCoordinator;
 
@@ -24,7 +25,7 @@ pub(super) const MAX_WAIT: Duration = Duration::from_secs(10);
 /// Maximum record bytes in one fetch response, and for one partition in it. The first batch is
 /// returned even if it is larger.
 const MAX_FETCH_BYTES: usize = 4 << 20;
-const MAX_PARTITION_FETCH_BYTES: usize = 1 << 20;
+const MAX_PARTITION_FETCH_BYTES: u32 = 1 << 20;
 /// Maximum record bytes in one message to a peer. A larger batch is fetched in pieces of this size.
 const PIECE_BYTES: usize = 12 << 20;
 /// A larger batch is compressed on another thread.
@@ -116,6 +117,16 @@ pub(super) async fn fetch(
     partitions: &[FetchFrom],
     max_wait: Duration,
 ) -> Vec<Result<(FetchedSlice, Bytes), Refusal>> {
+    fetch_within(node, partitions, MAX_PARTITION_FETCH_BYTES, max_wait).await
+}
+
+/// Like [`fetch`], with a lower limit on the bytes of each partition.
+pub(super) async fn fetch_within(
+    node: &ClusterCoordinator,
+    partitions: &[FetchFrom],
+    max_bytes: u32,
+    max_wait: Duration,
+) -> Vec<Result<(FetchedSlice, Bytes), Refusal>> {
     let Some(replication) = node.replication() else {
         return vec![Err(Refusal::retry(NOT_REGISTERED)); partitions.len()];
     };
@@ -123,7 +134,7 @@ pub(super) async fn fetch(
         partition: from.partition,
         offset: from.offset,
         current_leader_epoch: Some(from.leader_epoch),
-        max_bytes: MAX_PARTITION_FETCH_BYTES,
+        max_bytes: max_bytes.clamp(1, MAX_PARTITION_FETCH_BYTES) as usize,
     });
     let request =
         ReadRequest::new(wanted.collect(), MAX_FETCH_BYTES).with_wait(1, max_wait.min(MAX_WAIT));
@@ -143,6 +154,35 @@ pub(super) async fn fetch(
         Ok((slice, fetched.bytes))
     });
     results.collect()
+}
+
+/// Looks up the readable range of partitions that this node leads, and a timestamp in them.
+pub(super) async fn offsets(
+    node: &ClusterCoordinator,
+    partitions: &[FetchFrom],
+    timestamp: Option<i64>,
+) -> OffsetsReply {
+    let look_up = |from: FetchFrom| async move {
+        let replication = node.replication();
+        let replication = replication.ok_or_else(|| Refusal::retry(NOT_REGISTERED))?;
+        let find = |target| {
+            let request = OffsetRequest::new(target).with_leader_epoch(Some(from.leader_epoch));
+            replication.find_offset(from.partition, request)
+        };
+        let at_timestamp = match timestamp {
+            Some(timestamp) => find(OffsetTarget::Timestamp(timestamp)).await?,
+            None => None,
+        };
+        let start = find(OffsetTarget::Earliest).await?;
+        let range = start.zip(find(OffsetTarget::Latest).await?);
+        let (start, end) = range.ok_or_else(|| Refusal::retry("the log has no offsets yet"))?;
+        Ok(PartitionOffsets {
+            log_start: start.offset,
+            end: end.offset,
+            at_timestamp: at_timestamp.map(|found| found.offset),
+        })
+    };
+    join_all(partitions.iter().copied().map(look_up)).await
 }
 
 /// Handles `CLIENT_PRODUCE`.
@@ -178,7 +218,8 @@ pub(crate) fn handle_fetch(
     request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
     let asked: FetchRequest = messages::decode(&request.meta)?;
-    if let FetchRequest::Records { partitions, .. } = &asked
+    if let FetchRequest::Records { partitions, .. } | FetchRequest::Offsets { partitions, .. } =
+        &asked
         && !(1..=MAX_FETCH_PARTITIONS).contains(&partitions.len())
     {
         return Err(malformed(format!(
@@ -203,6 +244,13 @@ pub(crate) fn handle_fetch(
                 skipped = position as usize;
                 fetch(&node, &[from], Duration::ZERO).await
             }
+            FetchRequest::Slice { from, max_bytes } => {
+                fetch_within(&node, &[from], max_bytes, Duration::ZERO).await
+            }
+            FetchRequest::Offsets {
+                partitions,
+                timestamp,
+            } => return messages::response(&offsets(&node, &partitions, timestamp).await),
             FetchRequest::AwaitReplicas {
                 topic,
                 index,
@@ -234,10 +282,17 @@ pub(crate) fn handle_group(
     peer: &NodeName,
     request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
-    let asked = MemberRequest::decode(&request.body).map_err(|e| malformed(e.to_string()))?;
     let slots = node.client_state().admission.group_requests.of(peer);
     let busy = |_| RpcError::Refused("too many group requests are in flight".to_owned());
     let slot = slots.try_acquire_owned().map_err(busy)?;
+    if !request.meta.is_empty() {
+        let response = members::respond(node, request.meta.clone());
+        return Ok(Reply::Later(Box::pin(async move {
+            let _slot = slot;
+            response.await
+        })));
+    }
+    let asked = MemberRequest::decode(&request.body).map_err(|e| malformed(e.to_string()))?;
     Ok(Reply::Later(Box::pin(async move {
         let _slot = slot;
         let response = node.groups().serve(asked).await;

@@ -1,3 +1,4 @@
+mod browsing;
 mod cluster;
 mod consuming;
 mod decoding;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut, Bytes};
 use rivven_core_types::{PartitionId, RackId, TopicName};
 
-use crate::command::ClassicDetails;
+use crate::command::{ClassicDetails, ClassicMember};
 use crate::coordinator::TopicCatalog;
 use crate::partitions::Partitions;
 
@@ -50,6 +50,13 @@ impl Subscription {
             subscription.rack = string(bytes).and_then(|rack| rack.parse().ok());
         }
         Some(subscription)
+    }
+}
+
+impl ClassicMember {
+    /// The existing partitions in the member's assignment, or `None` if that is not a consumer's.
+    pub fn partitions(&self, catalog: &dyn TopicCatalog) -> Option<Partitions> {
+        parse_assignment(&self.assignment, catalog).map(|(partitions, _)| partitions)
     }
 }
 
