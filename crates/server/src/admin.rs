@@ -7,6 +7,7 @@ mod access;
 mod api;
 mod cluster;
 mod connections;
+mod details;
 mod guard;
 mod hosts;
 mod listing;
@@ -17,6 +18,7 @@ mod passwords;
 mod placement;
 mod plan;
 mod probes;
+mod records;
 mod reply;
 mod routes;
 mod sites;
@@ -55,6 +57,8 @@ pub(crate) struct Admin {
     pub(crate) takes_clients: Arc<AtomicBool>,
     pub(crate) monitor: Monitor,
     pub(crate) access: AdminAccess,
+    /// The data runtime.
+    pub(crate) data: Handle,
 }
 
 impl Admin {

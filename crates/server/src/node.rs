@@ -109,6 +109,7 @@ async fn serve(
             takes_clients: Arc::clone(&takes_clients),
             monitor,
             access: access.admin,
+            data: data.clone(),
         };
         spawn(Box::pin(admin.serve(listener)));
     }

@@ -134,7 +134,7 @@ impl Layout {
         format!(
             "# `rivven-node dev` rewrites this file at every start.\n\
              cluster:\n  node_id: {}\n  data_dir: data\n  client_addr: {}\n  cluster_addr: {}\n  \
-             admin_addr: {}\n  {peers}\n  \
+             admin_addr: {}\n  admin: {{ records: true }}\n  {peers}\n  \
              topic_defaults: {{ replication_factor: {}, auto_create: true }}\n",
             node.name,
             node.kafka,

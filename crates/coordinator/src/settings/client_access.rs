@@ -196,6 +196,9 @@ section! {
         #[serde(default, deserialize_with = "lenient::addresses")]
         allowed_hosts: Vec<String>, List("HOST,...", &[',']),
             "The host names by which clients may reach the admin port";
+        /// Whether the status page shows records. Default: whether requests need a login.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        records: Option<bool>, Switch, "Whether the status page shows the records of topics";
     }
 }
 

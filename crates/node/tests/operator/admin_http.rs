@@ -46,12 +46,17 @@ fn json_of(admin: SocketAddr, line: &str) -> Value {
 
 /// A running cluster of one node.
 pub(crate) async fn standalone() -> ProcessCluster {
+    standalone_with("").await
+}
+
+/// Like [`standalone`], with a further line in the section `cluster`.
+pub(crate) async fn standalone_with(line: &str) -> ProcessCluster {
     let mut options = ClusterOptions::with_long_timeouts();
     options.nodes = 1;
     let mut cluster = ProcessCluster::prepare(options).await.unwrap();
     let yaml = cluster.yaml(cluster.node(0));
     let (yaml, _) = yaml.split_once("  initial_members:").unwrap();
-    let yaml = format!("{yaml}  mode: standalone\n");
+    let yaml = format!("{yaml}  mode: standalone\n  {line}\n");
     cluster.node(0).configure(&yaml).unwrap();
     cluster.spawn(0).unwrap();
     cluster.wait_ready(LIMIT).await.unwrap();
@@ -81,6 +86,8 @@ async fn the_admin_port_speaks_http_and_refuses_doubtful_changes() {
     assert_eq!(page["items"][0]["partition"], 2, "{page}");
     assert_eq!(json_of(admin, "GET /api/partitions?node=other")["total"], 0);
     assert_eq!(json_of(admin, "GET /api/topics?filter=T")["total"], 1);
+    let records = send(admin, "GET /api/records?topic=t", "", "");
+    assert!(records.code == 403 && records.body.contains("admin.records"));
 }
 
 fn methods_and_bounds(admin: SocketAddr) {

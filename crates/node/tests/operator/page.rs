@@ -2,13 +2,15 @@
 
 #[path = "page/browser.rs"]
 mod browser;
+#[path = "page/records.rs"]
+mod records;
 
 use std::time::Duration;
 
 use rivven_harness::kafka::KafkaClient;
 use serde_json::json;
 
-use crate::admin_http::standalone;
+use crate::admin_http::standalone_with;
 
 pub(crate) use browser::Browser;
 
@@ -25,7 +27,7 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     let Some(browser) = Browser::start() else {
         return;
     };
-    let mut cluster = standalone().await;
+    let mut cluster = standalone_with("admin: { records: true }").await;
     let client = KafkaClient::new(cluster.bootstrap());
     let admin = cluster.node(0).ports.admin;
     let empty = ["Healthy", "leader", "No topics yet", "No consumer groups"];
@@ -46,6 +48,9 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     browser.wait_for_text(&[&format!("Lag of {GROUP}"), "orders-7"]);
     assert_eq!(browser.eval(HAS_NO_MARKUP), true);
 
+    records::are_shown_as_text_filtered_and_followed(&browser, &client).await;
+
+    browser.eval("document.getElementById('skip').focus()");
     follow(&browser, "Partitions");
     browser.wait_for_text(&["1–50 of 60"]);
     browser.press("/ers-5");
@@ -72,6 +77,7 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     );
     assert_eq!(browser.console_errors(), [""; 0]);
 
+    records::end_with_their_topic(&browser, &client).await;
     browser.open(&format!("http://{admin}/#/partitions?topic=gone"));
     browser.wait_for_text(&["there is no topic \"gone\""]);
     cluster.kill(0).unwrap();
@@ -93,6 +99,7 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
         ],
     );
     made_up_texts_stay_text_and_are_readable(&browser);
+    names_sort_naturally_and_leave_room_for_each_other(&browser);
     an_update_keeps_the_users_place(&browser);
     ten_thousand_partitions_are_paged(&browser);
     every_view_fits_a_phone(&browser);
@@ -128,6 +135,20 @@ fn made_up_texts_stay_text_and_are_readable(browser: &Browser) {
         assert_eq!(is_dark, scheme == "dark");
         assert!(colors["lowest"].as_f64().unwrap() >= 4.5, "{colors}");
     }
+}
+
+fn names_sort_naturally_and_leave_room_for_each_other(browser: &Browser) {
+    let nodes =
+        "[...document.querySelectorAll('[aria-label=Nodes] tbody th')].map((n) => n.innerText)";
+    let expected = [
+        "node-1 (broker 0)",
+        "node-2 (broker 2)",
+        "node-10 (broker 1)",
+    ];
+    assert_eq!(browser.eval(nodes), json!(expected));
+    let height = |row| format!("document.querySelector('[data-key={row}]').offsetHeight");
+    let heights = ["first", "second"].map(|row| browser.eval(&height(row)));
+    assert_eq!(heights[0], heights[1], "the name of a topic is broken");
 }
 
 fn an_update_keeps_the_users_place(browser: &Browser) {
@@ -172,9 +193,12 @@ fn every_view_fits_a_phone(browser: &Browser) {
         ("topics", "1–1 of 1"),
         ("groups", "1–3 of 3"),
         ("partitions", "big-49"),
+        ("members?group=first", "big 0–2, 7"),
+        ("records?topic=big", "partitions 1–2 are missing: no leader"),
     ] {
         browser.eval(&format!("location.hash = '#/{view}'"));
         browser.wait_until(&format!("document.body.textContent.includes('{text}')"));
         assert_eq!(browser.eval(overflows), json!([]), "{view}");
+        assert_eq!(browser.eval(HAS_NO_MARKUP), true, "{view}");
     }
 }

@@ -23,10 +23,32 @@ const BASIC_CHALLENGE: &str = "Basic realm=\"Rivven\", charset=\"UTF-8\"";
 const PAGE_CHALLENGE: &str = "Reload realm=\"Rivven\"";
 
 /// The client of a request that was admitted.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct Caller {
     pub(super) identity: Identity,
     pub(super) may_change: bool,
+    /// What decides about its rights on topics. `None` if the port shows no records.
+    topic_rights: Option<(AccessControl, SecurityState)>,
+}
+
+impl Caller {
+    /// Checks that the caller may see the records of `topic`, and audits a denial.
+    pub(super) fn may_read(&self, topic: &str) -> Result<(), Refusal> {
+        let forbidden = |text| Err(Refusal::new(StatusCode::FORBIDDEN, text));
+        let Some((control, state)) = &self.topic_rights else {
+            let text = "this admin port shows no records; set admin.records: true in the node's \
+                configuration. Without a login or ACLs, whoever reaches the port can then read \
+                every topic";
+            return forbidden(text.to_owned());
+        };
+        let (identity, read) = (&self.identity, Operation::Read);
+        let request = "GET /api/records";
+        if control.authorize(state, identity, request, read, ResourceType::Topic, topic) {
+            return Ok(());
+        }
+        let principal = identity.principal();
+        forbidden(format!("{principal} lacks Read on the topic {topic:?}"))
+    }
 }
 
 /// The current users and ACLs, or `None` until the node has loaded them.
@@ -35,6 +57,7 @@ type Source = dyn Fn() -> Option<SecurityState> + Send + Sync;
 /// Authenticates and authorizes requests.
 pub(super) struct Gate {
     requires_login: bool,
+    shows_records: bool,
     control: AccessControl,
     security: Box<Source>,
     passwords: Passwords,
@@ -47,6 +70,7 @@ impl Gate {
     ) -> Self {
         Self {
             requires_login: access.requires_login,
+            shows_records: access.shows_records,
             control: access.control.clone(),
             security: Box::new(security),
             passwords: Passwords::new(),
@@ -116,6 +140,7 @@ impl Gate {
         Caller {
             identity,
             may_change,
+            topic_rights: (self.shows_records).then(|| (self.control.clone(), state.clone())),
         }
     }
 

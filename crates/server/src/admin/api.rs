@@ -7,12 +7,12 @@ use rivven_health::Monitor;
 use rivven_health::model::{Group, Partition, PartitionHealth, PartitionLag, Sample, Topic};
 use serde::Serialize;
 
-use super::Admin;
-use super::listing::{Column, Key, Row, Selection};
+use super::listing::{Column, Key, Row, Selection, natural};
 use super::reply::{Refusal, Reply, json, render};
 use super::routes::Route;
+use super::{Admin, details, records};
 
-pub(super) fn routes() -> [Route; 6] {
+pub(super) fn routes() -> [Route; 9] {
     [
         ("/api/overview", get(overview)),
         ("/api/history", get(history)),
@@ -20,6 +20,9 @@ pub(super) fn routes() -> [Route; 6] {
         ("/api/partitions", get(partitions)),
         ("/api/groups", get(groups)),
         ("/api/lag", get(lag)),
+        ("/api/members", get(details::members)),
+        ("/api/configs", get(details::configs)),
+        (records::PATH, get(records::show)),
     ]
 }
 
@@ -50,7 +53,11 @@ async fn history(State(monitor): State<Monitor>) -> Reply {
 async fn topics(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, _) = Selection::parse(&uri, &[])?;
     let snapshot = monitor.snapshot();
-    render(move || json(&selection.page(|| snapshot.topics().iter().cloned()))).await
+    render(move || {
+        let topics = in_natural_order(snapshot.topics(), |topic| &topic.name);
+        json(&selection.page(|| topics.iter().copied().cloned()))
+    })
+    .await
 }
 
 async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
@@ -63,6 +70,7 @@ async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
             let unknown = || Refusal::not_found(format!("there is no topic {name:?}"));
             topics = std::slice::from_ref(topic.ok_or_else(unknown)?);
         }
+        let topics = in_natural_order(topics, |topic| &topic.name);
         let node = parameters.get("node");
         let is_held = |p: &Partition| node.is_none_or(|node| p.replicas.iter().any(|r| r == node));
         let all = || topics.iter().flat_map(|t| snapshot.partitions(&t.name));
@@ -72,9 +80,27 @@ async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 }
 
 async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
-    let (selection, _) = Selection::parse(&uri, &[])?;
+    let (selection, parameters) = Selection::parse(&uri, &["topic"])?;
     let snapshot = monitor.snapshot();
-    render(move || json(&selection.page(|| snapshot.groups().iter().cloned()))).await
+    render(move || {
+        let topic = parameters.get("topic");
+        if let Some(name) = topic.filter(|name| snapshot.topics().iter().all(|t| t.name != *name)) {
+            return Err(Refusal::not_found(format!("there is no topic {name:?}")));
+        }
+        let groups = in_natural_order(snapshot.groups(), |group| &group.name);
+        // With a topic, only the lag in that topic counts.
+        let row = |group: &&Group| {
+            let lag = match topic {
+                Some(name) => group.topics.iter().find(|t| t.topic == name)?.lag,
+                None => group.lag,
+            };
+            let mut row = Group::clone(group);
+            row.lag = lag;
+            Some(row)
+        };
+        json(&selection.page(|| groups.iter().filter_map(row)))
+    })
+    .await
 }
 
 /// The group is a parameter and not a path segment, because a group may be named `..`.
@@ -84,9 +110,16 @@ async fn lag(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     render(move || {
         let unknown = || Refusal::not_found(format!("there is no group {group:?}"));
         let positions = monitor.snapshot().group_lag(&group).ok_or_else(unknown)?;
-        json(&selection.page(|| positions.iter().cloned()))
+        let positions = in_natural_order(&positions, |position| &position.topic);
+        json(&selection.page(|| positions.iter().copied().cloned()))
     })
     .await
+}
+
+fn in_natural_order<T>(rows: &[T], name: fn(&T) -> &String) -> Vec<&T> {
+    let mut rows: Vec<_> = rows.iter().collect();
+    rows.sort_by_cached_key(|row| natural(name(row)));
+    rows
 }
 
 impl Row for Topic {
@@ -128,7 +161,7 @@ impl Row for Partition {
             })
         }),
         ("leader", |p| {
-            Key::Text(p.leader.clone().unwrap_or_default())
+            Key::Text(natural(p.leader.as_deref().unwrap_or_default()))
         }),
         ("high_watermark", |p| Key::Number(p.high_watermark)),
         ("size", |p| Key::Number(p.size_bytes)),

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::access::{Caller, Gate, LISTENER};
 use super::connections::{CONNECTION_TIMEOUT, Peer};
 use super::parameters::Parameters;
+use super::records;
 use super::reply::{ERROR_HEADER, Refusal, Reply, json};
 use super::routes::Right;
 use super::sites::Sites;
@@ -62,7 +63,11 @@ impl Guard {
         }
         let name = format!("{} {}", head.method, head.uri.path());
         // Before the login, so that another site cannot open the browser's password dialog.
-        if let Err(refusal) = self.sites.check(&head.headers, right) {
+        let mut checked = self.sites.check(&head.headers, right);
+        if head.uri.path() == records::PATH {
+            checked = checked.and_then(|()| self.sites.check_records(&head.headers));
+        }
+        if let Err(refusal) = checked {
             let detail = format!("{name}: {}", refusal.text);
             if let Some(principal) = peer.principal.clone() {
                 let identity = Identity::new(principal, peer.host, LISTENER);

@@ -20,6 +20,20 @@ pub(super) enum Key {
     Text(String),
 }
 
+/// A text that sorts as people sort `name`: `node-2` comes before `node-10`.
+pub(super) fn natural(name: &str) -> String {
+    let mut key = String::with_capacity(name.len() + 8);
+    let mut rest = name;
+    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
+        let after = rest[start..].trim_start_matches(|c: char| c.is_ascii_digit());
+        let number = rest[start..rest.len() - after.len()].trim_start_matches('0');
+        let length = char::from(u8::try_from(number.len()).unwrap_or(u8::MAX));
+        key.extend([&rest[..start], "0", length.encode_utf8(&mut [0; 2]), number]);
+        rest = after;
+    }
+    key + rest
+}
+
 /// A value of the parameter `sort`, and the key that it selects.
 pub(super) type Column<T> = (&'static str, fn(&T) -> Key);
 
@@ -144,6 +158,13 @@ mod tests {
         ] {
             assert_eq!(select(query), Ok((total, items)), "{query}");
         }
+    }
+
+    #[test]
+    fn numbers_in_names_sort_by_value() {
+        let names = "9 10 a a-0 a-2 a-2-9 a-2-10 a-03 a-10 a-99999999999999999999999 a-b é1";
+        let keys: Vec<_> = names.split(' ').map(natural).collect();
+        assert!(keys.is_sorted_by(|a, b| a < b), "{keys:?}");
     }
 
     #[test]

@@ -10,24 +10,33 @@ const CSS: &str = "text/css; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
+macro_rules! asset {
+    ($name:literal, $kind:expr) => {
+        (
+            concat!("/page/", $name),
+            $kind,
+            include_str!(concat!("page/", $name)),
+        )
+    };
+}
+
 /// The path, media type and content of each file.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 15] = [
     ("/", HTML, include_str!("page/index.html")),
-    ("/page/style.css", CSS, include_str!("page/style.css")),
-    ("/page/icon.svg", SVG, include_str!("page/icon.svg")),
-    ("/page/api.js", SCRIPT, include_str!("page/api.js")),
-    ("/page/dom.js", SCRIPT, include_str!("page/dom.js")),
-    ("/page/format.js", SCRIPT, include_str!("page/format.js")),
-    ("/page/lists.js", SCRIPT, include_str!("page/lists.js")),
-    ("/page/main.js", SCRIPT, include_str!("page/main.js")),
-    (
-        "/page/overview.js",
-        SCRIPT,
-        include_str!("page/overview.js"),
-    ),
-    ("/page/plot.js", SCRIPT, include_str!("page/plot.js")),
-    ("/page/route.js", SCRIPT, include_str!("page/route.js")),
-    ("/page/table.js", SCRIPT, include_str!("page/table.js")),
+    asset!("style.css", CSS),
+    asset!("icon.svg", SVG),
+    asset!("api.js", SCRIPT),
+    asset!("dom.js", SCRIPT),
+    asset!("format.js", SCRIPT),
+    asset!("lists.js", SCRIPT),
+    asset!("main.js", SCRIPT),
+    asset!("overview.js", SCRIPT),
+    asset!("parts.js", SCRIPT),
+    asset!("plot.js", SCRIPT),
+    asset!("record.js", SCRIPT),
+    asset!("records.js", SCRIPT),
+    asset!("route.js", SCRIPT),
+    asset!("table.js", SCRIPT),
 ];
 
 pub(super) fn routes() -> [Route; FILES.len()] {

@@ -95,7 +95,7 @@ impl IntoResponse for Refusal {
     }
 }
 
-fn internal(error: impl Display) -> Refusal {
+pub(super) fn internal(error: impl Display) -> Refusal {
     Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error)
 }
 

@@ -68,6 +68,18 @@ impl Sites {
         Ok(())
     }
 
+    /// Keeps records from a page that has rebound its name, on whatever address the port listens.
+    pub(super) fn check_records(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let host = text(headers, HOST.as_str()).unwrap_or_default();
+        let is_known = self.is_trusted(&host) || is_listed(&host, &self.own_hosts);
+        if is_known || self.has_tls || !is_direct_browser(headers) {
+            return Ok(());
+        }
+        let text =
+            format!("to see records, add {host:?} to admin.allowed_hosts or use an IP address");
+        Err(Refusal::new(StatusCode::FORBIDDEN, text))
+    }
+
     fn serves(&self, host: &str, headers: &HeaderMap) -> bool {
         if self.is_trusted(host) || is_listed(host, &self.own_hosts) {
             return true;
@@ -173,6 +185,18 @@ mod tests {
         }
         sites.is_loopback = false;
         assert!(admits(&sites, Right::Describe, name, browser));
+    }
+
+    #[test]
+    fn a_rebound_page_cannot_read_records_on_any_address() {
+        let reads = |host: &str, agent: &str| {
+            let pairs = [(HOST, host), (USER_AGENT, agent)];
+            let headers = pairs.map(|(name, value)| (name, value.parse().unwrap()));
+            let headers = headers.into_iter().collect();
+            Sites::default().check_records(&headers).is_ok()
+        };
+        assert!(!reads("page.example:9094", "Mozilla/5.0"));
+        assert!(reads("10.0.0.1:9094", "Mozilla/5.0") && reads("node.example:9094", "curl/8"));
     }
 
     #[test]

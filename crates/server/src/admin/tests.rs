@@ -7,11 +7,11 @@ mod tls;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
-use axum::http::{HeaderMap, Method};
+use axum::http::{HeaderMap, Method, Uri};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::service::Service as _;
@@ -24,7 +24,7 @@ use rivven_kafka::security::{
 use rivven_kafka::{AccessControl, CLUSTER_RESOURCE, scram};
 use tokio::runtime::Handle;
 
-use super::access::Gate;
+use super::access::{Caller, Gate};
 use super::connections::Peer;
 use super::guard::{self, Guard};
 use super::routes;
@@ -83,6 +83,7 @@ impl Security {
     fn router(&self, requires_login: bool, control: AccessControl) -> Router {
         let access = AdminAccess {
             requires_login,
+            shows_records: requires_login,
             control,
             ..AdminAccess::default()
         };
@@ -90,6 +91,11 @@ impl Security {
         for (method, path) in all_routes() {
             let handler = match (method, path) {
                 (_, "/api/whoami") => get(guard::whoami),
+                (_, "/api/records") => {
+                    get(async |Extension(caller): Extension<Caller>, uri: Uri| {
+                        uri.query().map_or(Ok(()), |topic| caller.may_read(topic))
+                    })
+                }
                 (Method::GET, _) => get(async || "served"),
                 _ => post(async || "served"),
             };

@@ -85,6 +85,8 @@ pub(crate) struct AdminAccess {
     /// Whether a client needs a password or a certificate, which both need `tls`. Otherwise a client
     /// without them is `User:ANONYMOUS`.
     pub(crate) requires_login: bool,
+    /// Whether a client with `Read` on a topic gets its records.
+    pub(crate) shows_records: bool,
     pub(crate) control: AccessControl,
     /// The names that the operator allows in `Host`. If it is empty, tools may use any name.
     pub(crate) allowed_hosts: Vec<String>,
@@ -312,6 +314,7 @@ fn admin_access(
             (CA, given.client_ca_file.is_some()),
             (RULES, has_rules),
             (HOSTS, !given.allowed_hosts.is_empty()),
+            ("cluster.admin.records", given.records == Some(true)),
         ];
         for (key, _) in keys.into_iter().filter(|(_, is_set)| *is_set) {
             problems.invalid(
@@ -333,6 +336,7 @@ fn admin_access(
     AdminAccess {
         tls,
         requires_login,
+        shows_records: given.records.unwrap_or(requires_login),
         allowed_hosts: given.allowed_hosts.clone(),
         ..AdminAccess::default()
     }

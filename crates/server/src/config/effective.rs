@@ -114,6 +114,7 @@ fn with_defaults(loaded: &Loaded) -> ClusterConfig {
     let has_admin_port = resolved.admin_listen.is_some();
     config.admin.login = has_admin_port.then_some(access.admin.requires_login);
     config.admin.tls = has_admin_port.then_some(access.admin.tls.is_some());
+    config.admin.records = has_admin_port.then_some(access.admin.shows_records);
     config.audit.max_bytes = Some(access.audit_max_bytes);
     let (clients, kafka) = (&mut config.clients, &loaded.kafka);
     clients.max_connections = kafka.max_connections.try_into().ok();

@@ -25,7 +25,7 @@ globalThis.madeUp = {
     notices: [{ ...finding("open_port", []), severity: "warning" }],
     totals: { ...problems, topics: 1, partitions: 10_000, size_bytes: 2 ** 40 },
     nodes: ["up", "joining", "down"].map((state, index) => ({
-      name: `node-${index + 1}`,
+      name: `node-${[1, 10, 2][index]}`,
       broker: index,
       state,
       raft_role: index ? "voter" : "leader",
@@ -55,8 +55,28 @@ globalThis.madeUp = {
     members: 1,
     lag: 5,
     is_lag_growing: true,
-    topics: [],
+    topics: name === "first" ? [{ topic: "orders-of-today", lag: 5 }] : [],
   })),
+  members: [
+    {
+      id: "m".repeat(200),
+      instance_id: markup("instance"),
+      client_id: markup("client"),
+      host: "/192.0.2.1",
+      assignment: [{ topic: "big", partitions: [0, 1, 2, 7] }],
+    },
+  ],
+  records: {
+    records: [null, markup("error")].map((error, offset) => {
+      const field = { size: 900, is_cut: false, text: markup("field").padEnd(900, "x") };
+      const place = { partition: 0, offset, next_offset: offset + 1, time_ms: 2 ** 63 };
+      return { ...place, key: field, value: field, headers: [], header_count: 0, error };
+    }),
+    is_newest_first: true,
+    is_complete: true,
+    partitions: [null, "no leader", "no leader"].map((error, partition) => ({ partition, log_start: 0, end: 2, error })),
+    partition_count: 10_000,
+  },
   partitions: Array.from({ length: 10_000 }, (_, partition) => ({
     topic: "big",
     partition,

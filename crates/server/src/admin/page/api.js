@@ -1,4 +1,4 @@
-// Requests to the admin port. The types mirror health/model.rs.
+// Requests to the admin port. The types mirror health/model.rs, admin/details.rs and admin/records/.
 
 /**
  * @typedef {object} Overview
@@ -75,6 +75,19 @@
  */
 
 /**
+ * @typedef {{name: string, value: string, source: string, documentation: string}} Config
+ * @typedef {{id: string, instance_id: string | null, client_id: string, host: string,
+ *   assignment: {topic: string, partitions: number[]}[] | null}} Member
+ * @typedef {{size: number, is_cut: boolean, text?: string, base64?: string}} Field
+ * @typedef {{partition: number, offset: number, next_offset: number, time_ms: number | null, key: Field | null,
+ *   value: Field | null, headers: {key: Field, value: Field | null}[], header_count: number,
+ *   error: string | null}} StoredRecord
+ * @typedef {{records: StoredRecord[], is_newest_first: boolean, is_complete: boolean, searched: number,
+ *   skipped: number, older: string, newer: string, has_older: boolean, has_newer: boolean, partition_count: number,
+ *   partitions: {partition: number, log_start: number | null, end: number | null, error: string | null}[]}} RecordPage
+ */
+
+/**
  * @template T
  * @typedef {{total: number, offset: number, items: T[]}} Page
  */
@@ -82,11 +95,7 @@
 /** How long the node may take to respond. */
 const TIMEOUT_MS = 5000;
 
-/** The node has responded that the request is wrong. */
-export class Refusal extends Error {}
-
-/** The node responds, but does not serve this user now. */
-export class Denial extends Error {
+class Failure extends Error {
   /**
    * @param {number} status
    * @param {string} message
@@ -97,19 +106,25 @@ export class Denial extends Error {
   }
 }
 
+/** The node has responded that the request is wrong. */
+export class Refusal extends Failure {}
+
+/** The node responds, but does not serve this user now. */
+export class Denial extends Failure {}
+
 /**
  * The JSON of `api/PATH`. The URL is relative, so the page also works below a proxy's prefix.
  * @template T
  * @param {string} path
  * @returns {Promise<T>}
  */
-export async function get(path) {
+export async function get(path, timeoutMs = TIMEOUT_MS) {
   // Unlike the document's base URL, this has no user name and password, which fetch refuses.
   const url = new URL(`api/${path}`, location.origin + location.pathname);
-  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const response = await fetch(url, { signal: AbortSignal.timeout(timeoutMs) });
   if (response.ok) return response.json();
   const { status, headers } = response;
   const text = (await response.text()).trim() || response.statusText;
   if ([401, 403, 429].includes(status) || headers.get("rivven-error") === "not-loaded") throw new Denial(status, text);
-  throw status < 500 ? new Refusal(text) : new Error(text);
+  throw status < 500 ? new Refusal(status, text) : new Error(text);
 }

@@ -92,8 +92,9 @@ function patch(node, wanted) {
     if (node.nodeValue !== wanted.nodeValue) node.nodeValue = wanted.nodeValue;
     return;
   }
+  // The user decides whether a <details> is open.
+  wanted.removeAttribute("open");
   for (const name of node.getAttributeNames()) {
-    // The user decides whether a <details> is open.
     if (name !== "open" && !wanted.hasAttribute(name)) node.removeAttribute(name);
   }
   for (const { name, value } of wanted.attributes) {
@@ -103,5 +104,7 @@ function patch(node, wanted) {
     if (node.value !== wanted.value) node.value = wanted.value;
     node.checked = wanted.checked;
   }
+  const choice = wanted instanceof HTMLSelectElement ? wanted.value : null;
   patchChildren(node, wanted);
+  if (node instanceof HTMLSelectElement && choice !== null && node.value !== choice) node.value = choice;
 }

@@ -45,3 +45,20 @@ export function counted(value, noun) {
 export function clock(milliseconds) {
   return CLOCK.format(milliseconds);
 }
+
+/**
+ * The local date and time, as an <input> takes it. Empty if no date is that far away.
+ * @param {number} milliseconds since 1970
+ */
+export function localTime(milliseconds) {
+  const shifted = new Date(milliseconds - new Date(milliseconds).getTimezoneOffset() * 60_000);
+  return Number.isNaN(shifted.getTime()) ? "" : shifted.toISOString().slice(0, -1);
+}
+
+/**
+ * The local date and time with milliseconds. A producer may set any number.
+ * @param {number} milliseconds since 1970
+ */
+export function moment(milliseconds) {
+  return localTime(milliseconds).replace("T", " ") || String(milliseconds);
+}

@@ -1,13 +1,13 @@
-// The lists of topics, partitions, groups and positions. The node filters, sorts and pages them.
+// The lists of topics, partitions, configs, groups, positions and members. The node filters, sorts and pages them.
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
 import { bytes, compact, count, UNKNOWN } from "./format.js";
+import { heading, nameLink, natural, nodeName, nodeNames, ranges } from "./parts.js";
 import { changed, href } from "./route.js";
 import { empty, table } from "./table.js";
 
-/** @import { Group, Page, Partition, Position, Topic } from "./api.js" */
-/** @import { Child } from "./dom.js" */
+/** @import { Config, Group, Member, Overview, Page, Partition, Position, Topic } from "./api.js" */
 /** @import { View } from "./main.js" */
 /** @import { Route } from "./route.js" */
 /** @import { Layout } from "./table.js" */
@@ -15,15 +15,6 @@ import { empty, table } from "./table.js";
 const PAGE_ROWS = 50;
 /** How many of its topics a group's row names. */
 const MAX_TOPICS_SHOWN = 3;
-
-/**
- * A link whose text a client has chosen. <bdi> keeps its writing direction from affecting its neighbours.
- * @param {string} target
- * @param {string} name
- */
-function nameLink(target, name) {
-  return h("a", { href: target, class: "name" }, h("bdi", {}, name || "(empty name)"));
-}
 
 /** @param {{topic: string, partition: number}} row */
 function partitionName({ topic, partition }) {
@@ -43,6 +34,11 @@ function topicHealth(topic) {
   return lagging ? badge("warning", `${count(lagging)} under-replicated`) : badge("good", "healthy");
 }
 
+/** @param {Topic} topic */
+function recordsLink({ name, records }) {
+  return h("a", { href: href("records", { topic: name }), title: "Show the records" }, count(records));
+}
+
 /** @type {Layout<Topic>} */
 export const TOPICS = {
   label: "Topics",
@@ -52,7 +48,7 @@ export const TOPICS = {
     { title: "Health", sort: "health", cell: topicHealth },
     { title: "Partitions", sort: "partitions", isNumber: true, cell: (t) => count(t.partitions) },
     { title: "Replicas", isNumber: true, cell: (t) => count(t.replication_factor) },
-    { title: "Records", sort: "records", isNumber: true, cell: (t) => count(t.records) },
+    { title: "Records", sort: "records", isNumber: true, cell: recordsLink },
     { title: "Records/s", sort: "rate", isNumber: true, cell: (t) => compact(t.records_per_second) },
     { title: "Size", sort: "size", isNumber: true, cell: (t) => bytes(t.size_bytes) },
   ],
@@ -65,25 +61,37 @@ const PARTITION_HEALTH = /** @type {const} */ ({
   offline: ["critical", "offline"],
 });
 
-/** @type {Layout<Partition>} */
-const PARTITIONS = {
+/** @type {(overview: Overview) => Layout<Partition>} */
+const partitionsLayout = (overview) => ({
   label: "Partitions",
   key: partitionName,
   columns: [
     { title: "Partition", sort: "name", cell: partitionLink },
     { title: "Health", sort: "health", cell: (p) => badge(PARTITION_HEALTH[p.health][0], PARTITION_HEALTH[p.health][1]) },
-    { title: "Leader", sort: "leader", cell: (p) => p.leader ?? "none" },
-    { title: "ISR", cell: (p) => p.isr.join(", ") || "none" },
-    { title: "Out of sync", cell: (p) => p.replicas.filter((node) => !p.isr.includes(node)).join(", ") || "none" },
+    { title: "Leader", sort: "leader", cell: (p) => (p.leader === null ? "none" : h("span", { class: "node" }, nodeName(overview, p.leader))) },
+    { title: "ISR", cell: (p) => nodeNames(overview, p.isr) },
+    { title: "Out of sync", cell: (p) => nodeNames(overview, p.replicas.filter((node) => !p.isr.includes(node))) },
     { title: "Min ISR", isNumber: true, cell: (p) => count(p.min_isr) },
     { title: "High watermark", sort: "high_watermark", isNumber: true, cell: (p) => count(p.high_watermark) },
     { title: "Size", sort: "size", isNumber: true, cell: (p) => bytes(p.size_bytes) },
+  ],
+});
+
+/** @type {Layout<Config>} */
+const CONFIGS = {
+  label: "Configs",
+  key: (config) => config.name,
+  columns: [
+    { title: "Config", sort: "name", cell: (c) => c.name },
+    { title: "Value", cell: (c) => h("code", { class: "name" }, c.value || "(empty)") },
+    { title: "Set by", sort: "source", cell: (c) => badge(c.source === "default" ? "plain" : "info", c.source) },
+    { title: "Meaning", cell: (c) => h("small", {}, c.documentation) },
   ],
 };
 
 /** @param {Group} group */
 function groupTopics({ topics }) {
-  const names = topics.slice(0, MAX_TOPICS_SHOWN).map(({ topic }) => topic);
+  const names = topics.map(({ topic }) => topic).sort(natural).slice(0, MAX_TOPICS_SHOWN);
   const more = topics.length - names.length;
   return h("span", { class: "name" }, more ? `${names.join(", ")} and ${count(more)} more` : names.join(", ") || UNKNOWN);
 }
@@ -115,6 +123,32 @@ const POSITIONS = {
     { title: "Committed offset", isNumber: true, cell: (p) => count(p.committed) },
     { title: "High watermark", isNumber: true, cell: (p) => count(p.high_watermark) },
     { title: "Lag", sort: "lag", isNumber: true, cell: (p) => count(p.lag) },
+  ],
+};
+
+/** @param {Member} member */
+function assignment({ assignment }) {
+  if (!assignment?.length) return assignment ? "none" : "not a consumer";
+  return assignment.map(({ topic, partitions }) =>
+    h("div", { class: "assigned" }, h("a", { href: href("partitions", { topic }) }, topic), ` ${ranges(partitions)}`),
+  );
+}
+
+/** @param {string} text that a client has chosen */
+function clientText(text) {
+  return h("bdi", { class: "name" }, text || UNKNOWN);
+}
+
+/** @type {Layout<Member>} */
+const MEMBERS = {
+  label: "Members",
+  key: (member) => member.id,
+  columns: [
+    { title: "Client", sort: "name", cell: (m) => clientText(m.client_id) },
+    { title: "Host", sort: "host", cell: (m) => m.host.replace(/^\//, "") || UNKNOWN },
+    { title: "Member id", cell: (m) => clientText(m.id) },
+    { title: "Instance id", cell: (m) => clientText(m.instance_id ?? "") },
+    { title: "Partitions", sort: "partitions", cell: assignment },
   ],
 };
 
@@ -159,22 +193,23 @@ function pager(route, { total, offset, items }) {
 
 /**
  * @template T
- * @param {Layout<T>} layout
- * @param {{title: (query: URLSearchParams) => Child[], problems: string, none: () => Element}} texts
+ * @param {(overview: Overview) => Layout<T>} layout
+ * @param {{title: string, problems: string, none: (query: URLSearchParams) => Element}} texts
  * @returns {View}
  */
 function list(layout, { title, problems, none }) {
   /**
    * @param {Route} route
    * @param {Page<T>} page
+   * @param {Overview} overview
    */
-  function content(route, page) {
-    if (page.items.length) return [table(layout, page.items, route), pager(route, page)];
+  function content(route, page, overview) {
+    if (page.items.length) return [table(layout(overview), page.items, route), pager(route, page)];
     if (page.total) {
       const first = h("a", { href: changed(route, { offset: null }) }, "Go to the first page");
       return [empty("The list ends before this page. ", first)];
     }
-    if (!route.query.get("filter") && route.query.get("problems") !== "true") return [none()];
+    if (!route.query.get("filter") && route.query.get("problems") !== "true") return [none(route.query)];
     const all = h("a", { href: changed(route, { filter: null, problems: null, offset: null }) }, "Show all");
     return [empty(route.query.get("filter") ? "Nothing matches the filter. " : "Nothing here has a problem. ", all)];
   }
@@ -184,40 +219,26 @@ function list(layout, { title, problems, none }) {
     parameters.set("limit", String(PAGE_ROWS));
     /** @type {Page<T>} */
     const page = await get(`${view}?${parameters}`);
-    return (_overview, route) => [
-      h("h2", { class: "title name" }, title(query)),
-      h("section", { class: "card", "data-key": view }, toolbar(route, problems), content({ view, query }, page)),
+    return (overview, route) => [
+      heading({ view, query }, title, overview),
+      h("section", { class: "card", "data-key": view }, toolbar(route, problems), content({ view, query }, page, overview)),
     ];
   };
 }
 
-/**
- * @param {string} word
- * @param {string | null} name
- * @returns {Child[]}
- */
-function qualifier(word, name) {
-  return name === null ? [] : [` ${word} `, h("bdi", {}, name)];
-}
-
 /** The views, by the name that they have in the URL and in the API. */
 export const LISTS = new Map([
-  ["topics", list(TOPICS, { title: () => ["Topics"], problems: "Only problems", none: noTopics })],
+  ["topics", list(() => TOPICS, { title: "Topics", problems: "Only problems", none: noTopics })],
+  ["partitions", list(partitionsLayout, { title: "Partitions", problems: "Only problems", none: () => empty("No partitions.") })],
+  ["configs", list(() => CONFIGS, { title: "Configs", problems: "Only those that are set", none: () => empty("No configs.") })],
   [
-    "partitions",
-    list(PARTITIONS, {
-      title: (query) => ["Partitions", ...qualifier("of", query.get("topic")), ...qualifier("on", query.get("node"))],
+    "groups",
+    list(() => GROUPS, {
+      title: "Consumer groups",
       problems: "Only problems",
-      none: () => empty("No partitions."),
+      none: (query) => (query.has("topic") ? empty("No group has committed an offset in this topic.") : noGroups()),
     }),
   ],
-  ["groups", list(GROUPS, { title: () => ["Consumer groups"], problems: "Only problems", none: noGroups })],
-  [
-    "lag",
-    list(POSITIONS, {
-      title: (query) => ["Lag", ...qualifier("of", query.get("group"))],
-      problems: "Only with lag",
-      none: () => empty("This group has not committed an offset."),
-    }),
-  ],
+  ["lag", list(() => POSITIONS, { title: "Lag", problems: "Only with lag", none: () => empty("This group has not committed an offset.") })],
+  ["members", list(() => MEMBERS, { title: "Members", problems: "Only without partitions", none: () => empty("This group has no members.") })],
 ]);

@@ -5,6 +5,8 @@ import { h, show } from "./dom.js";
 import { clock, counted } from "./format.js";
 import { LISTS } from "./lists.js";
 import { overview as overviewView } from "./overview.js";
+import { nodeName } from "./parts.js";
+import { recordChanges, records } from "./records.js";
 import { changed, currentRoute, href } from "./route.js";
 import { empty } from "./table.js";
 
@@ -23,7 +25,7 @@ const REFRESH_MS = 2000;
 const TYPING_MS = 150;
 /** If the node repeats one overview for this long, its monitor is stuck. */
 const MAX_AGE_MS = 30_000;
-const VIEWS = new Map([["", overviewView], ...LISTS]);
+const VIEWS = new Map([["", overviewView], ["records", records], ...LISTS]);
 const TABS = [["", "Overview"], ["topics", "Topics"], ["partitions", "Partitions"], ["groups", "Groups"]];
 const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["warning", "Degraded"], unhealthy: ["critical", "Unhealthy"] };
 /** The headline and the advice for each status code of a denial. */
@@ -77,12 +79,13 @@ function verdict() {
     return ["critical", "Unknown", `The view of ${node} is stale: it was last refreshed at ${clock(known.since)}.`];
   }
   const found = findings.length ? counted(findings.length + more, "finding") : "No findings";
-  return [...VERDICTS[known.overview.verdict], `${found}. Seen from ${node}; the controller is ${controller ?? "unknown"}.`];
+  const [from, leader] = [nodeName(known.overview, node), nodeName(known.overview, controller ?? "unknown")];
+  return [...VERDICTS[known.overview.verdict], `${found}. Seen from ${from}; the controller is ${leader}.`];
 }
 
 function render() {
   const route = currentRoute();
-  const tab = route.view === "lag" ? "groups" : route.view;
+  const tab = route.query.has("topic") ? "topics" : route.query.has("group") ? "groups" : route.view;
   show(element("nav"), TABS.map(([view, text]) => h("a", { href: href(view), "aria-current": view === tab && "page" }, text)));
 
   const [tone, headline, detail] = verdict();
@@ -107,7 +110,7 @@ function render() {
 async function load(route) {
   try {
     const view = VIEWS.get(route.view);
-    if (!view) throw new Refusal(`there is no view "${route.view}"`);
+    if (!view) throw new Refusal(404, `there is no view "${route.view}"`);
     return await view(route);
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
@@ -160,15 +163,20 @@ addEventListener("hashchange", () => {
   refresh();
 });
 
+addEventListener("redraw", render);
+
 // A tab in the background does not poll.
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && !isPaused) refresh();
 });
 
 element("view").addEventListener("input", ({ target }) => {
-  if (!(target instanceof HTMLInputElement)) return;
-  const value = target.type === "checkbox" ? (target.checked ? "true" : "") : target.value;
-  history.replaceState(null, "", changed(currentRoute(), { [target.name]: value || null, offset: null }));
+  if (!(target instanceof HTMLInputElement || target instanceof HTMLSelectElement)) return;
+  const { name, type } = target;
+  const value = type === "checkbox" ? (target.matches(":checked") ? "true" : "") : target.value;
+  const route = currentRoute();
+  const changes = route.view === "records" ? recordChanges(name, value, type) : { [name]: value || null, offset: null };
+  history.replaceState(null, "", changed(route, changes));
   clearTimeout(timer);
   round++;
   timer = setTimeout(refresh, TYPING_MS);

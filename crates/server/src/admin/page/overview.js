@@ -4,6 +4,7 @@ import { get } from "./api.js";
 import { badge, h } from "./dom.js";
 import { bytes, compact, count, counted, UNKNOWN } from "./format.js";
 import { GROUPS, noGroups, noTopics, partitionLink, TOPICS } from "./lists.js";
+import { nameLink, natural, nodeName, nodeNames } from "./parts.js";
 import { figure } from "./plot.js";
 import { href } from "./route.js";
 import { empty, table } from "./table.js";
@@ -59,16 +60,15 @@ function disk({ disk_free_bytes: free, disk_total_bytes: total }) {
   return [`${bytes(free)} `, h("small", {}, `(${count((100 * free) / total)}%)`)];
 }
 
-/** @type {Layout<ClusterNode>} */
-const NODES = {
+/** @type {(overview: Overview) => Layout<ClusterNode>} */
+const nodesLayout = (overview) => ({
   label: "Nodes",
   key: (node) => node.name,
   columns: [
-    { title: "Node", cell: (n) => h("a", { href: href("partitions", { node: n.name }), class: "name" }, n.name) },
+    { title: "Node", cell: (n) => nameLink(href("partitions", { node: n.name }), nodeName(overview, n.name)) },
     { title: "State", cell: nodeState },
     { title: "Raft role", cell: (n) => (n.raft_role === "leader" ? badge("info", "leader") : n.raft_role) },
     { title: "SWIM", cell: (n) => n.swim ?? UNKNOWN },
-    { title: "Broker", cell: (n) => String(n.broker ?? UNKNOWN) },
     { title: "Client address", cell: (n) => n.client_address ?? UNKNOWN },
     { title: "Rack", cell: (n) => n.rack ?? UNKNOWN },
     { title: "Version", cell: (n) => n.version ?? UNKNOWN },
@@ -76,19 +76,19 @@ const NODES = {
     { title: "Replicas", isNumber: true, cell: (n) => count(n.replicas) },
     { title: "Disk free", isNumber: true, cell: disk },
   ],
-};
+});
 
-/** @type {Layout<Move>} */
-const MOVES = {
+/** @type {(overview: Overview) => Layout<Move>} */
+const movesLayout = (overview) => ({
   label: "Moves",
   key: (move) => `${move.topic}-${move.partition}`,
   columns: [
     { title: "Partition", cell: partitionLink },
-    { title: "Adding", cell: (move) => move.adding.join(", ") || "none" },
-    { title: "Removing", cell: (move) => move.removing.join(", ") || "none" },
+    { title: "Adding", cell: (move) => nodeNames(overview, move.adding) },
+    { title: "Removing", cell: (move) => nodeNames(overview, move.removing) },
     { title: "Size", isNumber: true, cell: (move) => bytes(move.size_bytes) },
   ],
-};
+});
 
 /**
  * A link to the list that holds the subjects of a finding.
@@ -165,13 +165,20 @@ function totals({ nodes, totals }) {
 }
 
 /** @param {Overview} overview */
-function moves({ moves: { rebalancing, count: total, running } }) {
+function nodeCard(overview) {
+  const nodes = [...overview.nodes].sort((a, b) => natural(a.name, b.name));
+  return card("Nodes", null, nodes.length ? table(nodesLayout(overview), nodes) : empty("This node knows no members yet."));
+}
+
+/** @param {Overview} overview */
+function moves(overview) {
+  const { rebalancing, count: total, running } = overview.moves;
   const notes = [
     rebalancing && "Rebalancing",
     total > 0 && `${counted(total, "partition")} moving`,
     total > running.length && `the first ${running.length} are shown`,
   ];
-  const content = running.length ? table(MOVES, running) : empty("No replicas are moving.");
+  const content = running.length ? table(movesLayout(overview), running) : empty("No replicas are moving.");
   return card("Moves", h("span", {}, notes.filter(Boolean).join(" · ")), content);
 }
 
@@ -199,7 +206,7 @@ export async function overview() {
     findings(overview),
     noticeCard(overview),
     totals(overview),
-    card("Nodes", null, overview.nodes.length ? table(NODES, overview.nodes) : empty("This node knows no members yet.")),
+    nodeCard(overview),
     overview.moves.count > 0 && moves(overview),
     h("div", { class: "plots" }, PLOTS.map((plot) => figure(plot, samples))),
     top(TOPICS, topics, "topics", noTopics),

@@ -1,15 +1,18 @@
 //! Which principal may use which route.
 
 use rivven_kafka::AccessControl;
-use rivven_kafka::security::{Operation, Permission};
+use rivven_kafka::security::{
+    Acl, Operation, PatternType, Permission, Principal, ResourceType, SecurityCommand,
+};
 
 use super::{Security, all_routes, basic, enforced, send};
 
 const OPEN: &str = "/livez /readyz";
 const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan /api/whoami \
-    /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag / /page/style.css \
-    /page/icon.svg /page/api.js /page/dom.js /page/format.js /page/lists.js /page/main.js \
-    /page/overview.js /page/plot.js /page/route.js /page/table.js";
+    /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag /api/members \
+    /api/configs /api/records / /page/style.css /page/icon.svg /page/api.js /page/dom.js \
+    /page/format.js /page/lists.js /page/main.js /page/overview.js /page/parts.js /page/plot.js \
+    /page/record.js /page/records.js /page/route.js /page/table.js";
 const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain /placement/rebalance \
     /placement/elect-preferred /placement/reassign /placement/add-partitions";
 /// No login, no ACL, `Describe`, `Alter`, and a super user.
@@ -74,6 +77,39 @@ async fn every_route_needs_its_right_and_so_do_unknown_paths_and_methods() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn records_need_the_setting_and_read_on_their_topic() {
+    let security = security();
+    let (kind, pattern) = (ResourceType::Topic, PatternType::Prefixed);
+    let (read, allow) = (Operation::Read, Permission::Allow);
+    let acl = |user| {
+        Acl::new(
+            kind,
+            "ord",
+            pattern,
+            Principal::user(user),
+            "*",
+            read,
+            allow,
+        )
+    };
+    let acls = ["reader", "eve"].map(|user| acl(user).unwrap());
+    security.apply(SecurityCommand::CreateAcls(acls.into()));
+    let router = security.router(true, enforced());
+    for (topic, codes) in [
+        ("orders", [401, 403, 200, 403, 200]),
+        ("payments", [401, 403, 403, 403, 200]),
+    ] {
+        for (user, code) in CALLERS.into_iter().zip(codes) {
+            let response = send(&router, &format!("GET /api/records?{topic}"), user, &[]).await;
+            assert_eq!(response.code, code, "{topic} by {user:?}: {response:?}");
+        }
+    }
+    let open = security.router(false, AccessControl::open());
+    let response = send(&open, "GET /api/records?orders", Some("root"), &[]).await;
+    assert!(response.code == 403 && response.body.contains("admin.records"));
 }
 
 #[tokio::test]

@@ -72,6 +72,7 @@ fn four_keys_secure_a_node_and_open_no_other_port() {
     assert_eq!(only.security.mechanisms().len(), 3);
     assert!(access.control.is_enforced() && access.control.is_super_user(&Principal::user("root")));
     assert!(access.admin.requires_login && access.admin.tls.is_some());
+    assert!(access.admin.shows_records);
     let error = parse(&Site::text(&keys), &site.path())
         .unwrap_err()
         .to_string();
