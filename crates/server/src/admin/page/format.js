@@ -51,8 +51,11 @@ export function clock(milliseconds) {
  * @param {number} milliseconds since 1970
  */
 export function localTime(milliseconds) {
-  const shifted = new Date(milliseconds - new Date(milliseconds).getTimezoneOffset() * 60_000);
-  return Number.isNaN(shifted.getTime()) ? "" : shifted.toISOString().slice(0, -1);
+  const at = new Date(milliseconds);
+  if (Number.isNaN(at.getTime())) return "";
+  const pad = (/** @type {number} */ number, digits = 2) => String(number).padStart(digits, "0");
+  const date = `${pad(at.getFullYear(), 4)}-${pad(at.getMonth() + 1)}-${pad(at.getDate())}`;
+  return `${date}T${pad(at.getHours())}:${pad(at.getMinutes())}:${pad(at.getSeconds())}.${pad(at.getMilliseconds(), 3)}`;
 }
 
 /**

@@ -96,6 +96,16 @@ function groupTopics({ topics }) {
   return h("span", { class: "name" }, more ? `${names.join(", ")} and ${count(more)} more` : names.join(", ") || UNKNOWN);
 }
 
+/** @param {number} records that lie between committed offsets and the log */
+function skips(records) {
+  return records > 0 && badge("warning", `skips ${count(records)}`);
+}
+
+/** @param {Position} position */
+function committedOffset({ committed, log_start: start, high_watermark: end }) {
+  return [skips(Math.max((start ?? 0) - committed, committed - (end ?? committed))), " ", count(committed)];
+}
+
 /** @type {Layout<Group>} */
 export const GROUPS = {
   label: "Consumer groups",
@@ -109,7 +119,7 @@ export const GROUPS = {
       title: "Lag",
       sort: "lag",
       isNumber: true,
-      cell: (g) => [g.is_lag_growing && badge("warning", "growing"), " ", count(g.lag)],
+      cell: (g) => [skips(g.skipped ?? 0), " ", g.is_lag_growing && badge("warning", "growing"), " ", count(g.lag)],
     },
   ],
 };
@@ -120,7 +130,7 @@ const POSITIONS = {
   key: partitionName,
   columns: [
     { title: "Partition", sort: "name", cell: partitionLink },
-    { title: "Committed offset", isNumber: true, cell: (p) => count(p.committed) },
+    { title: "Committed offset", isNumber: true, cell: committedOffset },
     { title: "High watermark", isNumber: true, cell: (p) => count(p.high_watermark) },
     { title: "Lag", sort: "lag", isNumber: true, cell: (p) => count(p.lag) },
   ],
