@@ -62,6 +62,8 @@ struct Progress {
     is_cut: bool,
     /// How many offsets before `next` a backward read begins. A log can only be read forwards.
     window: i64,
+    /// Where the last backward read ended that did not reach `next`.
+    fell_short_at: Option<i64>,
     max_bytes: u32,
 }
 
@@ -73,7 +75,8 @@ pub(super) struct Scan {
     /// Sorted by rank and partition.
     rows: Vec<(i64, Row)>,
     budget: Budget,
-    /// The budget counts only after the first batch, so that every request advances.
+    /// The budget counts only after the first batch or error, so that every request advances. The
+    /// search for the batch before a gap takes about two reads for each bit of its length.
     has_advanced: bool,
 }
 
@@ -119,6 +122,7 @@ impl Progress {
             rank: i64::MIN,
             is_cut: false,
             window: 1,
+            fell_short_at: None,
             max_bytes: FIRST_READ_BYTES,
         };
         let Some(Bounds {
@@ -154,17 +158,22 @@ impl Progress {
     fn backwards(&mut self, from: i64, mut batches: Vec<RecordBatch>) -> Vec<RecordBatch> {
         let reached = batches.last().map_or(from, |batch| offsets_of(batch).end);
         if reached < self.next {
-            self.window = (self.window / 2).min(self.next - reached).max(1);
+            self.window = ((self.next - reached) / 2).max(1);
+            self.fell_short_at = Some(reached);
             return Vec::new();
         }
         batches.retain(|batch| offsets_of(batch).start < self.next);
         let first = batches.first().map_or(from, |b| offsets_of(b).start);
-        let covered = self.next - first.min(from);
+        let lowest = first.min(from);
+        let covered = self.next - lowest;
         let bytes: usize = batches.iter().map(|batch| batch.bytes().len()).sum();
         // Aim at half of the limit, because whole batches round the size up.
         let fitting = covered.saturating_mul((self.max_bytes / 2).into())
             / i64::try_from(bytes.max(1)).unwrap_or(i64::MAX);
         self.window = fitting.min(covered.saturating_mul(MAX_GROWTH)).max(1);
+        if let Some(end) = self.fell_short_at.filter(|end| *end < lowest) {
+            self.window = self.window.min((lowest - end) / 2).max(1);
+        }
         // Compaction has left no record above the last of these batches.
         let last = batches.last().map_or(from, |batch| offsets_of(batch).end);
         self.next = self.next.min(last).max(self.stop);
@@ -237,7 +246,6 @@ impl Scan {
             self.take_batch(index, &batch);
             self.has_advanced = true;
         }
-        self.has_advanced = true;
     }
 
     fn index_of(&self, partition: u32) -> usize {

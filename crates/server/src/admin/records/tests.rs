@@ -150,7 +150,10 @@ fn pages_hold_every_record_once_in_the_order_of_time() {
     assert_eq!(times(&get(&logs, "time=300")), [0; 0]);
     let before = format!("before={}&limit=3", get(&logs, "time=101").older);
     assert_eq!(times(&get(&logs, &before)), [100, 99, 98]);
-    assert!(get_within(&logs, "limit=10", all).1 <= 6);
+    let reads = |query| get_within(&logs, query, all).1;
+    assert_eq!(reads("limit=10&partition=1-2"), 3);
+    let across_a_gap = reads("limit=10&partition=0");
+    assert!(across_a_gap <= 60, "{across_a_gap}");
 }
 
 #[test]
