@@ -7,6 +7,7 @@ use axum::http::{StatusCode, Uri};
 use rivven_cluster::coordinator::MemberDescription;
 use rivven_cluster::metadata::{ClusterState, ConfigKey, ConfigResource};
 use rivven_cluster::types::TopicName;
+use rivven_core_types::text::quoted;
 use serde::Serialize;
 
 use super::Admin;
@@ -80,8 +81,8 @@ pub(super) async fn members(State(admin): State<Admin>, uri: Uri) -> Reply {
     let client = admin.coordinator.client().with_timeout(MEMBERS_TIMEOUT);
     let members = client.group_members(&group).await;
     let members = members.map_err(|error| Refusal::new(StatusCode::FAILED_DEPENDENCY, error))?;
-    let members =
-        members.ok_or_else(|| Refusal::not_found(format!("there is no group {group:?}")))?;
+    let members = members
+        .ok_or_else(|| Refusal::not_found(format!("there is no group {}", quoted(&group))))?;
     let state = admin.coordinator.cluster_state();
     render(move || {
         let mut members: Vec<_> = members.into_iter().map(|m| member(m, &state)).collect();
