@@ -3,6 +3,7 @@
 mod brokers;
 mod configs;
 mod levels;
+mod min_isr;
 mod partitions;
 mod placement;
 mod security;

@@ -299,7 +299,8 @@ pub enum Command {
     CreateTopicWithOptions(TopicSpec, Vec<TopicOption>),
     /// Creates a topic with config overrides, and refuses a name that collides with another.
     ///
-    /// The spec's `min_isr` applies if neither an override nor a cluster default does. Its other
+    /// The spec's `min_isr` applies if neither an override nor a cluster default does. From
+    /// level 7 it stands for the default of the brokers that have not reported theirs. The other
     /// settings become overrides where they differ from the built-in defaults.
     CreateTopicWithConfigs(TopicSpec, Configs),
     /// Changes the config overrides of one resource. A change of the cluster defaults also changes
@@ -427,6 +428,7 @@ impl Command {
             }
             Self::RegisterBroker { info, .. } => Origin::Node(&info.name),
             Self::Level(LevelCommand::Register(broker)) => Origin::Node(&broker.info.name),
+            Self::Level(LevelCommand::ReportMinIsr(report)) => Origin::Broker(report.broker),
             Self::AlterPartitions { broker, .. }
             | Self::AllocateProducerIds { broker, .. }
             | Self::ResignLeader { broker, .. } => Origin::Broker(*broker),

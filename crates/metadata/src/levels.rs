@@ -40,6 +40,9 @@ impl MetadataLevel {
     /// - Earlier topics store the overrides that they may have been given
     ///   ([`crate::LevelCommand::SettleConfigs`]).
     pub const SIXTH: Self = Self(6);
+    /// The seventh level, from which new topics follow the brokers' default of
+    /// `min.insync.replicas` when it changes ([`crate::LevelCommand::ReportMinIsr`]).
+    pub const SEVENTH: Self = Self(7);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -78,7 +81,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::SIXTH,
+        max: MetadataLevel::SEVENTH,
     };
 
     /// Returns whether the level is in the range.

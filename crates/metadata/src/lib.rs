@@ -19,7 +19,7 @@ mod state;
 mod tests;
 mod topic_options;
 
-pub use command::levels::{LevelCommand, Registration, Settlement};
+pub use command::levels::{LevelCommand, MinIsrReport, Registration, Settlement};
 pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
 pub use configs::{
     ConfigChange, ConfigKey, ConfigOperation, ConfigResource, ConfigStore, ConfigType, Configs,

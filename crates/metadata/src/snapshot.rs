@@ -56,6 +56,8 @@ enum SnapshotRecord {
     Unsettled(TopicId),
     PartitionHistory(PartitionId, PartitionHistory),
     DeletedTopic(LogIndex, TopicId),
+    MinIsrReport(BrokerId, u32),
+    FollowsMinIsr(TopicId),
 }
 
 /// An immutable snapshot of the metadata.
@@ -134,6 +136,12 @@ impl FrozenState for FrozenMetadata {
         }
         for (index, id) in state.deleted_topics() {
             write_record(sink, &SnapshotRecord::DeletedTopic(*index, *id))?;
+        }
+        for (broker, min_isr) in state.min_isr_reports() {
+            write_record(sink, &SnapshotRecord::MinIsrReport(*broker, *min_isr))?;
+        }
+        for id in state.configs().min_isr_followers() {
+            write_record(sink, &SnapshotRecord::FollowsMinIsr(*id))?;
         }
         let end = SnapshotRecord::End {
             brokers: count(state.broker_count()),
@@ -225,6 +233,18 @@ pub(crate) fn read(
                 state.set_partition_history(id, history);
             }
             SnapshotRecord::DeletedTopic(index, id) => state.record_deleted_topic(id, index),
+            SnapshotRecord::MinIsrReport(broker, min_isr) => {
+                if state.broker(broker).is_none() {
+                    return Err(malformed(format!("min ISR of the unknown broker {broker}")));
+                }
+                state.set_min_isr_report(broker, Some(min_isr));
+            }
+            SnapshotRecord::FollowsMinIsr(id) => {
+                if state.topic_by_id(&id).is_none() {
+                    return Err(malformed(format!("min ISR of the unknown topic {id}")));
+                }
+                state.set_follows_min_isr(id, true);
+            }
             SnapshotRecord::Draining(broker) => {
                 if state.broker(broker).is_none() {
                     return Err(malformed(format!("broker {broker} is drained but unknown")));

@@ -5,6 +5,7 @@ mod configs;
 pub(crate) mod digest;
 mod feed;
 pub(crate) mod history;
+pub(crate) mod min_isr;
 mod partition_table;
 pub(crate) mod unsettled;
 
@@ -68,6 +69,8 @@ pub struct ClusterState {
     topic_options: RedBlackTreeMapSync<TopicId, TopicOptions>,
     configs: ConfigStore,
     unsettled: unsettled::Unsettled,
+    /// The default min ISR that each broker has reported.
+    min_isr_reports: RedBlackTreeMapSync<BrokerId, u32>,
     partitions: PartitionTable<PartitionEntry>,
     /// The partitions of which each broker holds a replica.
     assignments: Assignments,
@@ -105,6 +108,7 @@ impl Default for ClusterState {
             dotted_names: RedBlackTreeSetSync::new_sync(),
             configs: ConfigStore::default(),
             unsettled: unsettled::Unsettled::default(),
+            min_isr_reports: RedBlackTreeMapSync::new_sync(),
             partitions: PartitionTable::new(),
             assignments: Assignments::new(),
             changes: ChangeFeed::default(),
@@ -607,6 +611,7 @@ impl ClusterState {
         self.rehash(Kind::Topic, Some(topic), None);
         self.set_configs(ConfigResource::Topic(topic.id), Configs::new());
         self.mark_settled(topic.id);
+        self.set_follows_min_isr(topic.id, false);
         self.index_name(&topic.name, false);
         self.topic_names.remove_mut(&topic.name);
         self.topics.remove_mut(&topic.id);

@@ -10,6 +10,7 @@ mod golden;
 mod history;
 mod isr_changes;
 mod levels;
+mod min_isr;
 mod mixture;
 mod model;
 mod model_world;

@@ -258,7 +258,7 @@ section! {
     /// The `replication` section. The defaults are those of [`crate::replication::ReplicationConfig`].
     #[derive(Default)]
     ReplicationSettings "replication" {
-        /// The default `min.insync.replicas` of new topics: 1 to 15. It is capped at the replication
+        /// The default `min.insync.replicas` of topics: 1 to 15. It is capped at the replication
         /// factor of each topic.
         min_isr: Option<u32>, Count, "The default min.insync.replicas",
             within 1..=15, sets coordinator.replication.min_isr;

@@ -214,6 +214,8 @@ pub(super) fn remove(
     record.state = FencedState::Removed;
     state.put_broker(record);
     let count = remove_from_isrs(state, index, broker, |_| true);
+    state.set_min_isr_report(broker, None);
+    super::min_isr::follow_all(state, index);
     Ok(changed(broker, FencedState::Removed, count))
 }
 

@@ -5,9 +5,11 @@
 
 use rivven_core_types::{LogIndex, TopicId};
 
+use super::topic_validation::replication_factor;
 use super::{settlement, topics};
 use crate::command::TopicSpec;
-use crate::configs::{ConfigChange, ConfigOperation, ConfigResource, Configs, TopicConfig};
+use crate::configs::{ConfigChange, ConfigOperation, ConfigResource, Configs, Guarded, TopicConfig};
+use crate::levels::MetadataLevel;
 use crate::records::TopicRecord;
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
@@ -46,7 +48,13 @@ pub(super) fn create_topic(
     configs: &Configs,
 ) -> Result<CommandResult, Rejection> {
     let overrides = topic.validate_with(state, configs)?;
-    let config = state.configs().resolve(&overrides, topic.min_isr);
+    let mut min_isr = topic.min_isr;
+    if state.level() >= MetadataLevel::SEVENTH {
+        let replicas = replication_factor(&topic.replicas);
+        min_isr = state.reported_min_isr(min_isr).min(replicas).max(1);
+        state.set_follows_min_isr(topic.id, true);
+    }
+    let config = state.configs().resolve(&overrides, min_isr);
     state.set_configs(ConfigResource::Topic(topic.id), overrides);
     state.note_inheriting(topic.id, true, |_| true);
     let topic = TopicSpec {
@@ -103,11 +111,10 @@ pub(super) fn alter(
         *state = settled;
     }
     if let ConfigResource::Topic(id) = resource {
-        // `replace` does not count: a tool may have written back what it was shown.
-        state.note_inheriting(*id, true, |key| {
-            let mut operations = change.operations.iter();
-            operations.any(|(name, op)| name == key.name() && *op == ConfigOperation::Delete)
-        });
+        state.note_inheriting(*id, true, |key| deletes(change, key));
+        if begins_to_follow(state, change) {
+            state.set_follows_min_isr(*id, true);
+        }
     }
     for (resource, overrides) in plan.overrides {
         state.set_configs(resource, overrides);
@@ -122,6 +129,17 @@ pub(super) fn alter(
         topics::update(state, index, &old, new, config.options);
     }
     Ok(CommandResult::ConfigsAltered)
+}
+
+/// `replace` does not count: a tool may have written back what it was shown.
+fn deletes(change: &ConfigChange, key: Guarded) -> bool {
+    let mut operations = change.operations.iter();
+    operations.any(|(name, op)| name == key.name() && *op == ConfigOperation::Delete)
+}
+
+/// Whether this change of a topic makes it follow the brokers' default min ISR.
+fn begins_to_follow(state: &ClusterState, change: &ConfigChange) -> bool {
+    state.level() >= MetadataLevel::SEVENTH && deletes(change, Guarded::MinIsr)
 }
 
 /// Plans a change. The overrides of `resource` itself come last.
@@ -139,7 +157,8 @@ fn plan(
     let stored = || store.get(resource).clone();
     let new = match resource {
         ConfigResource::Topic(id) => {
-            let topic = Current::of(state, *id, default_min_isr)?;
+            let begins = begins_to_follow(state, change);
+            let topic = Current::of(state, *id, default_min_isr, begins)?;
             let new = store.changed(resource, topic.overrides.clone(), change)?;
             plan.note(&topic, store.resolve(&new, topic.default_min_isr));
             new
@@ -153,7 +172,8 @@ fn plan(
         ConfigResource::Cluster => {
             let new = store.changed(resource, stored(), change)?;
             for record in state.topics() {
-                plan.inherit(state, Current::of(state, record.id, default_min_isr)?, &new)?;
+                let topic = Current::of(state, record.id, default_min_isr, false)?;
+                plan.inherit(state, topic, &new)?;
             }
             new
         }
@@ -200,15 +220,19 @@ struct Current<'a> {
 }
 
 impl<'a> Current<'a> {
-    fn of(state: &'a ClusterState, id: TopicId, default_min_isr: u32) -> Result<Self, Rejection> {
+    fn of(state: &'a ClusterState, id: TopicId, of_proposer: u32, begins_to_follow: bool) -> Result<Self, Rejection> {
         let record = state
             .topic_by_id(&id)
             .ok_or(Rejection::UnknownTopicId { id })?;
-        let default_min_isr = default_min_isr.min(state.replication_factor(record)).max(1);
-        let config = state.topic_config(record);
-        let overrides = state
-            .configs()
-            .topic_overrides(id, &config, default_min_isr);
+        let mut default_min_isr = of_proposer.min(state.replication_factor(record)).max(1);
+        let (store, config) = (state.configs(), state.topic_config(record));
+        let overrides = store.topic_overrides(id, &config, default_min_isr);
+        if store.has_default_min_isr(id) {
+            default_min_isr = record.min_isr;
+        } else if begins_to_follow || store.follows_min_isr(&id) {
+            let reported = state.reported_min_isr(of_proposer);
+ default_min_isr = reported.min(state.most_replicas(id)).max(1);
+        }
         Ok(Self {
             record,
             config,

@@ -2,7 +2,7 @@
 
 use rivven_core_types::{FencedState, LogIndex};
 
-use super::{brokers, settlement};
+use super::{brokers, min_isr, settlement};
 use crate::command::levels::LevelCommand;
 use crate::levels::MetadataLevel;
 use crate::rejection::Rejection;
@@ -21,6 +21,7 @@ pub(super) fn apply(
             settlement::apply(state, index, settled);
             Ok(CommandResult::ConfigsAltered)
         }
+        LevelCommand::ReportMinIsr(report) => min_isr::report(state, index, report),
     }
 }
 

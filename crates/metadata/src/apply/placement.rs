@@ -5,7 +5,7 @@ use rivven_core_types::{
 };
 
 use super::topic_validation::{free_partitions, validate_replicas};
-use super::{clamp, topics};
+use super::{clamp, min_isr, topics};
 use crate::election::{prefer, replace_replicas};
 use crate::placement::{PlacementCommand, Reassignment, ReplicaTarget};
 use crate::rejection::Rejection;
@@ -85,6 +85,9 @@ fn reassign(
         let completed = complete(state, index, &id).is_some();
         count = count.saturating_add(u32::from(differs || completed));
     }
+    // More replicas may lift the cap on the default min ISR.
+    ids.dedup_by_key(|id| id.topic);
+    min_isr::follow(state, index, ids.iter().map(|id| id.topic));
     Ok(count)
 }
 

@@ -134,6 +134,12 @@ pub(super) fn update(
         if state.level() >= MetadataLevel::SECOND {
             bump_epoch_if_durability_relaxed(before, &mut after);
         }
+        // One command increases the partition epoch only once.
+        if state.level() >= MetadataLevel::SEVENTH
+            && state.partition_changed_at(&partition) == Some(index)
+        {
+            after.partition_epoch = before.partition_epoch;
+        }
         state.put_partition(after, index);
     }
     state.set_topic_options(new.id, options);

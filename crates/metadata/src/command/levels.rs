@@ -1,6 +1,6 @@
 //! The commands that register a broker's metadata levels and raise the active one.
 
-use rivven_core_types::{Incarnation, LogDirId, NodeInfo, PartitionId, RaftNodeId, TopicId};
+use rivven_core_types::{BrokerId, NodeEpoch, Incarnation, LogDirId, NodeInfo, PartitionId, RaftNodeId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::Command;
@@ -83,6 +83,9 @@ pub enum LevelCommand {
     /// Completes a raise from level 4 or 5. Topics that may date from before level 4 get overrides
     /// for the configs whose cluster defaults can lose records, such as `retention.ms=-1`.
     SettleConfigs(Settlement),
+    /// States a broker's default of `min.insync.replicas`. The highest default of all brokers applies
+    /// to the topics that were created from level 7 on, or whose override was deleted since.
+    ReportMinIsr(MinIsrReport),
 }
 
 impl LevelCommand {
@@ -91,6 +94,7 @@ impl LevelCommand {
         match self {
             Self::Register(_) | Self::Raise { .. } => MetadataLevel::FIRST,
             Self::SettleConfigs(_) => MetadataLevel::SIXTH,
+            Self::ReportMinIsr(_) => MetadataLevel::SEVENTH,
         }
     }
 }
@@ -102,4 +106,13 @@ pub struct Settlement {
     pub(crate) default_min_isr: u32,
     /// The configs that are known to follow the cluster default, by topic.
     pub(crate) inheriting: Vec<(TopicId, GuardedSet)>,
+}
+
+/// The argument of [`LevelCommand::ReportMinIsr`]; see [`crate::ClusterState::min_isr_report_due`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MinIsrReport {
+    pub(crate) broker: BrokerId,
+    pub(crate) node_epoch: NodeEpoch,
+    pub(crate) min_isr: u32,
 }

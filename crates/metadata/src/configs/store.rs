@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, TopicId};
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::key::{items, replica};
+use super::topic::MIN_ISR;
 use super::{ConfigChange, ConfigKey, ConfigResource, Configs, TopicConfig, invalid};
 use crate::levels::MetadataLevel;
 use crate::rejection::Rejection;
@@ -38,6 +39,8 @@ pub struct ConfigStore {
     /// No entry is empty.
     overrides: RedBlackTreeMapSync<ConfigResource, Configs>,
     bytes: usize,
+    /// The topics that follow the brokers' default min ISR, unless an override applies.
+    min_isr_followers: RedBlackTreeSetSync<TopicId>,
     /// The level whose keys can be set: the active one, but at least the first with overrides.
     level: MetadataLevel,
 }
@@ -47,6 +50,7 @@ impl Default for ConfigStore {
         Self {
             overrides: RedBlackTreeMapSync::default(),
             bytes: 0,
+            min_isr_followers: RedBlackTreeSetSync::default(),
             level: MetadataLevel::FOURTH,
         }
     }
@@ -66,7 +70,7 @@ impl ConfigStore {
 
     /// Returns true if both share their overrides. Equal contents may still give false.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.overrides.ptr_eq(&other.overrides)
+        self.overrides.ptr_eq(&other.overrides) && self.min_isr_followers.ptr_eq(&other.min_isr_followers)
     }
 
     /// Returns all overrides of a topic whose values in effect are `current`.
@@ -81,7 +85,41 @@ impl ConfigStore {
         default_min_isr: u32,
     ) -> Configs {
         let stored = self.get(&ConfigResource::Topic(id));
+        let default_min_isr = self.default_min_isr(id, current, default_min_isr);
         current.overrides(stored, self.cluster(), default_min_isr)
+    }
+
+    /// Returns the default of `min.insync.replicas` for a topic whose values in effect are `current`.
+    /// That is `of_node`, unless the topic has the default that the brokers have reported.
+    pub fn default_min_isr(&self, id: TopicId, current: &TopicConfig, of_node: u32) -> u32 {
+        if self.has_default_min_isr(id) {
+            current.min_isr
+        } else {
+            of_node
+        }
+    }
+
+    /// Whether the topic follows the brokers' default min ISR, and no override takes its place.
+    pub(crate) fn has_default_min_isr(&self, id: TopicId) -> bool {
+        self.follows_min_isr(&id)
+            && !self.get(&ConfigResource::Topic(id)).contains_key(MIN_ISR)
+            && !self.cluster().contains_key(MIN_ISR)
+    }
+
+    pub(crate) fn follows_min_isr(&self, id: &TopicId) -> bool {
+        self.min_isr_followers.contains(id)
+    }
+
+    pub(crate) fn min_isr_followers(&self) -> impl Iterator<Item = &TopicId> {
+        self.min_isr_followers.iter()
+    }
+
+    pub(crate) fn set_follows_min_isr(&mut self, id: TopicId, follows: bool) {
+        if follows {
+            self.min_isr_followers.insert_mut(id);
+        } else {
+            self.min_isr_followers.remove_mut(&id);
+        }
     }
 
     /// Returns the values in effect for a topic with these overrides.

@@ -8,7 +8,7 @@ use super::{ConfigKey, Configs, invalid};
 use crate::rejection::Rejection;
 use crate::topic_options::{TopicCompression, TopicOptions};
 
-const MIN_ISR: &str = "min.insync.replicas";
+pub(super) const MIN_ISR: &str = "min.insync.replicas";
 
 /// The values that are in effect for a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,6 +24,8 @@ pub(crate) enum Kind {
     PartitionHistory = 15,
     Unsettled = 16,
     DeletedTopic = 17,
+    MinIsrReport = 18,
+    FollowsMinIsr = 19,
 }
 
 /// Returns the hash of one record.

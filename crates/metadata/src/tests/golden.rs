@@ -50,6 +50,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::Level(LevelCommand::Register(_)) => "Level.Register",
         Command::Level(LevelCommand::Raise { .. }) => "Level.Raise",
         Command::Level(LevelCommand::SettleConfigs(_)) => "Level.SettleConfigs",
+        Command::Level(LevelCommand::ReportMinIsr(_)) => "Level.ReportMinIsr",
         Command::Topic {
             action: TopicAction::Delete,
             ..
@@ -77,11 +78,11 @@ pub(super) const fn name(command: &Command) -> &'static str {
     }
 }
 
-pub(super) const COMMANDS: usize = 35;
+pub(super) const COMMANDS: usize = 36;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 6);
+    let mut c = unformed(1, 7);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -281,6 +282,19 @@ fn remembered(c: &mut Cluster) {
     super::history::delete(c, 62);
 }
 
+/// A topic that follows the default min ISR, and a report that raises it.
+fn seventh(c: &mut Cluster) {
+    for broker in 2..=5 {
+        c.ok(&upgrade(broker, 1, 1, 7));
+    }
+    c.ok(&raise(6, 7));
+    c.unfence(4);
+    let mut topic = spec(71, 4);
+    topic.replicas = vec![ids(&[4, 3])];
+    c.ok(&create(topic, &[]));
+    c.ok(&super::min_isr::due(c, 4, 2).unwrap());
+}
+
 fn image(c: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
     c.machine.freeze().write_to(&mut bytes).unwrap();
@@ -292,7 +306,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 11] = [
+    let more: [fn(&mut Cluster); 12] = [
         |_| (),
         later,
         raised,
@@ -304,6 +318,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         sixth,
         settled,
         remembered,
+        seventh,
     ];
     for more in more {
         more(&mut c);
@@ -351,8 +366,8 @@ fn each_command_keeps_its_proposers() {
     );
     assert_eq!(
         own_node,
-        "AllocateProducerIds AlterPartitions Level.Register RegisterBroker ResignLeader \
-         Security.SetEndpoints"
+        "AllocateProducerIds AlterPartitions Level.Register Level.ReportMinIsr RegisterBroker \
+         ResignLeader Security.SetEndpoints"
     );
     assert_eq!(
         any_node,
@@ -364,7 +379,7 @@ fn each_command_keeps_its_proposers() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 6);
+    let mut c = unformed(1, 7);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

@@ -291,7 +291,7 @@ fn resignation(cluster: &Cluster) -> Option<Command> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::unformed(1, 6);
+    let mut cluster = super::levels::unformed(1, 7);
     cluster.ok(&Command::FormCluster {
         cluster_id: rivven_core_types::ClusterId::from_bytes([1; 16]),
     });
@@ -299,9 +299,9 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
     }
-    // Few histories upgrade every broker by chance, so half of them start at level 4, 5 or 6.
+    // Few histories upgrade every broker by chance, so half of them start at level 4 to 7.
     if draws[0].is_multiple_of(2) {
-        let level = 4 + u16::try_from(draws[0] / 2 % 3).unwrap();
+        let level = 4 + u16::try_from(draws[0] / 2 % 4).unwrap();
         for broker in 1..=4 {
             cluster.ok(&upgrade(broker, 1, 1, level));
             cluster.unfence(broker);
@@ -313,7 +313,7 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
     let mut accepted = BTreeSet::new();
     for (step, seed) in draws.iter().enumerate() {
         // Some of the histories at level 4 reach level 6 halfway, with topics to settle.
-        if step == draws.len() / 2 && draws[0].is_multiple_of(12) {
+        if step == draws.len() / 2 && draws[0].is_multiple_of(16) {
             let brokers: Vec<_> = cluster.state().brokers().cloned().collect();
             for broker in brokers {
                 let incarnation_no = broker.incarnation.as_bytes()[0];
@@ -327,6 +327,12 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
             accepted.insert(name(&command));
         }
         if let Some(command) = resignation(&cluster).filter(|_| seed.is_multiple_of(17)) {
+            cluster.ok(&command);
+            accepted.insert(name(&command));
+        }
+        let min_isr = 1 + u32::try_from(seed % 3).unwrap();
+        let report = super::min_isr::due(&cluster, 1 + i32::try_from(seed % 4).unwrap(), min_isr);
+        if let Some(command) = report.filter(|_| seed.is_multiple_of(7)) {
             cluster.ok(&command);
             accepted.insert(name(&command));
         }

@@ -61,7 +61,7 @@ pub(super) struct TopicView {
     pub(super) overrides: Configs,
     /// The number of replicas of the first partition, once any reassignment has completed.
     pub(super) replicas: u32,
-    /// The node's default of `min.insync.replicas`, capped at `replicas`.
+    /// The default of `min.insync.replicas`, capped at `replicas`.
     pub(super) default_min_isr: u32,
 }
 
@@ -119,14 +119,12 @@ impl View {
                 .map_or(0, |first| first.replicas.len()),
         };
         let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
-        let default_min_isr = self.default_min_isr.min(replicas).max(1);
         let config = topic
             .settings
             .with_options(self.cluster.topic_options(&topic.id));
-        let overrides = self
-            .cluster
-            .configs()
-            .topic_overrides(topic.id, &config, default_min_isr);
+        let (store, of_node) = (self.cluster.configs(), self.default_min_isr.min(replicas).max(1));
+        let default_min_isr = store.default_min_isr(topic.id, &config, of_node);
+        let overrides = store.topic_overrides(topic.id, &config, default_min_isr);
         TopicView {
             config,
             overrides,
