@@ -8,7 +8,9 @@ use rivven_core_types::{LogIndex, TopicId};
 use super::topic_validation::replication_factor;
 use super::{settlement, topics};
 use crate::command::TopicSpec;
-use crate::configs::{ConfigChange, ConfigOperation, ConfigResource, Configs, Guarded, TopicConfig};
+use crate::configs::{
+    ConfigChange, ConfigOperation, ConfigResource, Configs, Guarded, TopicConfig,
+};
 use crate::levels::MetadataLevel;
 use crate::records::TopicRecord;
 use crate::rejection::Rejection;
@@ -220,7 +222,12 @@ struct Current<'a> {
 }
 
 impl<'a> Current<'a> {
-    fn of(state: &'a ClusterState, id: TopicId, of_proposer: u32, begins_to_follow: bool) -> Result<Self, Rejection> {
+    fn of(
+        state: &'a ClusterState,
+        id: TopicId,
+        of_proposer: u32,
+        begins_to_follow: bool,
+    ) -> Result<Self, Rejection> {
         let record = state
             .topic_by_id(&id)
             .ok_or(Rejection::UnknownTopicId { id })?;
@@ -231,7 +238,7 @@ impl<'a> Current<'a> {
             default_min_isr = record.min_isr;
         } else if begins_to_follow || store.follows_min_isr(&id) {
             let reported = state.reported_min_isr(of_proposer);
- default_min_isr = reported.min(state.most_replicas(id)).max(1);
+            default_min_isr = reported.min(state.most_replicas(id)).max(1);
         }
         Ok(Self {
             record,

@@ -1,6 +1,8 @@
 //! The commands that register a broker's metadata levels and raise the active one.
 
-use rivven_core_types::{BrokerId, NodeEpoch, Incarnation, LogDirId, NodeInfo, PartitionId, RaftNodeId, TopicId};
+use rivven_core_types::{
+    BrokerId, Incarnation, LogDirId, NodeEpoch, NodeInfo, PartitionId, RaftNodeId, TopicId,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Command;

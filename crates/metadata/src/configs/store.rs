@@ -70,7 +70,8 @@ impl ConfigStore {
 
     /// Returns true if both share their overrides. Equal contents may still give false.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.overrides.ptr_eq(&other.overrides) && self.min_isr_followers.ptr_eq(&other.min_isr_followers)
+        self.overrides.ptr_eq(&other.overrides)
+            && self.min_isr_followers.ptr_eq(&other.min_isr_followers)
     }
 
     /// Returns all overrides of a topic whose values in effect are `current`.
