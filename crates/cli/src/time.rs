@@ -12,6 +12,11 @@ const DATE_FORMS: &str = "write the year first, as in 2026-11-23, '2026-11-23 10
                           2026-11-23T10:00:00+01:00; without an offset the time is UTC";
 /// The number of fractional digits in a nanosecond.
 const MAX_FRACTION_DIGITS: usize = 9;
+/// The numbers of ten digits, which as seconds are the years 2001 to 2286.
+const SECONDS_FROM: i64 = 1_000_000_000;
+const SECONDS_TO: i64 = 10 * SECONDS_FROM;
+const MILLIS_OF_1973: i64 = 100_000_000_000;
+const MILLIS_OF_2286: i64 = 1_000 * SECONDS_TO;
 
 /// Parses a date with an optional time and zone into Unix milliseconds. The default zone is UTC, as
 /// in Kafka's tools, so that a command means the same on every machine.
@@ -30,6 +35,61 @@ pub(super) fn datetime(text: &str) -> Result<i64, String> {
         Ok(millis) if !since_epoch.is_negative() => Ok(millis),
         _ => Err("it is before 1970".to_owned()),
     }
+}
+
+/// A point in time that bounds a range of records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Moment {
+    /// In Unix milliseconds.
+    pub(super) millis: i64,
+    is_bare_number: bool,
+}
+
+impl Moment {
+    /// A note on a number that is more likely a duration without its unit.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let millis = self.millis;
+        (self.is_bare_number && (1..MILLIS_OF_1973).contains(&millis)).then(|| {
+            format!("note: {millis} counts milliseconds since 1970; a duration has a unit, as in {millis}s")
+        })
+    }
+}
+
+/// Parses a [`datetime`], `now`, a [`duration`] before now, or Unix milliseconds.
+pub(super) fn moment(text: &str) -> Result<Moment, String> {
+    moment_at(text, jiff::Timestamp::now().as_millisecond())
+}
+
+fn moment_at(text: &str, now: i64) -> Result<Moment, String> {
+    let text = text.trim();
+    let span = text.trim_start_matches('-').trim_end_matches("ago").trim();
+    let mut is_bare_number = false;
+    let millis = match (datetime(text), text.parse::<i64>(), duration(span)) {
+        (Ok(millis), ..) => millis,
+        _ if text.eq_ignore_ascii_case("now") => now,
+        (_, Ok(SECONDS_FROM..SECONDS_TO), _) => {
+            return Err(format!(
+                "it looks like seconds; write {text}000 for milliseconds"
+            ));
+        }
+        (_, Ok(MILLIS_OF_2286..), _) => return Err("it is too large for milliseconds".to_owned()),
+        (_, Ok(millis @ 0..), _) => {
+            is_bare_number = true;
+            millis
+        }
+        (_, _, Ok(span)) => (now - i64::try_from(span.as_millis()).unwrap_or(now)).max(0),
+        (Err(error), ..) if is_year_first(text) => return Err(error),
+        (.., Err(error)) if span.ends_with('M') => return Err(error),
+        (Err(error), ..) => {
+            return Err(format!(
+                "{error}. A duration such as 1h, and Unix milliseconds, work too"
+            ));
+        }
+    };
+    Ok(Moment {
+        millis,
+        is_bare_number,
+    })
 }
 
 fn is_year_first(text: &str) -> bool {
@@ -161,6 +221,31 @@ mod tests {
             "1969-12-31T23:59:59.9999Z",
         ] {
             assert!(datetime(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_moment_is_a_date_a_duration_before_now_or_milliseconds() {
+        let at = |text| moment_at(text, TEN).map(|at| (at.millis, at.doubt().is_some()));
+        for text in [
+            "2026-11-23",
+            "20261123",
+            "10h",
+            "-10h",
+            "10h ago",
+            "1795392000000",
+        ] {
+            assert_eq!(at(text), Ok((DAY, false)), "{text}");
+        }
+        let edges = ["now", "999y", "60"].map(at);
+        assert_eq!(edges, [(TEN, false), (0, false), (60, true)].map(Ok));
+        for (text, hint) in [
+            ("1795392000", "write 1795392000000"),
+            ("1795392000000000", "too large"),
+            ("5M", "minutes or months"),
+            ("yesterday", "such as 1h"),
+        ] {
+            assert!(at(text).unwrap_err().contains(hint), "{text}");
         }
     }
 

@@ -149,6 +149,15 @@ impl Client {
         move |address: &Address| Fault::of_probe(block_on(greet(&connector, address)))
     }
 
+    /// Adds nodes to ask when the given ones fail.
+    pub(crate) fn add_bootstrap<'a>(&mut self, addresses: impl Iterator<Item = &'a Address>) {
+        for address in addresses {
+            if !self.bootstrap.contains(address) {
+                self.bootstrap.push(address.clone());
+            }
+        }
+    }
+
     /// Closes the connections. Call it after a wait for a person, which a node may not outlast.
     pub fn disconnect(&mut self) {
         self.open.clear();

@@ -1,9 +1,14 @@
-//! Reads committed records from the partition leaders, without a consumer group.
+//! Reads committed records from the partition leaders.
+
+mod group;
+mod member;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::ops::{Index, IndexMut};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::FetchTopic;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use rivven_auth::Operation;
@@ -29,10 +34,19 @@ const METADATA_MAX_AGE: Duration = Duration::from_secs(10);
 
 /// Takes what a [`Consumer`] reads.
 pub trait Sink {
+    /// Called with the name of their topic before records are taken.
+    fn begin(&mut self, _topic: &str) {}
+
+    /// How many more records it takes at most.
+    fn wanted(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Takes the records of one batch, with their offsets.
     fn take(&mut self, partition: i32, records: &[(i64, Record)]) -> Result<()>;
 
-    /// Called after the last batch that a response has of a partition.
+    /// Called after the last batch that a response has of a partition. A group may commit the
+    /// records once this has succeeded.
     fn flush(&mut self) -> Result<()>;
 
     /// Whether it wants no more records.
@@ -45,21 +59,79 @@ pub trait Sink {
     fn note(&self, text: &str);
 }
 
+/// A topic's place in [`Consumer::routes`], and the index of a partition.
+type Key = (usize, i32);
+
 /// The progress in one partition.
 #[derive(Debug)]
 struct Cursor {
     at: Position,
+    /// The offset after the records that the sink has flushed.
+    flushed: i64,
     failing_since: Option<Instant>,
 }
 
-/// Reads from one topic.
+impl Cursor {
+    const fn new(at: Position) -> Self {
+        Self {
+            at,
+            flushed: at.next,
+            failing_since: None,
+        }
+    }
+}
+
+/// The topics of a consumer. The first has its own field, so that [`Consumer::new`] can be `const`.
+#[derive(Debug)]
+struct Routes {
+    first: Route,
+    more: Vec<Route>,
+}
+
+impl Routes {
+    const fn new(first: Route) -> Self {
+        let more = Vec::new();
+        Self { first, more }
+    }
+
+    const fn last(&self) -> usize {
+        self.more.len()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Route> {
+        std::iter::once(&self.first).chain(&self.more)
+    }
+}
+
+impl Index<usize> for Routes {
+    type Output = Route;
+
+    fn index(&self, topic: usize) -> &Route {
+        topic.checked_sub(1).map_or(&self.first, |n| &self.more[n])
+    }
+}
+
+impl IndexMut<usize> for Routes {
+    fn index_mut(&mut self, topic: usize) -> &mut Route {
+        topic
+            .checked_sub(1)
+            .map_or(&mut self.first, |n| &mut self.more[n])
+    }
+}
+
+/// Reads from one topic or several.
 #[derive(Debug)]
 pub struct Consumer {
     client: Client,
-    route: Route,
+    routes: Routes,
     decompress: Decompress,
     timeout: Duration,
-    cursors: BTreeMap<i32, Cursor>,
+    cursors: BTreeMap<Key, Cursor>,
+    until: Option<i64>,
+    refreshed: Option<Instant>,
+    /// Whether the last round brought no record.
+    is_idle: bool,
+    rounds: usize,
 }
 
 impl Consumer {
@@ -72,17 +144,32 @@ impl Consumer {
     ) -> Self {
         Self {
             client,
-            route,
+            routes: Routes::new(route),
             decompress,
             timeout,
             cursors: BTreeMap::new(),
+            until: None,
+            refreshed: None,
+            is_idle: false,
+            rounds: 0,
         }
+    }
+
+    /// Adds a topic. [`Self::assign`] and [`Self::bounds`] refer to the topic that was added last.
+    pub fn add_topic(&mut self, route: Route) {
+        self.routes.more.push(route);
     }
 
     /// Adds a partition to read.
     pub fn assign(&mut self, partition: i32, at: Position) {
-        let failing_since = None;
-        self.cursors.insert(partition, Cursor { at, failing_since });
+        let topic = self.routes.last();
+        self.cursors.insert((topic, partition), Cursor::new(at));
+    }
+
+    /// Stops each partition before its first record of this time or later, in Unix milliseconds. Once
+    /// the time has passed, a partition without such a record stops at its end.
+    pub const fn stop_at_time(&mut self, until: i64) {
+        self.until = Some(until);
     }
 
     /// The bounds of each of `partitions`. See [`Route::bounds`].
@@ -91,79 +178,162 @@ impl Consumer {
         partitions: &[i32],
         since: Option<i64>,
     ) -> Result<BTreeMap<i32, Bounds>> {
-        let timeout = self.timeout;
-        let found = self
-            .route
-            .bounds(&mut self.client, partitions, since, timeout)?;
+        self.bounds_in(self.routes.last(), partitions, since)
+    }
+
+    fn bounds_in(
+        &mut self,
+        topic: usize,
+        partitions: &[i32],
+        since: Option<i64>,
+    ) -> Result<BTreeMap<i32, Bounds>> {
+        let found = self.routes[topic].bounds(&mut self.client, partitions, since, self.timeout)?;
         let known = |(index, bounds): (i32, Result<Bounds, String>)| {
-            Ok((index, bounds.map_err(|why| self.gave_up(index, &why))?))
+            Ok((
+                index,
+                bounds.map_err(|why| self.gave_up((topic, index), &why))?,
+            ))
         };
         found.into_iter().map(known).collect()
     }
 
-    fn gave_up(&self, index: i32, reason: &str) -> ClientError {
-        let timeout = humantime::format_duration(self.timeout);
-        ClientError::Failed(format!(
-            "{}-{index} could not be read for {timeout}: {reason}",
-            self.route.name()
-        ))
+    /// The bounds of each of `keys`, which are sorted.
+    fn bounds_of(&mut self, keys: &[Key]) -> Result<Vec<(Key, Bounds)>> {
+        let mut all = Vec::new();
+        for run in keys.chunk_by(|a, b| a.0 == b.0) {
+            let (topic, partitions): (_, Vec<i32>) = (run[0].0, run.iter().map(|k| k.1).collect());
+            let found = self.bounds_in(topic, &partitions, None)?.into_iter();
+            all.extend(found.map(|(index, bounds)| ((topic, index), bounds)));
+        }
+        Ok(all)
+    }
+
+    fn name(&self, (topic, index): Key) -> String {
+        format!("{}-{index}", self.routes[topic].name())
+    }
+
+    fn gave_up(&self, key: Key, reason: &str) -> ClientError {
+        let (name, timeout) = (self.name(key), humantime::format_duration(self.timeout));
+        ClientError::Failed(format!("{name} could not be read for {timeout}: {reason}"))
     }
 
     /// Reads until every partition is at its stop or `sink` is done. With `takes_new`, it also reads
-    /// the partitions that are added to the topic meanwhile.
+    /// the partitions that are added to a topic meanwhile.
     pub fn run(&mut self, sink: &mut dyn Sink, takes_new: bool) -> Result<()> {
-        let (mut refreshed, mut is_idle, mut rounds) = (Instant::now(), false, 0);
-        loop {
-            self.cursors
-                .retain(|_, cursor| cursor.at.next < cursor.at.stop);
-            if self.cursors.is_empty() || sink.is_done() {
-                return Ok(());
-            }
-            let groups = self.route.by_leader(self.cursors.keys().copied());
-            let wait_ms = (IDLE_WAIT_MS / groups.len()).max(1) * usize::from(is_idle);
-            is_idle = true;
-            rounds += 1;
-            for (leader, mut partitions) in groups {
-                // A full response omits the last partitions, so each must come first in turn.
-                let first = rounds % partitions.len();
-                partitions.rotate_left(first);
-                is_idle &= !self.fetch(leader.as_ref(), &partitions, wait_ms, sink)?;
-                if sink.is_done() {
-                    return Ok(());
-                }
-            }
-            let is_failing = self.cursors.values().any(|c| c.failing_since.is_some());
-            if is_failing && is_idle {
-                pause();
-            } else if is_idle {
-                sink.idle();
-            }
-            if is_failing || refreshed.elapsed() > METADATA_MAX_AGE {
-                let known = self.route.partition_count();
-                self.route.refresh(&mut self.client)?;
-                for index in (known..self.route.partition_count()).filter(|_| takes_new) {
-                    self.assign(index, Position::new(0, i64::MAX));
-                }
-                refreshed = Instant::now();
+        while !self.is_at_stop() && !sink.is_done() {
+            for key in self.poll(sink)?.into_iter().filter(|_| takes_new) {
+                let cursor = Cursor::new(Position::new(0, i64::MAX));
+                self.cursors.insert(key, cursor);
             }
         }
+        Ok(())
+    }
+
+    fn is_at_stop(&self) -> bool {
+        self.cursors.values().all(|cursor| cursor.at.is_at_stop())
+    }
+
+    fn is_time_over(&self) -> bool {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = now.map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
+        self.until.is_some_and(|until| until <= now)
+    }
+
+    /// Makes the end of each partition without a stop its stop.
+    fn stop_at_ends(&mut self) -> Result<()> {
+        let open = self.cursors.iter().filter(|(_, c)| c.at.stop == i64::MAX);
+        let open: Vec<Key> = open.map(|(key, _)| *key).collect();
+        for (key, bounds) in self.bounds_of(&open)? {
+            if let Some(cursor) = self.cursors.get_mut(&key) {
+                cursor.at.stop = bounds.end;
+            }
+        }
+        Ok(())
+    }
+
+    /// The partitions that are still to be read, by leader. Those without one are under `None`.
+    fn by_leader(&self) -> Vec<(Option<Address>, Vec<Key>)> {
+        let mut groups = BTreeMap::new();
+        for (key, _) in self.cursors.iter().filter(|(_, c)| !c.at.is_at_stop()) {
+            let leader = self.routes[key.0].leader(key.1);
+            let group = groups.entry(leader.map(ToString::to_string));
+            let group = group.or_insert_with(|| (leader.cloned(), Vec::new()));
+            group.1.push(*key);
+        }
+        groups.into_values().collect()
+    }
+
+    /// Fetches once from each leader. Returns the partitions that were found to have been added.
+    fn poll(&mut self, sink: &mut dyn Sink) -> Result<Vec<Key>> {
+        if self.is_time_over() {
+            self.stop_at_ends()?;
+        }
+        let groups = self.by_leader();
+        let wait_ms = (IDLE_WAIT_MS / groups.len().max(1)).max(1) * usize::from(self.is_idle);
+        self.is_idle = true;
+        self.rounds += 1;
+        for (leader, mut keys) in groups {
+            // A full response omits the last partitions, so each must come first in turn.
+            let first = self.rounds % keys.len();
+            keys.rotate_left(first);
+            self.is_idle &= !self.fetch(leader.as_ref(), &keys, wait_ms, sink)?;
+            if sink.is_done() {
+                return Ok(Vec::new());
+            }
+        }
+        let is_failing = |c: &Cursor| c.failing_since.is_some() && !c.at.is_at_stop();
+        let is_failing = self.cursors.values().any(is_failing);
+        if is_failing && self.is_idle {
+            pause();
+        } else if self.is_idle && !self.is_at_stop() {
+            sink.idle();
+        }
+        let age = self.refreshed.get_or_insert_with(Instant::now).elapsed();
+        if is_failing || age > METADATA_MAX_AGE {
+            return self.refresh();
+        }
+        Ok(Vec::new())
+    }
+
+    /// Fetches the metadata again. Returns the new partitions.
+    fn refresh(&mut self) -> Result<Vec<Key>> {
+        let mut added = Vec::new();
+        for topic in 0..=self.routes.last() {
+            let route = &mut self.routes[topic];
+            let known = route.partition_count();
+            route.refresh(&mut self.client)?;
+            added.extend((known..route.partition_count()).map(|index| (topic, index)));
+        }
+        self.refreshed = Some(Instant::now());
+        Ok(added)
+    }
+
+    fn fetch_request(&self, keys: &[Key], wait_ms: usize) -> FetchRequest {
+        let offset = |key: &Key| Some((key.1, self.cursors.get(key)?.at.next));
+        let requests = keys.chunk_by(|a, b| a.0 == b.0).map(|run| {
+            requests::fetch(
+                FetchTopic::default().with_topic_id(self.routes[run[0].0].topic.topic_id),
+                &run.iter().filter_map(offset).collect::<Vec<_>>(),
+                i32::try_from(wait_ms).unwrap_or(0),
+                (MAX_PARTITION_BYTES, MAX_FETCH_BYTES),
+            )
+        });
+        let join = |mut all: FetchRequest, next: FetchRequest| {
+            all.topics.extend(next.topics);
+            all
+        };
+        requests.reduce(join).unwrap_or_default()
     }
 
     /// Fetches from one leader into `sink`. Returns whether a cursor advanced.
     fn fetch(
         &mut self,
         leader: Option<&Address>,
-        partitions: &[i32],
+        keys: &[Key],
         wait_ms: usize,
         sink: &mut dyn Sink,
     ) -> Result<bool> {
-        let offset = |index: &i32| Some((*index, self.cursors.get(index)?.at.next));
-        let request = requests::fetch(
-            FetchTopic::default().with_topic_id(self.route.topic.topic_id),
-            &partitions.iter().filter_map(offset).collect::<Vec<_>>(),
-            i32::try_from(wait_ms).unwrap_or(0),
-            (MAX_PARTITION_BYTES, MAX_FETCH_BYTES),
-        );
+        let request = self.fetch_request(keys, wait_ms);
         let response = leader.map(|to| self.client.call(to, FETCH_VERSION, &request));
         let mut is_throttled = false;
         if let (Some(leader), Some(Ok(response))) = (leader, &response) {
@@ -176,17 +346,23 @@ impl Consumer {
             Some(Err(error)) => (Vec::new(), error.to_string()),
             None => (Vec::new(), NO_LEADER.to_owned()),
         };
-        let results = topics.into_iter().flat_map(|topic| topic.partitions);
-        let mut results: BTreeMap<i32, _> = results.map(|p| (p.partition_index, p)).collect();
+        let mut results = BTreeMap::new();
+        for found in topics {
+            let mut routes = self.routes.iter();
+            if let Some(topic) = routes.position(|r| r.topic.topic_id == found.topic_id) {
+                let partitions = found.partitions.into_iter();
+                results.extend(partitions.map(|p| ((topic, p.partition_index), p)));
+            }
+        }
         let has_records = |p: &PartitionData| p.records.as_ref().is_some_and(|r| !r.is_empty());
         // A quota may withhold the records, or whole partitions. That is no failure.
         let is_empty = !is_throttled && !results.values().any(has_records);
         let mut has_advanced = false;
-        for index in partitions {
-            match results.remove(index) {
-                Some(result) => has_advanced |= self.accept(result, is_empty, sink)?,
+        for key in keys {
+            match results.remove(key) {
+                Some(result) => has_advanced |= self.accept(*key, result, is_empty, sink)?,
                 None if is_throttled => {}
-                None => self.retry(*index, &unanswered)?,
+                None => self.retry(*key, &unanswered)?,
             }
         }
         Ok(has_advanced)
@@ -196,41 +372,52 @@ impl Consumer {
     /// whether the cursor advanced.
     fn accept(
         &mut self,
+        key: Key,
         result: PartitionData,
         is_empty: bool,
         sink: &mut dyn Sink,
     ) -> Result<bool> {
-        let (index, code) = (result.partition_index, result.error_code);
-        let Some(cursor) = self.cursors.get_mut(&index) else {
+        let (topic, index, code) = (self.routes[key.0].name(), key.1, result.error_code);
+        let Some(cursor) = self.cursors.get_mut(&key) else {
             return Ok(false);
         };
         let before = cursor.at.next;
         if code == 0 {
             let mut records = result.records.unwrap_or_default();
             let had_its_turn = is_empty || !records.is_empty();
-            while !sink.is_done() && cursor.at.next < cursor.at.stop {
-                let (topic, offset) = (self.route.name(), cursor.at.next);
+            cursor.at.until = self.until;
+            sink.begin(topic);
+            while !sink.is_done() && !cursor.at.is_at_stop() {
+                let offset = cursor.at.next;
                 let failed =
                     |why| ClientError::Failed(format!("{topic}-{index} at offset {offset}: {why}"));
                 let Some(batch) = next_batch(&mut records).map_err(failed)? else {
                     break;
                 };
-                let read = cursor.at.read(&batch, self.decompress).map_err(failed)?;
+                let mut read = cursor.at.read(&batch, self.decompress).map_err(failed)?;
+                let wanted = usize::try_from(sink.wanted()).unwrap_or(usize::MAX);
+                if let Some((unread, _)) = read.get(wanted) {
+                    cursor.at.next = *unread;
+                    read.truncate(wanted);
+                }
                 sink.take(index, &read)?;
             }
             sink.flush()?;
-            let is_due = before < result.high_watermark && had_its_turn;
+            cursor.flushed = cursor.at.next;
+            let is_due = before < result.high_watermark && had_its_turn && !cursor.at.is_at_stop();
             if cursor.at.next > before || !is_due || sink.is_done() {
                 cursor.failing_since = None;
                 return Ok(cursor.at.next > before);
             }
-            self.retry(index, &format!("the leader has no batch at {before}"))?;
+            self.retry(key, &format!("the leader has no batch at {before}"))?;
         } else if code == ResponseError::OffsetOutOfRange.code() {
-            self.reposition(index, sink)?;
+            if !self.move_into_log(&[key], sink)? {
+                self.retry(key, "the offset is out of range")?;
+            }
         } else if is_retriable(code) {
-            self.retry(index, &reason(code, None))?;
+            self.retry(key, &reason(code, None))?;
         } else {
-            let (topic, reason) = (self.route.name(), reason(code, None));
+            let reason = reason(code, None);
             self.client
                 .require(code, Operation::Read, Resource::Topic(topic))?;
             return Err(ClientError::Failed(format!("{topic}-{index}: {reason}")));
@@ -238,35 +425,36 @@ impl Consumer {
         Ok(false)
     }
 
-    /// Moves a cursor back into its log, after retention or an unclean election removed its offset.
-    fn reposition(&mut self, index: i32, sink: &dyn Sink) -> Result<()> {
-        let bounds = self.bounds(&[index], None)?.remove(&index);
-        if let (Some(bounds), Some(cursor)) = (bounds, self.cursors.get_mut(&index)) {
-            let (old, new) = (
-                cursor.at.next,
-                cursor.at.next.min(bounds.end).max(bounds.start),
-            );
-            cursor.at.next = new;
-            if cursor.at.stop < i64::MAX {
-                cursor.at.stop = cursor.at.stop.min(bounds.end);
+    /// Moves cursors back into their logs, after retention or an unclean election removed their
+    /// offsets. Returns whether one has moved.
+    fn move_into_log(&mut self, keys: &[Key], sink: &dyn Sink) -> Result<bool> {
+        let mut has_moved = false;
+        for (key, bounds) in self.bounds_of(keys)? {
+            let name = self.name(key);
+            let Some(Cursor { at, flushed, .. }) = self.cursors.get_mut(&key) else {
+                continue;
+            };
+            let (old, new) = (at.next, at.next.min(bounds.end).max(bounds.start));
+            (at.next, *flushed) = (new, new);
+            if at.stop < i64::MAX {
+                at.stop = at.stop.min(bounds.end);
             }
             if new != old {
                 sink.note(&format!(
-                    "{}-{index} no longer has offset {old}. Continuing at {new}.",
-                    self.route.name()
+                    "{name} no longer has offset {old}. Continuing at {new}."
                 ));
-                return Ok(());
+                has_moved = true;
             }
         }
-        self.retry(index, "the offset is out of range")
+        Ok(has_moved)
     }
 
     /// Marks a partition as failing, and gives up once its time is up.
-    fn retry(&mut self, index: i32, reason: &str) -> Result<()> {
-        let cursor = self.cursors.get_mut(&index);
+    fn retry(&mut self, key: Key, reason: &str) -> Result<()> {
+        let cursor = self.cursors.get_mut(&key);
         let since = cursor.map(|cursor| *cursor.failing_since.get_or_insert_with(Instant::now));
         if since.is_some_and(|since| since.elapsed() >= self.timeout) {
-            return Err(self.gave_up(index, reason));
+            return Err(self.gave_up(key, reason));
         }
         Ok(())
     }

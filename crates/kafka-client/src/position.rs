@@ -26,15 +26,25 @@ pub struct Position {
     pub(crate) next: i64,
     /// The offset to stop at.
     pub(crate) stop: i64,
+    /// The first record of this time or later is the stop.
+    pub(crate) until: Option<i64>,
 }
 
 impl Position {
     /// The offsets from `next` on and below `stop`.
     pub const fn new(next: i64, stop: i64) -> Self {
-        Self { next, stop }
+        Self {
+            next,
+            stop,
+            until: None,
+        }
     }
 
-    /// Returns the wanted records of `batch` with their offsets, and advances past it. After compaction
+    pub(crate) const fn is_at_stop(&self) -> bool {
+        self.next >= self.stop
+    }
+
+    /// Returns the wanted records of `batch` with their offsets, and advances past them. After compaction
     /// its offsets have gaps, and it may have no records.
     pub fn read(
         &mut self,
@@ -48,7 +58,10 @@ impl Position {
             let data = |part| Data(plain.slice_ref(part));
             for read in batch.records_of(&plain) {
                 let read = read.map_err(|_| "a record is malformed")?;
-                if (self.next..self.stop).contains(&read.offset) {
+                let is_wanted = (self.next..self.stop).contains(&read.offset);
+                if is_wanted && self.until.is_some_and(|until| read.timestamp >= until) {
+                    self.stop = read.offset;
+                } else if is_wanted {
                     let mut record =
                         Record::new(read.timestamp, read.key.map(data), read.value.map(data));
                     record
@@ -62,7 +75,9 @@ impl Position {
             }
         }
         let span = i64::from(header.last_offset_delta) + 1;
-        self.next = self.next.max(header.base_offset.saturating_add(span));
+        self.next = self
+            .next
+            .max(header.base_offset.saturating_add(span).min(self.stop));
         Ok(records)
     }
 }
@@ -110,6 +125,17 @@ mod tests {
         };
         assert_eq!(read(0, i64::MAX), (vec![1, 3, 20, 22], 35));
         assert_eq!(read(2, 21).0, [3, 20]);
+    }
+
+    #[test]
+    fn the_first_record_at_the_end_of_a_time_range_is_the_stop() {
+        let add = |batch: BatchBuilder, time| batch.record(time, None, None);
+        let batch = [10, 20, 15].into_iter().fold(BatchBuilder::new(10), add);
+        let mut position = Position::new(0, i64::MAX);
+        position.until = Some(20);
+        let read = position.read(&batch.build().unwrap(), |_, plain| Ok(plain.to_vec()));
+        assert_eq!((read.unwrap().len(), position.next), (1, 1));
+        assert!(position.is_at_stop());
     }
 
     #[test]

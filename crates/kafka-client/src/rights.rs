@@ -48,7 +48,9 @@ pub fn is_denial(code: i16) -> bool {
 pub(crate) fn on_group(key: i16) -> Operation {
     match ApiKey::try_from(key) {
         Ok(ApiKey::DeleteGroups | ApiKey::OffsetDelete) => Operation::Delete,
-        Ok(ApiKey::OffsetCommit | ApiKey::LeaveGroup) => Operation::Read,
+        Ok(ApiKey::OffsetCommit | ApiKey::LeaveGroup | ApiKey::ConsumerGroupHeartbeat) => {
+            Operation::Read
+        }
         _ => Operation::Describe,
     }
 }

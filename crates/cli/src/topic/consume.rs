@@ -1,39 +1,58 @@
-//! `topic consume`: prints committed records, without a consumer group.
+//! `topic consume`: prints committed records, alone or as a member of a consumer group.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rivven_kafka_client::{ClientError, Consumer, Position, Record, Sink};
+use rivven_kafka_client::{ClientError, Consumer, Position, Record, Route, Sink};
 
 use super::cluster::{self, topic_name};
 use super::codecs;
 use super::output::{self, Consumed, Format, Template};
-use crate::console::Console;
+use crate::console::{Console, quoted};
 use crate::failure::Failure;
 use crate::kafka_client::KafkaArgs;
-use crate::time;
+use crate::time::{self, Moment};
 
-/// Print a topic's records, and wait for new ones
+/// Print the records of topics, and wait for new ones
 ///
-/// It prints each value on a line. With --json it prints each record as a JSON object on a line. It
-/// joins no consumer group and commits no offsets.
+/// It prints each value on a line. With --json it prints each record as a JSON object on a line.
+/// Without --group it joins no consumer group and commits no offsets.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node topic consume orders
-  rivven-node topic consume orders --offset -10 --until-end --json")]
+  rivven-node topic consume orders --offset -10 --until-end --json
+  rivven-node topic consume orders refunds --since 2h --until 1h
+  rivven-node topic consume orders --group billing")]
 pub(super) struct ConsumeArgs {
-    /// The name of the topic
-    #[arg(value_parser = topic_name)]
-    topic: String,
+    /// The names of the topics
+    #[arg(value_name = "TOPIC", value_parser = topic_name, value_delimiter = ',')]
+    #[arg(required_unless_present = "topic")]
+    topics: Vec<String>,
+    /// A topic, as other tools name it
+    #[arg(short, long, value_parser = topic_name, value_delimiter = ',')]
+    topic: Vec<String>,
+    /// Share the partitions with this consumer group, begin at its offsets, and commit what is printed
+    #[arg(short, long, conflicts_with = "partitions")]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    group: Option<String>,
     /// Where to begin in each partition: start, end, an offset, or -N for the last N offsets
-    #[arg(short, long, default_value = "start", allow_negative_numbers = true)]
-    #[arg(value_parser = Start::parse)]
-    offset: Start,
-    /// Begin at the first record of this time or later, such as '2026-03-01 14:00' (UTC)
-    #[arg(long, value_name = "DATETIME", conflicts_with = "offset", value_parser = time::datetime)]
-    since: Option<i64>,
+    /// [default: start]
+    #[arg(short, long, allow_negative_numbers = true, value_parser = Start::parse)]
+    offset: Option<Start>,
+    /// The same as --offset start
+    #[arg(long, conflicts_with_all = ["offset", "since"])]
+    from_beginning: bool,
+    /// Begin at the first record of this time or later: '2026-03-01 14:00' (UTC), 1h for an hour ago,
+    /// or the milliseconds that %d prints
+    #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = time::moment)]
+    #[arg(allow_hyphen_values = true)]
+    since: Option<Moment>,
+    /// Stop before the first record of this time or later
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::moment)]
+    until: Option<Moment>,
     /// Only these partitions, separated by commas
     #[arg(
         short,
@@ -92,23 +111,34 @@ impl Start {
 
 /// Prints records until enough are printed or nobody reads them.
 #[derive(Debug)]
-struct Printer<'a, W> {
+struct Printer<W> {
     out: W,
     format: Format,
-    topic: &'a str,
+    topic: String,
     left: u64,
+    /// Set when the reader has gone, or a signal asks for the end.
     is_closed: Arc<AtomicBool>,
+    /// Whether a write has failed because the reader has gone. That is no failure of the command.
+    is_broken: bool,
     console: Console,
     /// Whether the user knows that the command waits, or need not know.
     is_announced: bool,
 }
 
-impl<W: Write> Sink for Printer<'_, W> {
+impl<W: Write> Sink for Printer<W> {
+    fn begin(&mut self, topic: &str) {
+        topic.clone_into(&mut self.topic);
+    }
+
+    fn wanted(&self) -> u64 {
+        self.left
+    }
+
     fn take(&mut self, partition: i32, records: &[(i64, Record)]) -> Result<(), ClientError> {
         for (offset, record) in records {
             if self.left > 0 {
                 let consumed = Consumed {
-                    topic: self.topic,
+                    topic: &self.topic,
                     partition,
                     offset: *offset,
                     record,
@@ -141,65 +171,110 @@ impl<W: Write> Sink for Printer<'_, W> {
     }
 }
 
-impl<W> Printer<'_, W> {
+impl<W> Printer<W> {
     fn check(&mut self, written: io::Result<()>) -> Result<(), ClientError> {
-        match written {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.left = 0,
-            Err(error) => {
-                return Err(ClientError::Failed(format!(
-                    "cannot print a record: {error}"
-                )));
-            }
-            Ok(()) => {}
-        }
-        Ok(())
+        written.map_err(|error| {
+            self.is_broken = error.kind() == io::ErrorKind::BrokenPipe;
+            ClientError::Failed(format!("cannot print a record: {error}"))
+        })
     }
 }
 
 pub(super) fn run(args: &ConsumeArgs, console: Console) -> Result<(), Failure> {
     let format = Format::choose(console, args.format.clone())?;
-    let mut client = args.kafka.client()?;
-    let route = cluster::route(&mut client, &args.topic)?;
-    let count = route.partition_count();
-    let mut consumer = Consumer::new(client, route, codecs::decompress, args.timeout);
-    assign(&mut consumer, count, args, console)?;
+    let mut consumer = consumer(args, console)?;
     let mut printer = Printer {
         out: BufWriter::new(io::stdout()),
         format,
-        topic: &args.topic,
+        topic: String::new(),
         left: args.count.unwrap_or(u64::MAX),
         is_closed: output::watch_stdout(),
+        is_broken: false,
         console,
         is_announced: args.until_end || !io::stdout().is_terminal(),
     };
-    Ok(consumer.run(&mut printer, args.partitions.is_empty() && !args.until_end)?)
+    let outcome = match &args.group {
+        Some(group) => {
+            let has_start = args.offset.is_some() || args.since.is_some() || args.from_beginning;
+            if has_start && consumer.has_offsets_in(group)? {
+                let group = quoted(group);
+                console.note(&format!(
+                    "note: group {group} continues at its offsets where it has some; \
+                     `rivven-node group reset {group}` moves them"
+                ));
+            }
+            output::watch_signals(Arc::clone(&printer.is_closed))?;
+            consumer.run_in_group(group, &mut printer)
+        }
+        None => consumer.run(&mut printer, args.partitions.is_empty() && !args.until_end),
+    };
+    if printer.is_broken {
+        return Ok(());
+    }
+    Ok(outcome?)
+}
+
+/// A consumer with the partitions and the range that the command line names.
+fn consumer(args: &ConsumeArgs, console: Console) -> Result<Consumer, Failure> {
+    if let (Some(since), Some(until)) = (args.since, args.until)
+        && since.millis > until.millis
+    {
+        let message = "--since is later than --until; a duration counts back from now";
+        return Err(Failure::BadInput(message.to_owned()));
+    }
+    for note in [args.since, args.until]
+        .iter()
+        .flatten()
+        .filter_map(Moment::doubt)
+    {
+        console.note(&note);
+    }
+    let names = BTreeSet::from_iter(args.topics.iter().chain(&args.topic).cloned());
+    let names = Vec::from_iter(names);
+    let mut client = args.kafka.client()?;
+    let metadata = cluster::existing(&mut client, &names)?;
+    let mut routes = names.iter().map(|name| Route::new(&metadata, name));
+    let first = routes.next().ok_or_else(ClientError::no_result)??;
+    let mut count = first.partition_count();
+    let mut consumer = Consumer::new(client, first, codecs::decompress, args.timeout);
+    for name in &names {
+        assign(&mut consumer, (name, count), args, console)?;
+        if let Some(next) = routes.next().transpose()? {
+            count = next.partition_count();
+            consumer.add_topic(next);
+        }
+    }
+    if let Some(until) = args.until {
+        consumer.stop_at_time(until.millis);
+    }
+    Ok(consumer)
 }
 
 /// Assigns the partitions to read, of the `count` that the topic has.
 fn assign(
     consumer: &mut Consumer,
-    count: i32,
+    (topic, count): (&str, i32),
     args: &ConsumeArgs,
     console: Console,
 ) -> Result<(), Failure> {
-    let check = |index: &i32| cluster::check_partition(&args.topic, count, *index);
+    let start = args.offset.unwrap_or(Start::Offset(0));
+    let check = |index: &i32| cluster::check_partition(topic, count, *index);
     let checked = args.partitions.iter().try_for_each(check);
     checked.map_err(Failure::BadInput)?;
     let mut partitions = args.partitions.clone();
     if partitions.is_empty() {
         partitions.extend(0..count);
     }
-    let bounds = consumer.bounds(&partitions, args.since.map(|since| since.max(0)))?;
+    let bounds = consumer.bounds(&partitions, args.since.map(|since| since.millis))?;
     let highest = bounds.values().map(|bounds| bounds.end).max().unwrap_or(0);
-    if let Start::Offset(offset @ 1..) = args.offset {
+    if let Start::Offset(offset @ 1..) = start {
         if offset > highest {
             return Err(Failure::BadInput(format!(
-                "offset {offset} is beyond the end of {}, which is {highest}",
-                args.topic
+                "offset {offset} is beyond the end of {topic}, which is {highest}"
             )));
         }
         for (index, bounds) in bounds.iter().filter(|(_, b)| offset < b.start) {
-            let (topic, start) = (&args.topic, bounds.start);
+            let start = bounds.start;
             let note = format!("{topic}-{index} starts at offset {start}.");
             console.note(&note);
         }
@@ -208,7 +283,7 @@ fn assign(
         let stop = if args.until_end { bounds.end } else { i64::MAX };
         consumer.assign(
             index,
-            Position::new(args.offset.within(bounds.start, bounds.end), stop),
+            Position::new(start.within(bounds.start, bounds.end), stop),
         );
     }
     Ok(())
@@ -226,9 +301,10 @@ mod tests {
                 template: Template::parse("%o ").unwrap(),
                 escapes: false,
             },
-            topic: "t",
+            topic: "t".to_owned(),
             left: 1,
             is_closed: Arc::default(),
+            is_broken: false,
             console: Console::new(false),
             is_announced: true,
         };
