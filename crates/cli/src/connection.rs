@@ -104,12 +104,11 @@ pub(super) enum Port {
 }
 
 impl Port {
-    /// This port of `rivven-node dev`.
-    const fn of_dev(self) -> &'static str {
-        match self {
-            Self::Kafka => "127.0.0.1:9092",
-            Self::Admin => "127.0.0.1:9094",
-        }
+    /// This port of `rivven-node dev`: that of its first node, and those of the others while it runs.
+    fn of_dev(self, environment: &Environment) -> Vec<Address> {
+        let nodes = crate::dev_layout::default_addresses(environment).into_iter();
+        let port = |(kafka, admin)| if self == Self::Kafka { kafka } else { admin };
+        nodes.map(port).map(Address::from).collect()
     }
 
     /// This port of the node that the file at `path` configures.
@@ -203,7 +202,7 @@ impl<'a> Target<'a> {
             layers.extend(path.map(file).transpose()?);
         }
         layers.push(Settings {
-            addresses: settings::addresses(port.of_dev()).map_err(Failure::BadInput)?,
+            addresses: port.of_dev(environment),
             ca_file: node_ca_file,
             ..Settings::default()
         });

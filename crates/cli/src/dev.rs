@@ -1,6 +1,5 @@
 //! `dev`: runs one node or a small cluster on loopback, without a configuration.
 
-mod layout;
 mod supervisor;
 
 use std::path::PathBuf;
@@ -10,8 +9,8 @@ use serde_json::json;
 pub(super) use supervisor::stop_with_parent;
 
 use super::console::{Console, table};
+use super::dev_layout::{DEFAULT_PORT, Layout, MAX_NODES, Node};
 use super::failure::Failure;
-use layout::{DEFAULT_PORT, Layout, MAX_NODES, Node};
 
 /// Run a node or a small cluster on this machine, without a configuration
 ///
@@ -91,8 +90,9 @@ fn announce(layout: &Layout, pids: &[u32], console: Console) {
                 log,
             ]
         });
+        // Not the first node, which serves the status page above, and whose port other tools get.
         let failover = match pids {
-            [first, _, _, ..] => format!("To try a failover: kill -9 {first}\n"),
+            [_, _, .., last] => format!("To try a failover: kill -9 {last}\n"),
             _ => String::new(),
         };
         format!(

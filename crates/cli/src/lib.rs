@@ -12,6 +12,7 @@ mod config;
 mod connection;
 mod console;
 mod dev;
+mod dev_layout;
 mod failure;
 mod group;
 mod kafka_client;

@@ -11,10 +11,10 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::layout::{self, Layout, Node};
 use super::{program, quote};
 use crate::admin_client::AdminClient;
 use crate::console::Console;
+use crate::dev_layout::{self, Layout, Node};
 use crate::failure::Failure;
 
 /// How long the nodes may take to become ready.
@@ -212,7 +212,7 @@ impl<'a> Process<'a> {
         // In the terminal's process group, a node would get Ctrl-C as well as the parent's SIGTERM,
         // and a second signal stops it without a flush.
         command.process_group(0);
-        for variable in layout::withheld_variables() {
+        for variable in dev_layout::withheld_variables() {
             command.env_remove(variable);
         }
         let child = command.spawn()?;

@@ -105,6 +105,10 @@ impl Layout {
             let reason = format!("--port {port}: the ports that follow it would exceed 65535");
             return Err(Failure::BadInput(reason));
         }
+        Ok(Self::new(root, count, port))
+    }
+
+    fn new(root: PathBuf, count: u16, port: u16) -> Self {
         let node = |index: u16| {
             let name = format!("node-{}", index + 1);
             let address =
@@ -118,7 +122,19 @@ impl Layout {
             }
         };
         let nodes = (0..count).map(node).collect();
-        Ok(Self { root, nodes, count })
+        Self { root, nodes, count }
+    }
+
+    /// Whether a `dev` holds this directory, and has started its nodes on these ports.
+    fn is_running(&self) -> bool {
+        let marker = File::open(self.root.join(MARKER));
+        let is_locked =
+            |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let has_port = |node: &Node| {
+            let line = format!("client_addr: {}\n", node.kafka);
+            std::fs::read_to_string(node.config()).is_ok_and(|yaml| yaml.contains(&line))
+        };
+        self.nodes.iter().all(has_port) && marker.is_ok_and(is_locked)
     }
 
     fn yaml(&self, node: &Node) -> String {
@@ -214,6 +230,23 @@ impl Layout {
     }
 }
 
+/// The Kafka and admin addresses for a command that names none: those of each node of a running `dev`
+/// with the default ports and directory, and otherwise the default ports alone. A command must not try
+/// the further ports on a guess, since another cluster may have them.
+pub(crate) fn default_addresses(environment: &Environment) -> Vec<(SocketAddr, SocketAddr)> {
+    let sized = |count| {
+        let count = u16::try_from(count).ok()?;
+        Some(Layout::new(
+            default_root(environment, count).ok()?,
+            count,
+            DEFAULT_PORT,
+        ))
+    };
+    let running = (2..=MAX_NODES).filter_map(sized).find(Layout::is_running);
+    let layout = running.unwrap_or_else(|| Layout::new(PathBuf::new(), 1, DEFAULT_PORT));
+    layout.nodes.iter().map(|n| (n.kafka, n.admin)).collect()
+}
+
 /// Each size of cluster has its own directory, so that `dev` and `dev --nodes 3` both just work.
 fn default_root(environment: &Environment, nodes: u16) -> Result<PathBuf, Failure> {
     let home = || Some(Path::new(environment.get("HOME")?).join(".local/share"));
@@ -251,4 +284,24 @@ fn stored_count(root: &Path) -> Result<Option<u16>, Failure> {
         )));
     }
     Ok(Some(nodes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_know_the_further_nodes_only_while_dev_runs_on_the_default_ports() {
+        let home = tempfile::tempdir().unwrap();
+        let home = [("HOME", home.path().to_str().unwrap().to_owned())];
+        let environment: Environment = home.into_iter().collect();
+        let ports = || Vec::from_iter(default_addresses(&environment).iter().map(|a| a.1.port()));
+        let start = |port| Layout::new(default_root(&environment, 3).unwrap(), 3, port).create();
+        let running = start(DEFAULT_PORT).unwrap();
+        assert_eq!(ports(), [9094, 9194, 9294]);
+        running.unlock().unwrap();
+        assert_eq!(ports(), [9094]);
+        let _elsewhere = start(19_092).unwrap();
+        assert_eq!(ports(), [9094]);
+    }
 }
