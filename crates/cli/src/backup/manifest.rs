@@ -1,12 +1,12 @@
 //! The manifest of a backup. It is written last, so a backup without one is incomplete.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{BufReader, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
 use bytesize::ByteSize;
+use rivven_cluster::types::text::{self, TextError};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
@@ -16,6 +16,8 @@ pub(super) const MANIFEST: &str = "MANIFEST.json";
 pub(super) const DATA: &str = "data";
 pub(super) const IDENTITY: &str = "IDENTITY";
 pub(super) const FORMAT: u32 = 1;
+/// Maximum size of a manifest: more than ten million files need.
+const MAX_MANIFEST_BYTES: u64 = 4 << 30;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -75,22 +77,27 @@ impl Manifest {
         }
         let path = backup.join(MANIFEST);
         let bad = |reason: String| Failure::BadInput(format!("{}: {reason}", backup.display()));
-        let open = || File::open(&path).map(BufReader::new);
-        let file = match open() {
-            Ok(file) => file,
-            Err(e) if e.kind() == ErrorKind::NotFound && backup.join(DATA).is_dir() => {
+        let bytes = match text::read_bytes(&path, MAX_MANIFEST_BYTES) {
+            Ok(bytes) => bytes,
+            Err(TextError::Io(e))
+                if e.kind() == ErrorKind::NotFound && backup.join(DATA).is_dir() =>
+            {
                 let reason = format!("{MANIFEST} is missing, so the backup did not finish");
                 return Ok(Err(reason));
             }
             Err(e) => return Err(bad(format!("not a backup: cannot read {MANIFEST}: {e}"))),
         };
-        if let Ok(Version { format }) = serde_json::from_reader(file)
+        let json = match text::decode(&bytes) {
+            Ok(json) => json,
+            Err(reason) => return Ok(Err(format!("{MANIFEST} is damaged: {reason}"))),
+        };
+        if let Ok(Version { format }) = serde_json::from_str(&json)
             && format > FORMAT
         {
             let reason = format!("the backup has format {format}; this build reads only {FORMAT}");
             return Err(bad(reason));
         }
-        let parsed = serde_json::from_reader(open().map_err(|e| bad(e.to_string()))?);
+        let parsed = serde_json::from_str(&json);
         let checked = parsed.map_err(|e| e.to_string()).and_then(Self::checked);
         Ok(checked.map_err(|reason| format!("{MANIFEST} is damaged: {reason}")))
     }

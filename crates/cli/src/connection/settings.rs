@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use rivven_cluster::types::Address;
+use rivven_cluster::types::{Address, text};
 use rivven_coordinator::settings::{YamlNode, YamlValue};
 use rivven_kafka_client::{Mechanism, reach};
 use rivven_server::config::Environment;
 
 use super::password::Password;
 use super::{Port, mechanism};
+use crate::console::Console;
 use crate::spelling::closest;
 
 const KEYS: [&str; 10] = [
@@ -116,6 +117,14 @@ impl Settings {
             key: None,
         };
         for (key, (line, _), node) in entries {
+            if let YamlValue::Text(value) = &node.value
+                && let Some(found) = value.chars().find_map(text::invisible)
+            {
+                Console::new(false).note(&format!(
+                    "warning: {}:{line}: {key} has {found}, which counts as part of the value",
+                    path.display()
+                ));
+            }
             let set = file.set(&key, &node.value);
             set.map_err(|e| format!("{}:{line}: {e}", path.display()))?;
         }

@@ -1,7 +1,11 @@
 //! Turns the lines of standard input into records.
 
+mod json;
+mod lines;
+mod source;
+
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
+use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::fd::AsFd as _;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,17 +13,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::builder::NonEmptyStringValueParser;
 use rivven_cluster::types::HEADER_BYTES;
 use rivven_kafka_client::{Data, Header, Record};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 
+use self::json::Objects;
+use self::lines::Lines;
+use self::source::Source;
 use crate::failure::Failure;
 
 /// A line may be this many times as long as the largest record. JSON needs up to six bytes for one.
-const LINE_FACTOR: u64 = 8;
+const LINE_FACTOR: usize = 8;
 /// A line may always have this many bytes.
-const MIN_LINE_LIMIT: u64 = 1 << 20;
-/// The most bytes of input that are read at once.
-const READ_BYTES: usize = 256 << 10;
+const MIN_LINE_LIMIT: usize = 1 << 20;
 /// A chunk ends once its records have this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum number of chunks that wait to be sent.
@@ -42,9 +45,12 @@ pub(super) struct Syntax {
     /// Send an empty value as null, which makes the record a tombstone
     #[arg(short = 'Z', long, alias = "tombstone")]
     tombstones: bool,
-    /// Read each line as `consume --json` prints it, with value, key, headers and timestamp
+    /// Read records as `consume --json` or `kcat -J` prints them, one after another or in an array
     #[arg(long)]
     from_json: bool,
+    /// Split the input at each LF, and keep all other bytes: a CR, a byte order mark, UTF-16
+    #[arg(long, conflicts_with = "from_json")]
+    raw: bool,
 }
 
 fn header(text: &str) -> Result<Header, &'static str> {
@@ -54,28 +60,10 @@ fn header(text: &str) -> Result<Header, &'static str> {
     Ok(Header::new(key, value))
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct JsonLine {
-    key: Option<Data>,
-    /// Required, so that only an explicit null is a tombstone.
-    #[serde(deserialize_with = "Option::deserialize")]
-    value: Option<Data>,
-    #[serde(default)]
-    headers: Vec<Header>,
-    timestamp: Option<i64>,
-    #[serde(default, rename = "topic")]
-    _topic: IgnoredAny,
-    #[serde(default, rename = "partition")]
-    _partition: IgnoredAny,
-    #[serde(default, rename = "offset")]
-    _offset: IgnoredAny,
-}
-
 impl Syntax {
     /// Whether the line is blank, in a syntax in which that is not a value.
     fn has_no_record(&self, line: &[u8]) -> bool {
-        (self.from_json || self.key_separator.is_some()) && without_line_end(line).is_empty()
+        (self.from_json || self.key_separator.is_some()) && line.is_empty()
     }
 
     fn parse(&self, line: &[u8]) -> Result<Record, String> {
@@ -86,13 +74,7 @@ impl Syntax {
             None,
         );
         if self.from_json {
-            let json: JsonLine = serde_json::from_slice(line).map_err(|error| {
-                error
-                    .to_string()
-                    .replace(" at line 1 column ", " at column ")
-            })?;
-            record.timestamp = json.timestamp.unwrap_or(record.timestamp);
-            (record.key, record.value, record.headers) = (json.key, json.value, json.headers);
+            json::parse(line, &mut record)?;
         } else if let Some(separator) = &self.key_separator {
             let bytes = match separator.as_str() {
                 "\\t" => b"\t",
@@ -121,65 +103,91 @@ fn too_large(max_batch_bytes: usize) -> String {
 pub(super) struct Chunk {
     /// Each record, after the number of its line.
     pub(super) lines: Vec<(u64, Record)>,
+    /// What looks wrong with one of them.
+    pub(super) warning: Option<String>,
     /// What is wrong with the line after these. Nothing follows it.
     pub(super) error: Option<String>,
 }
 
-struct Lines<'a, R> {
-    reader: BufReader<R>,
+struct Records<'a, R> {
+    source: Source<R>,
+    lines: Lines,
+    objects: Objects,
     syntax: &'a Syntax,
     max_batch_bytes: usize,
-    number: u64,
+    /// The number of lines that `lines` has returned.
+    count: u64,
 }
 
-impl<'a, R: Read> Lines<'a, R> {
+impl<'a, R: Read> Records<'a, R> {
     fn new(input: R, syntax: &'a Syntax, max_batch_bytes: usize) -> Self {
         Self {
-            reader: BufReader::with_capacity(READ_BYTES, input),
+            source: Source::new(input, syntax.raw, syntax.from_json),
+            lines: Lines::new(syntax.raw),
+            objects: Objects::default(),
             syntax,
             max_batch_bytes,
-            number: 0,
+            count: 0,
         }
     }
 
-    /// Waits for a line, and adds those that follow without waiting. `None` at the end of the input.
+    /// The line on which the current record begins.
+    const fn line(&self) -> u64 {
+        if self.syntax.from_json {
+            self.objects.line()
+        } else {
+            self.count + 1
+        }
+    }
+
+    /// Waits for a record, and adds those that follow without waiting. `None` at the end of the input.
     fn chunk(&mut self) -> Option<Chunk> {
-        let (mut chunk, mut bytes, mut line) = (Chunk::default(), 0, Vec::new());
-        while chunk.lines.is_empty() || bytes < CHUNK_BYTES && self.reader.buffer().contains(&b'\n')
-        {
-            line.clear();
-            self.number += 1;
-            let max = self.max_batch_bytes;
-            let mut limited = (&mut self.reader).take(MIN_LINE_LIMIT.max(LINE_FACTOR * max as u64));
-            let parsed = match limited.read_until(b'\n', &mut line) {
-                Ok(0) => return (!chunk.lines.is_empty()).then_some(chunk),
-                Ok(_) if limited.limit() == 0 => Err(too_large(max)),
-                Ok(_) if self.syntax.has_no_record(&line) => continue,
-                Ok(_) => self.syntax.parse(without_line_end(&line)),
-                Err(error) => Err(format!("cannot read it: {error}")),
-            };
-            let number = self.number;
-            let fits = |record: &Record| HEADER_BYTES + record.size() <= max;
-            match parsed.and_then(|r| Some(r).filter(fits).ok_or_else(|| too_large(max))) {
-                Ok(record) => {
-                    bytes += record.size();
-                    chunk.lines.push((number, record));
-                }
-                Err(reason) => {
-                    chunk.error = Some(format!("line {number}: {reason}"));
-                    break;
-                }
-            }
-        }
-        Some(chunk)
+        let mut chunk = Chunk::default();
+        let filled = self.fill(&mut chunk).err();
+        chunk.error = filled.map(|reason| format!("line {}: {reason}", self.line()));
+        (!chunk.lines.is_empty() || chunk.error.is_some()).then_some(chunk)
     }
-}
 
-fn without_line_end(line: &[u8]) -> &[u8] {
-    let stripped = line.strip_suffix(b"\r\n");
-    stripped
-        .or_else(|| line.strip_suffix(b"\n"))
-        .unwrap_or(line)
+    fn fill(&mut self, chunk: &mut Chunk) -> Result<(), String> {
+        let (max, mut bytes) = (self.max_batch_bytes, 0);
+        let limit = MIN_LINE_LIMIT.max(LINE_FACTOR * max);
+        while bytes < CHUNK_BYTES {
+            let (text, has_ended) = (self.source.pending(), self.source.has_ended());
+            let is_full = text.len() >= limit;
+            let found = match self.syntax.from_json {
+                true => self.objects.split(text, has_ended)?,
+                false => self.lines.split(text, has_ended, is_full),
+            };
+            let Some((range, used)) = found else {
+                if has_ended || !chunk.lines.is_empty() {
+                    break;
+                } else if is_full {
+                    return Err(too_large(max));
+                }
+                self.source.fill()?;
+                continue;
+            };
+            let (line, number) = (&text[range], self.line());
+            if !self.syntax.has_no_record(line) {
+                let record = self.syntax.parse(line)?;
+                if HEADER_BYTES + record.size() > max {
+                    return Err(too_large(max));
+                }
+                if !self.syntax.from_json
+                    && let Some(warning) = self.lines.warning(line)
+                {
+                    chunk.warning = Some(format!(
+                        "warning: line {number} {warning}. It is sent as it is; pass --raw if that is meant"
+                    ));
+                }
+                bytes += record.size();
+                chunk.lines.push((number, record));
+            }
+            self.count += 1;
+            self.source.consume(used);
+        }
+        Ok(())
+    }
 }
 
 /// Reads standard input on a thread of its own, so that lines collect while a request is under way.
@@ -193,7 +201,7 @@ pub(super) fn read_stdin(
     let mut stdin = File::from(stdin.map_err(unreadable)?);
     if stdin.metadata().is_ok_and(|metadata| metadata.is_file()) {
         let start = stdin.stream_position().map_err(unreadable)?;
-        let mut lines = Lines::new(&stdin, &syntax, max_batch_bytes);
+        let mut lines = Records::new(&stdin, &syntax, max_batch_bytes);
         if let Some(error) = std::iter::from_fn(|| lines.chunk()).find_map(|chunk| chunk.error) {
             return Err(Failure::BadInput(format!("{error}; nothing was sent")));
         }
@@ -201,7 +209,7 @@ pub(super) fn read_stdin(
     }
     let (sender, receiver) = sync_channel(MAX_QUEUED_CHUNKS);
     let reader = std::thread::Builder::new().spawn(move || {
-        let mut lines = Lines::new(stdin, &syntax, max_batch_bytes);
+        let mut lines = Records::new(stdin, &syntax, max_batch_bytes);
         while let Some(chunk) = lines.chunk() {
             let is_last = chunk.error.is_some();
             if sender.send(chunk).is_err() || is_last {
@@ -218,19 +226,118 @@ mod tests {
 
     const MAX_BATCH_BYTES: usize = 1_000;
 
+    /// Delivers one byte at a time, as a slow pipe may.
+    struct Trickle<'a>(&'a [u8]);
+
+    impl Read for Trickle<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.0.read(&mut buffer[..1])
+        }
+    }
+
+    fn chunks(syntax: &Syntax, input: impl Read) -> Vec<Chunk> {
+        let (mut records, mut chunks) = (Records::new(input, syntax, MAX_BATCH_BYTES), Vec::new());
+        while chunks
+            .last()
+            .is_none_or(|last: &Chunk| last.error.is_none())
+        {
+            let Some(chunk) = records.chunk() else { break };
+            chunks.push(chunk);
+        }
+        chunks
+    }
+
     /// The key and value of each record as JSON, and then the error.
     fn read(syntax: &Syntax, input: &[u8]) -> Vec<String> {
-        let mut lines = Lines::new(input, syntax, MAX_BATCH_BYTES);
-        let mut seen = Vec::new();
-        while let Some(chunk) = lines.chunk() {
-            let show = |(_, r): &(u64, Record)| serde_json::json!([r.key, r.value]).to_string();
-            seen.extend(chunk.lines.iter().map(show));
-            if let Some(error) = chunk.error {
-                seen.push(error);
-                break;
+        let show = |(_, r): (u64, Record)| serde_json::json!([r.key, r.value]).to_string();
+        let all = |chunk: Chunk| chunk.lines.into_iter().map(show).chain(chunk.error);
+        let [whole, slow] = [chunks(syntax, input), chunks(syntax, Trickle(input))]
+            .map(|chunks| chunks.into_iter().flat_map(all).collect::<Vec<_>>());
+        assert_eq!(whole, slow);
+        whole
+    }
+
+    fn from_json() -> Syntax {
+        Syntax {
+            from_json: true,
+            ..Syntax::default()
+        }
+    }
+
+    #[test]
+    fn every_way_to_save_the_input_gives_the_same_records() {
+        let keyed = Syntax {
+            key_separator: Some(",".to_owned()),
+            ..Syntax::default()
+        };
+        let json = "{\"key\":\"a\",\n\"value\":\"𝄞\"}\n\n{\"key\":\"a\",\"value\":2}\nx\n";
+        for (syntax, plain, bad) in [(keyed, "a,𝄞\n\na,2\nx\n", 4), (from_json(), json, 5)] {
+            let expected = read(&syntax, plain.as_bytes());
+            assert_eq!(expected[..2], [r#"["a","𝄞"]"#, r#"["a","2"]"#]);
+            assert!(
+                expected[2].starts_with(&format!("line {bad}: ")),
+                "{expected:?}"
+            );
+            for line_end in ["\n", "\r\n", "\r"] {
+                let text = format!("\u{feff}{}", plain.replace('\n', line_end));
+                let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+                for bytes in [
+                    wide(u16::to_le_bytes),
+                    wide(u16::to_be_bytes),
+                    text.clone().into_bytes(),
+                ] {
+                    assert_eq!(read(&syntax, &bytes), expected, "{bytes:?}");
+                }
             }
         }
-        seen
+        assert!(read(&Syntax::default(), b"\xef\xbb\xbf").is_empty());
+        let long = b"line\r".repeat(MIN_LINE_LIMIT / 4);
+        let counted = chunks(&Syntax::default(), &long[..]).into_iter();
+        assert_eq!(
+            counted.map(|c| c.lines.len()).sum::<usize>(),
+            MIN_LINE_LIMIT / 4
+        );
+    }
+
+    #[test]
+    fn doubtful_bytes_are_kept_and_named_and_raw_input_is_not_touched() {
+        for (input, cause) in [
+            (&b"a\rb\n"[..], "carriage return"),
+            (b"\x01\r\x02", "carriage return"),
+            (b"a\0b\0", "UTF-16"),
+            (b"caf\xe9", "not UTF-8"),
+        ] {
+            let chunk = chunks(&Syntax::default(), input).remove(0);
+            assert_eq!(
+                chunk.lines[0].1.value,
+                Some(Data::copy(input.trim_ascii_end()))
+            );
+            assert!(chunk.warning.unwrap().contains(cause), "{cause}");
+        }
+        assert!(read(&Syntax::default(), b"\xff\xfea")[0].contains("--raw"));
+        let raw = Syntax {
+            raw: true,
+            ..Syntax::default()
+        };
+        assert_eq!(read(&raw, b"\xff\xfe\r\n"), [r#"[null,{"base64":"//4N"}]"#]);
+    }
+
+    #[test]
+    fn json_may_be_an_array_have_json_as_the_value_or_come_from_kcat() {
+        let array = br#"[ {"key": 7, "value": {"z": [1.10, "a }\" b"],
+            "a": 12345678901234567890123}}, {"value": [{}]}, {"value": {"base64": "/w=="}} ] []"#;
+        let expected = [
+            r#"["7","{\"z\":[1.10,\"a }\\\" b\"],\"a\":12345678901234567890123}"]"#,
+            r#"[null,"[{}]"]"#,
+            r#"[null,{"base64":"/w=="}]"#,
+        ];
+        assert_eq!(read(&from_json(), array), expected);
+
+        let kcat = b"{\"topic\":\"t\",\"partition\":0,\"offset\":4,\"tstype\":\"create\",\"ts\":17,\
+            \"broker\":1,\"headers\":[\"h\",\"1\",\"h\",null],\"key\":null,\"payload\":\"\xff\\u0000\"}";
+        let record = chunks(&from_json(), &kcat[..]).remove(0).lines.remove(0).1;
+        let expected = r#"{"timestamp":17,"key":null,"value":{"base64":"/wA="},"headers":[{"key":"h","value":"1"},{"key":"h","value":null}]}"#;
+        assert_eq!(serde_json::to_string(&record).unwrap(), expected);
     }
 
     #[test]
@@ -263,16 +370,22 @@ mod tests {
 
     #[test]
     fn json_without_a_value_is_not_taken_for_a_tombstone() {
-        let syntax = Syntax {
-            from_json: true,
-            ..Syntax::default()
-        };
+        let syntax = from_json();
         let tombstone = br#"{"key":"k","value":null,"offset":3}"#;
         assert_eq!(read(&syntax, tombstone), [r#"["k",null]"#]);
         for (line, word) in [
             (r#"{"key":"k"}"#, "missing field `value`"),
             (r#"{"kye":"k","value":"v"}"#, "`kye`"),
-            (r#"{"value":{"id":1}}"#, "expected a string"),
+            (r#"{"value":1,"payload":2}"#, "duplicate field `value`"),
+            (r#"{"value":{"base64":"!"}}"#, "field `value`: Invalid"),
+            (r#"{"value":1,"headers":["h"]}"#, "field `headers`"),
+            ("{\"value\":\u{a0}1}", "line 1: it has a no-break space"),
+            (
+                "\n{\"value\":1\n{\"value\":2}\n",
+                "line 2: expected `,` or `}`",
+            ),
+            ("[", "does not end"),
+            ("[1]", "no JSON object"),
         ] {
             let error = &read(&syntax, line.as_bytes())[0];
             assert!(error.contains(word), "{error}");

@@ -106,6 +106,9 @@ pub(super) fn run(args: ProduceArgs, console: Console) -> Result<(), Failure> {
         let mut error = None;
         let waiting = chunks.try_iter().take(MAX_QUEUED_CHUNKS);
         for chunk in std::iter::once(first).chain(waiting) {
+            if let Some(warning) = &chunk.warning {
+                console.note(warning);
+            }
             producer.enqueue(args.partition, chunk.lines);
             error = chunk.error;
         }

@@ -1,9 +1,9 @@
 //! Reads a YAML file into a tree that keeps the position and the spelling of every value.
 
 use std::fmt;
-use std::io::Read as _;
 use std::path::Path;
 
+use rivven_core_types::text::{self, TextError};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::{Error as YamlError, NonFiniteFloatPolicy, Spanned};
@@ -40,26 +40,16 @@ pub enum YamlValue {
 }
 
 impl YamlNode {
-    /// Reads a file of at most 1 MiB, in UTF-8 or in UTF-16 with a byte order mark.
+    /// Reads a file of at most 1 MiB, in UTF-8 or UTF-16.
     pub fn read_text(path: &Path) -> Result<String, ConfigError> {
-        let unreadable = |source| ConfigError::Unreadable {
-            path: path.to_owned(),
-            source,
-        };
-        let file = std::fs::File::open(path).map_err(unreadable)?;
-        let mut bytes = Vec::new();
-        let read = (&file).take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes);
-        let length = read.map_err(unreadable)? as u64;
-        if length > MAX_FILE_BYTES {
-            return Err(ConfigError::TooLong {
-                path: path.to_owned(),
-                length: file.metadata().map_err(unreadable)?.len().max(length),
-                max: MAX_FILE_BYTES,
-            });
-        }
-        decode(bytes).ok_or_else(|| {
-            let reason = "it is not UTF-8 text; save it as UTF-8";
-            unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, reason))
+        text::read(path, MAX_FILE_BYTES).map_err(|error| match (path.to_owned(), error) {
+            (path, TextError::TooLong { length, max }) => {
+                ConfigError::TooLong { path, length, max }
+            }
+            (path, other) => ConfigError::Unreadable {
+                path,
+                source: other.into(),
+            },
         })
     }
 
@@ -75,17 +65,39 @@ impl YamlNode {
             non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         };
         let documents = serde_saphyr::from_multiple_with_options(text, options);
-        let documents = documents.map_err(|error| malformed(explain(&error, text)))?;
+        let explained = |error| invisible_character(text).unwrap_or_else(|| explain(&error, text));
+        let documents = documents.map_err(|error| malformed(explained(error)))?;
         let mut documents = documents.into_iter().map(|root| Self::new(root, text));
         match (documents.next(), documents.next()) {
             (Some(_), Some(second)) => Err(malformed(format!(
                 "line {}: a second YAML document begins; a configuration has only one",
                 second.position.0
             ))),
+            (Some(root), None) if root.is_misread() => match invisible_character(text) {
+                Some(reason) => Err(malformed(reason)),
+                None => Ok(root),
+            },
             (first, _) => Ok(first.unwrap_or(Self {
                 position: (1, 1),
                 value: YamlValue::Null,
             })),
+        }
+    }
+
+    /// Whether an invisible character has taken the place of a space that YAML needs, so that it is
+    /// part of a key, or a key and its value have become one text.
+    fn is_misread(&self) -> bool {
+        let is_invisible = |character| text::invisible(character).is_some();
+        match &self.value {
+            YamlValue::Null => false,
+            YamlValue::Text(text) => {
+                let mut after_colons = text.split(':').skip(1).chain(text.strip_prefix('-'));
+                after_colons.any(|rest| rest.starts_with(is_invisible))
+                    || text.chars().all(is_invisible) && !text.is_empty()
+            }
+            YamlValue::List(items) => items.iter().any(Self::is_misread),
+            YamlValue::Map(entries) => (entries.iter())
+                .any(|(key, _, value)| key.contains(is_invisible) || value.is_misread()),
         }
     }
 
@@ -121,17 +133,18 @@ fn spelling(span: serde_saphyr::Span, text: &str) -> Option<&str> {
     (!found.is_empty() && !found.starts_with(['"', '\''])).then_some(found)
 }
 
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let unit = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).ok(),
-    };
-    let (pairs, []) = bytes.as_chunks::<2>() else {
-        return None;
-    };
-    let characters = char::decode_utf16(pairs.iter().copied().map(unit));
-    characters.collect::<Result<_, _>>().ok()
+/// Names the first invisible character outside quotes and comments. The parser takes it for a letter,
+/// and blames something else.
+fn invisible_character(text: &str) -> Option<String> {
+    text.lines().zip(1..).find_map(|(line, number)| {
+        let code = line.split(['#', '"', '\'']).next().unwrap_or_default();
+        code.chars().zip(1..).find_map(|(character, column)| {
+            let name = text::invisible(character)?;
+            Some(format!(
+                "line {number}, column {column}: this is {name}; replace it with a plain space, or delete it"
+            ))
+        })
+    })
 }
 
 /// Describes a syntax error in terms of the file, since the parser's advice is for programmers.

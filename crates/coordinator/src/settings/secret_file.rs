@@ -111,7 +111,12 @@ impl Secrets {
 }
 
 fn has_stray_bytes(secret: Option<&Zeroizing<Vec<u8>>>) -> bool {
-    secret.is_some_and(|s| matches!(s.as_slice(), [.., b' ' | b'\t'] | [0xef, 0xbb, 0xbf, ..]))
+    secret.is_some_and(|s| {
+        matches!(
+            s.as_slice(),
+            [.., b' ' | b'\t'] | [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..]
+        )
+    })
 }
 
 /// Reads a secret file. Trailing line breaks are not part of the secret.

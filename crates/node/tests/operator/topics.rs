@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use rivven_harness::process::{ClusterOptions, ProcessCluster};
 use rivven_harness::{Failure, wait};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::tools::has_tool;
@@ -134,6 +135,7 @@ async fn topics_are_managed_written_and_read_from_the_command_line() {
     manage(&topics).await;
     refuse_bad_input(&topics);
     write_and_read(&topics);
+    read_ranges_and_as_a_group(&topics).await;
     agree_with_kcat(&topics);
     survive_a_killed_leader(&mut cluster, &topics).await;
     cluster.check_no_panic().unwrap();
@@ -225,6 +227,44 @@ fn write_and_read(topics: &Topics) {
     assert_fails(&rejected.unwrap(), 1, "Records acknowledged: 0");
 }
 
+async fn read_ranges_and_as_a_group(topics: &Topics) {
+    let sorted = |line: &str| {
+        let mut values: Vec<char> = topics
+            .text(&format!("consume {line} -f %v"))
+            .chars()
+            .collect();
+        values.sort_unstable();
+        String::from_iter(values)
+    };
+    let add = |topic: &str, values: std::ops::Range<u32>| {
+        let record = |n| json!({"value": n, "timestamp": 1_700_000_000_000_i64 + i64::from(n)});
+        let array = Value::from_iter(values.map(record)).to_string();
+        topics.feed(&format!("produce {topic} --from-json"), &array);
+    };
+    topics.text("create left right -p 1");
+    add("left", 0..4);
+    add("right", 4..8);
+    let range = "left right --since 1700000000002 --until 1700000000006";
+    assert_eq!(sorted(range), "2345");
+    assert_eq!(
+        sorted("-t left,right --from-beginning --until 1h"),
+        "01234567"
+    );
+    assert_eq!(sorted("left --since 1h -e"), "");
+
+    // A count within a batch commits exactly what was printed.
+    assert_eq!(sorted("left -g readers -n 3"), "012");
+    assert_eq!(sorted("left right -g readers -e"), "34567");
+    let mut member = topics.start("consume left right -g readers");
+    let seen = member.lines(2);
+    add("left", 8..9);
+    assert_eq!(seen.recv_timeout(LIMIT).unwrap(), "8");
+    kill_process(Pid::from_child(&member.0), Signal::INT).unwrap();
+    assert_eq!(member.exit_status(LIMIT).await, Some(0));
+    add("right", 9..10);
+    assert_eq!(sorted("left right -g readers -e"), "9");
+}
+
 fn agree_with_kcat(topics: &Topics) {
     if !has_tool("kcat") {
         return;
@@ -254,6 +294,12 @@ fn agree_with_kcat(topics: &Topics) {
     let mut places: Vec<_> = ours.iter().map(|line| &line[.."key-0/0".len()]).collect();
     places.dedup();
     assert_eq!(places.len(), 10, "a key has two partitions: {places:?}");
+
+    topics.text("create imported -p 1");
+    topics.feed("produce imported --from-json", &kcat("-C -e -q -J", ""));
+    let [original, imported] = ["mixed", "imported"]
+        .map(|topic| sorted(topics.text(&format!(r"consume {topic} -e -f %k/%T/%h/%s\n"))));
+    assert_eq!(original, imported);
 }
 
 async fn survive_a_killed_leader(cluster: &mut ProcessCluster, topics: &Topics) {

@@ -1,10 +1,10 @@
 //! The file of the first admin user: a name and salted credentials, but no password.
 
-use std::io::Read as _;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rivven_cluster::types::text;
 use rivven_kafka::security::{ScramCredential, ScramMechanism};
 use serde::{Deserialize, Serialize};
 
@@ -57,19 +57,22 @@ pub fn render(name: &str, credentials: &[(ScramMechanism, ScramCredential)]) -> 
 
 /// Reads the file. An error quotes nothing from it, since it may be a password file by mistake.
 pub(super) fn read(path: &Path) -> Result<AdminUser, String> {
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
-    read.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    parse(&bytes).map_err(|reason| {
+    let text = text::read(path, MAX_FILE_BYTES);
+    let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    parse(text.as_bytes()).map_err(|reason| {
         let path = path.display();
         format!("{path} {reason}; `rivven-node user credentials` writes such a file")
     })
 }
 
 fn parse(bytes: &[u8]) -> Result<AdminUser, String> {
-    let stored: Stored =
-        serde_json::from_slice(bytes).map_err(|_| "holds no salted credentials")?;
+    let stored: Stored = serde_json::from_slice(bytes).map_err(|_| {
+        let content = String::from_utf8_lossy(bytes);
+        match content.chars().find_map(text::invisible) {
+            Some(found) if content.contains("stored_key") => format!("has {found}"),
+            _ => "holds no salted credentials".to_owned(),
+        }
+    })?;
     if stored.version != VERSION {
         return Err(format!("has version {}, not {VERSION}", stored.version));
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use rivven_cluster::types::text;
 use rivven_coordinator::settings::{ClusterConfig, SecretVariables, YamlNode, YamlValue};
 use serde_json::{Value, json};
 
@@ -32,6 +33,16 @@ pub(super) struct Setting {
     pub(super) value: Value,
     /// The scalars of a list in the file, for errors about one of them.
     pub(super) items: Vec<(String, Position)>,
+}
+
+/// The first value that has a character such as a no-break space, and that character's name.
+fn invisible_character(node: &YamlNode) -> Option<((u64, u64), String)> {
+    match &node.value {
+        YamlValue::Text(value) => Some((node.position, value.chars().find_map(text::invisible)?)),
+        YamlValue::List(items) => items.iter().find_map(invisible_character),
+        YamlValue::Map(entries) => entries.iter().find_map(|e| invisible_character(&e.2)),
+        _ => None,
+    }
 }
 
 /// The settings of all layers, and what is wrong with them.
@@ -101,6 +112,12 @@ impl<'a> Layers<'a> {
                     None => this.refuse(key.name, &Source::Variable(variable), "is not UTF-8"),
                 }
             } else if let Some(node) = in_file.remove(key.name) {
+                if let Some(((line, _), found)) = invisible_character(&node) {
+                    let name = key.name;
+                    this.notices.push(Notice::Warning(format!(
+                        "line {line}: cluster.{name} has {found}, which counts as part of the value"
+                    )));
+                }
                 this.set_node(key, &node);
             }
         }

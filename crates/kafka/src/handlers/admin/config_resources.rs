@@ -122,7 +122,10 @@ impl View {
         let config = topic
             .settings
             .with_options(self.cluster.topic_options(&topic.id));
-        let (store, of_node) = (self.cluster.configs(), self.default_min_isr.min(replicas).max(1));
+        let (store, of_node) = (
+            self.cluster.configs(),
+            self.default_min_isr.min(replicas).max(1),
+        );
         let default_min_isr = store.default_min_isr(topic.id, &config, of_node);
         let overrides = store.topic_overrides(topic.id, &config, default_min_isr);
         TopicView {

@@ -169,6 +169,32 @@ fn utf_16_is_read_and_other_encodings_are_named() {
 }
 
 #[test]
+fn a_no_break_space_is_named_with_its_line_wherever_it_stands() {
+    let said = |line: &str| {
+        let text = format!("cluster:\n  node_id: a\n{line}\n  mode: standalone\n");
+        match layered(&text.replace('~', "\u{a0}"), &[], &[]) {
+            Ok(loaded) => format!("{:?}", loaded.notices),
+            Err(error) => error,
+        }
+    };
+    for line in [
+        "~~rack: a",
+        "  ~rack: a",
+        "  rack:~a",
+        "  rack~: a",
+        "  rack: a~",
+        "  data_dir: ~d",
+        "  swim:~",
+        "~",
+    ] {
+        let said = said(line);
+        let is_named = said.contains("line 3") && said.contains("no-break space");
+        assert!(is_named, "{line}: {said}");
+    }
+    assert!(!said("  rack: a # a~comment").contains("no-break"));
+}
+
+#[test]
 fn a_command_finds_the_ports_without_the_secret_or_the_variables_of_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a.yaml");
