@@ -8,15 +8,15 @@ use crate::process::{cargo, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
 use crate::workspace::root;
-use crate::{Command, Failure, demo, deny, fuzz, sim, test, tidy};
+use crate::{Command, Failure, demo, deny, fuzz, manual, sim, test, tidy};
 
 pub(crate) const COMMAND: Command = Command {
     name: "ci",
     about: "runs the gate: every check that a change must pass",
     help: "Usage: cargo xtask ci [--json]\n\n\
         Runs fmt, tidy, deny, test, sim (fixed seeds and every regression seed),\n\
-        fuzz (the stored inputs and a fixed seed) and one demo. Stops at the first failure and prints\n\
-        how long each step took. Clippy, rustdoc and lint run in the background and report last.\n\
+        fuzz (the stored inputs and a fixed seed), one demo and the manual. Stops at the first failure and\n\
+        prints how long each step took. Clippy, rustdoc and lint run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
         REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare\n\
         makes a missing tool a failure.",
@@ -27,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
 type Step = (&'static str, fn() -> Result<Report, Failure>);
 
 /// The quickest steps come first. The linters and rustdoc run beside them, on the CPU time that they leave idle.
-const STEPS: [Step; 7] = [
+const STEPS: [Step; 8] = [
     ("fmt", || {
         check("fmt", cargo(&root()?).args(["fmt", "--all", "--check"]))
     }),
@@ -37,6 +37,7 @@ const STEPS: [Step; 7] = [
     ("sim", sim::fixed_seeds),
     ("fuzz", fuzz::fixed_inputs),
     ("demo", demo::once_with_test_build),
+    ("manual", || manual::run(&Args::default())),
 ];
 
 fn check(name: &'static str, command: &mut Process) -> Result<Report, Failure> {
@@ -131,7 +132,9 @@ mod tests {
 
     #[test]
     fn the_order_of_the_steps_is_fixed() {
-        let expected = ["fmt", "tidy", "deny", "test", "sim", "fuzz", "demo"];
+        let expected = [
+            "fmt", "tidy", "deny", "test", "sim", "fuzz", "demo", "manual",
+        ];
         assert_eq!(STEPS.map(|(name, _)| name), expected);
     }
 }

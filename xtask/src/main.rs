@@ -21,6 +21,7 @@ mod features;
 mod files;
 mod fuzz;
 mod lint;
+mod manual;
 mod mutants;
 mod planted;
 mod process;
@@ -81,7 +82,7 @@ pub(crate) struct Command {
 }
 
 /// Every command, in the order in which the help lists them.
-pub(crate) const COMMANDS: [Command; 17] = [
+pub(crate) const COMMANDS: [Command; 18] = [
     ci::COMMAND,
     soak::COMMAND,
     tidy::COMMAND,
@@ -93,6 +94,7 @@ pub(crate) const COMMANDS: [Command; 17] = [
     consumers::COMMAND,
     sim::COMMAND,
     demo::COMMAND,
+    manual::COMMAND,
     chaos::COMMAND,
     compat::COMMAND,
     fuzz::COMMAND,

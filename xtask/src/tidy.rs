@@ -27,7 +27,8 @@ pub(crate) const COMMAND: Command = Command {
         Checks dependencies between crates, import cycles between the top folders of a crate, the number\n\
         of #[doc(hidden)] items, manifests, profiles, file lengths, forbidden words, the\n\
         test layout, sleeps and ignored tests, cargo commands in the READMEs and CONTRIBUTING.md,\n\
-        examples, links in Markdown files, crates/*/INVARIANTS.md, and the catalogue of planted bugs.\n\
+        the marks of command blocks, examples, links in Markdown files,\n\
+        crates/*/INVARIANTS.md, and the catalogue of planted bugs.\n\
         A test may sleep if a comment beside it says `sleep-ok: <why>`: a poll with a deadline, or a\n\
         simulated delay on a paused clock that another file pauses.",
     passes_on: false,
@@ -55,7 +56,7 @@ impl Finding {
 }
 
 /// The rules, in the order in which they are reported.
-const RULES: [&str; 17] = [
+const RULES: [&str; 18] = [
     "layers",
     "import-cycle",
     "doc-hidden",
@@ -68,6 +69,7 @@ const RULES: [&str; 17] = [
     "sleep",
     "ignored-test",
     "readme-command",
+    "command-block",
     "crate-readme",
     "link",
     "invariant-test",

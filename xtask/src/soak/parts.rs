@@ -13,7 +13,7 @@ use crate::report::Report;
 use crate::sim::Simulator;
 use crate::test::{PROPERTY_SEED, run_counted};
 use crate::workspace::root;
-use crate::{Failure, chaos, compat, consumers, demo, deny, features, regressions, semver};
+use crate::{Failure, chaos, compat, consumers, demo, deny, features, manual, regressions, semver};
 
 pub(super) struct Part {
     pub(super) name: &'static str,
@@ -21,7 +21,7 @@ pub(super) struct Part {
     pub(super) run: fn(Options) -> Result<Report, Failure>,
 }
 
-pub(super) const PARTS: [Part; 17] = [
+pub(super) const PARTS: [Part; 18] = [
     Part {
         name: "seeds",
         about: "500 fresh seeds of the simulated cluster, and 500 with a compacted topic",
@@ -76,6 +76,11 @@ pub(super) const PARTS: [Part; 17] = [
         name: "compat",
         about: "Kafka's clients, tools and frameworks, compared with a running Apache Kafka",
         run: |_| compat::run(&Args::default()),
+    },
+    Part {
+        name: "manual",
+        about: "every command block of the manual, the long ones included",
+        run: |_| manual::run(&Args::of("--long")),
     },
     Part {
         name: "upgrade",

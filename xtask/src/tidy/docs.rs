@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Finding;
 use super::sources::Source;
 use crate::COMMANDS;
+use crate::manual::blocks;
 use crate::workspace::Workspace;
 
 const INVARIANT_RULE: &str = "invariant-test";
@@ -24,6 +25,11 @@ pub(super) fn check(
     let mut findings = Vec::new();
     let mut invariant_files = 0;
     for (path, text) in documents {
+        if blocks::is_in_manual(path) {
+            let finding =
+                |(line, why)| Finding::new("command-block", format!("{path}:{line}"), why);
+            findings.extend(blocks::read(text).faults.into_iter().map(finding));
+        }
         match path.rsplit('/').next() {
             Some("README.md" | "CONTRIBUTING.md") => {
                 findings.extend(check_commands(path, text, workspace));
