@@ -2,7 +2,6 @@
 //! node, and the producer ids that it issues.
 
 mod conflicts;
-pub(crate) mod default_min_isr;
 mod dynamic_configs;
 pub(crate) mod inventory;
 pub(crate) mod logs;

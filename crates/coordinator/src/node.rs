@@ -2,6 +2,7 @@
 //! and stops them. [`crate::startup`] builds and starts them.
 
 pub(crate) mod announcements;
+pub(crate) mod default_min_isr;
 pub(crate) mod extensions;
 pub(crate) mod health;
 mod isolation;

@@ -217,7 +217,7 @@ impl ClusterCoordinator {
         });
         let this = self.clone();
         tasks.spawn_control(async move { follow_addresses(this.context()).await });
-        tasks.spawn_control(crate::broker::default_min_isr::report(self.clone()));
+        tasks.spawn_control(crate::node::default_min_isr::report(self.clone()));
         tasks.spawn_control(watchers::watch_generations(Arc::clone(inner)));
         for raft in context.rafts.iter() {
             tasks.spawn_control(watchers::watch_raft(Arc::clone(inner), raft.clone()));

@@ -14,6 +14,8 @@ explain() {
     echo "$place failed with status $status; its files are in $SESSION" >&3
     tail -n 30 "$OUTPUT" "$SERVER_OUTPUT" >&3
   fi
+  # Each node preallocates tens of MiB. The scripts and the logs stay.
+  find "$SESSION" -type f -size +1M ! -name '*.log' -delete 2> /dev/null || true
 }
 trap explain EXIT
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::ClusterCoordinator;
+use super::ClusterCoordinator;
 
 /// Timeout of one proposal.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(5);
