@@ -24,12 +24,12 @@ printf '127.0.0.1 localhost node-1 %s\n127.0.0.2 node-2\n127.0.0.3 node-3\n' "$H
 mount --bind "$SESSION/hosts" /etc/hosts
 mount --bind "$SESSION/var" /var/lib
 
-# Repeats a command until it succeeds, for at most a minute.
+# Repeats a command until it succeeds, for at most two minutes.
 eventually() {
-  local end=$((SECONDS + 60))
+  local end=$((SECONDS + 120))
   until "$@" > "$SESSION/attempt" 2>&1; do
     if ((SECONDS > end)); then cat "$SESSION/attempt" >&3; return 1; fi
-    sleep 0.05
+    sleep 0.2
   done
 }
 
