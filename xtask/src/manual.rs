@@ -176,7 +176,12 @@ fn prepare(root: &Path, session: &Path, script: &str, path: &str) -> Result<Proc
     files::copy_tree(&root.join("docs"), &home.join("docs"))?;
     files::write(&file, script)?;
     let mut command = Process::new("timeout");
-    command.args(["--foreground", "--verbose", "--signal=KILL", SESSION_SECONDS]);
+    command.args([
+        "--foreground",
+        "--verbose",
+        "--signal=KILL",
+        SESSION_SECONDS,
+    ]);
     // Without a terminal, no command can wait for a person.
     command
         .args(UNSHARE.split(' '))
