@@ -15,6 +15,7 @@ mod connection;
 mod console;
 mod defaults;
 mod dev;
+mod dev_layout;
 mod failure;
 mod group;
 mod kafka_client;
