@@ -39,6 +39,45 @@ TLS and login:
 }
 pub(super) use security_help;
 
+/// The flags that all commands with a connection share, besides the address.
+#[derive(Debug, Clone, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(super) struct ConnectionArgs {
+    /// Take the address from a node's configuration
+    #[arg(short, long, value_name = "FILE", help_heading = "Connection")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    security: SecurityArgs,
+}
+
+impl ConnectionArgs {
+    pub(super) fn target<'a>(&'a self, port: Port, addresses: &'a [Address]) -> Target<'a> {
+        Target {
+            port,
+            addresses,
+            node_file: self.config.as_deref(),
+            security: &self.security,
+        }
+    }
+}
+
+/// Lets `#[arg(..)]` declare a list of addresses.
+pub(super) trait AddressFlag {
+    /// Makes this a list of addresses. Of it and the flag `rival`, the later one counts.
+    fn addresses_instead_of(self, rival: &'static str) -> Self;
+}
+
+impl AddressFlag for clap::Arg {
+    fn addresses_instead_of(self, rival: &'static str) -> Self {
+        self.value_name("HOST:PORT")
+            .help_heading("Connection")
+            .value_delimiter(',')
+            .value_parser(rivven_kafka_client::reach::address)
+            .action(clap::ArgAction::Set)
+            .overrides_with(rival)
+    }
+}
+
 /// The flags for TLS and the login.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[command(about = None, long_about = None)]
@@ -104,12 +143,11 @@ pub(super) enum Port {
 }
 
 impl Port {
-    /// This port of `rivven-node dev`.
-    const fn of_dev(self) -> &'static str {
-        match self {
-            Self::Kafka => "127.0.0.1:9092",
-            Self::Admin => "127.0.0.1:9094",
-        }
+    /// This port of `rivven-node dev`: that of its first node, and those of the others while it runs.
+    fn of_dev(self, environment: &Environment) -> Vec<Address> {
+        let nodes = crate::dev_layout::default_addresses(environment).into_iter();
+        let port = |(kafka, admin)| if self == Self::Kafka { kafka } else { admin };
+        nodes.map(port).map(Address::from).collect()
     }
 
     /// This port of the node that the file at `path` configures.
@@ -203,7 +241,7 @@ impl<'a> Target<'a> {
             layers.extend(path.map(file).transpose()?);
         }
         layers.push(Settings {
-            addresses: settings::addresses(port.of_dev()).map_err(Failure::BadInput)?,
+            addresses: port.of_dev(environment),
             ca_file: node_ca_file,
             ..Settings::default()
         });

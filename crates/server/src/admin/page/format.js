@@ -45,3 +45,23 @@ export function counted(value, noun) {
 export function clock(milliseconds) {
   return CLOCK.format(milliseconds);
 }
+
+/**
+ * The local date and time, as an <input> takes it. Empty if no date is that far away.
+ * @param {number} milliseconds since 1970
+ */
+export function localTime(milliseconds) {
+  const at = new Date(milliseconds);
+  if (Number.isNaN(at.getTime())) return "";
+  const pad = (/** @type {number} */ number, digits = 2) => String(number).padStart(digits, "0");
+  const date = `${pad(at.getFullYear(), 4)}-${pad(at.getMonth() + 1)}-${pad(at.getDate())}`;
+  return `${date}T${pad(at.getHours())}:${pad(at.getMinutes())}:${pad(at.getSeconds())}.${pad(at.getMilliseconds(), 3)}`;
+}
+
+/**
+ * The local date and time with milliseconds. A producer may set any number.
+ * @param {number} milliseconds since 1970
+ */
+export function moment(milliseconds) {
+  return localTime(milliseconds).replace("T", " ") || String(milliseconds);
+}
