@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rivven_core_types::{
     Address, BrokerId, Incarnation, LogError, NodeName, PartitionId, ProposeError, RpcError,
+    Shortage,
 };
 use rivven_isr::ReplicationError;
 use rivven_metadata::Rejection;
@@ -216,4 +217,17 @@ pub enum CoordinatorError {
     /// The node has failed permanently for the given cause, and should be shut down.
     #[error("the node has failed: {0}")]
     Failed(#[source] Arc<Self>),
+}
+
+impl CoordinatorError {
+    /// Whether file descriptors or disk space ran out, so that a retry may succeed.
+    pub(crate) fn is_shortage(&self) -> bool {
+        match self {
+            Self::DataDir(source)
+            | Self::Log(LogError::Io(source))
+            | Self::RaftStore(RaftStoreError::Io { source, .. }) => Shortage::of(source).is_some(),
+            Self::Log(error) => error.is_shortage(),
+            _ => false,
+        }
+    }
 }

@@ -284,8 +284,7 @@ impl ClusterCoordinator {
             let controller = Arc::clone(&controller);
             async move { controller.run().await }
         });
-        let inventory = || inventory::take(&context.ports.io, &logs);
-        let inventory = data_dir::outlast_shortage(inventory).await?;
+        let inventory = inventory::take(&context.ports.io, &logs).await?;
         let session = BrokerSession::new(
             context,
             inner.bootstrapper.log_dir_id(),

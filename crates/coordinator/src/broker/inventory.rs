@@ -68,7 +68,7 @@ pub(crate) async fn take(
     logs: &NodeLogs,
 ) -> Result<DiskInventory, CoordinatorError> {
     let logs = logs.clone();
-    let inventory = blocking::run(io, "rivven-recovery", move || {
+    let inventory = blocking::outlast_shortage(io, "rivven-recovery", move || {
         let partitions: BTreeSet<PartitionId> = logs.store().list()?.into_iter().collect();
         // The checkpoint is not replaced before the broker has registered.
         let mut short = logs.committed_offsets()?;
@@ -110,5 +110,5 @@ pub(crate) async fn take(
             remembered,
         })
     });
-    inventory.await?
+    inventory.await
 }

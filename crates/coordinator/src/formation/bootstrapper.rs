@@ -128,10 +128,11 @@ impl Bootstrapper {
     /// Makes the cluster id durable and passes it to the network.
     async fn join_cluster(&self, cluster: ClusterId) -> Result<(), CoordinatorError> {
         let mut identity = lock(&self.identity).clone();
-        let identity = blocking::run(&self.io, "rivven-identity", move || {
-            identity.set_cluster_id(cluster).map(|()| identity)
+        let identity = blocking::outlast_shortage(&self.io, "rivven-identity", move || {
+            identity.set_cluster_id(cluster)?;
+            Ok(identity)
         })
-        .await??;
+        .await?;
         *lock(&self.identity) = identity;
         self.network.set_cluster_id(cluster);
         Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{BrokerId, FencedState, LogStore, PartitionId, PartitionState};
+use rivven_core_types::{BrokerId, FencedState, LogError, LogStore, PartitionId, PartitionState};
 use rivven_metadata::{BrokerRecord, ClusterState, Command};
 
 use crate::broker::logs::NodeLogs;
@@ -53,7 +53,7 @@ pub(super) async fn resume(inner: &Inner, logs: &NodeLogs) -> Result<(), Coordin
         }
         file.finish_fencing()
     };
-    blocking::run(&inner.context.ports.io, "rivven-recovery", finish).await?
+    blocking::outlast_shortage(&inner.context.ports.io, "rivven-recovery", finish).await
 }
 
 fn is_lost(broker: BrokerId, state: &ClusterState, file: &RecoveryFile) -> bool {
@@ -70,16 +70,22 @@ fn raise_high_watermarks(
     logs: &dyn LogStore,
     partitions: BTreeSet<PartitionId>,
 ) -> Result<(), CoordinatorError> {
-    // Errors are ignored: the checkpoint is only a hint, and registration reports logs that cannot
-    // be opened.
-    let checkpoint = logs.load_checkpoint().unwrap_or_default();
+    // Only a shortage is an error: registration reports logs that cannot be opened.
+    let checkpoint = unless_unreadable(logs.load_checkpoint())?.unwrap_or_default();
     let mut checkpoint: BTreeMap<_, _> = checkpoint.into_iter().collect();
     for partition in logs.list()?.into_iter().filter(|p| partitions.contains(p)) {
-        if let Ok(opened) = logs.open(partition) {
+        if let Some(opened) = unless_unreadable(logs.open(partition))? {
             checkpoint.insert(partition, opened.log.log_end());
         }
     }
     Ok(logs.save_checkpoint(&Vec::from_iter(checkpoint))?)
+}
+
+fn unless_unreadable<T>(read: Result<T, LogError>) -> Result<Option<T>, CoordinatorError> {
+    match read.map_err(CoordinatorError::from) {
+        Err(error) if error.is_shortage() => Err(error),
+        read => Ok(read.ok()),
+    }
 }
 
 /// Fences the brokers that are not members of the metadata Raft group. Such brokers exist only
@@ -138,8 +144,8 @@ pub(super) async fn elect_accepting_loss(node: ClusterCoordinator) {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let finish = move || file.finish_elections();
-    let finished = blocking::run(&node.inner.context.ports.io, "rivven-identity", finish).await;
-    if let Err(error) = finished.and_then(|result| result) {
+    let io = &node.inner.context.ports.io;
+    if let Err(error) = blocking::outlast_shortage(io, "rivven-identity", finish).await {
         node.inner.lifecycle.fail(error);
     }
 }

@@ -4,9 +4,8 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use rivven_core_types::{LogError, Shortage, Vfs};
+use rivven_core_types::Vfs;
 use rivven_raft_store::Identity;
 use rivven_segment_log::SegmentLogConfig;
 
@@ -23,31 +22,6 @@ use crate::recovery::quorum_record::RecoveryFile;
 
 /// Maximum size of the boot counter file, in bytes.
 const MAX_BOOT_FILE_BYTES: usize = 64;
-const SHORTAGE_RETRY: Duration = Duration::from_secs(1);
-const MAX_SHORTAGE_RETRIES: u32 = 60;
-
-/// Repeats `attempt` while it lacks file descriptors or disk space, for up to a minute. Peers and
-/// clients already connect while the broker starts, and may hold all descriptors for a moment.
-pub(super) async fn outlast_shortage<T, F>(
-    mut attempt: impl FnMut() -> F,
-) -> Result<T, CoordinatorError>
-where
-    F: Future<Output = Result<T, CoordinatorError>>,
-{
-    let is_shortage = |error: &LogError| {
-        error.is_shortage() || matches!(error, LogError::Io(error) if Shortage::of(error).is_some())
-    };
-    for _ in 0..MAX_SHORTAGE_RETRIES {
-        match attempt().await {
-            Err(CoordinatorError::Log(error)) if is_shortage(&error) => {
-                tracing::warn!(%error, "the partition logs cannot be prepared yet");
-            }
-            done => return done,
-        }
-        tokio::time::sleep(SHORTAGE_RETRY).await;
-    }
-    attempt().await
-}
 
 pub(super) async fn load_identity(
     config: &CoordinatorConfig,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rivven_core_types::PartitionId;
 use rivven_isr::LocalBroker;
 
-use super::{after_lost_quorum, data_dir};
+use super::after_lost_quorum;
 use crate::broker::inventory::DiskInventory;
 use crate::broker::logs::NodeLogs;
 use crate::broker::partition_events::Topic;
@@ -60,13 +60,8 @@ pub(super) async fn register(
     let acknowledge = move || {
         logs.store().remember_stored()?;
         let mut truncated = truncated.into_iter();
-        truncated.try_for_each(|partition| logs.store().acknowledge_cut(partition))
+        Ok(truncated.try_for_each(|partition| logs.store().acknowledge_cut(partition))?)
     };
-    let io = &inner.context.ports.io;
-    let attempt = || {
-        let acknowledge = acknowledge.clone();
-        async move { Ok(blocking::run(io, "rivven-recovery", acknowledge).await??) }
-    };
-    data_dir::outlast_shortage(attempt).await?;
+    blocking::outlast_shortage(&inner.context.ports.io, "rivven-recovery", acknowledge).await?;
     Ok(local)
 }

@@ -184,6 +184,13 @@ impl Generations {
         saved.map_err(CoordinatorError::DataDir)
     }
 
+    /// Saves a change of the condition, without which the node cannot go on.
+    async fn save_condition(&self) -> Result<(), CoordinatorError> {
+        let file = Arc::clone(&self.file);
+        let save = move || file.save().map(drop).map_err(CoordinatorError::DataDir);
+        blocking::outlast_shortage(&self.io, "rivven-identity", save).await
+    }
+
     /// Makes the next generation durable, together with the known generations of the peers.
     async fn advance(&self) {
         {
@@ -399,11 +406,13 @@ impl Generations {
             record.condition = Condition::Stale;
             record.generation
         };
-        self.save().await?;
-        let mut progress = lock(&self.progress);
-        if progress.is_registering {
+        // The contradiction has closed the gate, so registration cannot start from here on.
+        if lock(&self.progress).is_registering {
+            self.save().await?;
             return Err(CoordinatorError::StaleDataDir { name, by });
         }
+        self.save_condition().await?;
+        let mut progress = lock(&self.progress);
         tracing::warn!(
             witness = %by, found = progress.announced.at_start, expected = seen.current,
             "the data directory is an older copy; this node neither votes nor leads until it has caught up"
@@ -483,7 +492,7 @@ impl Generations {
     /// Records that the stale node has registered its replicas as having lost records.
     pub(crate) async fn finish_restore(&self) -> Result<(), CoordinatorError> {
         self.file.record().condition = Condition::Restored;
-        self.save().await.map(drop)
+        self.save_condition().await
     }
 
     /// Exchanges final generations before a controlled shutdown. Each side can then detect every
