@@ -14,11 +14,6 @@ use crate::compacted::Broken;
 use crate::sim::state::context::{Node, RECOVERY_LIMIT, RunContext};
 use crate::sim::world::cluster::LOGS;
 
-/// The counter of the unclean elections that were requested.
-pub(crate) const UNCLEAN_ELECTIONS: &str = "unclean elections";
-/// The directories of records that are kept for an operator. The metadata knows every log of a run,
-/// so only an unclean election is a reason to keep any.
-const KEPT: [&str; 2] = ["truncated", "set-aside"];
 const POLL: Duration = Duration::from_millis(250);
 
 /// Waits until `check` passes, and reports what it still finds after the recovery limit.
@@ -49,7 +44,7 @@ pub(crate) fn check(ctx: &RunContext) -> Result<(), Broken> {
         check_serving(node, &disk).map_err(of("no node is fenced or waiting"))?;
         check_placement(node).map_err(of("no reassignment or drain is left"))?;
         check_swim(node, &running).map_err(of("SWIM sees every member alive"))?;
-        check_directories(ctx, node, &disk).map_err(of("a disk holds only its own logs"))?;
+        check_directories(node, &disk).map_err(of("a disk holds only its own logs"))?;
         check_files(node, &disk).map_err(of("deleted data leaves the disk"))?;
     }
     Ok(())
@@ -136,16 +131,25 @@ fn directory_of(partition: PartitionId) -> PathBuf {
     Path::new(LOGS).join(partition.to_string())
 }
 
-fn check_directories(ctx: &RunContext, node: &Node, disk: &MemVfs) -> Result<(), String> {
+/// The metadata knows every log of a run, so none is set aside. A truncated tail is kept only where
+/// the metadata records an unclean election or an unclean recovery of that partition.
+fn check_directories(node: &Node, disk: &MemVfs) -> Result<(), String> {
     let own: BTreeSet<_> = assigned(node).into_iter().map(directory_of).collect();
+    let state = node.coordinator.cluster_state();
+    let is_explained = |tail: &Path| {
+        let name = tail.parent().and_then(Path::file_stem);
+        let name = name.unwrap_or_default().to_string_lossy();
+        let mut partitions = state.partitions().map(|record| record.id);
+        partitions.any(|id| id.to_string() == name && state.last_unclean_election(&id).is_some())
+    };
     let entries = disk.read_dir(LOGS.as_ref()).map_err(|e| e.to_string())?;
     let is_directory = |path: &&PathBuf| disk.read_dir(path).is_ok();
     for path in entries.iter().filter(is_directory) {
         let files = disk.files(path);
-        let is_expected = if KEPT.iter().any(|name| path.ends_with(name)) {
-            files.is_empty() || ctx.counter(UNCLEAN_ELECTIONS) > 0
+        let is_expected = if path.ends_with("truncated") {
+            files.iter().all(|(tail, _)| is_explained(tail))
         } else {
-            own.contains(path)
+            own.contains(path) || path.ends_with("set-aside") && files.is_empty()
         };
         require(is_expected, || format!("{} has {files:?}", path.display()))?;
     }

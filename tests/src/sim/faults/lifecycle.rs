@@ -9,7 +9,6 @@ use rivven_coordinator::RaftState;
 use rivven_core_types::{Durability, Offset, OpenMode, PartitionId, Rng, Vfs};
 use rivven_isr::ReplicaRole;
 
-use crate::sim::checks::convergence::UNCLEAN_ELECTIONS;
 use crate::sim::checks::durability::{check_durable, durable_ends, may_lose_data};
 use crate::sim::checks::health::is_healthy;
 use crate::sim::state::context::RunContext;
@@ -293,7 +292,6 @@ async fn elect_unclean_leaders(ctx: &RunContext) {
             let is_corrupt = replication.status(record.id).is_some_and(|s| s.corrupt);
             if is_corrupt && record.last_known_isr.contains(&local.id) && is_healthy(ctx) {
                 let elected = node.elect_unclean(record.id, Duration::from_secs(2)).await;
-                ctx.count(UNCLEAN_ELECTIONS);
                 let label = ctx.label(record.id);
                 ctx.log(format!(
                     "the damaged log of {label} is given up: {elected:?}"
