@@ -32,6 +32,8 @@ pub(crate) struct ClassicConsumer {
     /// The generation of its current assignment; `None` while it has to join.
     generation: Option<Epoch>,
     owned: BTreeSet<PartitionId>,
+    /// The number of partitions that it assigned, if it leads its generation.
+    assigned: Option<usize>,
 }
 
 impl ClassicConsumer {
@@ -47,6 +49,7 @@ impl ClassicConsumer {
             id: None,
             generation: None,
             owned: BTreeSet::new(),
+            assigned: None,
         }
     }
 
@@ -61,12 +64,25 @@ impl ClassicConsumer {
                 continue;
             };
             match (self.id.clone(), self.generation) {
+                (Some(id), Some(_)) if self.has_missed_partitions() => {
+                    self.client
+                        .ctx
+                        .log(format!("{id} has missed partitions, and joins again"));
+                    self.revoke_all(&id);
+                }
                 (Some(id), Some(generation)) => {
                     self.heartbeat_and_commit(&node, id, generation).await
                 }
                 _ => self.join(&node).await,
             }
         }
+    }
+
+    /// Whether it made its assignment from outdated metadata. Only the group leader can notice that,
+    /// and Kafka's clients then start a rebalance.
+    fn has_missed_partitions(&self) -> bool {
+        let known = || subscribed(&self.client.ctx, &self.topics).len();
+        self.assigned.is_some_and(|assigned| assigned < known())
     }
 
     /// Leaves the group, or disappears without notice. A new member then takes its place.
@@ -164,11 +180,11 @@ impl ClassicConsumer {
     }
 
     async fn sync(&mut self, node: &Node, joined: &Joined) {
-        let assignments = if joined.leader == joined.member.as_str() {
-            assign(joined, &subscribed(&self.client.ctx, &self.topics))
-        } else {
-            Vec::new()
-        };
+        let is_leader = joined.leader == joined.member.as_str();
+        let partitions = is_leader.then(|| subscribed(&self.client.ctx, &self.topics));
+        self.assigned = partitions.as_ref().map(Vec::len);
+        let assignments =
+            partitions.map_or_else(Vec::new, |partitions| assign(joined, &partitions));
         let sync = Request::Sync(SyncRequest {
             group: self.client.group.clone(),
             member: joined.member.clone(),
