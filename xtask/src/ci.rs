@@ -14,9 +14,9 @@ pub(crate) const COMMAND: Command = Command {
     name: "ci",
     about: "runs the gate: every check that a change must pass",
     help: "Usage: cargo xtask ci [--json]\n\n\
-        Runs fmt, tidy, deny, test, sim (fixed seeds and every regression seed),\n\
+        Runs fmt, tidy, deny, clippy, doc, test, sim (fixed seeds and every regression seed),\n\
         fuzz (the stored inputs and a fixed seed) and one demo. Stops at the first failure and prints\n\
-        how long each step took. Clippy, rustdoc and lint run in the background and report last.\n\
+        how long each step took. The linters of other languages run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
         REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare\n\
         makes a missing tool a failure.",
@@ -26,13 +26,17 @@ pub(crate) const COMMAND: Command = Command {
 
 type Step = (&'static str, fn() -> Result<Report, Failure>);
 
-/// The quickest steps come first. The linters and rustdoc run beside them, on the CPU time that they leave idle.
-const STEPS: [Step; 7] = [
+/// The quickest steps come first.
+const STEPS: [Step; 9] = [
     ("fmt", || {
         check("fmt", cargo(&root()?).args(["fmt", "--all", "--check"]))
     }),
     ("tidy", || tidy::run(&Args::default())),
     ("deny", || deny::check(deny::Scope::Repeatable)),
+    ("clippy", || {
+        lint("clippy", "check --workspace --all-targets")
+    }),
+    ("doc", || lint("doc", "doc --workspace --no-deps")),
     ("test", || test::run(&Args::default())),
     ("sim", sim::fixed_seeds),
     ("fuzz", fuzz::fixed_inputs),
@@ -43,37 +47,24 @@ fn check(name: &'static str, command: &mut Process) -> Result<Report, Failure> {
     Ok(Report::single(name, run_process(command)?))
 }
 
+/// Lints in the tests' target directory, so that procedural macros are compiled once.
+fn lint(name: &'static str, arguments: &str) -> Result<Report, Failure> {
+    let root = root()?;
+    let mut command = cargo(&root);
+    command
+        .args(arguments.split(' '))
+        .args(["--locked", "--quiet"])
+        .env("RUSTDOCFLAGS", "-D warnings")
+        .env("RUSTC_WORKSPACE_WRAPPER", root.join("xtask/clippy-wrapper"));
+    check(name, &mut command)
+}
+
 fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
-    let root = root()?;
-    // A target directory of their own, since cargo locks it for a whole build.
-    let target = root.join("target/lints");
-    let lint = |arguments: &str| {
-        let mut command = cargo(&root);
-        command
-            .args(arguments.split(' '))
-            .env("CARGO_TARGET_DIR", &target)
-            .env("RUSTC_WORKSPACE_WRAPPER", root.join("xtask/clippy-wrapper"));
-        command
-    };
-    let clippy = lint("check --locked --workspace --all-targets --quiet");
-    let mut doc = lint("doc --workspace --no-deps --quiet");
-    doc.env("RUSTDOCFLAGS", "-D warnings");
     let xtask = std::env::current_exe().map_err(|error| Failure::new(error.to_string()))?;
-    let mut other_languages = Process::new(xtask);
-    other_languages.arg("lint");
-    let background = vec![
-        (
-            "lint",
-            Background::start(&other_languages, target.join("lint.log"))?,
-        ),
-        (
-            "clippy",
-            Background::start(&clippy, target.join("clippy.log"))?,
-        ),
-        ("doc", Background::start(&doc, target.join("doc.log"))?),
-    ];
-    Ok(run_steps(&STEPS, background))
+    let log = root()?.join("target/lint.log");
+    let other_languages = Background::start(Process::new(xtask).arg("lint"), log)?;
+    Ok(run_steps(&STEPS, vec![("lint", other_languages)]))
 }
 
 fn run_steps(steps: &[Step], background: Vec<(&'static str, Background)>) -> Report {
@@ -131,7 +122,9 @@ mod tests {
 
     #[test]
     fn the_order_of_the_steps_is_fixed() {
-        let expected = ["fmt", "tidy", "deny", "test", "sim", "fuzz", "demo"];
+        let expected = [
+            "fmt", "tidy", "deny", "clippy", "doc", "test", "sim", "fuzz", "demo",
+        ];
         assert_eq!(STEPS.map(|(name, _)| name), expected);
     }
 }

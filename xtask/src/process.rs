@@ -76,6 +76,14 @@ pub(crate) fn run_lines(
         .map_err(|error| cannot_start(command, &error))
 }
 
+/// Runs a command, and returns whether it succeeded and what it printed.
+pub(crate) fn run_captured(command: &mut Command) -> Result<(bool, String), Failure> {
+    let output = command.output();
+    let output = output.map_err(|error| cannot_start(command, &error))?;
+    let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+    Ok((output.status.success(), text))
+}
+
 /// Runs named commands, one per core at a time, and prints the name and the output of each when it
 /// ends. Returns each name with whether its command succeeded, in order.
 pub(crate) fn run_parallel(
@@ -85,11 +93,9 @@ pub(crate) fn run_parallel(
     let queue = Mutex::new(jobs.into_iter().enumerate());
     let next = || queue.lock().ok()?.next();
     let run = |(name, mut command): (&str, Command)| {
-        let output = command.output();
-        let output = output.map_err(|error| cannot_start(&command, &error))?;
-        let text = [output.stderr, output.stdout].concat();
-        print!("{label} {name}\n{}", String::from_utf8_lossy(&text));
-        Ok((name.to_owned(), output.status.success()))
+        let (ok, text) = run_captured(&mut command)?;
+        print!("{label} {name}\n{text}");
+        Ok((name.to_owned(), ok))
     };
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {

@@ -2,6 +2,7 @@
 //! missing.
 
 mod counts;
+mod programs;
 
 use std::process::Command as Process;
 
@@ -16,7 +17,8 @@ pub(crate) const COMMAND: Command = Command {
     name: "test",
     about: "runs the tests and names the clients and tools that are not installed",
     help: "Usage: cargo xtask test [-p CRATE]... [--json] [arguments of cargo test]\n\n\
-        Runs cargo test --workspace --no-fail-fast. With -p it builds and tests only that crate and its\n\
+        Runs the tests of the workspace, two test programs at a time, and goes on after a failure.\n\
+        With -p it builds and tests only that crate and its\n\
         dependencies; the prefix rivven- may be left out.\n\
         Tests with real clients use kcat, confluent-kafka and kafka-python (of the Python\n\
         $RIVVEN_PYTHON, default python3); a missing one is reported as SKIPPED.\n\
@@ -49,22 +51,24 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         uses_tools |= package == "rivven-node";
         selection.extend(["--package", package]);
     }
-    // Naming the targets keeps cargo from building the examples, which already run as doctests.
-    let runs: &[&[&str]] = if args.rest.is_empty() {
-        &[&["--tests"], &["--doc"]]
-    } else {
-        &[&[]]
-    };
-    let (mut ok, mut counts) = (true, Counts::default());
-    for targets in runs {
+    let tests = || {
         let mut tests = cargo(&workspace.root);
         tests.args(["test", "--no-fail-fast"]).args(&selection);
         if others.rest.is_empty() && std::env::var_os(WRAPPER).is_none() {
             tests.env(WRAPPER, workspace.root.join("xtask/rustc-wrapper"));
         }
-        ok &= run_lines(tests.args(*targets).args(&others.rest), |line| {
-            counts.add(line)
-        })?;
+        tests
+    };
+    let (mut ok, mut counts) = (true, Counts::default());
+    if args.rest.is_empty() {
+        // Naming the targets keeps cargo from building the examples, which already run as doctests.
+        for (passed, output) in programs::run(programs::build(tests().arg("--tests"))?)? {
+            ok &= passed;
+            output.lines().for_each(|line| counts.add(line));
+        }
+        ok &= run_lines(tests().arg("--doc"), |line| counts.add(line))?;
+    } else {
+        ok = run_lines(tests().args(&others.rest), |line| counts.add(line))?;
     }
     report.check("cargo test", ok);
     report.count("tests", "passed", counts.passed);

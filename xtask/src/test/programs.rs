@@ -1,0 +1,97 @@
+//! Builds the test programs and runs two at a time. Cargo runs them one after another, which leaves
+//! the CPU idle while tests wait for real processes.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::process::{Command as Process, Stdio};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+
+use serde_json::Value;
+
+use crate::Failure;
+use crate::process::{output, run_captured};
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TestProgram {
+    /// Integration tests start real processes and mostly wait. Unit tests mostly compute.
+    is_integration: bool,
+    name: String,
+    executable: PathBuf,
+    /// The directory of its package, in which it runs.
+    directory: PathBuf,
+}
+
+/// Runs `tests`, a `cargo test` command, without running the tests.
+pub(super) fn build(tests: &mut Process) -> Result<Vec<TestProgram>, Failure> {
+    tests.args(["--no-run", "--message-format=json-render-diagnostics"]);
+    let messages = output(tests.stderr(Stdio::inherit()))?;
+    Ok(messages.lines().filter_map(test_program).collect())
+}
+
+fn test_program(message: &str) -> Option<TestProgram> {
+    let message: Value = serde_json::from_str(message).ok()?;
+    let program = TestProgram {
+        is_integration: message["target"]["kind"][0] == "test",
+        name: message["target"]["name"].as_str()?.to_owned(),
+        executable: message["executable"].as_str()?.into(),
+        directory: Path::new(message["manifest_path"].as_str()?)
+            .parent()?
+            .into(),
+    };
+    (message["profile"]["test"] == true).then_some(program)
+}
+
+/// Runs all programs, unit tests beside integration tests, and prints the output of each when it
+/// ends. Returns whether each passed, and its output.
+pub(super) fn run(mut programs: Vec<TestProgram>) -> Result<Vec<(bool, String)>, Failure> {
+    programs.sort();
+    let queue = Mutex::new(VecDeque::from(programs));
+    let work = |take: fn(&mut VecDeque<TestProgram>) -> Option<TestProgram>| {
+        let next = || take(&mut queue.lock().unwrap_or_else(PoisonError::into_inner));
+        std::iter::from_fn(next).map(run_one).collect::<Vec<_>>()
+    };
+    thread::scope(|scope| {
+        let integration = scope.spawn(|| work(VecDeque::pop_back));
+        let unit = work(VecDeque::pop_front);
+        let integration = integration.join();
+        let integration = integration.map_err(|_| Failure::new("the test runner panicked"))?;
+        unit.into_iter().chain(integration).collect()
+    })
+}
+
+fn run_one(program: TestProgram) -> Result<(bool, String), Failure> {
+    println!("test: {} starts", program.name);
+    let mut command = Process::new(&program.executable);
+    command.env("CARGO_MANIFEST_DIR", &program.directory);
+    let (ok, text) = run_captured(command.current_dir(&program.directory))?;
+    let verdict = if ok { "passed" } else { "FAILED" };
+    println!("test: {} {verdict}\n{text}", program.name);
+    Ok((ok, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn program(kind: &str, executable: &str, is_test: bool) -> Option<TestProgram> {
+        let message = serde_json::json!({
+            "manifest_path": "/tmp/Cargo.toml",
+            "target": {"kind": [kind], "name": executable},
+            "profile": {"test": is_test},
+            "executable": executable,
+        });
+        test_program(&message.to_string())
+    }
+
+    #[test]
+    fn every_test_program_runs_once_in_its_package_and_a_failure_counts() {
+        assert_eq!(program("bin", "true", false), None);
+        let programs = [("lib", "true"), ("bin", "false"), ("test", "pwd")];
+        let programs = programs.map(|(kind, name)| program(kind, name, true).unwrap());
+        let mut results = run(programs.into()).unwrap();
+        results.sort();
+        let expected = [(false, ""), (true, ""), (true, "/tmp\n")];
+        assert_eq!(results, expected.map(|(ok, text)| (ok, text.to_owned())));
+    }
+}
