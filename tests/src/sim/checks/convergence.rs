@@ -14,6 +14,8 @@ use crate::compacted::Broken;
 use crate::sim::state::context::{Node, RECOVERY_LIMIT, RunContext};
 use crate::sim::world::cluster::LOGS;
 
+/// The directories of records that are kept for an operator.
+const KEPT: [&str; 2] = ["truncated", "set-aside"];
 const POLL: Duration = Duration::from_millis(250);
 
 /// Waits until `check` passes, and reports what it still finds after the recovery limit.
@@ -131,13 +133,13 @@ fn directory_of(partition: PartitionId) -> PathBuf {
     Path::new(LOGS).join(partition.to_string())
 }
 
-/// The metadata knows every log of a run, so none is set aside. A truncated tail is kept only where
-/// the metadata records an unclean election or an unclean recovery of that partition.
+/// The metadata knows every log of a run. So a truncated tail or a moved replica's log is kept only
+/// where the metadata records an unclean election or an unclean recovery of that partition.
 fn check_directories(node: &Node, disk: &MemVfs) -> Result<(), String> {
     let own: BTreeSet<_> = assigned(node).into_iter().map(directory_of).collect();
     let state = node.coordinator.cluster_state();
-    let is_explained = |tail: &Path| {
-        let name = tail.parent().and_then(Path::file_stem);
+    let is_explained = |file: &Path| {
+        let name = file.parent().and_then(Path::file_stem);
         let name = name.unwrap_or_default().to_string_lossy();
         let mut partitions = state.partitions().map(|record| record.id);
         partitions.any(|id| id.to_string() == name && state.last_unclean_election(&id).is_some())
@@ -146,10 +148,10 @@ fn check_directories(node: &Node, disk: &MemVfs) -> Result<(), String> {
     let is_directory = |path: &&PathBuf| disk.read_dir(path).is_ok();
     for path in entries.iter().filter(is_directory) {
         let files = disk.files(path);
-        let is_expected = if path.ends_with("truncated") {
-            files.iter().all(|(tail, _)| is_explained(tail))
+        let is_expected = if KEPT.iter().any(|name| path.ends_with(name)) {
+            files.iter().all(|(file, _)| is_explained(file))
         } else {
-            own.contains(path) || path.ends_with("set-aside") && files.is_empty()
+            own.contains(path)
         };
         require(is_expected, || format!("{} has {files:?}", path.display()))?;
     }
