@@ -17,6 +17,7 @@ impl ClusterConfig {
     ///
     /// # Errors
     /// The text is malformed or a value is invalid. The error names the line and the key.
+    #[inline]
     pub fn from_yaml(text: &str) -> Result<Self, ConfigError> {
         parse(text, None)
     }
@@ -34,6 +35,9 @@ impl ClusterConfig {
     }
 }
 
+/// Inline, so that only a crate that calls it compiles the YAML deserializer for every section.
+/// `rivven-node` does not call it. Its callers here must be inline or generic too.
+#[inline]
 fn parse(text: &str, path: Option<&Path>) -> Result<ClusterConfig, ConfigError> {
     // The first pass finds the positions, which keeps the parser's types out of the public structs.
     let mut scalars = Vec::new();
