@@ -8,7 +8,6 @@ pub(crate) mod groups;
 pub(crate) mod reader;
 mod security;
 pub(crate) mod snapshot;
-pub(crate) mod topic_config;
 
 use std::collections::BTreeMap;
 use std::future::ready;

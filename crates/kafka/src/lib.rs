@@ -27,6 +27,7 @@ mod tls;
 pub use self::metrics::METRICS;
 pub use access::{AccessControl, CLUSTER_RESOURCE};
 pub use broker::compat::NewTopic;
+pub use broker::compat::TopicSettings;
 #[allow(deprecated, reason = "released paths")]
 pub use broker::compat::reads::{
     FetchPartition, FetchRequest, Fetched, FetchedRecords, OffsetQuery,
@@ -35,7 +36,6 @@ pub use broker::error::{BrokerError, CurrentLeader};
 pub use broker::groups::GroupBroker;
 pub use broker::reader::{ListedOffset, PartitionReader};
 pub use broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
-pub use broker::topic_config::TopicSettings;
 pub use broker::{
     Acks, Broker, CreateTopics, CreatedTopic, MorePartitions, Produced, Reassigning, ReplicaChange,
     TopicFailure,

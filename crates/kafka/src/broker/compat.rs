@@ -3,6 +3,7 @@
 
 pub(crate) mod reads;
 
+use rivven_coordinator::metadata::{TopicConfig, TopicOptions};
 use rivven_core_types::{BrokerId, Durability, LogConfig, TopicName};
 
 /// A topic to be created.
@@ -50,5 +51,22 @@ impl NewTopic {
             durability: self.durability.unwrap_or_default(),
             log: self.log,
         }
+    }
+}
+
+/// A topic's settings: its [`TopicConfig`] without the options.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TopicSettings {
+    /// `min.insync.replicas`.
+    pub min_isr: u32,
+    /// `durability`.
+    pub durability: Durability,
+    /// The retention and segment settings.
+    pub log: LogConfig,
+}
+
+impl TopicSettings {
+    pub(crate) const fn with_options(self, options: TopicOptions) -> TopicConfig {
+        TopicConfig::new(self.min_isr, self.durability, self.log, options)
     }
 }

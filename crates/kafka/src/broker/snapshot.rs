@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::broker::topic_config::TopicSettings;
+use crate::broker::compat::TopicSettings;
 use rivven_coordinator::metadata::{BrokerRecord, ConfigStore, TopicOptions};
 use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
 use rpds::RedBlackTreeMapSync;

@@ -9,8 +9,8 @@ use rivven_coordinator::metadata::{ClusterState, MetadataLevel, TopicRecord};
 use rivven_core_types::{BrokerId, MonoTime, NodeName, PartitionState, TopicId, Unpoisoned};
 
 use super::listing::Listing;
+use crate::broker::compat::TopicSettings;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
-use crate::broker::topic_config::TopicSettings;
 
 /// Keeps a `ClusterSnapshot` up to date with the node's metadata.
 #[derive(Debug)]

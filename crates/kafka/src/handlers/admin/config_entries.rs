@@ -5,9 +5,9 @@ use rivven_coordinator::metadata::{ConfigKey, ConfigResource, ConfigStore, Confi
 use rivven_core_types::BrokerId;
 use tracing::level_filters::LevelFilter;
 
-use crate::broker::topic_config::MIN_ISR;
 use crate::handlers::Context;
 
+const MIN_ISR: &str = "min.insync.replicas";
 const RACK: &str = "broker.rack";
 
 /// Where a value comes from, with the numbering of DescribeConfigs.
