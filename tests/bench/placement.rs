@@ -251,15 +251,9 @@ fn plans(case: &str, nodes: usize, partitions: usize) {
         (nodes - 1, partitions),
     );
     let large = nodes == 1_000 && partitions == 100_000;
-    Figure {
-        case,
-        metric: "plan -1 node",
-        value: time.as_secs_f64() * 1_000.0,
-        unit: "ms",
-        target: large.then_some(100.0).map(Target::AtMost),
-        baseline: None,
-    }
-    .print();
+    let target = large.then_some(100.0).map(Target::AtMost);
+    let value = time.as_secs_f64() * 1_000.0;
+    Figure::new(case, "plan -1 node", value, "ms", target).print();
 
     report_growth(case, &current, nodes, 1);
 }
@@ -287,15 +281,9 @@ fn growth() {
     let case = format!("{nodes} nodes x {partitions}");
     eprintln!("{case}");
     let time = report_growth(&case, &settled(nodes, partitions), nodes, more);
-    Figure {
-        case: &case,
-        metric: "plan +10 nodes",
-        value: time.as_secs_f64() * 1_000.0,
-        unit: "ms",
-        target: Some(Target::AtMost(100.0)),
-        baseline: None,
-    }
-    .print();
+    let value = time.as_secs_f64() * 1_000.0;
+    let target = Some(Target::AtMost(100.0));
+    Figure::new(&case, "plan +10 nodes", value, "ms", target).print();
 }
 
 fn report_plan(
@@ -321,15 +309,8 @@ fn report_plan(
             0.0,
         ),
     ] {
-        Figure {
-            case,
-            metric: &format!("{what}: {metric}"),
-            value,
-            unit,
-            target: Some(Target::AtMost(target)),
-            baseline: None,
-        }
-        .print();
+        let metric = &format!("{what}: {metric}");
+        Figure::new(case, metric, value, unit, Some(Target::AtMost(target))).print();
     }
 }
 
@@ -342,15 +323,7 @@ fn times(case: &str, count: usize, partitions: usize) {
         ("consistent hash", PlacementStrategy::ConsistentHash),
     ] {
         let (nanos, _) = assign(strategy, &nodes, partitions);
-        Figure {
-            case,
-            metric: &format!("{name}: per partition"),
-            value: nanos,
-            unit: "ns",
-            target: None,
-            baseline: None,
-        }
-        .print();
+        Figure::new(case, &format!("{name}: per partition"), nanos, "ns", None).print();
     }
 }
 
@@ -460,15 +433,9 @@ fn movement(count: usize, partitions: u32) {
         };
         let (before, after) = (place(&nodes[..count]), place(&nodes));
         let moved = before.iter().zip(&after).filter(|(a, b)| a != b).count();
-        Figure {
-            case: &case,
-            metric: &format!("{name}: +1 node: moved over ideal"),
-            value: (moved * nodes.len()) as f64 / f64::from(partitions),
-            unit: "ratio",
-            target: target.map(Target::AtMost),
-            baseline: None,
-        }
-        .print();
+        let value = (moved * nodes.len()) as f64 / f64::from(partitions);
+        let metric = &format!("{name}: +1 node: moved over ideal");
+        Figure::new(&case, metric, value, "ratio", target.map(Target::AtMost)).print();
     }
 }
 

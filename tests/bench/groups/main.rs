@@ -40,15 +40,7 @@ const MEASURED: Duration = Duration::from_millis(500);
 const BATCH_BYTES: usize = 1 << 20;
 
 fn print(case: &str, metric: &str, value: f64, unit: &str, target: Option<f64>) {
-    Figure {
-        case,
-        metric,
-        value,
-        unit,
-        target: target.map(Target::AtMost),
-        baseline: None,
-    }
-    .print();
+    Figure::new(case, metric, value, unit, target.map(Target::AtMost)).print();
 }
 
 /// This thread's CPU time, which excludes the machine's other work. Falls back to elapsed time

@@ -29,15 +29,8 @@ const TOPICS: u32 = 3_000;
 const PARTITIONS_PER_TOPIC: i32 = 100;
 
 fn print(metric: &str, value: f64, unit: &str, most: f64) {
-    Figure {
-        case: "300,000 partitions",
-        metric,
-        value,
-        unit,
-        target: Some(Target::AtMost(most)),
-        baseline: None,
-    }
-    .print();
+    let target = Some(Target::AtMost(most));
+    Figure::new("300,000 partitions", metric, value, unit, target).print();
 }
 
 /// The current or peak resident memory of this process in bytes, as Linux reports it.

@@ -218,15 +218,8 @@ fn report(options: &Options, gaps: &AckGaps, counts: [u64; 3]) -> Result<(), Fai
         ("snapshots", snapshots, "", None),
         ("cores that died", restarts, "", None),
     ] {
-        Figure {
-            case: "256 clients and snapshots all the time",
-            metric,
-            value,
-            unit,
-            target,
-            baseline: None,
-        }
-        .print();
+        let case = "256 clients and snapshots all the time";
+        Figure::new(case, metric, value, unit, target).print();
     }
     if pause > LONGEST_PAUSE {
         return Err(Failure::new(format!(

@@ -45,15 +45,7 @@ pub(crate) fn run(long: bool) {
 }
 
 fn figure(case: &str, metric: &str, value: f64, unit: &str, target: Option<f64>) {
-    Figure {
-        case,
-        metric,
-        value,
-        unit,
-        target: target.map(Target::AtMost),
-        baseline: None,
-    }
-    .print();
+    Figure::new(case, metric, value, unit, target.map(Target::AtMost)).print();
 }
 
 /// Measures memory after every member has received from every other, so that all replay windows
@@ -176,15 +168,7 @@ fn forged(network: &mut Simulation) {
             network.inject(0, &datagram);
         }
         let each = computed().saturating_sub(start).as_secs_f64() * 1e6 / f64::from(count);
-        Figure {
-            case,
-            metric: "verification",
-            value: each,
-            unit: "us",
-            target: None,
-            baseline: None,
-        }
-        .print();
+        Figure::new(case, "verification", each, "us", None).print();
     }
 }
 
@@ -208,15 +192,8 @@ fn ten_thousand() {
             96.0,
         ),
     ] {
-        Figure {
-            case: "quiet, 10,000 nodes, authenticated, with the simulator",
-            metric,
-            value,
-            unit,
-            target: Some(Target::AtMost(target)),
-            baseline: None,
-        }
-        .print();
+        let case = "quiet, 10,000 nodes, authenticated, with the simulator";
+        Figure::new(case, metric, value, unit, Some(Target::AtMost(target))).print();
     }
     crashes(&mut network, NODES);
 }

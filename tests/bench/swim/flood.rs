@@ -164,14 +164,6 @@ async fn flooded() {
             Some(2.0),
         ),
     ] {
-        Figure {
-            case: &case,
-            metric,
-            value,
-            unit,
-            target: target.map(Target::AtMost),
-            baseline: None,
-        }
-        .print();
+        Figure::new(&case, metric, value, unit, target.map(Target::AtMost)).print();
     }
 }

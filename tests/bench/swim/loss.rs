@@ -96,14 +96,6 @@ fn node_hours(hours: u64) {
         ("false deaths", deaths as f64, Some(0.0)),
         ("failed probes", failed as f64, None),
     ] {
-        Figure {
-            case: &case,
-            metric,
-            value,
-            unit: "events",
-            target: target.map(Target::AtMost),
-            baseline: None,
-        }
-        .print();
+        Figure::new(&case, metric, value, "events", target.map(Target::AtMost)).print();
     }
 }

@@ -36,15 +36,7 @@ pub(crate) fn load() {
                 1_200.0,
             ),
         ] {
-            Figure {
-                case: &case,
-                metric,
-                value,
-                unit,
-                target: Some(Target::AtMost(target)),
-                baseline: None,
-            }
-            .print();
+            Figure::new(&case, metric, value, unit, Some(Target::AtMost(target))).print();
         }
     }
 }
@@ -97,13 +89,8 @@ pub(crate) fn run(compare: bool) {
         }
         .print();
     }
-    Figure {
-        case: "128 nodes agree after a partition of 60 s",
-        metric: "false deaths on the own side",
-        value: wrongly as f64,
-        unit: "events",
-        target: Some(Target::AtMost(0.0)),
-        baseline: None,
-    }
-    .print();
+    let case = "128 nodes agree after a partition of 60 s";
+    let metric = "false deaths on the own side";
+    let target = Some(Target::AtMost(0.0));
+    Figure::new(case, metric, wrongly as f64, "events", target).print();
 }

@@ -98,14 +98,6 @@ async fn members(count: usize, seconds: u64) {
         ("CPU per member", cpu * 1e3, "ms/s", None),
         ("a crash is known everywhere", seconds(noticed), "ms", None),
     ] {
-        Figure {
-            case: &case,
-            metric,
-            value,
-            unit,
-            target: target.map(Target::AtMost),
-            baseline: None,
-        }
-        .print();
+        Figure::new(&case, metric, value, unit, target.map(Target::AtMost)).print();
     }
 }

@@ -81,29 +81,13 @@ pub(crate) fn measure(bench: &Bench) -> Limits {
             .collect();
         *slot = median(&mut runs).unwrap();
         let case = format!("bare echo 64 B x{window}");
-        Figure {
-            case: &case,
-            metric: "rate",
-            value: *slot,
-            unit: "req/s",
-            target: None,
-            baseline: None,
-        }
-        .print();
+        Figure::new(&case, "rate", *slot, "req/s", None).print();
     }
     let mut runs: Vec<f64> = (0..3)
         .map(|_| runtime.block_on(bulk(&server, bench)))
         .collect();
     limits.bulk = median(&mut runs).unwrap();
-    Figure {
-        case: "bare bulk 64 KiB",
-        metric: "throughput",
-        value: limits.bulk,
-        unit: "MB/s",
-        target: None,
-        baseline: None,
-    }
-    .print();
+    Figure::new("bare bulk 64 KiB", "throughput", limits.bulk, "MB/s", None).print();
     limits
 }
 

@@ -316,15 +316,8 @@ impl Bench {
         pair.runtimes.control.block_on(rest);
         let each = (pair.server.memory() - before) / (3.0 * f64::from(CLIENTS));
         drop(clients);
-        Figure {
-            case: &case,
-            metric: "memory of the accepting side",
-            value: each,
-            unit: "KiB",
-            target: Some(Target::AtMost(64.0)),
-            baseline: None,
-        }
-        .print();
+        let metric = "memory of the accepting side";
+        Figure::new(&case, metric, each, "KiB", Some(Target::AtMost(64.0))).print();
     }
 
     /// Measures calls by address. Each one dials, runs the handshake, calls and closes.
@@ -344,14 +337,6 @@ impl Bench {
                 u64::try_from(sent.elapsed().as_micros()).unwrap()
             })
             .collect();
-        Figure {
-            case: &case,
-            metric: "p50",
-            value: micros_at(&mut times, 50.0),
-            unit: "us",
-            target: None,
-            baseline: None,
-        }
-        .print();
+        Figure::new(&case, "p50", micros_at(&mut times, 50.0), "us", None).print();
     }
 }

@@ -24,15 +24,7 @@ pub(crate) fn measure(bench: &Bench) -> Option<[f64; 3]> {
         *best = one.max(all);
         let case = format!("tonic echo 64 B x{window}");
         let value = *best;
-        Figure {
-            case: &case,
-            metric: "rate",
-            value,
-            unit: "req/s",
-            target: None,
-            baseline: None,
-        }
-        .print();
+        Figure::new(&case, "rate", value, "req/s", None).print();
     }
     Some(best)
 }
