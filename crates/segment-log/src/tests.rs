@@ -75,6 +75,14 @@ pub(crate) fn fill(log: &mut dyn ReplicaLog, epoch: i32, count: usize) {
     }
 }
 
+/// A new disk, and a log on it after [`fill`].
+pub(crate) fn filled(epoch: i32, count: usize) -> (MemVfs, SegmentLog) {
+    let vfs = MemVfs::new();
+    let (mut log, _) = open(&vfs);
+    fill(&mut log, epoch, count);
+    (vfs, log)
+}
+
 pub(crate) fn flush(log: &mut dyn ReplicaLog) {
     if let Some(ticket) = log.begin_flush() {
         let result = ticket.job.run();

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use rivven_core_types::{PartitionId, TopicId};
 
 use super::limits::{join, refused};
+use super::migration::done;
 use super::rules::{beat, call};
-use super::world::{World, group};
-use crate::{
-    Committer, Epoch, GroupError, Heartbeat, JoinRequest, OffsetToCommit, Op, Request, Response,
-};
+use super::world::{World, commit_op, group, to_commit};
+use crate::{Epoch, GroupError, Heartbeat, JoinRequest, Op, Request, Response};
 
 const LIMIT: usize = 100_000;
 const FULL: GroupError = GroupError::StateFull(LIMIT);
@@ -23,27 +22,8 @@ fn world() -> (World, TopicId) {
 }
 
 fn commit(name: &str, partition: PartitionId, metadata_bytes: usize) -> Request {
-    Request::Propose(Op::Commit {
-        group: group(name),
-        by: Committer {
-            member: None,
-            instance: None,
-            epoch: Epoch::new(-1),
-        },
-        offsets: vec![OffsetToCommit {
-            partition,
-            offset: 1,
-            leader_epoch: 0,
-            metadata: "m".repeat(metadata_bytes).into(),
-        }],
-    })
-}
-
-fn done(world: &mut World, request: Request) -> Result<(), GroupError> {
-    match world.call(request) {
-        Some(Response::Done(result)) => result,
-        other => panic!("{other:?}"),
-    }
+    let offset = to_commit(partition, 1, 0, &"m".repeat(metadata_bytes));
+    Request::Propose(commit_op(group(name), None, Epoch::new(-1), offset))
 }
 
 /// Commits under new group names until nothing more is admitted.

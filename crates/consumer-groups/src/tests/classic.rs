@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::world::{World, group, member};
+use super::world::{World, commit_op, group, member, to_commit};
 use crate::{
-    ClassicHeartbeat, ClientInfo, Committer, Epoch, GroupError, GroupPhase, InstanceId,
-    JoinRequest, Joined, LeaveRequest, Leaving, OffsetToCommit, Op, Request, Response, SyncRequest,
-    Synced, Ticket,
+    ClassicHeartbeat, ClientInfo, Epoch, GroupError, GroupPhase, InstanceId, JoinRequest, Joined,
+    LeaveRequest, Leaving, Op, Request, Response, SyncRequest, Synced, Ticket,
 };
 
 pub(super) fn join(id: Option<&str>, fresh: &str) -> JoinRequest {
@@ -107,20 +106,13 @@ fn a_third_member_makes_the_others_join_again_and_commits_go_on_meanwhile() {
     assert_eq!(world.call(beat(&a)), Some(Response::Done(again)));
     let id = world.topics.put("t", 1);
     let commit = |j: &Joined| {
-        Request::Propose(Op::Commit {
-            group: group("g"),
-            by: Committer {
-                member: Some(j.member.clone()),
-                instance: None,
-                epoch: j.generation,
-            },
-            offsets: vec![OffsetToCommit {
-                partition: rivven_core_types::PartitionId::new(id, 0),
-                offset: 5,
-                leader_epoch: -1,
-                metadata: "".into(),
-            }],
-        })
+        let offset = to_commit(rivven_core_types::PartitionId::new(id, 0), 5, -1, "");
+        Request::Propose(commit_op(
+            group("g"),
+            Some(j.member.clone()),
+            j.generation,
+            offset,
+        ))
     };
     assert_eq!(world.call(commit(&a)), Some(Response::Done(Ok(()))));
     let a2 = world.ask(Request::Join(join(Some("a"), "x")));

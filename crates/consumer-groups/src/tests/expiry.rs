@@ -5,31 +5,22 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use rivven_core_types::{PartitionId, TopicName, UnixMillis};
 
+use super::classic::joined;
 use super::heartbeats::ask;
 use super::rules::{beat, call};
-use super::world::{World, group, member};
-use crate::{
-    ClientInfo, Committer, Epoch, GroupError, Heartbeat, JoinRequest, OffsetToCommit, Op, Request,
-    Response, SyncRequest, Ticket,
-};
+use super::world::{World, commit_op, group, member, to_commit};
+use crate::{Epoch, GroupError, Heartbeat, JoinRequest, Op, Request, Response, SyncRequest};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 fn commit(world: &mut World, name: &str, by: Option<(&str, Epoch)>, partition: PartitionId) {
-    let answer = world.call(Request::Propose(Op::Commit {
-        group: group(name),
-        by: Committer {
-            member: by.map(|(id, _)| member(id)),
-            instance: None,
-            epoch: by.map_or(Epoch::LEAVE, |(_, epoch)| epoch),
-        },
-        offsets: vec![OffsetToCommit {
-            partition,
-            offset: 7,
-            leader_epoch: -1,
-            metadata: "".into(),
-        }],
-    }));
+    let offset = to_commit(partition, 7, -1, "");
+    let answer = world.call(Request::Propose(commit_op(
+        group(name),
+        by.map(|(id, _)| member(id)),
+        by.map_or(Epoch::LEAVE, |(_, epoch)| epoch),
+        offset,
+    )));
     assert_eq!(answer, Some(Response::Done(Ok(()))));
 }
 
@@ -158,16 +149,10 @@ fn subscription(topics: &[&str]) -> Bytes {
 fn join(name: &str, id: &str, subscription: Bytes) -> JoinRequest {
     JoinRequest {
         group: group(name),
-        member: None,
-        fresh_id: member(id),
-        instance: None,
-        client: ClientInfo::default(),
         session_timeout_ms: 1_800_000,
         rebalance_timeout_ms: 1_800_000,
-        protocol_type: "consumer".to_owned(),
         protocols: vec![("range".to_owned(), subscription)],
-        knows_member_id_required: false,
-        knows_skip_assignment: false,
+        ..super::classic::join(None, id)
     }
 }
 
@@ -175,7 +160,7 @@ fn join(name: &str, id: &str, subscription: Bytes) -> JoinRequest {
 fn classic(world: &mut World, name: &str, topics: &[&str]) -> Epoch {
     let join = world.ask(Request::Join(join(name, "m", subscription(topics))));
     world.pass(Duration::from_secs(1));
-    let generation = joined(world, join);
+    let generation = joined(world, join).generation;
     world.call(Request::Sync(SyncRequest {
         group: group(name),
         member: member("m"),
@@ -186,13 +171,6 @@ fn classic(world: &mut World, name: &str, topics: &[&str]) -> Epoch {
         assignments: vec![(member("m"), Bytes::from_static(b"all"))],
     }));
     generation
-}
-
-fn joined(world: &mut World, ticket: Ticket) -> Epoch {
-    match world.replies.remove(&ticket) {
-        Some(Response::Joined(Ok(joined))) => joined.generation,
-        other => panic!("{other:?}"),
-    }
 }
 
 fn classic_beat(name: &str, generation: Epoch) -> Request {

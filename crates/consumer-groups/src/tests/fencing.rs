@@ -5,27 +5,17 @@ use std::time::Duration;
 use rivven_core_types::PartitionId;
 
 use super::rules::{beat, call, owned};
-use super::world::{World, group, member};
-use crate::{
-    Committer, Epoch, GroupConfig, GroupError, Heartbeat, InstanceId, OffsetToCommit, Op, Request,
-    Response,
-};
+use super::world::{World, commit_op, group, member, to_commit};
+use crate::{Epoch, GroupConfig, GroupError, Heartbeat, InstanceId, Op, Request, Response};
 
 fn commit(world: &mut World, id: &str, epoch: Epoch, partition: PartitionId) -> crate::OpResult {
-    let answer = world.call(Request::Propose(Op::Commit {
-        group: group("g"),
-        by: Committer {
-            member: Some(member(id)),
-            instance: None,
-            epoch,
-        },
-        offsets: vec![OffsetToCommit {
-            partition,
-            offset: 1,
-            leader_epoch: -1,
-            metadata: "".into(),
-        }],
-    }));
+    let offset = to_commit(partition, 1, -1, "");
+    let answer = world.call(Request::Propose(commit_op(
+        group("g"),
+        Some(member(id)),
+        epoch,
+        offset,
+    )));
     match answer {
         Some(Response::Done(outcome)) => outcome,
         other => panic!("{other:?}"),

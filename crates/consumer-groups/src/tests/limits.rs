@@ -7,26 +7,17 @@ use rivven_core_types::PartitionId;
 
 use super::fencing::fixed;
 use super::rules::{beat, call};
-use super::world::{World, group, member};
+use super::world::{World, commit_op, group, member, to_commit};
 use crate::{
-    AssignError, Batch, ClientInfo, Committer, Epoch, GroupError, GroupId, Heartbeat, InstanceId,
-    JoinRequest, MAX_GROUP_ID_BYTES, MAX_GROUP_MEMBERS, MAX_ID_BYTES, MAX_OFFSET_METADATA_BYTES,
-    MAX_QUEUED_OPS, MemberId, OffsetToCommit, Op, Request, Response,
+    AssignError, Batch, Committer, Epoch, GroupError, GroupId, Heartbeat, InstanceId, JoinRequest,
+    MAX_GROUP_ID_BYTES, MAX_GROUP_MEMBERS, MAX_ID_BYTES, MAX_OFFSET_METADATA_BYTES, MAX_QUEUED_OPS,
+    MemberId, OffsetToCommit, Op, Request, Response,
 };
 
 pub(super) fn join(id: &str) -> JoinRequest {
     JoinRequest {
         group: group("c"),
-        member: None,
-        fresh_id: member(id),
-        instance: None,
-        client: ClientInfo::default(),
-        session_timeout_ms: 10_000,
-        rebalance_timeout_ms: 20_000,
-        protocol_type: "consumer".to_owned(),
-        protocols: vec![("range".to_owned(), Bytes::from_static(b"topics"))],
-        knows_member_id_required: false,
-        knows_skip_assignment: false,
+        ..super::classic::join(None, id)
     }
 }
 
@@ -228,20 +219,8 @@ fn metadata_of_an_offset_is_as_long_as_it_may_be_and_no_longer() {
     let mut world = World::new();
     let partition = PartitionId::new(world.topics.put("t", 1), 0);
     let commit = |length: usize| {
-        Request::Propose(Op::Commit {
-            group: group("g"),
-            by: Committer {
-                member: None,
-                instance: None,
-                epoch: Epoch::LEAVE,
-            },
-            offsets: vec![OffsetToCommit {
-                partition,
-                offset: 1,
-                leader_epoch: -1,
-                metadata: "x".repeat(length).into(),
-            }],
-        })
+        let offset = to_commit(partition, 1, -1, &"x".repeat(length));
+        Request::Propose(commit_op(group("g"), None, Epoch::LEAVE, offset))
     };
     let too_long = GroupError::MetadataTooLarge(MAX_OFFSET_METADATA_BYTES);
     assert_eq!(
@@ -288,20 +267,8 @@ fn members_stay_while_too_much_waits_for_the_log() {
     let partition = PartitionId::new(world.topics.put("t", 1), 0);
     let a = call(&mut world, fixed("a", Epoch::JOIN)).unwrap();
     let commit = || {
-        Request::Propose(Op::Commit {
-            group: group("g"),
-            by: Committer {
-                member: Some(member("a")),
-                instance: None,
-                epoch: a.epoch,
-            },
-            offsets: vec![OffsetToCommit {
-                partition,
-                offset: 1,
-                leader_epoch: -1,
-                metadata: "".into(),
-            }],
-        })
+        let offset = to_commit(partition, 1, -1, "");
+        Request::Propose(commit_op(group("g"), Some(member("a")), a.epoch, offset))
     };
     for _ in 0..MAX_QUEUED_OPS {
         world.ask(commit());

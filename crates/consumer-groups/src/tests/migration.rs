@@ -7,12 +7,11 @@ use rivven_core_types::PartitionId;
 
 use super::classic::{beat, join, joined, sync, synced};
 use super::rules;
-use super::world::{World, group, member};
+use super::world::{World, commit_op, group, member, to_commit};
 use crate::coordinator::embedded::parse_assignment;
 use crate::{
-    Committer, Epoch, GroupError, GroupId, GroupOverrides, GroupPhase, Heartbeat, InstanceId,
-    JoinRequest, Joined, MAX_GROUP_ID_BYTES, OffsetToCommit, Op, Partitions, Request, Response,
-    SyncRequest,
+    Epoch, GroupError, GroupId, GroupOverrides, GroupPhase, Heartbeat, InstanceId, JoinRequest,
+    Joined, MAX_GROUP_ID_BYTES, Op, Partitions, Request, Response, SyncRequest,
 };
 
 fn put_partitions(bytes: &mut Vec<u8>, partitions: &Partitions) {
@@ -91,7 +90,7 @@ fn rejoin(world: &mut World, owned: &Partitions) -> (Joined, Partitions) {
     (a, parse_assignment(&bytes, &world.topics).unwrap().0)
 }
 
-fn done(world: &mut World, request: Request) -> Result<(), GroupError> {
+pub(super) fn done(world: &mut World, request: Request) -> Result<(), GroupError> {
     match world.call(request) {
         Some(Response::Done(outcome)) => outcome,
         other => panic!("{other:?}"),
@@ -99,20 +98,13 @@ fn done(world: &mut World, request: Request) -> Result<(), GroupError> {
 }
 
 fn commit(group: GroupId, by: Option<&Joined>, partition: PartitionId) -> Request {
-    Request::Propose(Op::Commit {
+    let offset = to_commit(partition, 5, -1, "");
+    Request::Propose(commit_op(
         group,
-        by: Committer {
-            member: by.map(|joined| joined.member.clone()),
-            instance: None,
-            epoch: by.map_or(Epoch::LEAVE, |joined| joined.generation),
-        },
-        offsets: vec![OffsetToCommit {
-            partition,
-            offset: 5,
-            leader_epoch: -1,
-            metadata: "".into(),
-        }],
-    })
+        by.map(|joined| joined.member.clone()),
+        by.map_or(Epoch::LEAVE, |joined| joined.generation),
+        offset,
+    ))
 }
 
 #[test]

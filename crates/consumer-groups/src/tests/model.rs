@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use rivven_core_types::{PartitionId, Rng, TopicName};
 
-use super::world::{Pipeline, World, group, member};
+use super::world::{Pipeline, World, commit_op, group, member, to_commit};
 use crate::{
-    Committer, ConsumerGroup, Epoch, GroupConfig, GroupError, GroupPhase, Heartbeat,
-    HeartbeatAnswer, InstanceId, OffsetToCommit, Op, Partitions, Request, Response, Ticket,
+    ConsumerGroup, Epoch, GroupConfig, GroupError, GroupPhase, Heartbeat, HeartbeatAnswer,
+    InstanceId, Partitions, Request, Response, Ticket,
 };
 
 const STEPS: u64 = 1_000_000;
@@ -192,20 +192,8 @@ impl Model {
             return;
         };
         let offset = i64::try_from(self.rng.below(1_000)).unwrap();
-        let op = Op::Commit {
-            group: group("g"),
-            by: Committer {
-                member: Some(member(&client.id)),
-                instance: None,
-                epoch: client.epoch,
-            },
-            offsets: vec![OffsetToCommit {
-                partition,
-                offset,
-                leader_epoch: 1,
-                metadata: "".into(),
-            }],
-        };
+        let entry = to_commit(partition, offset, 1, "");
+        let op = commit_op(group("g"), Some(member(&client.id)), client.epoch, entry);
         self.way.settle(&mut self.world);
         let known = self.world.state();
         let entitled = known

@@ -6,11 +6,11 @@ use rivven_core_types::{
     CommittedEntry, LogIndex, PartitionId, StateMachine as _, Term, TopicName, UnixMillis,
 };
 
-use super::world::{World, group, member};
+use super::world::{World, commit_op, group, member, to_commit};
 use crate::{
-    Batch, ClientInfo, Committer, Epoch, GroupError, GroupsStateMachine, GroupsWatch, Heartbeat,
-    HeartbeatAnswer, InstanceId, OffsetToCommit, Op, Partitions, Request, Response,
-    SubscribedTopics, decode_results,
+    Batch, ClientInfo, Epoch, GroupError, GroupsStateMachine, GroupsWatch, Heartbeat,
+    HeartbeatAnswer, InstanceId, Op, Partitions, Request, Response, SubscribedTopics,
+    decode_results,
 };
 
 pub(super) fn beat(id: &str, epoch: Epoch, owned: &[PartitionId]) -> Heartbeat {
@@ -384,20 +384,8 @@ pub(super) fn commit(
     metadata: &str,
     partition: PartitionId,
 ) -> Request {
-    Request::Propose(Op::Commit {
-        group: group("g"),
-        by: Committer {
-            member: by.map(member),
-            instance: None,
-            epoch,
-        },
-        offsets: vec![OffsetToCommit {
-            partition,
-            offset: 7,
-            leader_epoch: 1,
-            metadata: metadata.into(),
-        }],
-    })
+    let offset = to_commit(partition, 7, 1, metadata);
+    Request::Propose(commit_op(group("g"), by.map(member), epoch, offset))
 }
 
 #[test]

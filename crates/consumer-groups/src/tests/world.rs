@@ -10,13 +10,44 @@ use rivven_core_types::{
 };
 
 use crate::{
-    Batch, ConsumerMember, Group, GroupConfig, GroupCoordinator, GroupError, GroupId,
-    GroupOverrides, GroupsState, GroupsStateMachine, GroupsWatch, MAX_OPS, MemberId, Op, Proposal,
-    Request, Response, Ticket, TopicCatalog, TopicShape, View, Viewer, decode_results,
+    Batch, Committer, ConsumerMember, Epoch, Group, GroupConfig, GroupCoordinator, GroupError,
+    GroupId, GroupOverrides, GroupsState, GroupsStateMachine, GroupsWatch, MAX_OPS, MemberId,
+    OffsetToCommit, Op, Proposal, Request, Response, Ticket, TopicCatalog, TopicShape, View,
+    Viewer, decode_results,
 };
 
 /// Maximum number of proposals in flight.
 const MAX_IN_FLIGHT: usize = 4;
+
+pub(super) fn to_commit(
+    partition: PartitionId,
+    offset: i64,
+    leader_epoch: i32,
+    metadata: &str,
+) -> OffsetToCommit {
+    OffsetToCommit {
+        partition,
+        offset,
+        leader_epoch,
+        metadata: metadata.into(),
+    }
+}
+
+/// Commits one offset, as a dynamic member or from outside the group.
+pub(super) fn commit_op(
+    group: GroupId,
+    member: Option<MemberId>,
+    epoch: Epoch,
+    offset: OffsetToCommit,
+) -> Op {
+    let by = Committer {
+        member,
+        instance: None,
+        epoch,
+    };
+    let offsets = vec![offset];
+    Op::Commit { group, by, offsets }
+}
 
 /// Topics that tests change at will.
 #[derive(Debug, Default)]

@@ -359,13 +359,11 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests {
-    use rivven_core_types::{
-        AlterPartitionProposal, Durability, IsrMember, LogConfig, TopicId, TopicName,
-    };
+    use rivven_core_types::{AlterPartitionProposal, IsrMember, TopicId};
     use rivven_metadata::Command;
 
     use super::*;
-    use crate::tests::builds::{Builds, registration};
+    use crate::tests::builds::{Builds, creation, registration};
 
     const ID: PartitionId = PartitionId::new(TopicId::from_bytes([7; 16]), 0);
 
@@ -381,15 +379,8 @@ mod tests {
         for IsrMember { broker, node_epoch } in members.clone() {
             builds.apply(&Command::UnfenceBroker { broker, node_epoch });
         }
-        builds.apply(&Command::CreateTopic {
-            name: TopicName::new("orders").unwrap(),
-            id: ID.topic,
-            replicas: vec![members.iter().map(|m| m.broker).collect()],
-            min_isr: 1,
-            durability: Durability::Fsync,
-            log: LogConfig::default(),
-            placement: None,
-        });
+        let replicas = vec![members.iter().map(|m| m.broker).collect()];
+        builds.apply(&creation("orders", ID.topic, replicas, 1));
         (builds, members)
     }
 

@@ -137,12 +137,8 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rivven_core_types::{
-        ClusterId, CommittedEntry, Incarnation, LogDirId, LogIndex, NodeInfo, RaftNodeId,
-        StateMachine, Term,
-    };
-    use rivven_metadata::MetadataStateMachine;
-    use std::sync::Arc;
+    use crate::tests::builds::Builds;
+    use rivven_core_types::LogIndex;
 
     const CONFIG: SessionConfig = SessionConfig {
         timeout: Duration::from_secs(3),
@@ -154,47 +150,25 @@ mod tests {
     }
 
     /// A cluster of one broker, registered at index 2, and what it has applied since.
-    struct World {
-        machine: MetadataStateMachine,
-        index: u64,
-    }
+    struct World(Builds);
 
     impl World {
         fn new() -> Self {
-            let mut world = Self {
-                machine: MetadataStateMachine::new(Arc::new(|_| {})),
-                index: 0,
-            };
-            world.apply(&Command::FormCluster {
-                cluster_id: ClusterId::from_bytes([1; 16]),
-            });
+            let mut world = Self(Builds::new());
             world.register();
             world
         }
 
         fn apply(&mut self, command: &Command) {
-            self.index += 1;
-            let entry = CommittedEntry {
-                index: LogIndex::new(self.index),
-                term: Term::new(1),
-                command: command.encode().unwrap(),
-            };
-            self.machine.apply(&[entry]).unwrap();
+            self.0.apply(command);
         }
 
         fn register(&mut self) {
-            let address: rivven_core_types::Address = "127.0.0.1:1".parse().unwrap();
-            self.apply(&Command::RegisterBroker {
-                info: NodeInfo::new(name(), address.clone(), address),
-                incarnation: Incarnation::from_bytes([1; 16]),
-                raft_id: RaftNodeId::new(1),
-                log_dir: LogDirId::from_bytes([1; 16]),
-                lossy: Vec::new(),
-            });
+            self.0.register(1, 1, 1);
         }
 
         fn state(&self) -> &ClusterState {
-            self.machine.state()
+            self.0.state()
         }
 
         fn heartbeat(&self) -> HeartbeatRequest {
@@ -202,7 +176,7 @@ mod tests {
             HeartbeatRequest {
                 broker: broker.id,
                 node_epoch: broker.node_epoch,
-                applied: LogIndex::new(self.index),
+                applied: self.state().applied(),
                 disk_healthy: true,
                 wants_shutdown: false,
             }

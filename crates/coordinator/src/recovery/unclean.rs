@@ -416,12 +416,10 @@ fn claims_of_all(
 mod tests {
     use bytes::Bytes;
     use rivven_core_types::test_util::ManualClock;
-    use rivven_core_types::{
-        Durability, LeaderEpoch, LogConfig, Offset, RpcResponse, TopicId, TopicName,
-    };
+    use rivven_core_types::{LeaderEpoch, Offset, RpcResponse, TopicId};
 
     use super::*;
-    use crate::tests::builds::registration;
+    use crate::tests::builds::{creation, registration};
     use crate::tests::lone_node::{LoneNode, peers};
 
     fn b(n: u8) -> BrokerId {
@@ -460,16 +458,9 @@ mod tests {
         }
         for (id, replicas) in topics {
             let replicas: Vec<BrokerId> = replicas.into_iter().map(b).collect();
-            node.apply(&Command::CreateTopic {
-                name: TopicName::new(format!("on-{}", replicas[0])).unwrap(),
-                id,
-                replicas: vec![replicas; usize::try_from(partitions).unwrap()],
-                min_isr: 2,
-                durability: Durability::Fsync,
-                log: LogConfig::default(),
-                placement: None,
-            })
-            .await;
+            let name = format!("on-{}", replicas[0]);
+            let replicas = vec![replicas; usize::try_from(partitions).unwrap()];
+            node.apply(&creation(&name, id, replicas, 2)).await;
         }
         for n in 2..=5 {
             let (broker, node_epoch) = (b(n), epoch(n));

@@ -223,7 +223,7 @@ impl CoordinatorBuilder {
 mod tests {
     use std::time::Duration;
 
-    use rivven_core_types::{BrokerId, Durability, LogConfig, NodeEpoch, NodeName, TopicName};
+    use rivven_core_types::{BrokerId, NodeEpoch, NodeName, TopicName};
     use rivven_metadata::Command;
 
     use super::*;
@@ -233,15 +233,7 @@ mod tests {
     const SECRET: &str = "a secret for these tests";
 
     fn orders() -> NewTopic {
-        NewTopic {
-            name: TopicName::new("orders").unwrap(),
-            partitions: None,
-            replication_factor: None,
-            assignment: None,
-            min_isr: None,
-            durability: Durability::Fsync,
-            log: LogConfig::default(),
-        }
+        NewTopic::new(TopicName::new("orders").unwrap())
     }
 
     /// Calls `ready` until its error contains all of `parts`.

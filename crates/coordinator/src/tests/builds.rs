@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use rivven_core_types::{
-    Address, ClusterId, CommittedEntry, Incarnation, LogDirId, LogIndex, NodeInfo, NodeName,
-    RaftNodeId, StateMachine, Term,
+    Address, BrokerId, ClusterId, CommittedEntry, Incarnation, LogDirId, LogIndex, NodeInfo,
+    NodeName, RaftNodeId, StateMachine, Term, TopicId,
 };
 use rivven_metadata::{
     ClusterState, Command, CommandResult, LevelCommand, LevelRange, MetadataLevel,
-    MetadataStateMachine, Registration,
+    MetadataStateMachine, Registration, TopicSpec,
 };
 
 pub(crate) fn range(min: u16, max: u16) -> LevelRange {
@@ -28,6 +28,18 @@ pub(crate) fn registration(n: u8, min: u16, max: u16) -> Registration {
         lossy: Vec::new(),
         levels: range(min, max),
     }
+}
+
+/// Creates a topic with the default settings, as metadata level 1 does.
+pub(crate) fn creation(
+    name: &str,
+    id: TopicId,
+    replicas: Vec<Vec<BrokerId>>,
+    min_isr: u32,
+) -> Command {
+    let mut spec = TopicSpec::new(name.parse().unwrap(), replicas);
+    (spec.id, spec.min_isr) = (id, min_isr);
+    spec.into_command(Vec::new())
 }
 
 /// A formed cluster, seen by a node that understands the levels 1 to 9.

@@ -65,8 +65,7 @@ fn a_raft_id_is_never_shared_nor_reused_by_another_incarnation() {
 
 #[test]
 fn b15_kafka_18106_an_unclean_registration_moves_leadership_and_epoch_at_once() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     let q = c.topic(2, &[1, 2, 3], 2);
     // Broker 1 restarts with lost records before the controller has noticed its failure.
     c.register(1, 1, &[p]);
@@ -115,8 +114,7 @@ fn another_log_directory_has_lost_everything() {
 
 #[test]
 fn b27_kafka_13173_two_brokers_fenced_together_each_act_on_what_the_other_left() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     let q = c.topic(2, &[2, 1, 3], 2);
     let commands: Vec<Command> = [1, 2]
         .map(|n| Command::FenceBroker {

@@ -29,12 +29,6 @@ fn busy_cluster() -> Cluster {
     c
 }
 
-fn image_of(c: &Cluster) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    c.machine.freeze().write_to(&mut bytes).unwrap();
-    bytes
-}
-
 #[test]
 fn a_command_of_another_version_stops_the_machine_and_is_never_proposed() {
     let mut c = Cluster::with_brokers(1);
@@ -66,7 +60,7 @@ fn a_command_of_another_version_stops_the_machine_and_is_never_proposed() {
 #[test]
 fn an_image_gives_back_the_state_and_its_behaviour() {
     let mut c = busy_cluster();
-    let bytes = image_of(&c);
+    let bytes = c.image();
     let (fresh, published) = machine();
     let mut restored = fresh.restore(&mut bytes.as_slice()).unwrap();
     assert_eq!(restored.hash(), c.machine.hash());
@@ -87,24 +81,24 @@ fn an_image_gives_back_the_state_and_its_behaviour() {
     assert_eq!(restored.hash(), c.machine.hash());
     let mut again = Vec::new();
     restored.freeze().write_to(&mut again).unwrap();
-    assert_eq!(again, image_of(&c));
+    assert_eq!(again, c.image());
 }
 
 #[test]
 fn a_frozen_image_does_not_move_with_the_state() {
     let mut c = busy_cluster();
-    let (before, frozen) = (image_of(&c), c.machine.freeze());
+    let (before, frozen) = (c.image(), c.machine.freeze());
     c.fence(1);
     let mut bytes = Vec::new();
     frozen.write_to(&mut bytes).unwrap();
     assert_eq!(bytes, before);
-    assert_ne!(image_of(&c), before);
+    assert_ne!(c.image(), before);
 }
 
 #[test]
 fn a_truncated_or_corrupt_snapshot_is_rejected() {
     let c = busy_cluster();
-    let bytes = image_of(&c);
+    let bytes = c.image();
     for length in 0..bytes.len() {
         assert!(
             snapshot::read(&mut &bytes[..length], LevelRange::SUPPORTED).is_err(),
@@ -128,7 +122,7 @@ fn a_restored_state_reports_only_new_changes_to_an_earlier_reader() {
     c.topic(1, &[1], 1);
     let earlier = c.state().clone();
     let new = c.topic(2, &[1], 1);
-    let restored = snapshot::read(&mut image_of(&c).as_slice(), LevelRange::SUPPORTED).unwrap();
+    let restored = snapshot::read(&mut c.image().as_slice(), LevelRange::SUPPORTED).unwrap();
     assert_eq!(restored.changed_since(&earlier), [new]);
 }
 
@@ -215,7 +209,7 @@ fn an_image_in_which_two_brokers_share_a_name_or_a_raft_id_is_refused() {
 
 #[test]
 fn an_image_in_which_two_topics_share_a_name_is_refused() {
-    let mut bytes = image_of(&busy_cluster());
+    let mut bytes = busy_cluster().image();
     let name = bytes.windows(7).position(|w| w == b"topic-2").unwrap();
     bytes[name..name + 7].copy_from_slice(b"topic-1");
     assert_malformed(&bytes, "topic-1 twice");

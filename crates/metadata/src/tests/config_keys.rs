@@ -4,12 +4,12 @@
 //! After adding a key or a level, `UPDATE_GOLDEN=1 cargo test -p rivven-metadata golden` rewrites
 //! the file. Existing lines must not change, and that includes the number of keys of a level.
 
+use rivven_core_types::StateMachine;
 use rivven_core_types::test_util::golden;
-use rivven_core_types::{ClusterId, StateMachine};
 
 use super::configs::{delete, set};
-use super::levels::{raise, unformed, upgrade};
-use crate::{Command, ConfigKey, ConfigResource, LevelRange, MetadataLevel};
+use super::levels::{formed, raise, upgrade};
+use crate::{ConfigKey, ConfigResource, LevelRange, MetadataLevel};
 
 const GOLDEN: &str = include_str!("config_keys.txt");
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/config_keys.txt");
@@ -44,9 +44,7 @@ fn each_level_has_the_config_keys_of_the_golden_file() {
 /// A build without the key treats it as it treats `test.never`.
 #[test]
 fn below_its_level_a_key_is_treated_as_by_a_build_without_it() {
-    let mut c = unformed(1, 5);
-    let cluster_id = ClusterId::from_bytes([1; 16]);
-    c.ok(&Command::FormCluster { cluster_id });
+    let mut c = formed(1, 5);
     c.ok(&upgrade(1, 1, 1, 5));
     c.ok(&raise(1, 4));
     let group = || ConfigResource::Group("g".to_owned());
@@ -57,8 +55,7 @@ fn below_its_level_a_key_is_treated_as_by_a_build_without_it() {
     assert_eq!(later.replace(LATER_KEY, "test.never"), never);
 
     c.ok(&raise(4, 5));
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
+    let image = c.image();
     let mut restored = c.machine.restore(&mut image.as_slice()).unwrap();
     c.ok(&set(group(), LATER_KEY, "1"));
     assert_eq!(c.state().configs().get(&group())[LATER_KEY], "1");

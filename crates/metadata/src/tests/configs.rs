@@ -1,8 +1,8 @@
 //! Config overrides: their level, their effect, their inheritance and their snapshot.
 
-use rivven_core_types::{ClusterId, PartitionId, StateMachine};
+use rivven_core_types::PartitionId;
 
-use super::levels::{raise, unformed, upgrade};
+use super::levels::{formed, raise, upgrade};
 use super::support::{Cluster, b, topic_id, topic_name};
 use super::topic_options::spec;
 use crate::ConfigOperation::{Append, Delete, Set, Subtract};
@@ -44,9 +44,7 @@ pub(super) fn topic(n: u8) -> ConfigResource {
 }
 
 fn cluster(level: u16) -> Cluster {
-    let mut c = unformed(1, 4);
-    let cluster_id = ClusterId::from_bytes([1; 16]);
-    c.ok(&Command::FormCluster { cluster_id });
+    let mut c = formed(1, 4);
     c.ok(&upgrade(1, 1, 1, 4));
     c.unfence(1);
     c.ok(&raise(1, level));
@@ -117,8 +115,7 @@ fn overrides_take_effect_survive_a_snapshot_and_go_with_their_topic() {
     assert_eq!(overrides(&c, 1)["cleanup.policy"], "delete,compact");
     c.ok(&list(Subtract("delete".into())));
 
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
+    let image = c.image();
     let restored = crate::snapshot::read(&mut image.as_slice(), LevelRange::SUPPORTED).unwrap();
     let options = restored.topic_options(&topic_id(1));
     assert!(options.cleanup.compact && !options.cleanup.delete && options.unclean_leader_election);

@@ -5,8 +5,7 @@ use crate::{Command, TopicChange};
 
 #[test]
 fn kip_966_a_member_that_leaves_a_sufficient_isr_is_not_eligible() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.expect(p, Some(1), &[1, 2, 3], &[], &[1, 2, 3]);
     c.fence(3);
     c.expect(p, Some(1), &[1, 2], &[], &[1, 2]);
@@ -14,13 +13,11 @@ fn kip_966_a_member_that_leaves_a_sufficient_isr_is_not_eligible() {
 
 #[test]
 fn kip_966_members_that_leave_below_min_isr_become_eligible() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.fence(3);
     c.fence(2);
     c.expect(p, Some(1), &[1], &[2], &[1, 2]);
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     // The leader drops both followers at once. All three replicas hold the records committed so
     // far.
     c.alter(p, &[1]);
@@ -42,8 +39,7 @@ fn kip_966_the_elr_grows_while_the_isr_stays_below_min_isr() {
 
 #[test]
 fn kip_966_an_isr_back_at_min_isr_clears_the_elr() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.fence(3);
     c.fence(2);
     c.unfence(3);
@@ -59,8 +55,7 @@ fn kip_966_an_isr_back_at_min_isr_clears_the_elr() {
 
 #[test]
 fn kip_966_an_unclean_member_of_the_elr_leaves_it() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.fence(3);
     c.fence(2);
     c.register(2, 1, &[p]);
@@ -72,8 +67,7 @@ fn kip_966_an_unclean_member_of_the_elr_leaves_it() {
 
 #[test]
 fn kip_966_a_clean_member_of_the_elr_stays_in_it_through_a_restart() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.fence(3);
     c.fence(2);
     c.register(2, 1, &[]);
@@ -151,8 +145,7 @@ fn min_isr_above_the_replicas_of_a_partition_counts_as_their_number() {
 
 #[test]
 fn kip_966_a_lower_min_isr_clears_the_elr() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.fence(3);
     c.fence(2);
     c.expect(p, Some(1), &[1], &[2], &[1, 2]);

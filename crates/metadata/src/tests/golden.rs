@@ -281,12 +281,6 @@ fn remembered(c: &mut Cluster) {
     super::history::delete(c, 62);
 }
 
-fn image(c: &Cluster) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    c.machine.freeze().write_to(&mut bytes).unwrap();
-    bytes
-}
-
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
@@ -313,7 +307,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
             lines.push(format!("{name} {} {}", hex(&entry.command), hex(result)));
         }
         told = c.history.len();
-        lines.push(format!("Image {}", hex(&image(&c))));
+        lines.push(format!("Image {}", hex(&c.image())));
         lines.push(format!("Hash {:016x}", c.machine.hash()));
     }
     assert_eq!(names.len(), COMMANDS, "{names:?}");

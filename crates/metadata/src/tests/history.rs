@@ -56,8 +56,7 @@ pub(super) fn resign(c: &Cluster, partition: PartitionId, holder: i32, lacking: 
 }
 
 fn survives_a_snapshot(c: &Cluster) {
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
+    let image = c.image();
     let restored = machine().0.restore(&mut image.as_slice()).unwrap();
     assert_eq!(restored.hash(), c.machine.hash());
 }

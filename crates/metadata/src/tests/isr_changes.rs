@@ -92,8 +92,7 @@ fn an_isr_must_be_a_set_of_replicas_with_the_leader() {
 
 #[test]
 fn b28_kafka_14154_a_proposal_ahead_of_the_controller_is_not_its_to_judge() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     for (leader_epoch, partition_epoch) in [(1, 0), (0, 1), (5, 9)] {
         let mut proposal = c.proposal(p, &[1, 2]);
         proposal.leader_epoch = LeaderEpoch::new(leader_epoch);

@@ -59,7 +59,7 @@ pub(super) fn later_command() -> Command {
 }
 
 /// A formed cluster whose nodes all support these levels.
-fn cluster(min: u16, max: u16) -> Cluster {
+pub(super) fn formed(min: u16, max: u16) -> Cluster {
     let mut c = unformed(min, max);
     c.ok(&Command::FormCluster {
         cluster_id: rivven_core_types::ClusterId::from_bytes([1; 16]),
@@ -70,7 +70,7 @@ fn cluster(min: u16, max: u16) -> Cluster {
 /// If the level were raised, a broker with an older build would stop at the first new command.
 #[test]
 fn the_level_rises_once_every_registered_broker_understands_it() {
-    let mut c = cluster(1, 3);
+    let mut c = formed(1, 3);
     assert_eq!(c.state().next_level(), None, "no broker is registered");
     c.ok(&upgrade(1, 1, 1, 2));
     c.ok(&upgrade(2, 1, 1, 3));
@@ -103,7 +103,7 @@ fn the_level_rises_once_every_registered_broker_understands_it() {
 
 #[test]
 fn the_level_never_falls_and_builds_on_the_one_that_is_active() {
-    let mut c = cluster(1, 9);
+    let mut c = formed(1, 9);
     c.ok(&upgrade(1, 1, 1, 9));
     let active = MetadataLevel::new(5);
     c.ok(&raise(1, 5));
@@ -119,7 +119,7 @@ fn the_level_never_falls_and_builds_on_the_one_that_is_active() {
 /// nothing.
 #[test]
 fn a_build_that_does_not_understand_the_active_level_is_not_registered() {
-    let mut c = cluster(1, 9);
+    let mut c = formed(1, 9);
     for n in 1..=2 {
         c.ok(&upgrade(n, 1, 1, 9));
         c.unfence(n);
@@ -151,7 +151,7 @@ fn a_build_that_does_not_understand_the_active_level_is_not_registered() {
 
 #[test]
 fn a_removed_broker_holds_no_level_back() {
-    let mut c = cluster(1, 2);
+    let mut c = formed(1, 2);
     c.ok(&upgrade(1, 1, 1, 2));
     c.register(2, 1, &[]);
     assert_eq!(c.state().next_level(), None);
@@ -168,7 +168,7 @@ fn a_removed_broker_holds_no_level_back() {
 /// If it were applied earlier, the command would stop the nodes that do not know it.
 #[test]
 fn commands_of_a_later_level_are_refused_until_it_is_active() {
-    let mut c = cluster(1, 2);
+    let mut c = formed(1, 2);
     c.ok(&upgrade(1, 1, 1, 2));
     let (needed, active) = (MetadataLevel::new(2), MetadataLevel::FIRST);
     assert_eq!(later_command().level(), needed);
@@ -199,22 +199,16 @@ fn a_build_of_the_first_level_registers_as_those_without_levels_do() {
     let told = said(range(1, 2)).into_command();
     assert_eq!(told, upgrade(1, 1, 1, 2));
 
-    let (mut one, mut other) = (cluster(1, 2), cluster(1, 2));
+    let (mut one, mut other) = (formed(1, 2), formed(1, 2));
     assert_eq!(one.ok(&silent), other.ok(&upgrade(1, 1, 1, 1)));
     assert_eq!(one.state().hash(), other.state().hash());
-}
-
-fn image(c: &Cluster) -> Vec<u8> {
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
-    image
 }
 
 /// In a cluster with mixed builds, the older build encounters the level in the log or in a
 /// snapshot.
 #[test]
 fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
-    let mut c = cluster(1, 2);
+    let mut c = formed(1, 2);
     c.ok(&upgrade(1, 1, 1, 2));
     let mut older = machine().0.supporting(LevelRange::FIRST_ONLY);
     let before: Vec<_> = c.history.clone();
@@ -226,7 +220,7 @@ fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
     assert!(stop.reason.contains("level 2 is active"), "{stop}");
     assert!(stop.reason.contains("understands 1 to 1"), "{stop}");
 
-    let image = image(&c);
+    let image = c.image();
     let older = machine().0.supporting(LevelRange::FIRST_ONLY);
     let refused = older.restore(&mut image.as_slice()).err().unwrap();
     assert!(
@@ -241,10 +235,10 @@ fn a_build_stops_where_a_level_begins_that_it_does_not_understand() {
 /// The level comes first. Otherwise the records that it has added would be mistaken for corruption.
 #[test]
 fn a_snapshot_of_a_later_level_is_unsupported_and_not_corrupt() {
-    let mut c = cluster(1, 2);
+    let mut c = formed(1, 2);
     c.ok(&upgrade(1, 1, 1, 2));
     c.ok(&raise(1, 2));
-    let mut image = image(&c);
+    let mut image = c.image();
     let record = |from: usize| {
         let length = u32::from_le_bytes(image[from..from + 4].try_into().unwrap());
         from + 4 + usize::try_from(length).unwrap()
@@ -265,10 +259,10 @@ fn a_snapshot_of_a_later_level_is_unsupported_and_not_corrupt() {
 /// higher replays the raises since then.
 #[test]
 fn a_build_beyond_the_first_level_reads_the_log_and_the_images_of_before() {
-    let mut c = cluster(1, 3);
-    let genesis = image(&unformed(1, 3));
+    let mut c = formed(1, 3);
+    let genesis = unformed(1, 3).image();
     c.ok(&upgrade(1, 1, 1, 3));
-    let early = image(&c);
+    let early = c.image();
     c.ok(&raise(1, 2));
 
     let later = machine().0.supporting(range(2, 3));
@@ -282,7 +276,7 @@ fn a_build_beyond_the_first_level_reads_the_log_and_the_images_of_before() {
 
 /// A cluster of brokers 1 to `n` whose build understands the second level, raised or not.
 fn brokers(n: i32, level: u16) -> Cluster {
-    let mut c = cluster(1, 2);
+    let mut c = formed(1, 2);
     for broker in 1..=n {
         c.ok(&upgrade(broker, 1, 1, 2));
         c.unfence(broker);

@@ -291,10 +291,7 @@ fn resignation(cluster: &Cluster) -> Option<Command> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::unformed(1, 6);
-    cluster.ok(&Command::FormCluster {
-        cluster_id: rivven_core_types::ClusterId::from_bytes([1; 16]),
-    });
+    let mut cluster = super::levels::formed(1, 6);
     for broker in 1..=4 {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
@@ -342,8 +339,7 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
             accepted.insert(name(&draw));
         }
     }
-    let mut image = Vec::new();
-    cluster.machine.freeze().write_to(&mut image).unwrap();
+    let image = cluster.image();
     let restored = cluster.machine.restore(&mut image.as_slice()).unwrap();
     assert_eq!(restored.hash(), cluster.machine.hash());
     accepted

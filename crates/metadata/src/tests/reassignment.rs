@@ -213,8 +213,7 @@ fn a_partition_is_given_more_replicas_than_its_topic_was_made_with() {
 /// ELR is cleared.
 #[test]
 fn a_partition_with_fewer_replicas_than_min_isr_needs_all_of_them() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.alter(p, &[1]);
     assert!(c.partition(p).is_under_min_isr() && !c.partition(p).elr.is_empty());
     // The replica that is to stay is not in sync, so no other is removed yet.
@@ -256,8 +255,7 @@ fn a_cancelled_change_of_the_number_of_replicas_leaves_what_was() {
 #[test]
 fn an_election_that_makes_the_target_the_in_sync_set_ends_the_reassignment() {
     let lagging = || {
-        let mut c = Cluster::with_brokers(3);
-        let p = c.topic(1, &[1, 2, 3], 2);
+        let (mut c, p) = Cluster::with_partition();
         c.fence(3);
         c.alter(p, &[1]);
         c.expect(p, Some(1), &[1], &[2], &[1, 2]);
@@ -403,8 +401,7 @@ fn new_partitions_have_as_many_replicas_as_the_first() {
 
 #[test]
 fn leaders_return_to_the_preferred_replica_when_it_is_in_sync() {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     c.fence(1);
     c.expect(p, Some(2), &[2, 3], &[], &[2, 3]);
     let elect = place(PlacementCommand::ElectPreferred {
@@ -488,8 +485,7 @@ fn the_partitions_that_a_topic_has_count_against_the_most() {
 }
 
 fn restored(c: &Cluster) -> u64 {
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
+    let image = c.image();
     machine().0.restore(&mut image.as_slice()).unwrap().hash()
 }
 

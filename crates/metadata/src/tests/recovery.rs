@@ -8,8 +8,7 @@ use crate::{Command, CommandResult, Rejection, ReplicaClaim};
 
 /// All three lose power while each was in the ISR, and come back having lost records.
 pub(super) fn after_power_loss() -> (Cluster, PartitionId) {
-    let mut c = Cluster::with_brokers(3);
-    let p = c.topic(1, &[1, 2, 3], 2);
+    let (mut c, p) = Cluster::with_partition();
     for n in 1..=3 {
         c.fence(n);
     }

@@ -1,9 +1,8 @@
 //! The commands of metadata level 5.
 
 use rivven_core_types::test_util::SeededEntropy;
-use rivven_core_types::{ClusterId, StateMachine};
 
-use super::levels::{raise, unformed, upgrade};
+use super::levels::{formed, raise, upgrade};
 use super::support::{Cluster, b};
 use crate::security::QuotaKey::{ConsumerByteRate, ProducerByteRate};
 use crate::security::ScramMechanism::{Sha256, Sha512};
@@ -33,9 +32,7 @@ fn acl(text: &str) -> Acl {
 }
 
 fn at_level(level: u16) -> Cluster {
-    let mut c = unformed(1, 5);
-    let cluster_id = ClusterId::from_bytes([1; 16]);
-    c.ok(&Command::FormCluster { cluster_id });
+    let mut c = formed(1, 5);
     c.ok(&upgrade(1, 1, 1, 5));
     c.ok(&raise(1, level));
     c
@@ -113,8 +110,7 @@ fn filled() -> Cluster {
 
 /// The cluster after a restart from its snapshot.
 fn restarted(c: &Cluster) -> crate::ClusterState {
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
+    let image = c.image();
     snapshot::read(&mut image.as_slice(), LevelRange::SUPPORTED).unwrap()
 }
 

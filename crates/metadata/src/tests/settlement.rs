@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use rivven_core_types::{ClusterId, PartitionId, StateMachine};
+use rivven_core_types::{PartitionId, StateMachine};
 
 use super::configs::{config, configs, create, delete, overrides, set, topic};
-use super::levels::{raise, unformed, upgrade};
+use super::levels::{formed, raise, upgrade};
 use super::support::{Cluster, b, topic_id, topic_name};
 use super::topic_options::spec;
 use crate::ConfigOperation::Set;
@@ -33,9 +33,7 @@ fn replicated(n: u8) -> TopicSpec {
 
 /// A cluster at level 2 with topic 1.
 fn old_cluster() -> Cluster {
-    let mut c = unformed(1, 6);
-    let cluster_id = ClusterId::from_bytes([1; 16]);
-    c.ok(&Command::FormCluster { cluster_id });
+    let mut c = formed(1, 6);
     for broker in 1..=2 {
         c.ok(&upgrade(broker, 1, 1, 6));
         c.unfence(broker);
@@ -71,15 +69,9 @@ fn lossy(config: TopicConfig) -> usize {
     each.into_iter().filter(|is| *is).count()
 }
 
-fn image(c: &Cluster) -> Vec<u8> {
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
-    image
-}
-
 /// The state of a node that has loaded a snapshot instead of the log.
 fn restored(c: &Cluster) -> ClusterState {
-    snapshot::read(&mut image(c).as_slice(), LevelRange::SUPPORTED).unwrap()
+    snapshot::read(&mut c.image().as_slice(), LevelRange::SUPPORTED).unwrap()
 }
 
 #[test]
@@ -117,10 +109,10 @@ fn nodes_with_and_without_the_log_settle_alike_whichever_proposes() {
         let mut c = cluster_at_level_5();
         set_lossy_defaults(&mut c);
         assert_eq!(lossy(config(&c, 1)), 5, "as in builds without level 6");
-        let mut other = c.machine.restore(&mut image(&c).as_slice()).unwrap();
+        let mut other = c.machine.restore(&mut c.image().as_slice()).unwrap();
         let applied = c.history.len();
         c.ok(&raise(5, 6));
-        let mut third = c.machine.restore(&mut image(&c).as_slice()).unwrap();
+        let mut third = c.machine.restore(&mut c.image().as_slice()).unwrap();
         let before = if has_log {
             c.state().clone()
         } else {

@@ -97,6 +97,13 @@ impl Cluster {
         cluster
     }
 
+    /// Brokers 1 to 3, and topic 1 with a partition on all of them and min ISR 2.
+    pub(super) fn with_partition() -> (Self, PartitionId) {
+        let mut cluster = Self::with_brokers(3);
+        let partition = cluster.topic(1, &[1, 2, 3], 2);
+        (cluster, partition)
+    }
+
     pub(super) fn run(&mut self, command: &Command) -> CommandResult {
         self.index += 1;
         let before = self.machine.state().clone();
@@ -124,6 +131,13 @@ impl Cluster {
 
     pub(super) fn state(&self) -> &ClusterState {
         self.machine.state()
+    }
+
+    /// The bytes of a snapshot.
+    pub(super) fn image(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.machine.freeze().write_to(&mut bytes).unwrap();
+        bytes
     }
 
     pub(super) fn epoch(&self, broker: i32) -> NodeEpoch {

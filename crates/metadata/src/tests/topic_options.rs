@@ -1,8 +1,8 @@
 //! Topic options: their level, their life cycle and their snapshot.
 
-use rivven_core_types::{ClusterId, Durability, LogConfig, PartitionId, StateMachine};
+use rivven_core_types::{Durability, LogConfig, PartitionId};
 
-use super::levels::{raise, unformed, upgrade};
+use super::levels::{formed, raise, upgrade};
 use super::support::{Cluster, ids, topic_id, topic_name};
 use crate::TopicOption::{TimestampAfterMaxMs, TimestampBeforeMaxMs};
 use crate::{
@@ -31,9 +31,7 @@ pub(super) fn configure(n: u8, option: TopicOption) -> Command {
 }
 
 fn cluster(level: u16) -> Cluster {
-    let mut c = unformed(1, 3);
-    let cluster_id = ClusterId::from_bytes([1; 16]);
-    c.ok(&Command::FormCluster { cluster_id });
+    let mut c = formed(1, 3);
     c.ok(&upgrade(1, 1, 1, 3));
     c.unfence(1);
     c.ok(&raise(1, level));
@@ -60,8 +58,7 @@ fn options_change_one_by_one_survive_a_snapshot_and_go_with_their_topic() {
     c.ok(&configure(1, TimestampAfterMaxMs(Some(5))));
     assert_eq!(c.state().changed_since(&created), [PartitionId::new(id, 0)]);
 
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
+    let image = c.image();
     let restored = crate::snapshot::read(&mut image.as_slice(), LevelRange::SUPPORTED).unwrap();
     let both = [TimestampBeforeMaxMs(Some(7)), TimestampAfterMaxMs(Some(5))];
     assert_eq!(restored.topic_options(&id).overrides(), both);

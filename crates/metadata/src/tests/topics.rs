@@ -302,8 +302,7 @@ fn how_a_topic_was_placed_is_kept_and_survives_a_snapshot() {
     *placement = Some(kept.clone());
     c.ok(&command);
     c.ok(&create("b", 2, &[&[2, 1]], 1));
-    let mut image = Vec::new();
-    c.machine.freeze().write_to(&mut image).unwrap();
+    let image = c.image();
     let restored =
         crate::snapshot::read(&mut image.as_slice(), crate::LevelRange::SUPPORTED).unwrap();
     for state in [c.state(), &restored] {

@@ -17,10 +17,8 @@ use rivven_core_types::{
     RaftGroupId, RestoreError, Rng, StateMachine, Vfs, plant,
 };
 
-use super::support::{DEADLINE, Net, TestNode};
+use super::support::{DEADLINE, NAMES, Net, TestNode, form_three};
 use crate::{KvCommand, NodeScope, RaftNodeConfig, RaftNodeOptions, RaftState};
-
-const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
 struct Cluster {
     net: Net,
@@ -36,22 +34,7 @@ impl Cluster {
     }
 
     async fn form_on(net: Net, edit: fn(&mut RaftNodeConfig, &mut RaftNodeOptions)) -> Self {
-        let mut nodes = BTreeMap::new();
-        for name in NAMES {
-            let node = TestNode::start(&net, name, MemVfs::new(), edit)
-                .await
-                .unwrap();
-            nodes.insert(node.name.clone(), node);
-        }
-        let voters = nodes.values().map(|n| n.voter.clone()).collect();
-        nodes
-            .values()
-            .next()
-            .unwrap()
-            .handle()
-            .initialize(voters)
-            .await
-            .unwrap();
+        let nodes = form_three(&net, edit).await;
         Self {
             net,
             nodes,
@@ -59,6 +42,11 @@ impl Cluster {
             acked: BTreeMap::new(),
             next: 0,
         }
+    }
+
+    /// The running nodes other than `node`, by name.
+    fn others(&self, node: &NodeName) -> Vec<NodeName> {
+        self.nodes.keys().filter(|n| *n != node).cloned().collect()
     }
 
     /// Waits for a leader with a quorum, other than `not`.
@@ -265,12 +253,7 @@ async fn a_follower_names_the_leader_and_an_isolated_leader_acks_nothing() {
     let mut cluster = Cluster::form(|_, _| {}).await;
     let leader = cluster.leader(None).await;
     cluster.write(&leader, 3).await;
-    let others: Vec<_> = cluster
-        .nodes
-        .keys()
-        .filter(|n| **n != leader)
-        .cloned()
-        .collect();
+    let others = cluster.others(&leader);
     let command = KvCommand::put("k", "v").encode().unwrap();
     let refused = ProposeError::NotLeader {
         leader: Some(leader.clone()),
@@ -312,12 +295,7 @@ async fn leadership_is_handed_over_on_request() {
     let mut cluster = Cluster::form(|_, _| {}).await;
     let leader = cluster.leader(None).await;
     cluster.write(&leader, 5).await;
-    let to = cluster
-        .nodes
-        .keys()
-        .find(|n| **n != leader)
-        .unwrap()
-        .clone();
+    let to = cluster.others(&leader).remove(0);
     let handle = cluster.nodes[&to].handle();
     assert!(
         handle.transfer_leadership(&leader).await.is_err(),
@@ -349,12 +327,7 @@ async fn a_wiped_node_does_not_respond_under_its_old_raft_id() {
     let mut cluster = Cluster::form(|_, _| {}).await;
     let leader = cluster.leader(None).await;
     cluster.write(&leader, 5).await;
-    let away = cluster
-        .nodes
-        .keys()
-        .find(|n| **n != leader)
-        .unwrap()
-        .clone();
+    let away = cluster.others(&leader).remove(0);
     let old = cluster.nodes[&away].voter.raft_id;
     cluster.power_loss(&away, 3).await;
     let edit = |_: &mut RaftNodeConfig, options: &mut RaftNodeOptions| {

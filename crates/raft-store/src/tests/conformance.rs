@@ -9,8 +9,8 @@ use std::time::Duration;
 use openraft::StorageError;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
+use rivven_core_types::OsVfs;
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{OsVfs, StateMachine};
 use tempfile::TempDir;
 
 use super::{crash, support};
@@ -19,8 +19,7 @@ use crate::storage::log::store::LogStore;
 use crate::storage::state_machine::Machine;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::{
-    Identity, InlineExecutor, KvStateMachine, NodeScope, RaftLimits, RaftNodeOptions, RuntimeHooks,
-    ThreadExecutor,
+    Identity, InlineExecutor, NodeScope, RaftLimits, RaftNodeOptions, RuntimeHooks, ThreadExecutor,
 };
 
 fn context(data_dir: PathBuf, options: RaftNodeOptions) -> Arc<Context> {
@@ -31,16 +30,7 @@ fn context(data_dir: PathBuf, options: RaftNodeOptions) -> Arc<Context> {
     let name = support::name("node-1");
     let identity =
         Identity::load_or_create(&options.vfs, &config.data_dir, &name, &*options.entropy).unwrap();
-    let machine: Box<dyn StateMachine> = Box::new(KvStateMachine::new());
-    Arc::new(Context {
-        config,
-        options,
-        identity: std::sync::Mutex::new(identity),
-        admission: |_| Ok(()),
-        initial_image: machine.freeze(),
-        prototype: Arc::new(std::sync::Mutex::new(machine)),
-        rpc: support::Net::default().from(&name),
-    })
+    super::store::context_of(config, options, identity)
 }
 
 /// Builds the stores for one run of the suite. All runs share this type, because the suite is large

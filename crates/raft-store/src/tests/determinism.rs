@@ -8,10 +8,9 @@ use bytes::Bytes;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{LogIndex, NodeName, Proposer, RaftGroupId, Rng};
 
-use super::support::{DEADLINE, Net, TestNode};
+use super::support::{DEADLINE, Net, TestNode, form_three};
 use crate::{KvCommand, NodeScope, RaftHandle, RaftNodeConfig, RaftNodeOptions, RaftStatus};
 
-const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const STEPS: usize = 12;
 /// Deadline of a write or a read.
 const REQUEST_DEADLINE: Duration = Duration::from_millis(400);
@@ -48,16 +47,7 @@ fn edit(config: &mut RaftNodeConfig, options: &mut RaftNodeOptions) {
 impl World {
     async fn form(seed: u64, bad_clocks: bool) -> Self {
         let net = Net::disturbed(seed);
-        let mut nodes = BTreeMap::new();
-        for name in NAMES {
-            let node = TestNode::start(&net, name, MemVfs::new(), edit)
-                .await
-                .unwrap();
-            nodes.insert(node.name.clone(), node);
-        }
-        let voters = nodes.values().map(|n| n.voter.clone()).collect();
-        let first = nodes.values().next().unwrap().handle();
-        first.initialize(voters).await.unwrap();
+        let nodes = form_three(&net, edit).await;
         // The group depends on the first node alone until the others have the membership.
         for node in nodes.values() {
             let knows = |s: &RaftStatus| !s.voters.is_empty();

@@ -15,7 +15,7 @@ use crate::consensus::instance::{Context, Store};
 use crate::storage::log::vfs_backend::VfsBackend;
 use crate::storage::snapshot::SnapshotFile;
 use crate::types::{Command, Entry, LogId, SnapshotMeta, Vote};
-use crate::{Identity, KvStateMachine, RaftStoreError};
+use crate::{Identity, KvStateMachine, RaftNodeConfig, RaftNodeOptions, RaftStoreError};
 
 pub(super) fn context(vfs: &MemVfs) -> Result<Arc<Context>, RaftStoreError> {
     let config = support::config("node-1");
@@ -26,8 +26,17 @@ pub(super) fn context(vfs: &MemVfs) -> Result<Arc<Context>, RaftStoreError> {
         &name("node-1"),
         &SeededEntropy::new(1),
     )?;
+    Ok(context_of(config, options, identity))
+}
+
+/// The context of `node-1`, with an empty key-value store and no peers.
+pub(super) fn context_of(
+    config: RaftNodeConfig,
+    options: RaftNodeOptions,
+    identity: Identity,
+) -> Arc<Context> {
     let machine: Box<dyn StateMachine> = Box::new(KvStateMachine::new());
-    Ok(Arc::new(Context {
+    Arc::new(Context {
         config,
         options,
         identity: std::sync::Mutex::new(identity),
@@ -35,7 +44,7 @@ pub(super) fn context(vfs: &MemVfs) -> Result<Arc<Context>, RaftStoreError> {
         initial_image: machine.freeze(),
         prototype: Arc::new(std::sync::Mutex::new(machine)),
         rpc: support::Net::default().from(&name("node-1")),
-    }))
+    })
 }
 
 pub(crate) async fn open(vfs: &MemVfs) -> Result<Store, RaftStoreError> {
@@ -339,10 +348,10 @@ async fn a_corrupt_vote_and_a_record_under_a_wrong_key_are_hard_errors() {
 #[tokio::test]
 async fn a_second_opener_of_a_store_on_a_real_disk_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let config = crate::RaftNodeConfig {
+    let config = RaftNodeConfig {
         data_dir: PathBuf::from(dir.path()),
         standalone: true,
-        ..crate::RaftNodeConfig::default()
+        ..RaftNodeConfig::default()
     };
     let mut first = crate::RaftNode::with_config(config.clone()).await.unwrap();
     let second = crate::RaftNode::with_config(config.clone()).await;

@@ -20,6 +20,7 @@ use crate::{
     RaftNode, RaftNodeConfig, RaftNodeOptions, RaftStoreError, RuntimeHooks, Voter,
 };
 
+pub(super) const NAMES: [&str; 3] = ["node-1", "node-2", "node-3"];
 pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 
 pub(super) fn name(text: &str) -> NodeName {
@@ -406,4 +407,22 @@ impl TestNode {
     pub(super) fn handle(&self) -> RaftHandle {
         self.node.handle()
     }
+}
+
+/// Starts the nodes of [`NAMES`], and has the first form a group of all three.
+pub(super) async fn form_three(
+    net: &Net,
+    edit: fn(&mut RaftNodeConfig, &mut RaftNodeOptions),
+) -> BTreeMap<NodeName, TestNode> {
+    let mut nodes = BTreeMap::new();
+    for name in NAMES {
+        let node = TestNode::start(net, name, MemVfs::new(), edit)
+            .await
+            .unwrap();
+        nodes.insert(node.name.clone(), node);
+    }
+    let voters = nodes.values().map(|n| n.voter.clone()).collect();
+    let first = nodes.values().next().unwrap().handle();
+    first.initialize(voters).await.unwrap();
+    nodes
 }

@@ -154,9 +154,7 @@ fn no_durable_record_is_lost_and_nothing_invalid_is_served_after_power_losses() 
 #[test]
 fn what_is_durable_after_a_reopen_survives_a_power_loss_at_once() {
     for seed in 0..20 {
-        let vfs = MemVfs::new();
-        let (mut log, _) = open(&vfs);
-        fill(&mut log, 0, 20);
+        let (vfs, _log) = filled(0, 20);
         // Killed with nothing flushed: segments and their directory entries are in the page cache
         // only.
         let vfs = vfs.restart_process();
@@ -173,9 +171,7 @@ fn a_loss_stays_known_through_crashes_until_it_is_acknowledged() {
     let mut cuts = 0;
     for seed in 0..60 {
         let rng = &mut Rng::new(seed);
-        let vfs = MemVfs::new();
-        let (mut log, _) = open(&vfs);
-        fill(&mut log, 0, 6);
+        let (vfs, mut log) = filled(0, 6);
         flush(&mut log);
         fill(&mut log, 0, 6);
         let vfs = vfs.lose_power(rng);

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use rivven_core_types::{
-    AlterPartitionProposal, BrokerId, ClusterId, CommittedEntry, Durability, Incarnation,
-    IsrMember, LogConfig, LogDirId, LogIndex, NodeInfo, NodeName, RaftNodeId, StateMachine, Term,
-    TopicId, TopicName,
+    AlterPartitionProposal, BrokerId, ClusterId, CommittedEntry, Durability, IsrMember, LogConfig,
+    LogIndex, StateMachine, Term, TopicId, TopicName,
 };
 use rivven_metadata::{MetadataStateMachine, Rejection};
 
 use super::*;
+use crate::tests::builds::{creation, registration};
 
 mod leaders;
 mod moves;
@@ -39,31 +39,16 @@ impl World {
         for n in 1..=brokers {
             world.register(n, None);
         }
-        world.apply(&Command::CreateTopic {
-            name: TopicName::new("t").unwrap(),
-            id: TopicId::from_bytes([7; 16]),
-            replicas: vec![vec![b(1), b(2), b(3)]; 12],
-            min_isr: 2,
-            durability: Durability::Fsync,
-            log: LogConfig::default(),
-            placement: None,
-        });
+        let replicas = vec![vec![b(1), b(2), b(3)]; 12];
+        world.apply(&creation("t", TopicId::from_bytes([7; 16]), replicas, 2));
         world
     }
 
     /// Registers a broker in this rack.
     fn register(&mut self, n: u8, rack: Option<&str>) {
-        let address: rivven_core_types::Address = "127.0.0.1:1".parse().unwrap();
-        let name = NodeName::new(format!("node-{n}")).unwrap();
-        let mut info = NodeInfo::new(name, address.clone(), address);
-        info.rack = rack.map(|rack| rivven_core_types::RackId::new(rack).unwrap());
-        self.apply(&Command::RegisterBroker {
-            info,
-            incarnation: Incarnation::from_bytes([n; 16]),
-            raft_id: RaftNodeId::new(u64::from(n)),
-            log_dir: LogDirId::from_bytes([n; 16]),
-            lossy: Vec::new(),
-        });
+        let mut registration = registration(n, 1, 1);
+        registration.info.rack = rack.map(|rack| rivven_core_types::RackId::new(rack).unwrap());
+        self.apply(&registration.into_command());
         self.unfence(i32::from(n));
     }
 
@@ -84,6 +69,10 @@ impl World {
     fn place(&mut self, command: PlacementCommand) {
         let result = self.apply(&Command::Place(command));
         assert!(matches!(result, CommandResult::Placed { .. }), "{result:?}");
+    }
+
+    fn set_draining(&mut self, broker: BrokerId, draining: bool) {
+        self.place(PlacementCommand::SetDraining { broker, draining });
     }
 
     fn unfence(&mut self, n: i32) {

@@ -14,8 +14,8 @@ use rivven_core_types::{
 use crate::core::{
     Acks, FetchPartition, OffsetRequest, OffsetTarget, PartitionStatus, ReadRequest, ReplicaRole,
 };
+use crate::driver::api::ReplicationPorts;
 use crate::driver::api::defaults::TokioExecutor;
-use crate::driver::api::{Produce, ReplicationPorts};
 use crate::driver::manager::ReplicationManager;
 use crate::error::ReplicationError;
 use crate::mem_log::MemLogStore;
@@ -183,12 +183,7 @@ async fn a_waiting_write_and_a_long_poll_end_when_leadership_does() {
     let write = {
         let node = node.clone();
         let batch = batch("x");
-        let produce = Produce {
-            partition,
-            batch,
-            acks: Acks::All,
-            timeout: WAIT,
-        };
+        let produce = write_of(partition, batch, Acks::All);
         tokio::spawn(async move { node.produce(produce).await })
     };
     let poll = tokio::spawn({
@@ -235,12 +230,7 @@ async fn without_controller_contact_only_acks_all_goes_on() {
     silent.apply(update(broker(1), vec![record])).await.unwrap();
     let write = |acks| {
         let (partition, batch) = (cluster.partition, batch("x"));
-        silent.produce(Produce {
-            partition,
-            batch,
-            acks,
-            timeout: WAIT,
-        })
+        silent.produce(write_of(partition, batch, acks))
     };
     assert_eq!(
         write(Acks::Leader).await,
@@ -288,12 +278,7 @@ async fn a_failed_log_takes_its_partition_offline_and_no_other() {
         .until("offline", 1, |s| s.role == ReplicaRole::Offline)
         .await;
     let batch = batch("y");
-    let produce = Produce {
-        partition: other,
-        batch,
-        acks: Acks::Leader,
-        timeout: WAIT,
-    };
+    let produce = write_of(other, batch, Acks::Leader);
     assert!(node.produce(produce).await.is_ok());
 }
 

@@ -96,12 +96,7 @@ async fn a_crowd_of_consumers_leaves_room_for_writes_in_the_queue() {
         let read = std::pin::pin!(tokio::task::coop::unconstrained(read));
         assert!(read.poll(&mut context).is_pending());
     }
-    let written = node.produce(crate::Produce {
-        partition,
-        batch: batch("x"),
-        acks: Acks::All,
-        timeout: WAIT,
-    });
+    let written = node.produce(write_of(partition, batch("x"), Acks::All));
     assert_eq!(written.await.unwrap().base_offset, at(1));
 }
 

@@ -7,12 +7,12 @@ use rivven_core_types::{Offset, PartitionId, TopicId};
 use rivven_transport::Listener;
 use tokio::task::JoinHandle;
 
-use super::support::{WAIT, at, batch, broker, until};
+use super::support::{WAIT, at, batch, broker, until, write_of};
 use crate::driver::manager::network;
 use crate::simple_log::tests::TestStore;
 use crate::{
-    Acks, FollowerFetcher, Produce, ReplicaRole, ReplicationConfig, ReplicationError,
-    ReplicationManager, ReplicationManagerBuilder, SetupError, StaticController,
+    Acks, FollowerFetcher, ReplicaRole, ReplicationConfig, ReplicationError, ReplicationManager,
+    ReplicationManagerBuilder, SetupError, StaticController,
 };
 
 pub(super) const ID: PartitionId = PartitionId::new(TopicId::from_bytes([1; 16]), 0);
@@ -50,12 +50,7 @@ async fn first_value(node: &ReplicationManager, from: Offset) -> crate::Bytes {
 }
 
 async fn append_to_leader_only(node: &ReplicationManager, value: &str) {
-    let produced = node.produce(Produce {
-        partition: ID,
-        batch: batch(value),
-        acks: Acks::Leader,
-        timeout: WAIT,
-    });
+    let produced = node.produce(write_of(ID, batch(value), Acks::Leader));
     produced.await.unwrap();
 }
 

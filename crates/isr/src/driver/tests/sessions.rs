@@ -10,7 +10,6 @@ use rivven_core_types::{
 
 use crate::config::ReplicationConfig;
 use crate::core::{Acks, FetchPosition};
-use crate::driver::api::Produce;
 use crate::driver::fetch::protocol::{self, FetchEntry, FetchHeader};
 use crate::driver::manager::ReplicationManager;
 
@@ -50,12 +49,9 @@ async fn write(cluster: &Cluster, partition: PartitionId) {
 }
 
 async fn write_to(cluster: &Cluster, leader: i32, partition: PartitionId) {
-    let written = cluster.node(leader).produce(Produce {
-        partition,
-        batch: batch("x"),
-        acks: Acks::All,
-        timeout: WAIT,
-    });
+    let written = cluster
+        .node(leader)
+        .produce(write_of(partition, batch("x"), Acks::All));
     let _offset = written.await.unwrap();
 }
 
@@ -256,12 +252,7 @@ async fn records_behind_idle_partitions_need_no_further_wake_up() {
     node.apply(update(broker(1), records)).await.unwrap();
     let [first, second, third] = ids;
     let write = async |partition| {
-        let written = node.produce(Produce {
-            partition,
-            batch: batch("x"),
-            acks: Acks::Leader,
-            timeout: WAIT,
-        });
+        let written = node.produce(write_of(partition, batch("x"), Acks::Leader));
         let _offset = written.await.unwrap();
     };
     assert_eq!(poll(&node, 0, &ids, Duration::ZERO).await, []);

@@ -9,12 +9,7 @@ use crate::{Acks, Produce, ReplicaRole, ReplicationConfig, ReplicationError, Rep
 const ID: PartitionId = PartitionId::new(TopicId::from_bytes([1; 16]), 0);
 
 fn write(acks: Acks) -> Produce {
-    Produce {
-        partition: ID,
-        batch: batch("x"),
-        acks,
-        timeout: WAIT,
-    }
+    write_of(ID, batch("x"), acks)
 }
 
 #[tokio::test(start_paused = true)]

@@ -445,6 +445,16 @@ pub(super) async fn until(what: &str, holds: impl Fn() -> bool) {
     );
 }
 
+/// A write that may take [`WAIT`].
+pub(crate) const fn write_of(partition: PartitionId, batch: RecordBatch, acks: Acks) -> Produce {
+    Produce {
+        partition,
+        batch,
+        acks,
+        timeout: WAIT,
+    }
+}
+
 pub(crate) fn batch(value: &str) -> RecordBatch {
     BatchBuilder::new(0)
         .record(0, None, Some(value.as_bytes()))

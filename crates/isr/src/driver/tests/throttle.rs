@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use super::support::*;
 use crate::config::ReplicationConfig;
 use crate::core::Acks;
-use crate::driver::api::Produce;
 use crate::driver::api::throttle::ReplicaThrottle;
 
 const RATE: u64 = 1_000_000;
@@ -76,12 +75,10 @@ fn follower_quota(rate: u64) -> ReplicationConfig {
 /// Writes with acks=all, and returns how long it took.
 async fn write(cluster: &Cluster, partition: PartitionId, bytes: usize) -> Duration {
     let started = Instant::now();
-    let written = cluster.node(1).produce(Produce {
-        partition,
-        batch: batch(&"x".repeat(bytes)),
-        acks: Acks::All,
-        timeout: WAIT,
-    });
+    let written =
+        cluster
+            .node(1)
+            .produce(write_of(partition, batch(&"x".repeat(bytes)), Acks::All));
     let _offset = written.await.unwrap();
     started.elapsed()
 }

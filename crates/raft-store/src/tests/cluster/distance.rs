@@ -69,12 +69,7 @@ async fn lives_through_everything(distance: Distance, edit: Edit) {
         handle.promote(raft_id, DEADLINE).await.unwrap();
         cluster.check().await;
         assert!(cluster.net.installed() > 0);
-        let old = cluster
-            .nodes
-            .keys()
-            .find(|n| **n != leader)
-            .unwrap()
-            .clone();
+        let old = cluster.others(&leader).remove(0);
         let id = cluster.nodes[&old].voter.raft_id;
         handle.remove_member(id, DEADLINE).await.unwrap();
         cluster.power_loss(&old, seed).await;

@@ -14,12 +14,7 @@ async fn a_node_that_was_away_too_long_gets_a_snapshot_in_chunks() {
     })
     .await;
     let leader = cluster.leader(None).await;
-    let away = cluster
-        .nodes
-        .keys()
-        .find(|n| **n != leader)
-        .unwrap()
-        .clone();
+    let away = cluster.others(&leader).remove(0);
     let vfs = cluster.power_loss(&away, 3).await;
     // Write enough that the entries which the stopped node needs are purged. A leader that
     // replicates to that node delays its own purge, so the other follower must become the leader.
@@ -76,18 +71,8 @@ async fn the_log_is_purged_while_a_follower_is_away_and_a_lossy_transfer_brings_
     })
     .await;
     let leader = cluster.leader(None).await;
-    let away = cluster
-        .nodes
-        .keys()
-        .find(|n| **n != leader)
-        .cloned()
-        .unwrap();
-    let others: Vec<_> = cluster
-        .nodes
-        .keys()
-        .filter(|n| **n != away)
-        .cloned()
-        .collect();
+    let away = cluster.others(&leader).remove(0);
+    let others = cluster.others(&away);
     cluster.write(&leader, 5).await;
     cluster.net.isolate(&away, &others);
     for _ in 0..6 {

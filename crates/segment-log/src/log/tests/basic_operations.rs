@@ -62,9 +62,7 @@ fn at_end(log: &SegmentLog, from: Offset) -> Vec<u8> {
 
 #[test]
 fn a_read_returns_whole_batches_below_the_limit_and_at_least_one() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 10);
+    let (_, log) = filled(0, 10);
     let one = log.read(o(0), o(20), 1).unwrap();
     assert_eq!(one.next, o(2), "the first batch comes even if it is longer");
     let inside = log.read(o(5), o(20), 1).unwrap();
@@ -90,9 +88,7 @@ fn a_read_returns_whole_batches_below_the_limit_and_at_least_one() {
 
 #[test]
 fn scan_visits_each_header_from_the_batch_that_contains_the_offset() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 12);
+    let (_, log) = filled(0, 12);
     let mut seen = Vec::new();
     log.scan(o(7), &mut |header| {
         seen.push(header.base_offset);
@@ -191,9 +187,7 @@ fn offsets_end_with_an_error_and_not_with_a_wrap() {
 #[test]
 fn truncation_removes_whole_batches_also_across_segments() {
     for end in (0..=40).rev() {
-        let vfs = MemVfs::new();
-        let (mut log, _) = open(&vfs);
-        fill(&mut log, 0, 20);
+        let (vfs, mut log) = filled(0, 20);
         flush(&mut log);
         let all = everything(&log);
         let expected = o(end / 2 * 2);
@@ -212,9 +206,7 @@ fn truncation_removes_whole_batches_also_across_segments() {
 
 #[test]
 fn reset_starts_again_also_in_the_middle_of_a_batch() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 3, 20);
+    let (vfs, mut log) = filled(3, 20);
     log.reset_to(o(105)).unwrap();
     assert_eq!((log.log_start(), log.log_end()), (o(105), o(105)));
     assert_eq!((log.last_epoch(), segment_files(&vfs).len()), (None, 1));
@@ -243,9 +235,7 @@ fn reset_starts_again_also_in_the_middle_of_a_batch() {
 
 #[test]
 fn trimming_moves_the_start_and_drops_segments() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 10);
+    let (vfs, mut log) = filled(0, 10);
     fill(&mut log, 1, 10);
     let files = segment_files(&vfs).len();
     log.trim_start(o(31)).unwrap();
@@ -311,9 +301,7 @@ fn a_store_lists_and_removes_logs_and_keeps_a_checkpoint() {
 
 #[test]
 fn a_foreign_directory_is_refused() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 2);
+    let (vfs, _log) = filled(0, 2);
     let other = PartitionId::new(partition().topic, 4);
     let dir = Path::new(DIR).join(other.to_string());
     vfs.create_dir_all(&dir).unwrap();
@@ -330,9 +318,7 @@ fn a_foreign_directory_is_refused() {
 
 #[test]
 fn a_dump_is_what_reads_return_and_changes_nothing() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     log.trim_start(o(9)).unwrap();
     let all = everything(&log);
     let dump = |up_to| dump_bytes_from(&vfs, Path::new(DIR), partition(), o(up_to));

@@ -14,9 +14,7 @@ fn index_files(vfs: &MemVfs) -> Vec<PathBuf> {
 
 #[test]
 fn recovery_does_not_scan_what_a_checkpoint_covers() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     log.checkpoint(log.log_end(), b"producers");
     assert_eq!(log.bytes_since_checkpoint(), 0);
@@ -60,9 +58,7 @@ fn each_new_segment_calls_for_a_checkpoint() {
 
 #[test]
 fn a_missing_or_corrupt_index_only_costs_time() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     let before = everything(&log);
     let files = index_files(&vfs);
@@ -88,9 +84,7 @@ fn a_missing_or_corrupt_index_only_costs_time() {
 /// A power loss may bring a removed index back, beside other records of the same length.
 #[test]
 fn an_index_of_records_that_were_replaced_is_not_used() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     log.checkpoint(log.log_end(), b"of epoch 0");
     let stale: Vec<_> = index_files(&vfs)
@@ -118,9 +112,7 @@ fn an_index_of_records_that_were_replaced_is_not_used() {
 
 #[test]
 fn a_truncation_of_what_was_never_committed_leaves_a_table_of_producers() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 4);
+    let (_, mut log) = filled(0, 4);
     log.checkpoint(o(8), b"committed");
     // An isolated leader keeps appending for a long time.
     for _ in 0..3 {
@@ -133,9 +125,7 @@ fn a_truncation_of_what_was_never_committed_leaves_a_table_of_producers() {
 
 #[test]
 fn an_unreadable_index_is_not_needed() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     let before = everything(&log);
     vfs.inject("index", DiskFault::FailRead);

@@ -34,9 +34,7 @@ fn kip_101_and_279_an_epoch_ends_where_the_next_known_one_starts() {
 
 #[test]
 fn kafka_7415_an_epoch_without_records_is_kept() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 1, 2);
+    let (vfs, mut log) = filled(1, 2);
     log.assign_epoch(e(2), o(4)).unwrap();
     flush(&mut log);
     // Durable before it is used.
@@ -50,9 +48,7 @@ fn kafka_7415_an_epoch_without_records_is_kept() {
 
 #[test]
 fn kafka_10706_truncation_at_the_log_end_cuts_the_epoch_table() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 1, 2);
+    let (vfs, mut log) = filled(1, 2);
     log.assign_epoch(e(4), o(4)).unwrap();
     assert_eq!(log.truncate_to(o(4)).unwrap(), o(4));
     assert_eq!(log.last_epoch(), Some(e(1)));
@@ -62,9 +58,7 @@ fn kafka_10706_truncation_at_the_log_end_cuts_the_epoch_table() {
 
 #[test]
 fn truncation_drops_the_epochs_of_the_removed_records() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 1, 2);
+    let (_, mut log) = filled(1, 2);
     fill(&mut log, 2, 2);
     fill(&mut log, 3, 2);
     assert_eq!(log.truncate_to(o(9)).unwrap(), o(8));
@@ -99,9 +93,7 @@ fn a_leader_appends_only_in_the_assigned_epoch() {
 
 #[test]
 fn an_assignment_never_contradicts_stored_batches() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 3, 2);
+    let (_, mut log) = filled(3, 2);
     log.assign_epoch(e(3), o(0)).unwrap();
     log.assign_epoch(e(3), o(4)).unwrap();
     assert_eq!(log.epoch_end(e(3)), end(3, 4));
@@ -126,9 +118,7 @@ fn an_assignment_never_contradicts_stored_batches() {
 
 #[test]
 fn kafka_7897_a_missing_epoch_file_is_rebuilt_from_the_batches() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 1, 10);
+    let (vfs, mut log) = filled(1, 10);
     fill(&mut log, 4, 3);
     fill(&mut log, 9, 3);
     vfs.remove_file(&file("epochs")).unwrap();
@@ -143,9 +133,7 @@ fn kafka_7897_a_missing_epoch_file_is_rebuilt_from_the_batches() {
 
 #[test]
 fn a_flipped_bit_in_the_epoch_file_is_corruption() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 1, 3);
+    let (vfs, _log) = filled(1, 3);
     vfs.flip_bit(&file("epochs"), 12, 3).unwrap();
     assert!(matches!(
         open_error(&vfs.restart_process()),

@@ -7,9 +7,7 @@ use crate::tests::*;
 
 #[test]
 fn a_flush_covers_what_was_appended_before_it_began_and_a_roll_in_between() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 2);
+    let (vfs, mut log) = filled(0, 2);
     let first = log.begin_flush().unwrap();
     fill(&mut log, 0, 10);
     let second = log.begin_flush().unwrap();
@@ -32,9 +30,7 @@ fn a_flush_covers_what_was_appended_before_it_began_and_a_roll_in_between() {
 
 #[test]
 fn a_flush_of_bytes_that_were_cut_does_not_count() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 10);
+    let (_, mut log) = filled(0, 10);
     let stale = log.begin_flush().unwrap();
     log.truncate_to(o(4)).unwrap();
     let result = stale.job.run();
@@ -70,9 +66,7 @@ fn changes_fail(log: &mut SegmentLog) {
 
 #[test]
 fn a_failed_write_poisons_the_log_and_leaves_it_readable() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 8);
+    let (vfs, mut log) = filled(0, 8);
     flush(&mut log);
     let before = everything(&log);
     vfs.inject(".log", DiskFault::FailWrite);
@@ -88,9 +82,7 @@ fn a_failed_write_poisons_the_log_and_leaves_it_readable() {
 
 #[test]
 fn a_failed_sync_poisons_the_log_and_is_never_tried_again() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 3);
+    let (vfs, mut log) = filled(0, 3);
     flush(&mut log);
     let durable = everything(&log);
     fill(&mut log, 0, 3);
@@ -122,9 +114,7 @@ fn a_failed_sync_poisons_the_log_and_is_never_tried_again() {
 #[test]
 fn a_failed_truncation_poisons_the_log() {
     for pattern in [".log", "durable-mark", "epochs"] {
-        let vfs = MemVfs::new();
-        let (mut log, _) = open(&vfs);
-        fill(&mut log, 0, 3);
+        let (vfs, mut log) = filled(0, 3);
         fill(&mut log, 1, 3);
         flush(&mut log);
         vfs.inject(pattern, DiskFault::FailSync);
@@ -145,9 +135,7 @@ fn a_reset_that_is_interrupted_leaves_the_old_log_or_the_new() {
     for pattern in ["meta", "epochs", "durable-mark", ".log", "-3"] {
         for fault in [DiskFault::FailSync, DiskFault::FailWrite] {
             for seed in 0..10 {
-                let vfs = MemVfs::new();
-                let (mut log, _) = open(&vfs);
-                fill(&mut log, 0, 9);
+                let (vfs, mut log) = filled(0, 9);
                 flush(&mut log);
                 let before = everything(&log);
                 vfs.inject(pattern, fault);
@@ -172,9 +160,7 @@ fn a_reset_that_is_interrupted_leaves_the_old_log_or_the_new() {
 
 #[test]
 fn a_removal_that_is_interrupted_is_finished_at_the_next_start() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 9);
+    let (vfs, mut log) = filled(0, 9);
     flush(&mut log);
     vfs.inject("-3", DiskFault::FailSync);
     assert!(store(&vfs).remove(partition()).is_err(), "nothing changed");
@@ -196,9 +182,7 @@ fn a_removal_that_is_interrupted_is_finished_at_the_next_start() {
 
 #[test]
 fn a_failed_read_is_an_error_and_no_data() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 3);
+    let (vfs, log) = filled(0, 3);
     vfs.inject(".log", DiskFault::FailRead);
     assert!(matches!(log.read(o(0), o(6), 10), Err(LogError::Io(_))));
     assert!(matches!(log.verify(), Err(LogError::Io(_))));
@@ -210,9 +194,7 @@ fn a_failed_read_is_an_error_and_no_data() {
 /// An idle log's files are closed, and other code holds all descriptors.
 #[test]
 fn running_out_of_descriptors_fails_operations_and_leaves_the_log_intact() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     let (before, end) = (everything(&log), log.log_end());
     vfs.limit_descriptors(Some(0));

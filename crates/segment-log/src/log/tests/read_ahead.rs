@@ -2,9 +2,7 @@ use crate::tests::*;
 
 #[test]
 fn a_read_that_would_wait_for_the_disk_is_made_by_a_job_first() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     let end = log.log_end();
     let ahead = |log: &SegmentLog, from| log.read_ahead(from, 300);

@@ -4,7 +4,7 @@ use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{Durability, LogConfig, ReplicaLog, UnixMillis};
 
 use crate::SegmentLog;
-use crate::tests::{batch, e, everything, fill, flush, o, open, segment_files};
+use crate::tests::{batch, e, everything, fill, filled, flush, o, open, segment_files};
 
 fn kept(retention_ms: Option<u64>, retention_bytes: Option<u64>) -> LogConfig {
     LogConfig {
@@ -21,9 +21,7 @@ fn configured(log: &mut SegmentLog, config: LogConfig) {
 
 #[test]
 fn whole_segments_go_by_size_and_the_rest_stays_at_least_as_long_as_asked() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     let files = segment_files(&vfs).len();
     assert!(files >= 4);

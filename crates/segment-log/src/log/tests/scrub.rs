@@ -33,9 +33,7 @@ fn verification_finds_a_flipped_bit_in_a_closed_segment() {
 /// For most partitions, the active segment is the only one.
 #[test]
 fn verification_finds_a_flipped_bit_in_what_is_durable_of_the_active_segment() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 2);
+    let (vfs, mut log) = filled(0, 2);
     flush(&mut log);
     let durable = usize::try_from(log.size_bytes()).unwrap();
     fill(&mut log, 0, 1);
@@ -65,9 +63,7 @@ fn verification_comes_back_to_old_records_of_a_log_that_keeps_growing() {
 /// Scrubbing must not stop at deleted records, or it would never verify the later ones.
 #[test]
 fn corruption_below_the_log_start_hides_none_above_it() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     let files = segment_files(&vfs);
     let base = crate::segment::Segment::parse_name(&files[1]).unwrap();
@@ -88,9 +84,7 @@ fn corruption_below_the_log_start_hides_none_above_it() {
 
 #[test]
 fn corruption_in_records_deleted_meanwhile_is_not_reported() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 12);
+    let (vfs, mut log) = filled(0, 12);
     flush(&mut log);
     let ticket = log.begin_scrub(1_000).unwrap();
     vfs.flip_bit(&segment_files(&vfs)[0], 90, 3).unwrap();
@@ -104,9 +98,7 @@ fn corruption_in_records_deleted_meanwhile_is_not_reported() {
 fn verification_finds_a_flipped_bit_that_no_checksum_covers() {
     // Base offset, length, leader epoch and magic byte.
     for byte in 0..17 {
-        let vfs = MemVfs::new();
-        let (mut log, _) = open(&vfs);
-        fill(&mut log, 0, 12);
+        let (vfs, mut log) = filled(0, 12);
         flush(&mut log);
         vfs.flip_bit(&segment_files(&vfs)[1], byte, 0).unwrap();
         let found = scrub_all(&mut log);

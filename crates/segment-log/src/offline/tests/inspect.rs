@@ -4,9 +4,7 @@ use crate::tests::*;
 
 #[test]
 fn inspection_distinguishes_corruption_from_a_torn_tail_and_changes_nothing() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 6);
+    let (vfs, mut log) = filled(0, 6);
     flush(&mut log);
     fill(&mut log, 1, 1);
     let end = log.log_end();

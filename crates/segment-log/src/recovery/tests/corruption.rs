@@ -8,9 +8,7 @@ fn length(vfs: &MemVfs, path: &Path) -> usize {
 
 #[test]
 fn a_torn_tail_is_cut_reported_until_acknowledged_and_gone_for_good() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 5);
+    let (vfs, mut log) = filled(0, 5);
     flush(&mut log);
     let kept = everything(&log);
     fill(&mut log, 1, 1);
@@ -33,9 +31,7 @@ fn a_torn_tail_is_cut_reported_until_acknowledged_and_gone_for_good() {
 /// A record's value may be a batch, for instance when it mirrors another log.
 #[test]
 fn a_batch_inside_a_torn_one_is_not_taken_for_one_behind_it() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 1);
+    let (vfs, mut log) = filled(0, 1);
     flush(&mut log);
     let outer = batch(2, at(1_000, 0, 1).bytes(), 0);
     log.append_as_leader(e(0), &outer).unwrap();
@@ -48,9 +44,7 @@ fn a_batch_inside_a_torn_one_is_not_taken_for_one_behind_it() {
 
 #[test]
 fn a_flipped_bit_anywhere_in_durable_data_is_corruption_and_nothing_is_cut() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 6);
+    let (vfs, mut log) = filled(0, 6);
     flush(&mut log);
     drop(log);
     let files = segment_files(&vfs);
@@ -75,9 +69,7 @@ fn a_flipped_bit_anywhere_in_durable_data_is_corruption_and_nothing_is_cut() {
 
 #[test]
 fn a_flipped_bit_before_valid_batches_is_corruption_even_if_never_flushed() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 12);
+    let (vfs, log) = filled(0, 12);
     assert_eq!(log.durable_end(), o(0));
     let mut files = segment_files(&vfs);
     files.pop();
@@ -99,9 +91,7 @@ fn a_flipped_bit_before_valid_batches_is_corruption_even_if_never_flushed() {
 
 #[test]
 fn a_flipped_bit_in_a_closed_segment_is_never_served() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 20);
+    let (vfs, mut log) = filled(0, 20);
     flush(&mut log);
     let closed = &segment_files(&vfs)[1];
     vfs.flip_bit(closed, 75, 1).unwrap();
@@ -119,9 +109,7 @@ fn a_flipped_bit_in_a_closed_segment_is_never_served() {
 
 #[test]
 fn a_corrupt_offset_or_epoch_in_an_open_log_is_not_served() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 3);
+    let (vfs, log) = filled(0, 3);
     let path = &segment_files(&vfs)[0];
     // Offset, epoch, magic, last offset delta: the fields that a read checks without the CRC.
     for byte in [7, 15, 16, 26] {
@@ -138,9 +126,7 @@ fn a_corrupt_offset_or_epoch_in_an_open_log_is_not_served() {
 
 #[test]
 fn durable_data_that_is_missing_is_corruption() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 12);
+    let (vfs, mut log) = filled(0, 12);
     flush(&mut log);
     let files = segment_files(&vfs);
     let last = vfs.open(files.last().unwrap(), OpenMode::ReadWrite);
@@ -164,9 +150,7 @@ fn durable_data_that_is_missing_is_corruption() {
 
 #[test]
 fn a_lost_durable_mark_costs_a_full_walk_and_no_data() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 12);
+    let (vfs, mut log) = filled(0, 12);
     flush(&mut log);
     vfs.flip_bit(&file("durable-mark"), 12, 0).unwrap();
     let (log, cut) = open(&vfs.restart_process());
@@ -175,9 +159,7 @@ fn a_lost_durable_mark_costs_a_full_walk_and_no_data() {
 
 #[test]
 fn a_killed_process_loses_nothing_that_was_written() {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 7);
+    let (vfs, log) = filled(0, 7);
     let before = everything(&log);
     // The kill hits between the two writes of a long batch.
     let long = batch(1, &[1; 20_000], 0);

@@ -7,9 +7,7 @@ use crate::tests::*;
 
 /// A disk with a log of epoch 0 whose process has been killed, and the log's contents.
 fn killed() -> (MemVfs, Vec<u8>) {
-    let vfs = MemVfs::new();
-    let (mut log, _) = open(&vfs);
-    fill(&mut log, 0, 9);
+    let (vfs, mut log) = filled(0, 9);
     flush(&mut log);
     let contents = everything(&log);
     (vfs.restart_process(), contents)

@@ -16,7 +16,7 @@ async fn answers_come_back_out_of_order_and_each_to_its_caller() {
             .call(&name("b"), request(GATED, Lane::Rpc, b"first"));
         tokio::spawn(call)
     };
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     // A thousand later calls on the same connection overtake the gated one.
     let calls: Vec<_> = (0..1000u32)
         .map(|i| {
@@ -52,10 +52,7 @@ async fn a_request_is_dropped_at_its_deadline_and_when_its_caller_gives_up() {
         a.transport
             .call(&name("b"), request(GATED, Lane::Bulk, b"")),
     );
-    within(b.handler.arrived.acquire_many(2))
-        .await
-        .unwrap()
-        .forget();
+    b.handler.wait_for_gated(2).await;
     call.abort();
     within(b.handler.dropped.notified()).await;
 }
@@ -97,10 +94,7 @@ async fn the_control_lane_answers_while_the_bulk_lane_is_stuffed() {
             tokio::spawn(a.transport.call(&name("b"), bulk))
         })
         .collect();
-    within(b.handler.arrived.acquire_many(5))
-        .await
-        .unwrap()
-        .forget();
+    b.handler.wait_for_gated(5).await;
     for _ in 0..50 {
         a.call("b", request(ECHO, Lane::Control, b"hb"))
             .await
@@ -131,10 +125,7 @@ async fn a_full_control_lane_is_overloaded_at_once_and_others_wait_up_to_a_bound
         let calls: Vec<_> = (0..fitting)
             .map(|_| tokio::spawn(a.transport.call(&name("b"), request(GATED, lane, b""))))
             .collect();
-        within(b.handler.arrived.acquire_many(2))
-            .await
-            .unwrap()
-            .forget();
+        b.handler.wait_for_gated(2).await;
         let overloaded = eventually(
             async || {
                 let mut hasty = request(ECHO, lane, b"");

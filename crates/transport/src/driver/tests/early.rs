@@ -136,15 +136,19 @@ async fn connect_and_let_idle(a: &Node, path: &Path) {
     path.forget();
 }
 
+/// Two nodes that allow early data, and the path over which the first can resume a session.
+async fn resumable(tls: &TlsConfig) -> (Node, Node, Path) {
+    let a = quic("a", tls, true, None).await;
+    let b = quic("b", tls, true, None).await;
+    let path = Path::to(b.transport.local_addr()).await;
+    connect_and_let_idle(&a, &path).await;
+    (a, b, path)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_call_after_a_reconnect_goes_early_if_it_is_read_only() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
-    let (a, b) = (
-        quic("a", &tls, true, None).await,
-        quic("b", &tls, true, None).await,
-    );
-    let path = Path::to(b.transport.local_addr()).await;
-    connect_and_let_idle(&a, &path).await;
+    let (a, b, path) = resumable(&tls).await;
     // The handshake cannot finish without the server's datagrams, so any request that runs was
     // early data.
     path.withhold.send_replace(true);
@@ -167,12 +171,7 @@ async fn the_first_call_after_a_reconnect_goes_early_if_it_is_read_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_changes_something_waits_for_the_handshake() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
-    let (a, b) = (
-        quic("a", &tls, true, None).await,
-        quic("b", &tls, true, None).await,
-    );
-    let path = Path::to(b.transport.local_addr()).await;
-    connect_and_let_idle(&a, &path).await;
+    let (a, b, path) = resumable(&tls).await;
     path.withhold.send_replace(true);
     let transport = a.transport.clone();
     let mut gated = request(GATED, Lane::Rpc, b"");
@@ -194,12 +193,7 @@ async fn a_request_that_changes_something_waits_for_the_handshake() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_has_forgotten_the_session_is_called_after_the_handshake() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
-    let (a, b) = (
-        quic("a", &tls, true, None).await,
-        quic("b", &tls, true, None).await,
-    );
-    let path = Path::to(b.transport.local_addr()).await;
-    connect_and_let_idle(&a, &path).await;
+    let (a, b, _path) = resumable(&tls).await;
     let address = b.transport.local_addr();
     within(b.transport.shutdown()).await;
     let b = quic("b", &tls, true, Some(address)).await;
@@ -211,12 +205,7 @@ async fn a_server_that_has_forgotten_the_session_is_called_after_the_handshake()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_early_request_that_cannot_be_repeated_may_have_been_executed() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
-    let (a, b) = (
-        quic("a", &tls, true, None).await,
-        quic("b", &tls, true, None).await,
-    );
-    let path = Path::to(b.transport.local_addr()).await;
-    connect_and_let_idle(&a, &path).await;
+    let (a, b, path) = resumable(&tls).await;
     path.withhold.send_replace(true);
     let call = tokio::spawn(a.transport.send("b", request(PROBE, Lane::Rpc, b"?")));
     eventually(async || probes(&b), |run| *run == 1).await;
@@ -394,12 +383,7 @@ async fn without_the_setting_quic_resumes_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_early_request_of_a_peer_without_a_cluster_id_is_refused() {
     let tls = TlsConfig::self_signed("rivven-cluster").unwrap();
-    let (a, b) = (
-        quic("a", &tls, true, None).await,
-        quic("b", &tls, true, None).await,
-    );
-    let path = Path::to(b.transport.local_addr()).await;
-    connect_and_let_idle(&a, &path).await;
+    let (a, b, _path) = resumable(&tls).await;
     b.transport.set_cluster_id(cluster(1));
     let outcome = a.call("b", request(PROBE, Lane::Rpc, b"")).await;
     assert!(matches!(outcome, Err(RpcError::Refused(_))), "{outcome:?}");

@@ -295,7 +295,7 @@ async fn a_replayed_or_altered_frame_closes_the_connection_and_is_not_run() {
             frame[24 + 9] = b'9';
         } else {
             member.stream.write_all(&frame).await.unwrap();
-            within(b.handler.arrived.acquire()).await.unwrap().forget();
+            b.handler.wait_for_gated(1).await;
         }
         member.stream.write_all(&frame).await.unwrap();
         closed(&mut member.stream).await;
@@ -353,7 +353,7 @@ async fn a_request_whose_budget_is_over_is_not_run() {
         let frame = bytes_of(&mut member.encoder, header, &Bytes::new());
         member.stream.write_all(&frame).await.unwrap();
     }
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     assert_eq!(b.handler.arrived.available_permits(), 0, "only the second");
 }
 

@@ -57,10 +57,7 @@ async fn a_peer_that_moves_or_goes_is_followed() {
     a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();
     a.knows(&byte_counter, "b");
     let call = tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b"")));
-    within(byte_counter.handler.arrived.acquire())
-        .await
-        .unwrap()
-        .forget();
+    byte_counter.handler.wait_for_gated(1).await;
     a.transport.remove_peer(&name("b"));
     byte_counter.handler.gate.add_permits(1);
     within(call).await.unwrap().unwrap();
@@ -76,7 +73,7 @@ async fn shutdown_answers_what_is_in_flight_and_refuses_what_is_new() {
         a.transport
             .call(&name("b"), request(GATED, Lane::Rpc, b"last")),
     );
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     let (serving, gate) = (b.transport.clone(), Arc::clone(&b.handler.gate));
     let shutdown = tokio::spawn(async move { serving.shutdown().await });
     eventually(
@@ -99,7 +96,7 @@ async fn shutdown_does_not_wait_for_ever() {
     let (a, b) = (node("a").await, start(settings).await);
     a.knows(&b, "b");
     let call = tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b"")));
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     within(b.transport.shutdown()).await;
     let outcome = within(call).await.unwrap();
     assert!(
@@ -114,7 +111,7 @@ async fn a_lost_connection_aborts_what_it_asked_for() {
     let (a, b) = (node("a").await, node("b").await);
     a.knows(&b, "b");
     let call = tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b"")));
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     drop(a);
     within(b.handler.dropped.notified()).await;
     assert!(within(call).await.unwrap().is_err());
@@ -162,7 +159,7 @@ async fn a_half_open_connection_is_noticed_by_its_silence_on_both_sides() {
         a.transport
             .call(&name("b"), request(GATED, Lane::Control, b"")),
     );
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     // Pings alone keep an idle connection open for longer than `dead_after`.
     let quiet = tokio::time::timeout(Duration::from_secs(3), b.handler.dropped.notified());
     assert!(quiet.await.is_err());
@@ -189,10 +186,7 @@ async fn a_peer_busy_at_its_bound_is_not_taken_for_dead() {
     let calls: Vec<_> = (0..3)
         .map(|_| tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b""))))
         .collect();
-    within(b.handler.arrived.acquire_many(2))
-        .await
-        .unwrap()
-        .forget();
+    b.handler.wait_for_gated(2).await;
     let quiet = tokio::time::timeout(Duration::from_secs(3), b.handler.dropped.notified());
     assert!(quiet.await.is_err());
     b.handler.gate.add_permits(3);
@@ -292,10 +286,7 @@ async fn shutdown_promptly_fails_requests_behind_one_that_waits_for_a_permit() {
     a.knows(&b, "b");
     let mut calls = all_at_once(&a, GATED, 100).await;
     let behind = calls.split_off(2);
-    within(b.handler.arrived.acquire_many(2))
-        .await
-        .unwrap()
-        .forget();
+    b.handler.wait_for_gated(2).await;
     let serving = b.transport.clone();
     let shutdown = tokio::spawn(async move { serving.shutdown().await });
     for call in behind {

@@ -20,7 +20,7 @@ async fn bulk_bodies_that_hold_the_nodes_memory_do_not_hold_up_the_control_lane(
     let mut long = request(GATED, Lane::Bulk, b"");
     long.body = Bytes::from(vec![3; limits::MAX_BULK_FRAME_BYTES]);
     let holder = tokio::spawn(a.transport.call(&name("b"), long));
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     // An append in one frame, an append in parts, and a heartbeat.
     for length in [10, 100 * 1024, 0] {
         let mut append = request(SOON, Lane::Control, b"append");
@@ -68,8 +68,7 @@ async fn a_short_request_between_parts_does_not_wait_for_memory_that_the_parts_h
     for id in [1, 2] {
         send_parts(&mut member, id, half).await;
     }
-    let arrived = within(b.handler.arrived.acquire_many(2)).await;
-    arrived.unwrap().forget();
+    b.handler.wait_for_gated(2).await;
     let refused = member.receive_id(3).await;
     assert_eq!(refused.header.frame_type, FrameType::Failure);
     let refused = decode_answer(&name("b"), &refused.meta);

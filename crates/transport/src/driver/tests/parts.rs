@@ -114,7 +114,7 @@ async fn a_body_that_finds_no_memory_is_overloaded_and_harms_nobody() {
         long
     };
     let holder = tokio::spawn(a.transport.call(&name("b"), long(GATED)));
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     // The budget is node-wide, so it limits other connections too.
     for other in [&a, &c] {
         let outcome = other.call("b", long(ECHO)).await;
@@ -148,7 +148,7 @@ async fn an_answer_that_finds_no_memory_fails_as_maybe_executed() {
     };
     // A request from b takes all of a's memory, so a has none for the response to its own call.
     let holder = tokio::spawn(b.transport.call(&name("a"), long(GATED)));
-    within(a.handler.arrived.acquire()).await.unwrap().forget();
+    a.handler.wait_for_gated(1).await;
     let outcome = a.call("b", long(ECHO)).await;
     assert!(
         matches!(outcome, Err(RpcError::AnswerFailed { .. })),
@@ -202,7 +202,7 @@ async fn an_idle_connection_closes_and_the_next_call_dials_anew() {
     a.transport.add_peer(name("b"), address);
     // A connection with a call in flight is not idle, however long the call takes.
     let call = tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b"")));
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     let quiet = tokio::time::timeout(Duration::from_millis(600), b.handler.dropped.notified());
     assert!(quiet.await.is_err());
     b.handler.gate.add_permits(1);
@@ -221,7 +221,7 @@ async fn an_old_connection_ends_after_its_last_answer_and_no_call_fails() {
     let (address, counts) = counting(b.transport.local_addr()).await;
     a.transport.add_peer(name("b"), address);
     let call = tokio::spawn(a.transport.call(&name("b"), request(GATED, Lane::Rpc, b"")));
-    within(b.handler.arrived.acquire()).await.unwrap().forget();
+    b.handler.wait_for_gated(1).await;
     eventually(
         async || {
             a.call("b", request(ECHO, Lane::Rpc, b"")).await.unwrap();

@@ -202,10 +202,7 @@ async fn shutdown_over_quic_answers_what_is_in_flight() {
         tokio::spawn(a.transport.call(&name("b"), last))
     };
     let calls = [call(0), call(1 << 20)];
-    within(b.handler.arrived.acquire_many(2))
-        .await
-        .unwrap()
-        .forget();
+    b.handler.wait_for_gated(2).await;
     let serving = b.transport.clone();
     let shutdown = tokio::spawn(async move { serving.shutdown().await });
     eventually(

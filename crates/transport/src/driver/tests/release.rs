@@ -24,7 +24,7 @@ async fn shutdown_frees_the_port_the_handler_and_its_futures() {
         b.serve(Arc::<Tester>::clone(&handler));
         let a = builder("a").peer("b", b.local_addr()).bind().await.unwrap();
         let call = tokio::spawn(a.send("b", request(GATED, Lane::Rpc, b"")));
-        within(handler.arrived.acquire()).await.unwrap().forget();
+        handler.wait_for_gated(1).await;
         assert_eq!(Arc::strong_count(&handler.gate), 2, "the future holds it");
 
         within(b.shutdown()).await;

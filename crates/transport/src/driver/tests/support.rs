@@ -53,6 +53,14 @@ impl Default for Tester {
     }
 }
 
+impl Tester {
+    /// Waits until `count` more gated requests have arrived.
+    pub(super) async fn wait_for_gated(&self, count: u32) {
+        let arrived = within(self.arrived.acquire_many(count)).await;
+        arrived.unwrap().forget();
+    }
+}
+
 struct Dropped(Arc<Notify>, bool);
 
 impl Dropped {

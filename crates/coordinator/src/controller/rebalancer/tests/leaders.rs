@@ -83,10 +83,7 @@ fn leaders_of_balanced_topics_are_evened_out_after_any_history() {
     );
     // A drained broker stays marked as draining, even after removal. That must not stop balancing.
     world.register(4, None);
-    world.place(PlacementCommand::SetDraining {
-        broker: b(4),
-        draining: true,
-    });
+    world.set_draining(b(4), true);
     world.create(11, 9, true);
     assert!(world.leader_round());
     world.fence(4);
@@ -108,15 +105,9 @@ fn leaders_of_balanced_topics_are_evened_out_after_any_history() {
 fn each_broker_is_given_leaders_back_at_its_own_pace() {
     let mut world = World::new(3);
     let (first, second) = (vec![b(1), b(3), b(2)], vec![b(2), b(3), b(1)]);
-    world.apply(&Command::CreateTopic {
-        name: TopicName::new("large").unwrap(),
-        id: TopicId::from_bytes([8; 16]),
-        replicas: [vec![first; 138], vec![second; 150]].concat(),
-        min_isr: 1,
-        durability: Durability::Fsync,
-        log: LogConfig::default(),
-        placement: None,
-    });
+    let replicas = [vec![first; 138], vec![second; 150]].concat();
+    let id = TopicId::from_bytes([8; 16]);
+    world.apply(&creation("large", id, replicas, 1));
     let led = |world: &World| [1, 2, 3].map(|n| world.state().leaderships_of(b(n)));
     assert_eq!(led(&world), [150, 150, 0]);
     for n in [1, 2] {

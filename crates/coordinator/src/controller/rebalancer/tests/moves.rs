@@ -142,15 +142,9 @@ fn a_rebalance_does_not_undo_a_requested_reassignment() {
     assert!(before.is_some());
     assert!(steps(&world).is_empty(), "nor is it over");
     // Draining is a later operator request, so it takes precedence.
-    world.place(PlacementCommand::SetDraining {
-        broker: b(3),
-        draining: true,
-    });
+    world.set_draining(b(3), true);
     assert!(!steps(&world).is_empty());
-    world.place(PlacementCommand::SetDraining {
-        broker: b(3),
-        draining: false,
-    });
+    world.set_draining(b(3), false);
     world.catch_up();
     assert!(world.state().reassignments().next().is_none());
     assert!(!steps(&world).is_empty(), "now they are evened out");
@@ -193,19 +187,9 @@ fn a_rebalance_ends_while_a_reassignment_waits_for_a_dead_broker() {
 fn a_partition_at_the_replica_limit_is_reported_as_blocking() {
     let mut world = World::new(16);
     let id = TopicId::from_bytes([8; 16]);
-    world.apply(&Command::CreateTopic {
-        name: TopicName::new("wide").unwrap(),
-        id,
-        replicas: vec![(1..=15).map(b).collect()],
-        min_isr: 2,
-        durability: Durability::Fsync,
-        log: LogConfig::default(),
-        placement: None,
-    });
-    world.place(PlacementCommand::SetDraining {
-        broker: b(15),
-        draining: true,
-    });
+    let replicas = vec![(1..=15).map(b).collect()];
+    world.apply(&creation("wide", id, replicas, 2));
+    world.set_draining(b(15), true);
     assert!(steps(&world).is_empty());
     let goals = Goals::default();
     let plan = plan_for(world.state(), &goals, &world.sizes);
@@ -275,17 +259,11 @@ fn a_lost_response_is_distinguished_from_changes_by_others() {
 #[test]
 fn a_drained_broker_is_emptied_and_a_dead_one_replaced() {
     let mut world = World::new(5);
-    world.place(PlacementCommand::SetDraining {
-        broker: b(2),
-        draining: true,
-    });
+    world.set_draining(b(2), true);
     world.settle();
     assert_eq!(world.loads()[1], (0, 0));
     world.fence(3);
-    world.place(PlacementCommand::SetDraining {
-        broker: b(3),
-        draining: true,
-    });
+    world.set_draining(b(3), true);
     world.settle();
     assert_eq!(world.loads()[2], (0, 0));
     let replicas: usize = world.loads().iter().map(|load| load.0).sum();
@@ -296,17 +274,11 @@ fn a_drained_broker_is_emptied_and_a_dead_one_replaced() {
 #[test]
 fn a_move_to_a_broker_that_is_given_up_is_redirected() {
     let mut world = World::new(5);
-    world.place(PlacementCommand::SetDraining {
-        broker: b(1),
-        draining: true,
-    });
+    world.set_draining(b(1), true);
     assert!(world.round(&Limits::default()));
     let target = in_flight(world.state(), &world.sizes)[0].to;
     world.fence(target.get());
-    world.place(PlacementCommand::SetDraining {
-        broker: target,
-        draining: true,
-    });
+    world.set_draining(target, true);
     world.settle();
     assert_eq!(world.loads()[0], (0, 0));
     assert_eq!(world.state().partitions_of(target).count(), 0);
@@ -328,10 +300,7 @@ fn a_reassignment_to_two_brokers_of_which_one_is_given_up_is_redirected() {
     });
     world.catch_up();
     assert!(world.state().reassignment(&first.id).is_some());
-    world.place(PlacementCommand::SetDraining {
-        broker: b(5),
-        draining: true,
-    });
+    world.set_draining(b(5), true);
     world.settle();
     assert_eq!(world.state().partitions_of(b(5)).count(), 0);
     assert!(world.state().reassignment(&first.id).is_none());
@@ -342,15 +311,9 @@ fn nothing_but_repair_begins_while_a_partition_is_under_its_min_isr() {
     let mut world = World::new(5);
     world.fence(2);
     world.fence(3);
-    world.place(PlacementCommand::SetDraining {
-        broker: b(1),
-        draining: true,
-    });
+    world.set_draining(b(1), true);
     assert!(steps(&world).is_empty());
-    world.place(PlacementCommand::SetDraining {
-        broker: b(2),
-        draining: true,
-    });
+    world.set_draining(b(2), true);
     let steps = steps(&world);
     assert!(!steps.is_empty(), "the lost replicas of 2 are replaced");
 }
