@@ -4,7 +4,7 @@ use std::process::Command as Process;
 
 use crate::args::Args;
 use crate::background::Background;
-use crate::process::{cargo, run as run_process};
+use crate::process::{cargo, lint_builds, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
 use crate::workspace::root;
@@ -14,9 +14,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "ci",
     about: "runs the gate: every check that a change must pass",
     help: "Usage: cargo xtask ci [--json]\n\n\
-        Runs fmt, tidy, deny, clippy, doc, test, sim (fixed seeds and every regression seed),\n\
+        Runs fmt, tidy, deny, test, examples, sim (fixed seeds and every regression seed),\n\
         fuzz (the stored inputs and a fixed seed) and one demo. Stops at the first failure and prints\n\
-        how long each step took. The linters of other languages run in the background and report last.\n\
+        how long each step took. Clippy and rustdoc check each crate as it is built; the linters of\n\
+        other languages run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
         REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare\n\
         makes a missing tool a failure.",
@@ -27,17 +28,14 @@ pub(crate) const COMMAND: Command = Command {
 type Step = (&'static str, fn() -> Result<Report, Failure>);
 
 /// The quickest steps come first.
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 8] = [
     ("fmt", || {
         check("fmt", cargo(&root()?).args(["fmt", "--all", "--check"]))
     }),
     ("tidy", || tidy::run(&Args::default())),
     ("deny", || deny::check(deny::Scope::Repeatable)),
-    ("clippy", || {
-        lint("clippy", "check --workspace --all-targets")
-    }),
-    ("doc", || lint("doc", "doc --workspace --no-deps")),
     ("test", || test::run(&Args::default())),
+    ("examples", lint_examples),
     ("sim", sim::fixed_seeds),
     ("fuzz", fuzz::fixed_inputs),
     ("demo", demo::once_with_test_build),
@@ -47,20 +45,18 @@ fn check(name: &'static str, command: &mut Process) -> Result<Report, Failure> {
     Ok(Report::single(name, run_process(command)?))
 }
 
-/// Lints in the tests' target directory, so that procedural macros are compiled once.
-fn lint(name: &'static str, arguments: &str) -> Result<Report, Failure> {
-    let root = root()?;
-    let mut command = cargo(&root);
-    command
-        .args(arguments.split(' '))
-        .args(["--locked", "--quiet"])
-        .env("RUSTDOCFLAGS", "-D warnings")
-        .env("RUSTC_WORKSPACE_WRAPPER", root.join("xtask/clippy-wrapper"));
-    check(name, &mut command)
+/// Lints the targets that the tests do not build, such as examples and benchmarks.
+fn lint_examples() -> Result<Report, Failure> {
+    let mut build = cargo(&root()?);
+    build.args(
+        "build --locked --quiet --workspace --profile test --bins --examples --bench *".split(' '),
+    );
+    check("examples", &mut build)
 }
 
 fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
+    lint_builds(&root()?);
     let xtask = std::env::current_exe().map_err(|error| Failure::new(error.to_string()))?;
     let log = root()?.join("target/lint.log");
     let other_languages = Background::start(Process::new(xtask).arg("lint"), log)?;
@@ -123,7 +119,7 @@ mod tests {
     #[test]
     fn the_order_of_the_steps_is_fixed() {
         let expected = [
-            "fmt", "tidy", "deny", "clippy", "doc", "test", "sim", "fuzz", "demo",
+            "fmt", "tidy", "deny", "test", "examples", "sim", "fuzz", "demo",
         ];
         assert_eq!(STEPS.map(|(name, _)| name), expected);
     }

@@ -2,12 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, mpsc};
+use std::sync::{Mutex, OnceLock, mpsc};
 use std::{iter, thread};
 
 use crate::Failure;
+
+static LINTERS: OnceLock<[(&str, PathBuf); 2]> = OnceLock::new();
+
+/// From now on every build lints the workspace's crates, and doctests check their documentation.
+pub(crate) fn lint_builds(root: &Path) {
+    LINTERS.get_or_init(|| {
+        [
+            ("RUSTC_WORKSPACE_WRAPPER", root.join("xtask/clippy-wrapper")),
+            ("RUSTDOC", root.join("xtask/rustdoc-wrapper")),
+        ]
+    });
+}
+
+/// The variables of [`lint_builds`]. A program that calls cargo needs them too, or it builds anew.
+pub(crate) fn linters() -> impl Iterator<Item = (&'static str, PathBuf)> {
+    LINTERS.get().into_iter().flatten().cloned()
+}
 
 /// The `cargo` that runs this program, in `root`, without the variables that describe the xtask
 /// package. Build scripts that depend on them (ring) would otherwise rerun, and their dependants
@@ -15,7 +32,7 @@ use crate::Failure;
 pub(crate) fn cargo(root: &Path) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    command.current_dir(root);
+    command.current_dir(root).envs(linters());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_MANIFEST_") || text.starts_with("CARGO_PKG_") {

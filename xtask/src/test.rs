@@ -62,11 +62,11 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let (mut ok, mut counts) = (true, Counts::default());
     if args.rest.is_empty() {
         // Naming the targets keeps cargo from building the examples, which already run as doctests.
-        for (passed, output) in programs::run(programs::build(tests().arg("--tests"))?)? {
+        let built = programs::build(tests().arg("--tests"))?;
+        for (passed, output) in programs::run(built, tests().arg("--doc"))? {
             ok &= passed;
             output.lines().for_each(|line| counts.add(line));
         }
-        ok &= run_lines(tests().arg("--doc"), |line| counts.add(line))?;
     } else {
         ok = run_lines(tests().args(&others.rest), |line| counts.add(line))?;
     }

@@ -10,7 +10,7 @@ use std::thread;
 use serde_json::Value;
 
 use crate::Failure;
-use crate::process::{output, run_captured};
+use crate::process::{linters, output, run_captured};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TestProgram {
@@ -42,31 +42,42 @@ fn test_program(message: &str) -> Option<TestProgram> {
     (message["profile"]["test"] == true).then_some(program)
 }
 
-/// Runs all programs, unit tests beside integration tests, and prints the output of each when it
-/// ends. Returns whether each passed, and its output.
-pub(super) fn run(mut programs: Vec<TestProgram>) -> Result<Vec<(bool, String)>, Failure> {
+/// Runs all programs and `doctests`, unit tests beside integration tests, and prints the output of
+/// each when it ends. Returns whether each passed, and its output.
+pub(super) fn run(
+    mut programs: Vec<TestProgram>,
+    doctests: &mut Process,
+) -> Result<Vec<(bool, String)>, Failure> {
     programs.sort();
     let queue = Mutex::new(VecDeque::from(programs));
     let work = |take: fn(&mut VecDeque<TestProgram>) -> Option<TestProgram>| {
         let next = || take(&mut queue.lock().unwrap_or_else(PoisonError::into_inner));
-        std::iter::from_fn(next).map(run_one).collect::<Vec<_>>()
+        std::iter::from_fn(next)
+            .map(run_program)
+            .collect::<Vec<_>>()
     };
     thread::scope(|scope| {
         let integration = scope.spawn(|| work(VecDeque::pop_back));
-        let unit = work(VecDeque::pop_front);
+        let mut results = vec![run_one("doctests", doctests)];
+        results.extend(work(VecDeque::pop_front));
         let integration = integration.join();
-        let integration = integration.map_err(|_| Failure::new("the test runner panicked"))?;
-        unit.into_iter().chain(integration).collect()
+        results.extend(integration.map_err(|_| Failure::new("the test runner panicked"))?);
+        results.into_iter().collect()
     })
 }
 
-fn run_one(program: TestProgram) -> Result<(bool, String), Failure> {
-    println!("test: {} starts", program.name);
+fn run_program(program: TestProgram) -> Result<(bool, String), Failure> {
     let mut command = Process::new(&program.executable);
+    command.current_dir(&program.directory).envs(linters());
     command.env("CARGO_MANIFEST_DIR", &program.directory);
-    let (ok, text) = run_captured(command.current_dir(&program.directory))?;
+    run_one(&program.name, &mut command)
+}
+
+fn run_one(name: &str, command: &mut Process) -> Result<(bool, String), Failure> {
+    println!("test: {name} starts");
+    let (ok, text) = run_captured(command)?;
     let verdict = if ok { "passed" } else { "FAILED" };
-    println!("test: {} {verdict}\n{text}", program.name);
+    println!("test: {name} {verdict}\n{text}");
     Ok((ok, text))
 }
 
@@ -89,9 +100,9 @@ mod tests {
         assert_eq!(program("bin", "true", false), None);
         let programs = [("lib", "true"), ("bin", "false"), ("test", "pwd")];
         let programs = programs.map(|(kind, name)| program(kind, name, true).unwrap());
-        let mut results = run(programs.into()).unwrap();
+        let mut results = run(programs.into(), Process::new("echo").arg("doc")).unwrap();
         results.sort();
-        let expected = [(false, ""), (true, ""), (true, "/tmp\n")];
+        let expected = [(false, ""), (true, ""), (true, "/tmp\n"), (true, "doc\n")];
         assert_eq!(results, expected.map(|(ok, text)| (ok, text.to_owned())));
     }
 }
