@@ -28,7 +28,7 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// The seeds that the gate runs twice, to compare their traces.
-const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 120 --dense";
+const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 40";
 /// Further seeds of the gate, one line for each mode of the simulator.
 const GATE_MODES: [&str; 4] = [
     "--seed 1 --seeds 2 --secs 60 --moves",

@@ -44,7 +44,7 @@ pub(super) const PARTS: [Part; 17] = [
     },
     Part {
         name: "histories",
-        about: "20,000 histories of the replication core, the metadata, the segment log and SWIM",
+        about: "20,000 histories of the replication core, the metadata, the segment log and SWIM; more for groups and Raft",
         run: histories,
     },
     Part {
@@ -198,7 +198,7 @@ fn check_tests(name: &str, tests: &mut Process, report: &mut Report) -> Result<(
 }
 
 /// The variable that sets the number of histories, that number, and the test that runs them.
-const HISTORIES: [(&str, &str, &str); 4] = [
+const HISTORIES: [(&str, &str, &str); 6] = [
     (
         "RIVVEN_ISR_SEEDS",
         "9000",
@@ -219,6 +219,12 @@ const HISTORIES: [(&str, &str, &str); 4] = [
         "2000",
         "random_stories_break_no_rule_and_end_in_agreement",
     ),
+    (
+        "RIVVEN_GROUPS_MODEL_STEPS",
+        "2000000",
+        "no_disturbance_breaks_an_invariant_and_all_ends_settled",
+    ),
+    ("RIVVEN_RAFT_SEEDS", "24", "tests::determinism::"),
 ];
 
 fn histories(options: Options) -> Result<Report, Failure> {

@@ -14,7 +14,7 @@ use crate::{
     InstanceId, Partitions, Request, Response, Ticket,
 };
 
-const STEPS: u64 = 1_000_000;
+const STEPS: u64 = 300_000;
 const CLIENTS: u64 = 7;
 const TOPICS: [&str; 3] = ["a", "b", "c"];
 

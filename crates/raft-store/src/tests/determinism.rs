@@ -287,12 +287,17 @@ fn replay(seeds: std::ops::Range<u64>, bad_clocks: bool) -> Vec<Outcome> {
     outcomes
 }
 
+/// The number of seeds of each test.
+fn seeds() -> u64 {
+    std::env::var("RIVVEN_RAFT_SEEDS").map_or(5, |count| count.parse().unwrap())
+}
+
 #[test]
 fn the_same_seed_gives_the_same_run_and_another_seed_another() {
-    replay(0..24, false);
+    replay(0..seeds(), false);
 }
 
 #[test]
 fn clocks_that_drift_jump_and_stall_cost_no_safety_and_no_determinism() {
-    replay(100..110, true);
+    replay(100..100 + seeds(), true);
 }
