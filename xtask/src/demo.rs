@@ -4,7 +4,7 @@ use std::process::Command as Process;
 
 use crate::args::Args;
 use crate::build::{Programs, test_tool};
-use crate::process::{cargo, run as run_process};
+use crate::process::{cargo, linters, run as run_process};
 use crate::report::Report;
 use crate::workspace::root;
 use crate::{Command, Failure};
@@ -31,7 +31,7 @@ fn run(args: &Args) -> Result<Report, Failure> {
 /// The gate's step: one run with the build of the tests, which is already there.
 pub(crate) fn once_with_test_build() -> Result<Report, Failure> {
     let mut demo = Process::new(test_tool("demo")?);
-    Ok(Report::single("demo", run_process(&mut demo)?))
+    Ok(Report::single("demo", run_process(demo.envs(linters()))?))
 }
 
 /// Builds the node and the demo, and returns the command that runs the demo.
