@@ -15,7 +15,9 @@
     expect(dead_code, reason = "only the driver knows the unclean elections")
 )]
 
-use rivven_core_types::{BrokerId, IsrMember, LeaderEpoch, Offset, PartitionId, ReplicaLog};
+use rivven_core_types::{
+    BrokerId, IsrMember, LeaderEpoch, LogError, Offset, PartitionId, ReplicaLog,
+};
 
 use super::compaction::COPY_AGAIN;
 use super::follower::truncation_target;
@@ -135,12 +137,23 @@ impl PartitionReplica {
                 Some(Precaution::Hold(target.min(*end)))
             }
             UncleanElections::Last(_) | UncleanElections::Never => {
-                let shared = log.epoch_end(*epoch).filter(|ours| ours.epoch == *epoch);
-                let extends = shared.is_some() && target == *end && first_removed < log.log_end();
                 let is_new = self.offer() == Some(Offer::NotMade);
-                (extends && is_new).then_some(Precaution::Offer(target))
+                (is_new && self.extends(*epoch, *end, log)).then_some(Precaution::Offer(*end))
             }
         }
+    }
+
+    /// Whether this log continues that of a leader whose epoch `epoch` ends at `end`. Either log
+    /// may have deleted the records that would show it by their epochs.
+    fn extends(&self, epoch: LeaderEpoch, end: Offset, log: &dyn ReplicaLog) -> bool {
+        let matches = match log.epoch_end(epoch) {
+            // Only committed records are deleted.
+            _ if log.log_start() >= end => true,
+            Some(ours) => ours.epoch == epoch && ours.end >= end,
+            // The leader has deleted all below `end`. An electable log has what was committed there.
+            None => epoch.get() < 0 && self.is_electable(self.me),
+        };
+        matches && end < log.log_end()
     }
 
     fn is_electable(&self, broker: BrokerId) -> bool {
@@ -170,10 +183,23 @@ impl PartitionReplica {
         }
     }
 
-    pub(super) const fn withdraw_offer(&mut self) {
-        if let Role::Follower(follower) = &mut self.role {
+    /// Handles the leader's refusal of an offer. A leader refuses a log that starts below its own,
+    /// so this one deletes the same records and is offered again.
+    pub(super) fn on_offer_declined(
+        &mut self,
+        leader_start: Offset,
+        log: &mut dyn ReplicaLog,
+    ) -> Result<(), LogError> {
+        let Role::Follower(follower) = &mut self.role else {
+            return Ok(());
+        };
+        if log.log_start() < leader_start && leader_start <= follower.offered_at {
+            log.trim_start(leader_start)?;
+            self.high_watermark = self.high_watermark.max(leader_start);
+        } else {
             follower.offer = Offer::Declined;
         }
+        Ok(())
     }
 
     /// Whether this follower's fetches say that it holds or offers records, instead of asking for

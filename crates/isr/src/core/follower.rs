@@ -79,18 +79,19 @@ impl PartitionReplica {
         if !self.is_current(asked, log) {
             return;
         }
-        if self.claim().is_some() {
-            match reply {
-                FetchReply::OutOfRange { .. } => self.withdraw_offer(),
-                FetchReply::Fetched(_) | FetchReply::Refused => self.back_off(now),
-            }
-            return;
-        }
+        let has_claim = self.claim().is_some();
         let delay = match reply {
             FetchReply::Fetched(ReplicaFetched::Data { .. }) => Delay::Log,
             _ => Delay::Producers,
         };
         let result = match reply {
+            FetchReply::OutOfRange { log_start, .. } if has_claim => {
+                self.on_offer_declined(log_start, log)
+            }
+            FetchReply::Fetched(_) if has_claim => {
+                self.back_off(now);
+                Ok(())
+            }
             FetchReply::Fetched(ReplicaFetched::Data {
                 high_watermark,
                 log_start,

@@ -179,6 +179,48 @@ async fn a_restarted_leader_gives_way_to_a_longer_log_and_one_that_has_followed_
     }
 }
 
+/// Retention or DeleteRecords has removed the records that both logs had.
+#[tokio::test(start_paused = true)]
+async fn a_restarted_leader_gives_way_to_a_longer_log_after_either_has_deleted_records() {
+    for (holder_start, leader_start) in [(0, 1), (1, 0), (1, 1), (2, 0), (2, 1)] {
+        for is_later_epoch in [false, true] {
+            let case = format!("{holder_start} {leader_start} {is_later_epoch}");
+            let mut cluster = Cluster::start(Durability::Fsync, 1).await;
+            let partition = cluster.partition;
+            cluster.produce(1, batch("x"), Acks::All).await.unwrap();
+            cluster.net.0.lock().unwrap().isolated = [2, 3].map(broker).into();
+            cluster.net.0.lock().unwrap().unclean = Some(UncleanElections::Never);
+            if is_later_epoch {
+                elect(&cluster, 1, &[1]).await;
+            }
+            for _ in 0..3 {
+                cluster.produce(1, batch("y"), Acks::All).await.unwrap();
+            }
+            cluster.net.0.lock().unwrap().isolated = [1, 3].map(broker).into();
+            for (id, start) in [(1, holder_start), (2, leader_start)] {
+                cluster.node(id).shutdown().await;
+                let mut log = cluster.stores[&broker(id)].open(partition).unwrap().log;
+                log.trim_start(at(start)).unwrap();
+                drop(log);
+                crash(&mut cluster, id).await;
+            }
+            {
+                let mut world = cluster.net.0.lock().unwrap();
+                world.records.get_mut(&partition).unwrap().elr = vec![broker(1)];
+            }
+            elect(&cluster, 2, &[2]).await;
+            let resigned = conflict_at(&cluster, 2).await;
+            assert!(
+                matches!(resigned, LogConflict::Resigned { holder, .. } if holder.broker == broker(1)),
+                "{case}: {resigned:?}"
+            );
+            let log = cluster.stores[&broker(1)].open(partition).unwrap().log;
+            let kept = (at(holder_start.max(leader_start)), at(4));
+            assert_eq!((log.log_start(), log.log_end()), kept, "{case}");
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_restarted_leader_tells_no_end_until_the_electable_replicas_have_fetched() {
     let mut cluster = rolled_back(UncleanElections::Never, &[2]).await;
