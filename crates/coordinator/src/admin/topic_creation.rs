@@ -7,6 +7,7 @@ use rivven_metadata::{
     Command, CommandResult, ConfigChange, ConfigResource, Configs, MetadataLevel, Rejection,
     TopicConfig, TopicOption, TopicOptions, TopicSpec,
 };
+use rivven_placement::PlacementError;
 
 use super::configs::MIN_ISR;
 use crate::environment::blocking;
@@ -18,6 +19,9 @@ use crate::topics::{self, NewTopic};
 /// Placement of more partitions than this runs on an I/O thread, so that it does not block the
 /// caller's runtime.
 const MAX_PLACED_INLINE: usize = 1_000;
+
+/// How long a creation waits for the first active broker.
+const MAX_ACTIVE_WAIT: Duration = Duration::from_secs(10);
 
 /// The topic id of a dry run. No created topic has it.
 const DRY_RUN_ID: TopicId = TopicId::from_bytes([0; 16]);
@@ -122,13 +126,7 @@ impl ClusterCoordinator {
     ) -> Result<TopicId, CoordinatorError> {
         let end = self.now() + deadline;
         let reserved = self.reserve_topic(topic)?;
-        let placing = topic.clone();
-        let replicas = self.run_placement(self.partitions_of(topic), move |this| {
-            // Report a taken name even if the topic cannot be placed. Otherwise the state machine
-            // decides, because this node may not know yet that the topic was deleted.
-            let placed = this.place_topic(&placing);
-            placed.or_else(|error| this.check_name(&placing).and(Err(error)))
-        });
+        let replicas = self.place_once_active(topic, MAX_ACTIVE_WAIT.min(deadline / 2));
         let replicas = tokio::time::timeout(deadline, replicas)
             .await
             .map_err(|_| CoordinatorError::NotYet)??;
@@ -159,6 +157,38 @@ impl ClusterCoordinator {
         drop(reserved);
         self.wait_for_leaders(id, 0, end.since(self.now())).await;
         Ok(id)
+    }
+
+    /// Places `topic`. While no broker is active, as just after a start, it tries again for up to
+    /// `patience`, because clients do not retry that error.
+    async fn place_once_active(&self, topic: &NewTopic, patience: Duration) -> Placed {
+        let (end, mut states) = (self.now() + patience, self.watch_cluster_state());
+        loop {
+            let placing = topic.clone();
+            let placed = self.run_placement(self.partitions_of(topic), move |this| {
+                // Report a taken name even if the topic cannot be placed. Otherwise the state
+                // machine decides, because this node may not know yet that the topic was deleted.
+                let placed = this.place_topic(&placing);
+                placed.or_else(|error| this.check_name(&placing).and(Err(error)))
+            });
+            let placed = placed.await;
+            let has_no_broker = matches!(
+                placed,
+                Err(CoordinatorError::Placement(
+                    PlacementError::NotEnoughNodes { available: 0, .. }
+                ))
+            );
+            let left = end.since(self.now());
+            if !has_no_broker || left.is_zero() {
+                return placed;
+            }
+            if !matches!(
+                tokio::time::timeout(left, states.changed()).await,
+                Ok(Ok(()))
+            ) {
+                return placed;
+            }
+        }
     }
 
     pub(crate) fn dry_run(&self, topic: &NewTopic, configs: &Configs) -> Placed {
