@@ -71,8 +71,10 @@ impl RoundTrip {
 #[derive(Debug)]
 pub(crate) struct Prober {
     probe: Option<Probe>,
-    /// The target of the last probe that ended without a direct ack.
+    /// The target of the last probe that failed, or that was its second without a direct ack.
     unanswered: Option<Slot>,
+    /// A member whose last probe got only an indirect ack. One such probe is mostly packet loss.
+    doubted: Option<Slot>,
     round_trip: RoundTrip,
     ping_timeout: Micros,
     indirect_probes: usize,
@@ -84,6 +86,7 @@ impl Prober {
         Self {
             probe: None,
             unanswered: None,
+            doubted: None,
             round_trip: RoundTrip::default(),
             ping_timeout: config.ping_timeout.into(),
             indirect_probes: config.indirect_probes,
@@ -246,6 +249,7 @@ impl Prober {
         // Measure the round trip even if the ping was retransmitted. An overestimate only delays
         // indirect probes.
         self.round_trip.sample(cx.now - probe.sent_at);
+        self.doubted.take_if(|doubted| *doubted == probe.slot);
         self.succeed(cx, ProbeOutcome::Direct);
         true
     }
@@ -259,10 +263,18 @@ impl Prober {
         outcome: ProbeOutcome,
     ) {
         let probe = self.probe.as_ref();
-        if probe.is_some_and(|probe| probe.seq == seq && probe.fail_at > cx.now) {
-            self.unanswered = probe.map(|probe| probe.slot);
-            self.succeed(cx, outcome);
+        let Some(probe) = probe.filter(|probe| probe.seq == seq && probe.fail_at > cx.now) else {
+            return;
+        };
+        match self
+            .doubted
+            .filter(|slot| cx.table().live_at(*slot).is_some())
+        {
+            None => self.doubted = Some(probe.slot),
+            Some(slot) if slot == probe.slot => self.unanswered = self.doubted.take(),
+            Some(_) => {}
         }
+        self.succeed(cx, outcome);
     }
 
     pub(crate) fn on_nack(&mut self, seq: u32) {
