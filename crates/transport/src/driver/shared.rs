@@ -89,7 +89,8 @@ pub(super) fn tracked<T>(
     task: impl Future<Output = T> + Send + 'static,
 ) -> BoxFuture<'static, T> {
     // A tuple drops its fields in order, which matters if the task is aborted before it starts.
-    let parts = (task, alive);
+    // Without a box of its own, the block below would have room for two copies of the task.
+    let parts = (Box::pin(task), alive);
     Box::pin(async move {
         let done = parts.0.await;
         drop(parts.1);
