@@ -4,7 +4,7 @@ use std::process::Command as Process;
 
 use crate::args::Args;
 use crate::background::Background;
-use crate::process::{cargo, run as run_process};
+use crate::process::{cargo, lint_builds, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
 use crate::workspace::root;
@@ -14,9 +14,10 @@ pub(crate) const COMMAND: Command = Command {
     name: "ci",
     about: "runs the gate: every check that a change must pass",
     help: "Usage: cargo xtask ci [--json]\n\n\
-        Runs fmt, tidy, deny, test, sim (fixed seeds and every regression seed),\n\
-        fuzz (the stored inputs and a fixed seed), one demo and the manual. Stops at the first failure and\n\
-        prints how long each step took. Clippy, rustdoc and lint run in the background and report last.\n\
+        Runs fmt, tidy, deny, test, examples, sim (fixed seeds and every regression seed),\n\
+        fuzz (the stored inputs and a fixed seed), one demo and the manual. Stops at the first failure\n\
+        and prints how long each step took. Clippy and rustdoc check each crate as it is built; the\n\
+        linters of other languages run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
         REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare\n\
         makes a missing tool a failure.",
@@ -26,14 +27,15 @@ pub(crate) const COMMAND: Command = Command {
 
 type Step = (&'static str, fn() -> Result<Report, Failure>);
 
-/// The quickest steps come first. The linters and rustdoc run beside them, on the CPU time that they leave idle.
-const STEPS: [Step; 8] = [
+/// The quickest steps come first.
+const STEPS: [Step; 9] = [
     ("fmt", || {
         check("fmt", cargo(&root()?).args(["fmt", "--all", "--check"]))
     }),
     ("tidy", || tidy::run(&Args::default())),
     ("deny", || deny::check(deny::Scope::Repeatable)),
     ("test", || test::run(&Args::default())),
+    ("examples", lint_examples),
     ("sim", sim::fixed_seeds),
     ("fuzz", fuzz::fixed_inputs),
     ("demo", demo::once_with_test_build),
@@ -44,37 +46,22 @@ fn check(name: &'static str, command: &mut Process) -> Result<Report, Failure> {
     Ok(Report::single(name, run_process(command)?))
 }
 
+/// Lints the targets that the tests do not build, such as examples and benchmarks.
+fn lint_examples() -> Result<Report, Failure> {
+    let mut build = cargo(&root()?);
+    build.args(
+        "build --locked --quiet --workspace --profile test --bins --examples --bench *".split(' '),
+    );
+    check("examples", &mut build)
+}
+
 fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
-    let root = root()?;
-    // A target directory of their own, since cargo locks it for a whole build.
-    let target = root.join("target/lints");
-    let lint = |arguments: &str| {
-        let mut command = cargo(&root);
-        command
-            .args(arguments.split(' '))
-            .env("CARGO_TARGET_DIR", &target)
-            .env("RUSTC_WORKSPACE_WRAPPER", root.join("xtask/clippy-wrapper"));
-        command
-    };
-    let clippy = lint("check --locked --workspace --all-targets --quiet");
-    let mut doc = lint("doc --workspace --no-deps --quiet");
-    doc.env("RUSTDOCFLAGS", "-D warnings");
+    lint_builds(&root()?);
     let xtask = std::env::current_exe().map_err(|error| Failure::new(error.to_string()))?;
-    let mut other_languages = Process::new(xtask);
-    other_languages.arg("lint");
-    let background = vec![
-        (
-            "lint",
-            Background::start(&other_languages, target.join("lint.log"))?,
-        ),
-        (
-            "clippy",
-            Background::start(&clippy, target.join("clippy.log"))?,
-        ),
-        ("doc", Background::start(&doc, target.join("doc.log"))?),
-    ];
-    Ok(run_steps(&STEPS, background))
+    let log = root()?.join("target/lint.log");
+    let other_languages = Background::start(Process::new(xtask).arg("lint"), log)?;
+    Ok(run_steps(&STEPS, vec![("lint", other_languages)]))
 }
 
 fn run_steps(steps: &[Step], background: Vec<(&'static str, Background)>) -> Report {
@@ -133,7 +120,7 @@ mod tests {
     #[test]
     fn the_order_of_the_steps_is_fixed() {
         let expected = [
-            "fmt", "tidy", "deny", "test", "sim", "fuzz", "demo", "manual",
+            "fmt", "tidy", "deny", "test", "examples", "sim", "fuzz", "demo", "manual",
         ];
         assert_eq!(STEPS.map(|(name, _)| name), expected);
     }
