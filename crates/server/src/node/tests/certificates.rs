@@ -12,7 +12,7 @@ use rivven_kafka::ServerTls;
 use crate::config::{Input, Loaded};
 use crate::node::certificates::Certificates;
 
-const HOST: &str = "kafka.example";
+const HOST: &str = "kafka.example.com";
 /// As `setup` writes it, with one certificate for all ports.
 const SHARED: &str = "tls: { certificate_file: a.pem, key_file: a.key }
   admin_addr: '127.0.0.1:9'
@@ -128,7 +128,7 @@ fn all_ports_switch_to_a_shared_certificate_or_none_does() {
     let site = Site::new();
     let mut node = site.start(SHARED);
     for (issued, said) in [
-        (issue(&site.ca, &[], 2), "does not name kafka.example"),
+        (issue(&site.ca, &[], 2), "does not name kafka.example.com"),
         (
             issue(&authority(), &[HOST], 2),
             "its peers will not trust it",
@@ -140,7 +140,7 @@ fn all_ports_switch_to_a_shared_certificate_or_none_does() {
         assert!(refusal.contains(said), "{refusal}");
         assert_eq!((node.days(), node.peer_reloads.get()), (vec![1, 1], 0));
     }
-    site.install(&issue(&site.ca, &["*.example"], 2));
+    site.install(&issue(&site.ca, &["*.example.com"], 2));
     assert_eq!(node.reload(), "");
     assert_eq!((node.days(), node.peer_reloads.get()), (vec![2, 2], 1));
 }
