@@ -36,10 +36,12 @@ async fn until_file_has(cluster: &SecureCluster, name: &str, text: &str) {
         .unwrap();
 }
 
-/// Waits until the cluster is healthy and has notices of exactly these causes.
+/// Waits until the cluster has notices of exactly these causes, and no finding but its ACL modes.
 async fn until_notices(cluster: &SecureCluster, causes: &[&str]) {
     let has_them = async || {
-        let output = cluster.command("status --json").output()?;
+        let output = cluster
+            .command("status --json --ignore settings_differ")
+            .output()?;
         let overview: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let notices = overview["notices"].as_array().into_iter().flatten();
         let is_done = output.status.success() && notices.map(|n| &n["cause"]).eq(causes);
