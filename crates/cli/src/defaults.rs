@@ -271,6 +271,11 @@ impl Change<'_> {
             let (count, names) = (counted(self.topics.len(), "topic"), some_of(&self.topics));
             text += &format!("  applies to {count}: {names}\n");
         }
+        let number = |value: Option<&str>| value?.parse::<u32>().ok();
+        if self.name == "min.insync.replicas" && number(self.to) > number(self.from).max(Some(1)) {
+            text +=
+                "  with no more replicas than that, writes with acks=all fail while one is down\n";
+        }
         text.extend(self.warning.map(|warning| format!("  {warning}\n")));
         text
     }

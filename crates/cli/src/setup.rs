@@ -112,8 +112,8 @@ fn add(root: &Path, node: &str, args: &SetupArgs, console: Console) -> Result<()
         notes.push(format!("it needs further files or changes: {error}"));
     }
     let (nodes, out) = (std::slice::from_ref(&node), &args.out);
-    let commands =
-        ["status --wait", "rebalance --wait"].map(|line| format!("{} {line}", program()));
+    let wait = format!("status --wait --node {}", node.name);
+    let commands = [&*wait, "rebalance --wait"].map(|line| format!("{} {line}", program()));
     let mut result = described(root, nodes, out, &files, &commands);
     result["notes"] = json!(notes);
     console.print(&result, || {

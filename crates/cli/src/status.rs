@@ -53,6 +53,9 @@ pub(super) struct StatusArgs {
     /// Stop waiting after this time, such as 90s or 1h30m, with exit status 1
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = super::time::duration)]
     timeout: Option<Duration>,
+    /// Also wait until these nodes have joined
+    #[arg(long, value_name = "NAME", requires = "wait", value_delimiter = ',')]
+    node: Vec<String>,
     /// Show findings with these causes as notices, as during a rolling change
     #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = cause)]
     ignore: Vec<Cause>,
@@ -138,6 +141,22 @@ impl View {
         }
     }
 
+    /// What `--wait` still waits for, even if there is no finding.
+    fn awaited(&self, nodes: &[String]) -> Option<String> {
+        let Self::Full(overview) = self else {
+            return None;
+        };
+        let is_up = |name: &&String| {
+            let mut known = overview.nodes.iter();
+            known.any(|node| node.name == **name && node.state == "up")
+        };
+        match nodes.iter().find(|name| !is_up(name)) {
+            Some(name) => Some(format!("{name} has not joined")),
+            None if overview.controller.is_none() => Some("there is no controller".to_owned()),
+            None => None,
+        }
+    }
+
     /// How much the view is worth. The best is 0.
     fn rank(&self) -> u8 {
         match self {
@@ -170,6 +189,7 @@ pub(super) fn run(args: StatusArgs, console: Console) -> Result<(), Failure> {
         false => look(&client, &args.ignore)?,
     };
     let mut view = view.map_err(Failure::Failed)?;
+    let awaited = view.awaited(&args.node).filter(|_| args.wait);
     let probe = args
         .probe
         .then(|| probe(&args, &mut view, console))
@@ -180,8 +200,9 @@ pub(super) fn run(args: StatusArgs, console: Console) -> Result<(), Failure> {
     };
     console.print(&output, || view.text(Screen::of_stdout(), output.probe));
     probe?;
-    match view.verdict() {
-        Verdict::Healthy => Ok(()),
+    match (view.verdict(), awaited) {
+        (Verdict::Healthy, None) => Ok(()),
+        (Verdict::Healthy, Some(awaited)) => Err(Failure::Failed(awaited)),
         _ => Err(Failure::Status(1)),
     }
 }
@@ -229,9 +250,10 @@ fn wait(
     let (started, mut healthy_at, mut said) = (Instant::now(), None, None);
     loop {
         let view = look(client, &args.ignore)?;
+        let awaited = view.as_ref().ok().and_then(|view| view.awaited(&args.node));
         let is_healthy = view
             .as_ref()
-            .is_ok_and(|view| view.verdict() == Verdict::Healthy);
+            .is_ok_and(|view| view.verdict() == Verdict::Healthy && awaited.is_none());
         let (is_done, obstacle) = match &view {
             Ok(View::Full(overview)) if is_healthy => (
                 *healthy_at.get_or_insert(overview.time_ms) != overview.time_ms,
@@ -239,9 +261,10 @@ fn wait(
             ),
             Ok(View::Full(overview)) => {
                 let first = overview.findings.first();
+                let first = first.map(|finding| (finding.cause.code(), finding.message.as_str()));
                 (
                     false,
-                    first.map(|finding| (finding.cause.code(), finding.message.as_str())),
+                    first.or_else(|| Some(("awaited", awaited.as_deref()?))),
                 )
             }
             Ok(View::Older { .. }) => (is_healthy, None),

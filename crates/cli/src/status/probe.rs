@@ -171,11 +171,15 @@ pub(super) fn run(
             .zip(&leaders)
             .find(|(_, id)| Some(**id) == broker(node));
         let (partition, address) = (partition.map(|(index, _)| index), address.clone());
+        let absence = match node.state.as_str() {
+            "up" => "clients of this listener are not told of it".to_owned(),
+            state => format!("its state is {state}"),
+        };
         let (sender, connector, name) = (sender.clone(), connector.clone(), name.clone());
         std::thread::spawn(move || {
             row.error = match address {
                 Some(at) => through(&mut row, &connector, &at, &name, partition).err(),
-                None => Some("clients of this listener are not told of it".to_owned()),
+                None => Some(absence),
             };
             drop(sender.send(Event::Done(index, row)));
         });

@@ -60,7 +60,7 @@ pub(super) fn differences(facts: &Facts<'_>) -> Option<Finding> {
         described.join("; ")
     );
     let action = format!(
-        "Correct the configuration of {} and restart it, or finish the rolling change.",
+        "Finish the rolling change if there is one. Otherwise correct the configuration of {} and restart it.",
         list(&odd)
     );
     Some(finding(
