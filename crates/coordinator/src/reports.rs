@@ -19,7 +19,7 @@ use rivven_metadata::LevelRange;
 use serde::{Deserialize, Serialize};
 
 pub use collector::ReportCollector;
-pub use evidence::{Blame, ClientEvent, Evidence, FaultReport, ListenerReport};
+pub use evidence::{Blame, ClientEvent, Evidence, FaultReport, ListenerReport, Service};
 pub(crate) use server::handle;
 
 /// What a node says about itself.

@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use rivven_cluster::coordinator::reports::{Blame, ClientEvent, FaultReport};
+use rivven_cluster::coordinator::reports::{Blame, ClientEvent, FaultReport, Service};
 use rivven_cluster::types::Unpoisoned as _;
 use rivven_cluster::types::text::quoted;
 
@@ -56,7 +56,7 @@ pub struct Incidents(Arc<Mutex<Log>>);
 #[derive(Debug, Default)]
 struct Log {
     streaks: BTreeMap<Pattern, BTreeMap<u64, Streak>>,
-    /// When a principal was last served on a topic or group.
+    /// When a principal last logged in, or last got one service on a topic or group.
     served: HashMap<u64, Instant>,
     usage: BTreeMap<String, Usage>,
     /// The jobs that fail until they say otherwise, with the cause and the reason.
@@ -142,22 +142,32 @@ impl Incidents {
 impl Log {
     fn client(&mut self, event: ClientEvent<'_>, now: Instant) {
         match event {
-            ClientEvent::Connected { listener } => self.usage_of(listener).connected += 1,
+            ClientEvent::Connected {
+                listener,
+                principal,
+            } => {
+                self.usage_of(listener).connected += 1;
+                self.note_served(key((principal, Service::Login, "")), now);
+            }
             ClientEvent::Served {
                 listener,
                 principal,
+                service,
                 subject,
             } => {
                 self.usage_of(listener).served += 1;
-                let client = key((principal, subject));
-                if self.served.len() < MAX_SERVED || self.served.contains_key(&client) {
-                    self.served.insert(client, now);
+                self.note_served(key((principal, service, subject)), now);
+                // The login of a connection that is still in use may be older than the memory.
+                let login = key((principal, Service::Login, ""));
+                if !self.served.contains_key(&login) {
+                    self.note_served(login, now);
                 }
             }
             ClientEvent::Refused {
                 blame,
                 what,
                 principal,
+                service,
                 subject,
                 detail,
                 pause,
@@ -173,11 +183,17 @@ impl Log {
                     return;
                 };
                 streak.pause = pause;
-                streak.client = key((principal, subject));
+                streak.client = key((principal, service, subject));
                 streak.what = cut(what);
                 streak.detail = describe(principal, subject, detail);
             }
             _ => {}
+        }
+    }
+
+    fn note_served(&mut self, client: u64, now: Instant) {
+        if self.served.len() < MAX_SERVED || self.served.contains_key(&client) {
+            self.served.insert(client, now);
         }
     }
 
@@ -261,11 +277,12 @@ fn describe(principal: &str, subject: &str, detail: &str) -> String {
 mod tests {
     use super::*;
 
-    struct Scene(Log, Instant);
+    /// The log, its first instant, and what the client does next.
+    struct Scene(Log, Instant, Service);
 
     impl Scene {
         fn new() -> Self {
-            Self(Log::default(), Instant::now())
+            Self(Log::default(), Instant::now(), Service::Write)
         }
 
         fn at(&self, second: u64) -> Instant {
@@ -278,6 +295,7 @@ mod tests {
                     blame,
                     what: "x is refused",
                     principal: "User:app",
+                    service: self.2,
                     subject,
                     detail: "a limit",
                     pause: Duration::ZERO,
@@ -291,6 +309,7 @@ mod tests {
             let event = ClientEvent::Served {
                 listener,
                 principal,
+                service: self.2,
                 subject,
             };
             self.0.client(event, self.at(second));
@@ -344,6 +363,19 @@ mod tests {
         assert_eq!(scene.faults(80), "warning requests_refused");
         scene.serve(80, "orders");
         assert_eq!(scene.faults(80), "notice client_errors");
+    }
+
+    #[test]
+    fn reads_do_not_make_up_for_refused_writes_or_logins() {
+        for (refused, subject) in [(Service::Write, "orders"), (Service::Login, "")] {
+            let mut scene = Scene::new();
+            scene.serve(0, "orders");
+            scene.2 = refused;
+            scene.refuse(10..30, Blame::Client, subject);
+            scene.2 = Service::Other;
+            scene.serve(30, "orders");
+            assert_eq!(scene.faults(30), "warning requests_refused", "{refused:?}");
+        }
     }
 
     #[test]

@@ -189,7 +189,7 @@ impl Checked {
 
 #[cfg(test)]
 mod tests {
-    use rivven_cluster::coordinator::reports::ClientEvent;
+    use rivven_cluster::coordinator::reports::{ClientEvent, Service};
 
     use super::*;
     use crate::Reach;
@@ -203,6 +203,7 @@ mod tests {
             incidents.client(ClientEvent::Served {
                 listener: "a",
                 principal: "",
+                service: Service::Other,
                 subject: "",
             });
         };

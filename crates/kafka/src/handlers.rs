@@ -31,6 +31,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use kafka_protocol::protocol::Encodable;
+use rivven_coordinator::reports::Service;
 use rivven_core_types::{BoxFuture, PartitionId, TopicId};
 
 use crate::access::AccessControl;
@@ -144,9 +145,9 @@ impl Context {
     }
 
     /// Tells the observer that the client was served on a topic or group.
-    fn served(&self, subject: &str) {
+    fn served(&self, service: Service, subject: &str) {
         let client = self.client.identity();
-        self.admission.observer.served(client, subject);
+        self.admission.observer.served(client, service, subject);
     }
 
     /// Closes the connection, which sends the client to another broker, if this broker leads one of

@@ -111,6 +111,18 @@ pub enum Blame {
     Cluster,
 }
 
+/// What a client wants. Being served in one way does not make up for a refusal of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Service {
+    /// To log in.
+    Login,
+    /// To produce.
+    Write,
+    /// Anything else, such as to fetch or to commit.
+    Other,
+}
+
 /// Something that has happened to a client. The coordinator does not own the clients' ports.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
@@ -119,6 +131,8 @@ pub enum ClientEvent<'a> {
     Connected {
         /// The listener's name.
         listener: &'a str,
+        /// The client's principal.
+        principal: &'a str,
     },
     /// A client has produced, fetched or committed. These events are a sample.
     Served {
@@ -126,6 +140,8 @@ pub enum ClientEvent<'a> {
         listener: &'a str,
         /// The client's principal.
         principal: &'a str,
+        /// What the client got.
+        service: Service,
         /// The topic or group.
         subject: &'a str,
     },
@@ -137,6 +153,8 @@ pub enum ClientEvent<'a> {
         what: &'a str,
         /// The client's principal, if it has one yet.
         principal: &'a str,
+        /// What the client wanted.
+        service: Service,
         /// The topic or group, if there is one.
         subject: &'a str,
         /// The reason in words, if there is one.

@@ -49,8 +49,8 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
     let cause = Cause::of(&fault.cause);
     let action = match cause {
         Cause::RequestsRefused => {
-            "Raise the limit, or undo the change, that causes it. The finding ends at most 30 s \
-             after the last refusal."
+            "Undo the change that causes it, or raise the limit if it names one. The finding ends \
+             at most 30 s after the last refusal or pause."
         }
         Cause::ClientErrors => "Correct the client, or give it what it lacks.",
         Cause::RestartWouldFail => {

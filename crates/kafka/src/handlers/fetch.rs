@@ -65,7 +65,7 @@ fn outcome(context: &Context, response: &FetchResponse) -> Outcome {
             let name = topic_name(&cluster, &topic.name, topic.id);
             codes().for_each(|code| outcome.add(code, name, &""));
             if is_sample && codes().any(|code| code == 0) {
-                context.served(name);
+                context.served(super::Service::Other, name);
             }
         }
     }

@@ -177,7 +177,7 @@ fn outcome(
             }
         }
         if is_sample && is_served {
-            context.served(name);
+            context.served(super::Service::Write, name);
         }
     }
     outcome

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::{QuotaKey, QuotaName};
-use rivven_coordinator::reports::{Blame, ClientEvent};
+use rivven_coordinator::reports::{Blame, ClientEvent, Service};
 use rivven_core_types::BoxFuture;
 use tokio::time::{Instant, sleep};
 
@@ -119,6 +119,8 @@ pub(super) async fn produce(
     let mut left = charge.debt;
     if !has_waited && !charge.debt_before.is_zero() {
         let max_hold = timeout.map_or(MAX_MUTE, |t| (t * 2 / 3).clamp(MIN_HOLD, MAX_HOLD));
+        // The client may give up before the wait ends.
+        report(context, quota, "produce", charge.debt);
         let (began, progress) = (Instant::now(), Progress::new());
         tokio::select! {
             biased;
@@ -169,6 +171,7 @@ fn report(context: &Context, quota: &Quota, api: &str, pause: Duration) {
         blame,
         what: &format!("a quota holds back {api} requests"),
         principal: context.client.identity().principal().as_str(),
+        service: Service::Other,
         subject: "",
         detail: &format!(
             "a pause of {} s at {} bytes per second",

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use rivven_coordinator::reports::{Blame, ClientEvent};
+use rivven_coordinator::reports::{Blame, ClientEvent, Service};
 
 use crate::identity::Identity;
 
@@ -31,11 +31,25 @@ impl Observer {
         }
     }
 
-    pub(crate) fn served(&self, client: &Identity, subject: &str) {
+    pub(crate) fn served(&self, client: &Identity, service: Service, subject: &str) {
         self.tell(ClientEvent::Served {
             listener: client.listener(),
             principal: client.principal().as_str(),
+            service,
             subject,
+        });
+    }
+
+    /// Reports a failed login as a user that exists.
+    pub(crate) fn login_failed(&self, principal: &str) {
+        self.tell(ClientEvent::Refused {
+            blame: Blame::Client,
+            what: "logins fail",
+            principal,
+            service: Service::Login,
+            subject: "",
+            detail: "the audit log has the reason",
+            pause: Duration::ZERO,
         });
     }
 
@@ -64,6 +78,7 @@ impl Observer {
             blame,
             what: &format!("connections to the listener {listener} are closed ({reason})"),
             principal: "",
+            service: Service::Other,
             subject: "",
             detail: &detail.to_string(),
             pause: Duration::ZERO,

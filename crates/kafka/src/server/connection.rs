@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::ResponseError;
 use rivven_auth::Principal;
-use rivven_coordinator::reports::ClientEvent;
+use rivven_coordinator::reports::{ClientEvent, Service};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -162,7 +162,11 @@ async fn run_logged_in(
     stop: watch::Receiver<bool>,
 ) -> Close {
     let (observer, listener) = (&shared.admission.observer, shared.listener.name());
-    observer.tell(ClientEvent::Connected { listener });
+    let principal = login.principal.as_str();
+    observer.tell(ClientEvent::Connected {
+        listener,
+        principal,
+    });
     let _ticket = match shared.admission.admit(host) {
         Ok(ticket) => ticket,
         Err(refused) => return Close::Refused(refused),
@@ -488,6 +492,10 @@ fn report(context: &Context, api: ApiKey, outcome: &Outcome) {
         blame: cause.blame,
         what: &format!("{} requests are refused with {error}", api.name()),
         principal: context.client.identity().principal().as_str(),
+        service: match api {
+            ApiKey::Produce => Service::Write,
+            _ => Service::Other,
+        },
         subject: &cause.subject,
         detail: &cause.detail,
         pause: Duration::ZERO,

@@ -91,12 +91,17 @@ pub(super) async fn log_in(
             }
         }
     };
-    let (stream, principal) = tokio::select! {
+    let done = tokio::select! {
         biased;
         () = place.displaced() => return Err(Close::Displaced),
         () = tokio::time::sleep(LOGIN_TIMEOUT) => return Err(Close::LoginTimeout(LOGIN_TIMEOUT)),
-        done = steps => done?,
+        done = steps => done,
     };
+    if let Some(name) = sasl.as_ref().and_then(|sasl| sasl.refused_user.as_ref()) {
+        let observer = &context.admission.observer;
+        observer.login_failed(Principal::user(name).as_str());
+    }
+    let (stream, principal) = done?;
     if let Some(sasl) = &mut sasl {
         sasl.threads = context.admission.logins.renewals();
     }

@@ -88,6 +88,8 @@ pub(crate) struct Sasl {
     has_raw_tokens: bool,
     granted: Option<Granted>,
     renewed: Option<Instant>,
+    /// The user as whom a login has failed, if that user exists. Any other name may be a password.
+    pub(super) refused_user: Option<String>,
 }
 
 impl Sasl {
@@ -106,6 +108,7 @@ impl Sasl {
             has_raw_tokens: false,
             granted: None,
             renewed: None,
+            refused_user: None,
         }
     }
 
@@ -316,6 +319,8 @@ impl Sasl {
         reason: &str,
     ) {
         self.state = State::Failed;
+        let known = user.filter(|name| self.broker.security().user(name).is_some());
+        self.refused_user = known.map(str::to_owned);
         let mechanism = mechanism.map_or("none", SaslMechanism::name);
         metrics::login(mechanism, false);
         audit::login_failed(user, self.host, self.listener.name(), mechanism, reason);

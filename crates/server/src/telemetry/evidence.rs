@@ -25,10 +25,11 @@ const FAILING: &str = "failing_job";
 const RECOVERED: &str = "recovered_job";
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
-const KNOWN: [&str; 3] = [
+const KNOWN: [&str; 4] = [
     "rivven_coordinator::broker::partition_events",
     "rivven_kafka::server",
     "rivven_node::telemetry::logging",
+    "rivven_swim::runtime::telemetry",
 ];
 
 /// The filter of the log. It shows `incidents` the lines that it drops, too.

@@ -154,7 +154,7 @@ pub(in crate::handlers) fn commit(
             (Ok(()), _) => Outcome::Ok,
         };
         if let Some(context) = sample.filter(|_| ended == Outcome::Ok) {
-            context.served(&group);
+            context.served(crate::handlers::Service::Other, &group);
         }
         Reply::encode(call, &commit_response(checked, code), ended)
     })
