@@ -83,13 +83,16 @@ start_node() {
 
 scene_empty() { :; }
 
+# Starts node N of the scene `cluster`.
+start_member() {
+  start_node --node-id "node-$1" --data-dir "$SESSION/node-$1" --security-mode insecure_dev \
+    --client-addr "127.0.0.$1:9092" --cluster-addr "127.0.0.$1:9093" --admin-addr "127.0.0.$1:9094" \
+    --seeds 127.0.0.1:9093,127.0.0.2:9093,127.0.0.3:9093
+}
+
 scene_cluster() {
   local n
-  for n in 1 2 3; do
-    start_node --node-id "node-$n" --data-dir "$SESSION/node-$n" --security-mode insecure_dev \
-      --client-addr "127.0.0.$n:9092" --cluster-addr "127.0.0.$n:9093" --admin-addr "127.0.0.$n:9094" \
-      --seeds 127.0.0.1:9093,127.0.0.2:9093,127.0.0.3:9093
-  done
+  for n in 1 2 3; do start_member "$n"; done
   for n in 1 2 3; do eventually is_ready "127.0.0.$n" 9094; done
   eventually rivven-node status
 }

@@ -119,7 +119,16 @@ async fn the_written_cluster_serves_only_its_clients_and_prints_no_secret() {
     );
     cluster.spawn(2, &[("RIVVEN_AUDIT_FILE", "audit.log")]);
     cluster.wait_ready().await;
-    until_notices(&cluster, &["acl_mismatch", "client_certificate_expiring"]).await;
+    let notices = [
+        "acl_mismatch",
+        "client_certificate_expiring",
+        "settings_differ",
+    ];
+    until_notices(&cluster, &notices).await;
+    let wait = "status --wait --ignore settings_differ --node";
+    cluster.run(&format!("{wait} node-3"));
+    let mut absent = cluster.command(&format!("{wait} node-4 --timeout 1s"));
+    assert_eq!(absent.output().unwrap().status.code(), Some(1));
     cluster.run("topic create greetings --partitions 1");
 
     if has_tool("kcat") {
@@ -152,7 +161,7 @@ async fn the_written_cluster_serves_only_its_clients_and_prints_no_secret() {
         .unwrap();
     }
     cluster.hang_up(0);
-    until_notices(&cluster, &["acl_mismatch"]).await;
+    until_notices(&cluster, &["acl_mismatch", "settings_differ"]).await;
 
     let mut printed = vec![
         cluster.run("config --config node-1/node.yaml"),
