@@ -68,7 +68,8 @@ async fn restore(ctx: &Arc<RunContext>, n: usize, backup: MemVfs, down: Duration
             break;
         }
         let is_corrupt = ctx.has_corrupt_logs.load(Ordering::Relaxed);
-        if !is_corrupt && is_recognisable(ctx, n, &backup) && may_lose_data(ctx, n) {
+        let is_harmless = !is_corrupt && !super::membership::is_voter_gone(ctx);
+        if is_harmless && is_recognisable(ctx, n, &backup) && may_lose_data(ctx, n) {
             crash(ctx, n, false);
             ctx.cluster().nodes[n].disk = backup;
             ctx.count(RESTORED);

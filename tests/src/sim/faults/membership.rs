@@ -84,6 +84,13 @@ impl MembershipChanger {
             self.stop_draining(&name).await;
             return;
         }
+        // With a restored voter as well, two of three would have lost their Raft logs.
+        while self.ctx.node_with_lost_data().is_some_and(|lost| lost != n) {
+            if self.is_over() {
+                return self.stop_draining(&name).await;
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
         let votes = self.votes(&name);
         self.ctx.cluster().nodes[n].in_service = false;
         crash(&self.ctx, n, false);
@@ -200,6 +207,12 @@ const fn has_role(node: &ClusterNode) -> bool {
 
 const fn is_voter(node: &ClusterNode) -> bool {
     matches!(node.role, MemberRole::Voter | MemberRole::Leader)
+}
+
+/// Whether a node is gone for good and may still count as a voter.
+pub(super) fn is_voter_gone(ctx: &RunContext) -> bool {
+    let is_any_out = ctx.cluster().nodes.iter().any(|node| !node.in_service);
+    is_any_out && (ctx.running().is_empty() || !is_membership_settled(ctx))
 }
 
 /// Whether every node lists three voters and no node that has left.
