@@ -33,7 +33,7 @@ const GATE_SEEDS: &str = "--seed 1 --seeds 2 --secs 40";
 const GATE_MODES: [&str; 4] = [
     "--seed 1 --seeds 2 --secs 60 --moves",
     "--seed 0 --seeds 4 --secs 20 --distance",
-    "--seed 1 --seeds 8 --secs 30 --compaction --marks",
+    "--seed 17 --seeds 8 --secs 30 --compaction --marks",
     "--seed 1 --seeds 10 --every 5 --secs 20 --boundaries",
 ];
 
