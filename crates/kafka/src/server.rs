@@ -12,6 +12,7 @@ pub(crate) mod socket;
 use std::collections::HashSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ pub struct KafkaServer {
     local_addr: SocketAddr,
     stop: watch::Sender<bool>,
     listeners: JoinHandle<()>,
-    admission: Arc<Admission>,
+    /// Only its observer is set through it, which a panic cannot leave half done.
+    admission: AssertUnwindSafe<Arc<Admission>>,
 }
 
 /// An address that is bound but does not accept connections yet. See [`KafkaServer::reserve`].
@@ -168,7 +170,7 @@ impl KafkaServer {
             local_addr: first,
             stop,
             listeners: tokio::spawn(run(ports, stopped)),
-            admission,
+            admission: AssertUnwindSafe(admission),
         })
     }
 
