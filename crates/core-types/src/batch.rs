@@ -33,6 +33,10 @@ const CRC_COVERS_FROM: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
 /// Attribute bit of a batch whose timestamp type is `LogAppendTime` (KIP-32).
 const LOG_APPEND_TIME: u16 = 0x08;
+/// The attribute bit of a batch that belongs to a transaction.
+const TRANSACTIONAL: u16 = 0x10;
+/// The attribute bit of a control batch.
+const CONTROL: u16 = 0x20;
 /// Minimum size of a record: one byte each for its length, attributes, two deltas, key and value
 /// lengths, and header count.
 const MIN_RECORD_BYTES: usize = 7;
@@ -181,12 +185,12 @@ impl BatchHeader {
 
     /// Whether the batch is part of a transaction.
     pub const fn is_transactional(&self) -> bool {
-        self.attributes & 0x10 != 0
+        self.attributes & TRANSACTIONAL != 0
     }
 
     /// Whether the batch holds a transaction marker.
     pub const fn is_control(&self) -> bool {
-        self.attributes & 0x20 != 0
+        self.attributes & CONTROL != 0
     }
 
     /// The producer id, producer epoch and first sequence number, if the batch is idempotent.

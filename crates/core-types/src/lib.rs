@@ -10,6 +10,7 @@ pub mod limits;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod text;
+pub mod transaction;
 pub mod watch;
 pub mod wire;
 

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{BatchError, BatchHeader, Compression, RecordBatch};
+use super::{BatchError, BatchHeader, CONTROL, Compression, RecordBatch, TRANSACTIONAL};
 use crate::cluster::ids::{ProducerEpoch, ProducerId};
 
 /// Builds a [`RecordBatch`] from records.
@@ -11,6 +11,8 @@ pub struct BatchBuilder {
     base_timestamp: i64,
     max_timestamp: i64,
     producer: Option<(ProducerId, ProducerEpoch, i32)>,
+    /// The attribute bits other than the codec.
+    flags: u16,
     count: i32,
     records: BytesMut,
 }
@@ -23,6 +25,7 @@ impl BatchBuilder {
             base_timestamp,
             max_timestamp: base_timestamp,
             producer: None,
+            flags: 0,
             count: 0,
             records: BytesMut::new(),
         }
@@ -32,6 +35,19 @@ impl BatchBuilder {
     #[must_use]
     pub const fn producer(mut self, id: ProducerId, epoch: ProducerEpoch, first: i32) -> Self {
         self.producer = Some((id, epoch, first));
+        self
+    }
+
+    /// Makes the batch part of its producer's open transaction.
+    #[must_use]
+    pub const fn transactional(mut self) -> Self {
+        self.flags |= TRANSACTIONAL;
+        self
+    }
+
+    /// Makes the batch a control batch.
+    pub(crate) const fn control(mut self) -> Self {
+        self.flags |= TRANSACTIONAL | CONTROL;
         self
     }
 
@@ -114,7 +130,7 @@ impl BatchBuilder {
             total_bytes: 0,
             leader_epoch: -1,
             crc: 0,
-            attributes: codec.bits(),
+            attributes: codec.bits() | self.flags,
             last_offset_delta: self.count - 1,
             base_timestamp: self.base_timestamp,
             max_timestamp: self.max_timestamp,
