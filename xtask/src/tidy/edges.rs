@@ -13,13 +13,14 @@ const CORE: &str = "rivven-core-types";
 const AUTH: &str = "rivven-auth";
 /// The Prometheus recorder, which joins the metrics of the libraries.
 const METRICS: &str = "rivven-metrics";
-const SIBLINGS: [&str; 8] = [
+const SIBLINGS: [&str; 9] = [
     "rivven-transport",
     "rivven-swim",
     "rivven-raft-store",
     "rivven-isr",
     "rivven-placement",
     "rivven-consumer-groups",
+    "rivven-transactions",
     "rivven-metadata",
     "rivven-segment-log",
 ];
