@@ -4,4 +4,5 @@
 pub(crate) mod log_store;
 pub(crate) mod replica_log;
 pub(crate) mod sector_journal;
+pub(crate) mod transactions;
 pub(crate) mod vfs;

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::transactions::AbortedIndex;
 use crate::batch::{BatchHeader, RecordBatch};
 use crate::cluster::epochs::{LeaderEpoch, Offset};
 use crate::cluster::partition_state::{Durability, LogConfig};
@@ -370,6 +371,12 @@ pub trait ReplicaLog: Debug + Send {
             ControlFlow::Continue(())
         })?;
         Ok(max)
+    }
+
+    /// The log's index of aborted transactions. Without one,
+    /// [`aborted_transactions`](crate::aborted_transactions) scans the log.
+    fn aborted_index(&self) -> Option<&dyn AbortedIndex> {
+        None
     }
 
     /// The number of bytes appended since the last [`ReplicaLog::checkpoint`]. This is roughly what

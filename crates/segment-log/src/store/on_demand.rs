@@ -15,9 +15,9 @@ use std::io;
 use std::ops::ControlFlow;
 
 use rivven_core_types::{
-    Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest, CompactionState,
-    Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset,
-    PartitionId, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket,
+    AbortedIndex, Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest,
+    CompactionState, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice,
+    Offset, PartitionId, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket,
     TimestampedOffset, UnixMillis,
 };
 
@@ -413,6 +413,10 @@ impl ReplicaLog for LogOnDemand {
             return self.at_end(from);
         }
         self.query(|log| log.scan(from, visit))
+    }
+
+    fn aborted_index(&self) -> Option<&dyn AbortedIndex> {
+        None
     }
 
     fn bytes_since_checkpoint(&self) -> u64 {
