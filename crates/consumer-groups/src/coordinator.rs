@@ -17,6 +17,7 @@ mod migration;
 mod plan;
 mod requests;
 mod sessions;
+mod staging;
 mod standalone;
 mod subscribed;
 mod timers;
@@ -34,12 +35,13 @@ use crate::ids::{GroupId, MAX_SHORT_GROUP_ID_BYTES, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
 use crate::state::{ConsumerMember, Group, GroupPhase, GroupsState};
-use budget::{Budget, Reservation};
+use budget::Budget;
 use classic::barrier::Barrier;
 use flapping::ClientIdentity;
 use timers::Timer;
 
 pub use budget::DEFAULT_MAX_STATE_BYTES;
+pub(crate) use budget::Reservation;
 pub use catalog::{SubscribedTopics, TopicCatalog, TopicShape};
 #[cfg(test)]
 pub(crate) use classic::embedded;
@@ -318,7 +320,7 @@ impl GroupCoordinator {
             request,
             Request::ClassicHeartbeat(_) | Request::Heartbeat(_)
         );
-        let mut admitted = self.admit_id(view, &request);
+        let mut admitted = self.admit_id(view, request.group());
         admitted = admitted.and_then(|()| self.budget.admit(view.state, &request));
         if self.is_full() && !is_heartbeat {
             admitted = admitted.and(Err(GroupError::LoadInProgress));
@@ -344,9 +346,9 @@ impl GroupCoordinator {
     }
 
     /// Rejects a long group id that a replica could not decode, or that finds no memory.
-    fn admit_id(&self, view: View<'_>, request: &Request) -> Result<(), GroupError> {
+    fn admit_id(&self, view: View<'_>, id: Option<&GroupId>) -> Result<(), GroupError> {
         let is_long = |id: &&GroupId| id.as_str().len() > MAX_SHORT_GROUP_ID_BYTES;
-        match request.group().filter(is_long) {
+        match id.filter(is_long) {
             Some(id) if !view.topics.allows_extensions() => {
                 Err(GroupError::InvalidGroupId(format!(
                     "it is {} bytes long; at most {MAX_SHORT_GROUP_ID_BYTES} are allowed until all \

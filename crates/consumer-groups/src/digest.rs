@@ -15,6 +15,8 @@ pub(crate) enum Kind {
     ClassicMember = 3,
     Offset = 4,
     ClassicDetails = 5,
+    StagedOffset = 6,
+    AssignmentEpochs = 7,
 }
 
 /// Estimated memory of a record beyond its encoded bytes: tree node, fixed fields and allocations.

@@ -6,6 +6,7 @@ mod service;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use rivven_core_types::coordination::{Coordinator as _, Driver};
@@ -16,6 +17,7 @@ use crate::coordinator::{GroupConfig, Request, Response, TopicCatalog};
 use crate::error::GroupError;
 use crate::state::{Group, GroupPhase, GroupsState};
 use crate::state_machine::GroupsWatch;
+use crate::transaction::{GroupOffsets, PreparedOffsets};
 use service::Service;
 
 pub use builder::ConsumerCoordinatorBuilder;
@@ -101,6 +103,23 @@ impl ConsumerCoordinator {
         self.inner
             .driver
             .access(|service| service.groups().set_max_state_bytes(bytes));
+    }
+
+    /// Counts other state against the same limit; see
+    /// [`GroupCoordinator::share_state_limit`](crate::GroupCoordinator::share_state_limit).
+    pub fn share_state_limit(&self, bytes: Arc<AtomicUsize>) {
+        self.inner
+            .driver
+            .access(|service| service.groups().share_state_limit(bytes));
+    }
+
+    /// Validates offsets that a transaction wants to commit, and reserves their memory.
+    ///
+    /// # Errors
+    /// As [`GroupCoordinator::prepare_offsets`](crate::GroupCoordinator::prepare_offsets).
+    pub fn prepare_offsets(&self, request: GroupOffsets) -> Result<PreparedOffsets, GroupError> {
+        let driver = &self.inner.driver;
+        driver.step(|service, now| service.prepare_offsets(now, request))
     }
 
     /// Starts serving requests, beginning with those queued by

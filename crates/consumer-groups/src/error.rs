@@ -179,6 +179,9 @@ pub enum GroupError {
     /// A member of the consumer protocol cannot join this classic group; the text says why.
     #[error("the classic group cannot be converted to the consumer protocol: {0}")]
     NotConvertible(String),
+    /// An open transaction may still change the partition's committed offset (KIP-447). Retriable.
+    #[error("an open transaction has staged an offset for the partition")]
+    UnstableOffset,
 }
 
 impl GroupError {
@@ -211,6 +214,7 @@ impl GroupError {
             Self::UnknownPartition => 3,
             Self::SubscribedToTopic => 86,
             Self::TooLarge { .. } => 10,
+            Self::UnstableOffset => 88,
         }
     }
 
@@ -228,6 +232,7 @@ impl GroupError {
                 | Self::UnreleasedInstance
                 | Self::GroupMaxSize(_)
                 | Self::MemberIdRequired(_)
+                | Self::UnstableOffset
         )
     }
 }

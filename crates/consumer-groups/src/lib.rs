@@ -28,6 +28,7 @@ mod state_machine;
 mod static_catalog;
 #[cfg(test)]
 mod tests;
+mod transaction;
 
 #[cfg(feature = "tokio")]
 pub use self::metrics::METRICS;
@@ -66,6 +67,7 @@ pub use state::{
 };
 pub use state_machine::{GroupsStateMachine, GroupsWatch, Publisher};
 pub use static_catalog::StaticCatalog;
+pub use transaction::{GroupOffsets, PreparedOffsets};
 
 // Internals that the other crates of this workspace use.
 #[doc(hidden)]

@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::command::{Committer, OffsetToCommit};
 use crate::ids::{GroupId, MemberId};
+use crate::transaction::GroupOffsets;
 use connection::{Call, Reply};
 use link::{Link, is_fenced, mismatched};
 use ownership::Ownership;
@@ -185,12 +186,15 @@ impl GroupMember {
         // between two attempts.
         let (_guard, generation) = {
             let mut state = self.link.state();
-            self.commit_call(&state, &offsets)?;
+            self.owned_offsets(&state, &offsets)?;
             let partitions = offsets.keys().cloned().collect();
             let guard = MemberAssignment::hold(&self.link, &mut state, partitions);
             (guard, state.generation)
         };
-        let build = |state: &Ownership| self.commit_call(state, &offsets);
+        let build = |state: &Ownership| {
+            let GroupOffsets { group, by, offsets } = self.owned_offsets(state, &offsets)?;
+            Ok(Call::Commit { group, by, offsets })
+        };
         match self.link.retry("an offset commit", build).await {
             Ok(Reply::Committed(index)) => {
                 let mut state = self.link.state();
@@ -210,11 +214,28 @@ impl GroupMember {
         }
     }
 
-    fn commit_call(
+    /// Returns what a transaction needs to commit these offsets: the group, this member's id and
+    /// epoch, and the partitions' ids.
+    ///
+    /// Hold a [`MemberAssignment`] from reading the records until the transaction has ended. The
+    /// partitions then cannot move to another member and back unnoticed.
+    ///
+    /// # Errors
+    /// [`MemberError::NotOwned`] if the member does not own one of the partitions,
+    /// [`MemberError::Invalid`] for a negative offset, or the error that stopped the member.
+    pub fn offsets_for_transaction(
+        &self,
+        offsets: impl IntoIterator<Item = (TopicPartition, i64)>,
+    ) -> Result<GroupOffsets, MemberError> {
+        let offsets = offsets.into_iter().collect();
+        self.owned_offsets(&self.link.state(), &offsets)
+    }
+
+    fn owned_offsets(
         &self,
         state: &Ownership,
         offsets: &BTreeMap<TopicPartition, i64>,
-    ) -> Result<Call, MemberError> {
+    ) -> Result<GroupOffsets, MemberError> {
         if let Some(reason) = &state.stopped {
             return Err(reason.clone());
         }
@@ -231,7 +252,7 @@ impl GroupMember {
                 metadata: Box::default(),
             })
         });
-        Ok(Call::Commit {
+        Ok(GroupOffsets {
             group: self.group().clone(),
             by: Committer {
                 member: Some(self.id().clone()),
@@ -255,6 +276,9 @@ impl GroupMember {
     ///
     /// The member need not own the partitions. For those that it owns, the result includes every
     /// commit by previous owners. A partition that does not exist has no offset.
+    ///
+    /// While an open transaction has staged an offset for one of the partitions, the call waits for
+    /// the transaction to end, at most for the member's timeout.
     ///
     /// # Errors
     /// [`MemberError::Refused`] or [`MemberError::Timeout`].

@@ -14,7 +14,9 @@ use rivven_core_types::{FrozenState, LogIndex, PartitionId, RestoreError, UnixMi
 use crate::command::{ClassicDetails, ClassicMember};
 use crate::epoch::Epoch;
 use crate::ids::MemberId;
-use crate::state::{CommittedOffset, ConsumerMember, Group, GroupsState, Head, Kind};
+use crate::state::{
+    AssignmentEpochs, CommittedOffset, ConsumerMember, Group, GroupsState, Head, Kind, StagedOffset,
+};
 
 /// Version of the snapshot format.
 const IMAGE_VERSION: u8 = 1;
@@ -40,6 +42,9 @@ enum ImageRecord {
     },
     /// Marks a preceding `Consumer` as a classic member.
     ClassicDetails(MemberId, ClassicDetails),
+    Staged(StagedOffset),
+    /// Follows all `Consumer` records of its group.
+    AssignmentEpochs(MemberId, AssignmentEpochs),
 }
 
 /// An immutable snapshot of the groups.
@@ -81,10 +86,17 @@ impl FrozenState for FrozenGroups {
                         let record = ImageRecord::ClassicDetails(id.clone(), details.clone());
                         write_record(sink, &record)?;
                     }
+                    for (id, epochs) in consumer.assignment_epochs() {
+                        let record = ImageRecord::AssignmentEpochs(id.clone(), epochs.clone());
+                        write_record(sink, &record)?;
+                    }
                 }
             }
             for (partition, offset) in group.offsets() {
                 write_record(sink, &ImageRecord::Offset(*partition, offset.clone()))?;
+            }
+            for staged in group.staged_offsets() {
+                write_record(sink, &ImageRecord::Staged(staged.clone()))?;
             }
         }
         let end = ImageRecord::End {
@@ -128,7 +140,7 @@ const fn malformed(what: String) -> RestoreError {
 }
 
 /// Reads a snapshot. For any input, returns either a state that matches the stored hash, or an
-/// error.
+/// error. Reads nothing after the last record.
 pub(crate) fn read(image: &mut dyn Read) -> Result<GroupsState, RestoreError> {
     let ImageRecord::Header {
         applied,
@@ -176,6 +188,18 @@ pub(crate) fn read(image: &mut dyn Read) -> Result<GroupsState, RestoreError> {
             ImageRecord::Offset(partition, offset) => {
                 let group = current.as_mut().ok_or_else(stray)?;
                 group.put_offset(partition, offset);
+            }
+            ImageRecord::Staged(staged) => {
+                let group = current.as_mut().ok_or_else(stray)?;
+                if !group.put_staged(staged) {
+                    return Err(stray());
+                }
+            }
+            ImageRecord::AssignmentEpochs(id, epochs) => {
+                let group = current.as_mut().ok_or_else(stray)?;
+                if !group.restore_epochs(id, epochs) {
+                    return Err(stray());
+                }
             }
             ImageRecord::End { groups, hash } => {
                 if let Some(done) = current.take() {

@@ -4,6 +4,7 @@ mod apply;
 mod classic;
 mod consumer;
 mod group;
+mod staged;
 mod subscriptions;
 
 use rpds::RedBlackTreeMapSync;
@@ -19,6 +20,7 @@ pub use classic::ClassicGroup;
 pub use consumer::{ConsumerGroup, ConsumerMember, MemberState};
 pub use group::{CommittedOffset, Group, GroupPhase};
 pub(crate) use group::{Head, Kind};
+pub(crate) use {consumer::AssignmentEpochs, staged::StagedOffset};
 
 /// The protocol type of classic groups whose members are consumers.
 pub(crate) const CONSUMERS: &str = "consumer";
@@ -38,6 +40,7 @@ pub struct GroupsState {
     pub(crate) epoch_floor: Epoch,
     groups: RedBlackTreeMapSync<GroupId, Group>,
     tally: Tally,
+    staged_offsets: usize,
 }
 
 impl Default for GroupsState {
@@ -48,6 +51,7 @@ impl Default for GroupsState {
             epoch_floor: Epoch::default(),
             groups: RedBlackTreeMapSync::new_sync(),
             tally: Tally::default(),
+            staged_offsets: 0,
         }
     }
 }
@@ -76,6 +80,11 @@ impl GroupsState {
     /// Returns the number of groups.
     pub fn group_count(&self) -> usize {
         self.groups.size()
+    }
+
+    /// Returns the number of offsets that open transactions have staged, in all groups.
+    pub const fn staged_offset_count(&self) -> usize {
+        self.staged_offsets
     }
 
     /// Returns a hash of everything except [`GroupsState::applied`] and the clock. Equal states
@@ -110,7 +119,9 @@ impl GroupsState {
 
     pub(crate) fn put(&mut self, group: Group) {
         self.tally = self.tally.plus(group.digest());
+        self.staged_offsets += group.staged_offset_count();
         if let Some(old) = self.groups.get(&group.id) {
+            self.staged_offsets -= old.staged_offset_count();
             self.tally = self.tally.minus(old.digest());
         }
         self.groups.insert_mut(group.id.clone(), group);
@@ -119,6 +130,7 @@ impl GroupsState {
     pub(crate) fn remove(&mut self, id: &GroupId) {
         if let Some(old) = self.groups.get(id) {
             self.tally = self.tally.minus(old.digest());
+            self.staged_offsets -= old.staged_offset_count();
             self.epoch_floor = self.epoch_floor.max(old.epoch);
             self.groups.remove_mut(id);
         }

@@ -6,13 +6,18 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use rivven_core_types::transaction::{Outcome, Participant};
 use rivven_core_types::{
-    Admission, ApplyStop, CommittedEntry, FrozenState, RestoreError, StateMachine, Unpoisoned,
+    Admission, ApplyStop, CommittedEntry, FrozenState, LogIndex, ProducerId, RestoreError,
+    StateMachine, UnixMillis, Unpoisoned,
 };
 
 use crate::command::{Batch, encode_results};
+use crate::error::GroupError;
+use crate::ids::GroupId;
 use crate::snapshot;
 use crate::state::GroupsState;
+use crate::transaction::{decode_payload, encode_result};
 
 /// A callback that receives the state after each applied batch and each installed snapshot. It runs
 /// on the thread that applies entries, and must not block.
@@ -23,6 +28,10 @@ pub type Publisher = Arc<dyn Fn(Arc<GroupsState>) + Send + Sync>;
 ///
 /// The same entries produce the same states, results and hashes on every node. No entry can make it
 /// panic.
+///
+/// To share a Raft log with transactions, embed it in a state machine of your own, which calls
+/// [`apply_entry`](Self::apply_entry) or [`advance`](Self::advance) for each entry, and
+/// [`publish`](Self::publish) after each batch. As a [`Participant`], its key is the group id.
 #[derive(Clone)]
 pub struct GroupsStateMachine {
     state: GroupsState,
@@ -52,8 +61,58 @@ impl GroupsStateMachine {
         &self.state
     }
 
-    fn publish(&self) {
+    /// Applies one command of the groups, without publishing the state.
+    ///
+    /// # Errors
+    /// The entry is no such command. Nothing has changed.
+    pub fn apply_entry(&mut self, entry: &CommittedEntry) -> Result<Bytes, ApplyStop> {
+        let batch = Batch::decode(&entry.command).map_err(|error| ApplyStop {
+            index: entry.index,
+            reason: error.to_string(),
+        })?;
+        let outcome = self.state.apply(batch);
+        self.advance(entry.index);
+        Ok(encode_results(&outcome).unwrap_or_default())
+    }
+
+    /// Records that the log is applied up to `index`, after an entry of another state machine.
+    pub const fn advance(&mut self, index: LogIndex) {
+        self.state.applied = index;
+    }
+
+    /// Passes the state to the publisher. Call this before the results of a batch are returned.
+    pub fn publish(&self) {
         (self.publisher)(Arc::new(self.state.clone()));
+    }
+
+    /// Like [`StateMachine::restore`], but returns this type. It leaves the bytes that follow the
+    /// groups' snapshot in `image`.
+    ///
+    /// # Errors
+    /// The snapshot cannot be read, or does not match its hash.
+    pub fn restored(&self, image: &mut dyn io::Read) -> Result<Self, RestoreError> {
+        Ok(Self {
+            state: snapshot::read(image)?,
+            publisher: Arc::clone(&self.publisher),
+        })
+    }
+}
+
+impl Participant for GroupsStateMachine {
+    fn stage(&mut self, producer: ProducerId, key: &str, data: &[u8], now: UnixMillis) -> Bytes {
+        self.state.clock = self.state.clock.max(now);
+        let result = decode_payload(data).and_then(|(by, offsets)| {
+            let id = GroupId::new(key).map_err(|e| GroupError::InvalidGroupId(e.to_string()))?;
+            self.state.stage(producer, &id, &by, offsets)
+        });
+        encode_result(&result)
+    }
+
+    fn resolve(&mut self, producer: ProducerId, key: &str, outcome: Outcome, now: UnixMillis) {
+        self.state.clock = self.state.clock.max(now);
+        if let Ok(id) = GroupId::new(key) {
+            self.state.resolve(producer, &id, outcome);
+        }
     }
 }
 
@@ -61,13 +120,7 @@ impl StateMachine for GroupsStateMachine {
     fn apply(&mut self, batch: &[CommittedEntry]) -> Result<Vec<Bytes>, ApplyStop> {
         let mut results = Vec::with_capacity(batch.len());
         for entry in batch {
-            let batch = Batch::decode(&entry.command).map_err(|error| ApplyStop {
-                index: entry.index,
-                reason: error.to_string(),
-            })?;
-            let outcome = self.state.apply(batch);
-            self.state.applied = entry.index;
-            results.push(encode_results(&outcome).unwrap_or_default());
+            results.push(self.apply_entry(entry)?);
         }
         if !batch.is_empty() {
             self.publish();
@@ -84,10 +137,7 @@ impl StateMachine for GroupsStateMachine {
     }
 
     fn restore(&self, image: &mut dyn io::Read) -> Result<Box<dyn StateMachine>, RestoreError> {
-        Ok(Box::new(Self {
-            state: snapshot::read(image)?,
-            publisher: Arc::clone(&self.publisher),
-        }))
+        Ok(Box::new(self.restored(image)?))
     }
 
     fn installed(&mut self) {

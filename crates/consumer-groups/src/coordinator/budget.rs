@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::GroupCoordinator;
 use super::requests::{JoinRequest, Request};
 use crate::command::{ClientInfo, Heartbeat, OffsetToCommit, Op};
 use crate::digest::RECORD_OVERHEAD_BYTES;
@@ -28,7 +29,7 @@ const FIXED_BYTES: usize = 40;
 /// Counts the bytes of a change that is not applied yet against the state size limit, until this
 /// value is dropped.
 #[derive(Debug, Default)]
-pub(super) struct Reservation {
+pub(crate) struct Reservation {
     pending: Arc<AtomicUsize>,
     bytes: usize,
 }
@@ -45,6 +46,16 @@ impl Drop for Reservation {
 pub(super) struct Budget {
     pub(super) limit: usize,
     pending: Arc<AtomicUsize>,
+    /// The size of other state that shares the limit.
+    other: Arc<AtomicUsize>,
+}
+
+impl GroupCoordinator {
+    /// Counts `bytes` against the limit of [`GroupCoordinator::set_max_state_bytes`]. The caller
+    /// keeps it at the size of other state that shares the limit, such as that of transactions.
+    pub fn share_state_limit(&mut self, bytes: Arc<AtomicUsize>) {
+        self.budget.other = bytes;
+    }
 }
 
 impl Budget {
@@ -52,6 +63,7 @@ impl Budget {
         Self {
             limit: DEFAULT_MAX_STATE_BYTES,
             pending: Arc::default(),
+            other: Arc::default(),
         }
     }
 
@@ -84,6 +96,10 @@ impl Budget {
         self.pending.load(Ordering::Relaxed)
     }
 
+    fn used(&self, state: &GroupsState) -> usize {
+        state.size_bytes() + self.other.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the pending changes are so large that further changes must wait.
     pub(super) fn is_backlogged(&self) -> bool {
         self.pending() > self.limit / PENDING_SHARE
@@ -91,7 +107,7 @@ impl Budget {
 
     /// Whether the state and the pending changes have reached the limit.
     pub(super) fn is_exhausted(&self, state: &GroupsState) -> bool {
-        state.size_bytes() + self.pending() >= self.limit
+        self.used(state) + self.pending() >= self.limit
     }
 
     /// Rejects a request that would grow the state beyond its size limit. The error is retriable if
@@ -107,7 +123,31 @@ impl Budget {
         } else {
             self.limit
         };
-        let size = state.size_bytes() + growth;
+        self.fit(state, growth, limit)
+    }
+
+    /// Admits offsets that a transaction stages, and reserves their memory. What remains after the
+    /// commit is limited like a plain commit. The staged copies may also use the members' share, so
+    /// that existing consumers keep committing when new offsets are refused.
+    pub(super) fn admit_staged(
+        &self,
+        state: &GroupsState,
+        id: &GroupId,
+        offsets: &[OffsetToCommit],
+    ) -> Result<Reservation, GroupError> {
+        let group = state.group(id);
+        let head = group.map_or_else(|| record_bytes(id), |_| 0);
+        let lasting = head + commit_growth(id, group, offsets);
+        self.fit(state, lasting, self.limit - self.limit / MEMBER_SHARE)?;
+        let each = record_bytes(id) + RECORD_OVERHEAD_BYTES;
+        let copies = offsets.iter().map(|offset| each + offset.metadata.len());
+        let staged = head + copies.sum::<usize>();
+        self.fit(state, staged, self.limit)?;
+        Ok(self.reserve(staged))
+    }
+
+    fn fit(&self, state: &GroupsState, growth: usize, limit: usize) -> Result<(), GroupError> {
+        let size = self.used(state) + growth;
         if growth == 0 || size + self.pending() <= limit {
             Ok(())
         } else if size <= limit {

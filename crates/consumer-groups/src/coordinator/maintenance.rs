@@ -195,7 +195,7 @@ impl GroupCoordinator {
         let mut missing = BTreeSet::new();
         let mut ops = Vec::new();
         for group in view.state.groups() {
-            if group.offset_count() == 0 && self.phase(group) == GroupPhase::Empty {
+            if !group.has_offsets() && self.phase(group) == GroupPhase::Empty {
                 // Delete a group without members or offsets at once, because some clients create a
                 // new group on every run.
                 ops.push(Op::Expire {
@@ -206,11 +206,8 @@ impl GroupCoordinator {
                 });
                 continue;
             }
-            for (partition, _) in group.offsets() {
-                if view.topics.by_id(partition.topic).is_none() {
-                    missing.insert(partition.topic);
-                }
-            }
+            let topics = group.offset_topics();
+            missing.extend(topics.filter(|topic| view.topics.by_id(*topic).is_none()));
             let Some(partitions) = self.expired(view.topics, group, before) else {
                 continue;
             };
@@ -243,7 +240,7 @@ impl GroupCoordinator {
         before: UnixMillis,
     ) -> Option<Vec<PartitionId>> {
         let old = |(p, o): (&PartitionId, &crate::state::CommittedOffset)| {
-            (o.committed_at <= before).then_some(*p)
+            (o.committed_at <= before && !group.has_staged_offset(p)).then_some(*p)
         };
         match self.phase(group) {
             // An empty group keeps its offsets for the whole retention time after the last member

@@ -111,12 +111,19 @@ impl ConsumerCoordinator {
         }
         let group = state.group(group);
         let offset = |partition: &TopicPartition| {
-            let topic = self.inner.ports.topics.by_name(&partition.topic)?;
-            let committed = group?.offset(&PartitionId::new(topic.id, partition.partition))?;
+            let topic = self.inner.ports.topics.by_name(&partition.topic);
+            let Some((group, topic)) = group.zip(topic) else {
+                return Ok(None);
+            };
+            let id = PartitionId::new(topic.id, partition.partition);
+            if group.has_staged_offset(&id) {
+                return Err(GroupError::UnstableOffset);
+            }
             // Kafka clients commit -1 to mean "no offset".
-            Some(committed.offset).filter(|offset| *offset >= 0)
+            Ok(group.offset(&id).map(|c| c.offset).filter(|o| *o >= 0))
         };
-        Ok(Reply::Offsets(partitions.iter().map(offset).collect()))
+        let offsets = partitions.iter().map(offset);
+        Ok(Reply::Offsets(offsets.collect::<Result<_, _>>()?))
     }
 
     /// Attaches the last proposal failure to the errors that it can cause.

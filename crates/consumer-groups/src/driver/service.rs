@@ -18,6 +18,7 @@ use crate::coordinator::{
 use crate::error::GroupError;
 use crate::ids::{GroupId, MemberId};
 use crate::metrics;
+use crate::transaction::{GroupOffsets, PreparedOffsets};
 
 /// Approximate size limit of the operations in one proposal, in bytes.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
@@ -69,6 +70,20 @@ impl Service {
         }
     }
 
+    pub(super) fn prepare_offsets(
+        &mut self,
+        now: MonoTime,
+        request: GroupOffsets,
+    ) -> Result<PreparedOffsets, GroupError> {
+        self.with_view(now, |calls, view| {
+            let prepared = calls.coordinator.prepare_offsets(view, request);
+            if let Err(error @ GroupError::StateFull(_)) = &prepared {
+                calls.count_refusal_as_full(error);
+            }
+            prepared
+        })
+    }
+
     /// Fails every pending request.
     pub(super) fn drop_calls(&mut self) {
         self.calls.tickets.clear();
@@ -77,7 +92,7 @@ impl Service {
     }
 
     /// Runs `step` with the latest applied state.
-    fn with_view(&mut self, now: MonoTime, step: impl FnOnce(&mut Calls, View<'_>)) {
+    fn with_view<T>(&mut self, now: MonoTime, step: impl FnOnce(&mut Calls, View<'_>) -> T) -> T {
         let state = self.ports.state.current();
         let view = View {
             now,
@@ -85,7 +100,7 @@ impl Service {
             state: &state,
             topics: self.ports.topics.as_ref(),
         };
-        step(&mut self.calls, view);
+        step(&mut self.calls, view)
     }
 }
 
@@ -250,11 +265,7 @@ impl Calls {
                 continue;
             };
             if let Some(error) = state_full(&response) {
-                metrics::STATE_FULL.get().increment(1);
-                self.refused_as_full += 1;
-                if self.refused_as_full.is_power_of_two() {
-                    tracing::warn!(refused = self.refused_as_full, "{error}");
-                }
+                self.count_refusal_as_full(error);
             }
             let undelivered = asked.sender.send(response).err();
             let Some(joins) = asked.joins else {
@@ -264,6 +275,14 @@ impl Calls {
             if let (Some(Response::Heartbeat(Ok(answer))), false) = (undelivered, has_rejoined) {
                 self.coordinator.join_undelivered(joins.0, &answer);
             }
+        }
+    }
+
+    fn count_refusal_as_full(&mut self, error: &GroupError) {
+        metrics::STATE_FULL.get().increment(1);
+        self.refused_as_full += 1;
+        if self.refused_as_full.is_power_of_two() {
+            tracing::warn!(refused = self.refused_as_full, "{error}");
         }
     }
 

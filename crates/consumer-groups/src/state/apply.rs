@@ -168,6 +168,7 @@ impl GroupsState {
                 metadata: offset.metadata,
             };
             group.put_offset(offset.partition, value);
+            group.discard_staged(offset.partition);
         }
         self.put(group);
         Ok(())
@@ -179,7 +180,7 @@ impl GroupsState {
         }
         let concerned: Vec<GroupId> = self
             .groups()
-            .filter(|group| group.offsets().any(|(p, _)| topics.contains(&p.topic)))
+            .filter(|group| group.offset_topics().any(|topic| topics.contains(&topic)))
             .map(|group| group.id.clone())
             .collect();
         for id in concerned {
@@ -204,15 +205,13 @@ impl GroupsState {
             return Err(GroupError::Superseded);
         }
         for partition in partitions {
-            if group
-                .offset(partition)
-                .is_some_and(|o| o.committed_at <= before)
-            {
+            let is_old = (group.offset(partition)).is_some_and(|o| o.committed_at <= before);
+            // Without the extensions, a client's deletion arrives as an expiry of everything.
+            if before.0 == i64::MAX || is_old && !group.has_staged_offset(partition) {
                 group.remove_offset(partition);
             }
         }
-        let done =
-            group.member_count() == 0 && group.offset_count() == 0 && group.empty_since <= before;
+        let done = group.member_count() == 0 && !group.has_offsets() && group.empty_since <= before;
         self.put(group);
         if done {
             self.remove(id);

@@ -8,6 +8,7 @@
 //! A member receives a partition only when the partition has no owner. A member owns a partition
 //! until it acknowledges the revocation, leaves, or is fenced.
 
+mod assignment_epochs;
 mod migration;
 mod operations;
 
@@ -27,6 +28,8 @@ use crate::error::GroupError;
 use crate::ids::{GroupId, InstanceId, MemberId};
 use crate::partitions::Partitions;
 use crate::shared::Shared;
+
+pub(crate) use assignment_epochs::AssignmentEpochs;
 
 /// A member's progress towards its target assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +109,8 @@ pub struct ConsumerGroup {
     /// For each topic and partition index: the owner's `ConsumerMember::slot`, or 0 if it has no
     /// owner.
     owners: RedBlackTreeMapSync<TopicId, Arc<Vec<u32>>>,
+    /// Empty, or has an entry for each member.
+    granted: RedBlackTreeMapSync<MemberId, AssignmentEpochs>,
     subscriptions: Subscriptions,
 }
 
@@ -120,6 +125,7 @@ impl ConsumerGroup {
             instances: RedBlackTreeMapSync::new_sync(),
             classic: RedBlackTreeMapSync::new_sync(),
             owners: RedBlackTreeMapSync::new_sync(),
+            granted: RedBlackTreeMapSync::new_sync(),
             subscriptions: Subscriptions::default(),
         }
     }
@@ -221,7 +227,10 @@ impl ConsumerGroup {
             .is_some_and(|old| self.counts_as_settled(old));
         self.settled += usize::from(self.counts_as_settled(&member));
         self.settled -= usize::from(was_settled);
-        let added = member.tally(group);
+        let mut added = member.tally(group);
+        if !self.granted.is_empty() {
+            added = added.plus(self.update_epochs(group, &member));
+        }
         if let Some(instance) = &member.instance {
             self.instances
                 .insert_mut(instance.clone(), member.id.clone());
@@ -243,7 +252,8 @@ impl ConsumerGroup {
             self.instances.remove_mut(instance);
         }
         self.members.remove_mut(id);
-        Some(old.tally(group).plus(self.take_classic(group, id)))
+        let tally = old.tally(group).plus(self.take_classic(group, id));
+        Some(tally.plus(self.take_epochs(group, id)))
     }
 
     /// Moves a member one step towards its target (KIP-848, "Member epoch and reconciliation").

@@ -7,6 +7,7 @@ use rivven_core_types::{PartitionId, TopicId, UnixMillis};
 
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
+use super::staged::Staged;
 use crate::digest::{self, Tally};
 use crate::epoch::Epoch;
 use crate::error::GroupError;
@@ -88,6 +89,7 @@ pub struct Group {
     pub(crate) empty_since: UnixMillis,
     pub(crate) kind: Kind,
     offsets: RedBlackTreeMapSync<PartitionId, CommittedOffset>,
+    pub(super) staged: Staged,
     /// The hash and size of the members and offsets.
     pub(crate) tally: Tally,
 }
@@ -129,6 +131,7 @@ impl Group {
             empty_since: at,
             kind: Kind::Simple,
             offsets: RedBlackTreeMapSync::new_sync(),
+            staged: Staged::default(),
             tally: Tally::default(),
         }
     }
@@ -278,7 +281,9 @@ impl Group {
         self.offsets.insert_mut(partition, value);
     }
 
+    /// Removes a partition's committed and staged offsets.
     pub(crate) fn remove_offset(&mut self, partition: &PartitionId) {
+        self.discard_staged(*partition);
         if let Some(old) = self.offsets.get(partition) {
             let record = OffsetRecord(&self.id, *partition, old);
             let old = Tally::of(digest::Kind::Offset, &record);
@@ -287,7 +292,19 @@ impl Group {
         }
     }
 
+    /// Iterates over the topics of the committed and staged offsets, with repetitions.
+    pub(crate) fn offset_topics(&self) -> impl Iterator<Item = TopicId> {
+        let staged = self.staged_offsets().map(|staged| &staged.partition);
+        self.offsets.keys().chain(staged).map(|p| p.topic)
+    }
+
+    /// Returns whether the group has a committed or a staged offset.
+    pub(crate) fn has_offsets(&self) -> bool {
+        self.offset_count() + self.staged_offset_count() > 0
+    }
+
     pub(crate) fn remove_offsets_of(&mut self, topic: TopicId) {
+        self.discard_staged_of(topic);
         let range = PartitionId::new(topic, 0)..=PartitionId::new(topic, u32::MAX);
         let gone: Vec<PartitionId> = self.offsets.range(range).map(|(p, _)| *p).collect();
         for partition in gone {

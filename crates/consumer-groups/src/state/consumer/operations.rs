@@ -36,10 +36,10 @@ fn check_epoch(member: &ConsumerMember, heartbeat: &Heartbeat) -> Result<(), Gro
 
 /// Separate mutable borrows of the fields of a consumer-protocol group.
 pub(super) struct Parts<'a> {
-    id: &'a GroupId,
+    pub(super) id: &'a GroupId,
     pub(super) epoch: &'a mut Epoch,
     pub(super) consumer: &'a mut ConsumerGroup,
-    tally: &'a mut Tally,
+    pub(super) tally: &'a mut Tally,
 }
 
 impl Parts<'_> {
