@@ -87,6 +87,7 @@ impl PartitionReplica {
         };
         let options = ReadOptions {
             rack_brokers: read.rack_brokers.into(),
+            ..ReadOptions::default()
         };
         let read = self.read_batches(&wanted, &options, read.contact, view, log, out)?;
         Ok(ConsumerRead {

@@ -17,6 +17,7 @@ mod shortage;
 mod sorted_deque;
 mod standalone;
 mod status;
+pub(crate) mod transactions;
 mod types;
 
 pub use conflict::{LogConflict, UncleanElections};

@@ -36,6 +36,7 @@ pub use api::{
 };
 pub use manager::ReplicationManager;
 pub use manager::records::CommittedRecord;
+pub use manager::transactions::OpenTransactions;
 pub use standalone::api::PartitionReplication;
 pub use standalone::builder::ReplicationManagerBuilder;
 pub use standalone::follower_fetcher::FollowerFetcher;

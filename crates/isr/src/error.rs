@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rivven_core_types::transaction::TransactionError;
 use rivven_core_types::{
     BrokerId, LeaderEpoch, LogError, NodeEpoch, Offset, PartitionId, ProducerEpoch,
 };
@@ -174,6 +175,18 @@ pub enum ReplicationError {
         /// How long the call waited.
         waited: Duration,
     },
+    /// The transaction coordinator has refused the write, or the write does not fit its producer's
+    /// transaction in this partition. Nothing was appended; retriable if the cause is.
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
+    /// The partition has as many open transactions as
+    /// [`max_producers`](crate::ReplicationConfig::max_producers) allows. Nothing changed; retriable
+    /// once one of them has ended.
+    #[error("the partition already has {max} open transactions")]
+    TooManyOpenTransactions {
+        /// The limit.
+        max: usize,
+    },
 }
 
 impl ReplicationError {
@@ -198,11 +211,25 @@ impl ReplicationError {
             Self::StaleNodeEpoch { .. } => 77,
             Self::OffsetNotAvailable => 78,
             Self::InvalidConfig { .. } => 40,
+            Self::TooManyOpenTransactions { .. } => 7,
+            Self::Transaction(error) => match error {
+                TransactionError::NotEnabled => 35,
+                TransactionError::InvalidId => 42,
+                TransactionError::OverBudget | TransactionError::TooLarge => 44,
+                TransactionError::Fenced => 47,
+                TransactionError::UnknownProducer => 49,
+                // As in Kafka: every client retries a write after this code.
+                error if error.is_retriable() => 19,
+                _ => 48,
+            },
         }
     }
 
     /// Whether the same call may succeed later, here or at the leader.
     pub const fn is_retriable(&self) -> bool {
+        if let Self::Transaction(error) = self {
+            return error.is_retriable();
+        }
         !matches!(
             self,
             Self::OffsetOutOfRange { .. }

@@ -40,10 +40,10 @@ pub use driver::fuzzing;
 #[cfg(feature = "tokio")]
 pub use driver::{
     CleanerConfig, CommittedRecord, ControllerError, Fetched, FollowerFetcher, LocalBroker,
-    LocalLog, MetadataUpdate, PartitionController, PartitionReplication, Produce, ProduceOptions,
-    Produced, ReadBudget, ReplicaEvent, ReplicaEvents, ReplicaThrottle, ReplicationManager,
-    ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController, TokioExecutor,
-    TruncationReason, WriteOrder, WriteTurn,
+    LocalLog, MetadataUpdate, OpenTransactions, PartitionController, PartitionReplication, Produce,
+    ProduceOptions, Produced, ReadBudget, ReplicaEvent, ReplicaEvents, ReplicaThrottle,
+    ReplicationManager, ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController,
+    TokioExecutor, TruncationReason, WriteOrder, WriteTurn,
 };
 pub use error::ReplicationError;
 pub use mem_log::{MemLog, MemLogStore};

@@ -46,6 +46,17 @@ declare_metrics! {
         "Bytes served to consumers as a follower";
     PACED_WRITES: Counter = "rivven_isr_paced_writes_total", [],
         "Writes that waited for followers to catch up";
+    MARKERS: Counter = "rivven_isr_transaction_markers_total",
+        [Label::of("outcome", "commit abort")],
+        "Transaction markers that this node has appended as the leader";
+    ORPHANS_ABORTED: Counter = "rivven_isr_orphans_aborted_total", [],
+        "Open transactions that the coordinator did not know, and that the leader has aborted";
+    OPEN_TRANSACTION_PARTITIONS: Gauge = "rivven_isr_partitions_with_open_transactions",
+        [Label::open("shard")],
+        "Led partitions that have an open transaction";
+    OLDEST_TRANSACTION_SECONDS: Gauge = "rivven_isr_oldest_open_transaction_seconds",
+        [Label::open("shard")],
+        "How long the oldest transaction in a led partition has been open";
     THROTTLED_BYTES: Counter = "rivven_isr_throttled_bytes_total", [SIDE],
         "Bytes counted against the replication throttle";
     THROTTLE_WAITS: Counter = "rivven_isr_throttle_waits_total", [SIDE],

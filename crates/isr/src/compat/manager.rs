@@ -93,7 +93,14 @@ impl ReplicationManager {
         may_resume: bool,
     ) -> BoxFuture<'static, Result<(Produced, Option<i64>), ReplicationError>> {
         let turn = None;
-        self.produce_with(produce, ProduceOptions { may_resume, turn })
+        self.produce_with(
+            produce,
+            ProduceOptions {
+                may_resume,
+                turn,
+                transaction: None,
+            },
+        )
     }
 
     /// Writes a batch with [`ProduceOptions::turn`].
@@ -104,7 +111,14 @@ impl ReplicationManager {
         turn: &WriteTurn,
     ) -> BoxFuture<'static, Result<(Produced, Option<i64>), ReplicationError>> {
         let (may_resume, turn) = (false, Some(turn));
-        self.produce_with(produce, ProduceOptions { may_resume, turn })
+        self.produce_with(
+            produce,
+            ProduceOptions {
+                may_resume,
+                turn,
+                transaction: None,
+            },
+        )
     }
 
     async fn adapt_fetch(

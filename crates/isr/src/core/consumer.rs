@@ -1,6 +1,7 @@
 //! Consumer reads, from the leader or from an in-sync follower in the consumer's rack (KIP-392).
 
-use rivven_core_types::{BrokerId, ReplicaLog};
+use rivven_core_types::transaction::IsolationLevel;
+use rivven_core_types::{BatchHeader, BrokerId, ReplicaLog, aborted_transactions};
 
 use super::compaction::{lacks_record, read_records};
 use super::partition::{PartitionReplica, Role};
@@ -15,7 +16,7 @@ impl PartitionReplica {
     /// A new leader's high watermark may be behind the old leader's, and a follower's may be behind
     /// the leader's. A read that reaches such a high watermark fails with
     /// [`ReplicationError::OffsetNotAvailable`], so that no consumer sees the high watermark move
-    /// back (KIP-207).
+    /// back (KIP-207). The same holds for the last stable offset of a new leader.
     pub fn read_batches(
         &mut self,
         read: &FetchPartition,
@@ -48,10 +49,17 @@ impl PartitionReplica {
             }
             self.high_watermark >= leader.epoch_start
         };
+        let mut response = ReadResult::new(log.log_start(), self.high_watermark);
+        response.last_stable_offset = self.last_stable_offset(log);
+        let is_isolated = options.isolation != IsolationLevel::ReadUncommitted;
+        let limit = if is_isolated {
+            response.last_stable_offset
+        } else {
+            limit
+        };
         if read.offset >= limit && !end_known {
             return Err(ReplicationError::OffsetNotAvailable);
         }
-        let mut response = ReadResult::new(log.log_start(), self.high_watermark);
         response.preferred_read_replica = self.preferred_read_replica(read, options, contact, view);
         if response.preferred_read_replica.is_none() && read.offset < limit && read.max_bytes > 0 {
             let slice = read_records(log, read.offset, limit, read.max_bytes)
@@ -59,6 +67,10 @@ impl PartitionReplica {
             // The records that displaced the ones here lie above this lagging high watermark.
             if !end_known && lacks_record(&slice.bytes, read.offset) {
                 return Err(ReplicationError::OffsetNotAvailable);
+            }
+            if is_isolated && has_transactional(&slice.bytes) {
+                response.aborted_transactions = aborted_transactions(log, read.offset, slice.next)
+                    .map_err(|error| self.on_log_error(&error, out))?;
             }
             response.has_more = slice.next < limit;
             response.bytes = slice.bytes;
@@ -124,4 +136,15 @@ impl PartitionReplica {
         let at = turn.checked_rem(candidates.len())?;
         candidates.get(at).copied()
     }
+}
+
+/// Whether one of the batches holds records of a transaction.
+fn has_transactional(mut bytes: &[u8]) -> bool {
+    while let Ok(header) = BatchHeader::parse(bytes) {
+        if header.is_transactional() && !header.is_control() {
+            return true;
+        }
+        bytes = bytes.get(header.total_bytes..).unwrap_or_default();
+    }
+    false
 }

@@ -2,7 +2,7 @@
 //!
 //! The leader deletes only below its high watermark, and followers adopt its log start from fetch
 //! responses. No log start is therefore beyond the log end of a future leader, even one whose high
-//! watermark lags.
+//! watermark lags. Retention also stops at the last stable offset, but a request does not.
 
 use rivven_core_types::{LogError, MonoTime, Offset, ReplicaLog, ScrubOutcome, UnixMillis};
 
@@ -122,7 +122,7 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) -> bool {
         let limit = match self.role {
-            Role::Leader(_) if may_delete => self.high_watermark,
+            Role::Leader(_) if may_delete => self.last_stable_offset(log),
             Role::Leader(_) | Role::Follower(_) => log.log_start(),
             Role::Idle | Role::Offline(_) => return false,
         };

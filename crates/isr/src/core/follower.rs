@@ -157,17 +157,18 @@ impl PartitionReplica {
         let before = log.log_end();
         let appended = log.append_replicated_batches(known);
         let end = log.log_end();
-        for header in known.iter().map(RecordBatch::header) {
+        for batch in known {
+            let header = batch.header();
             if let (Some(from), Some(to)) = (header.base(), header.end_offset())
                 && to > before
                 && to <= end
             {
-                self.producers.record(header, from);
+                self.producers.record_batch(batch, from);
             }
         }
         // Batches that were appended before a failure also need a flush.
         if end > before {
-            out.push(self.flush_request());
+            out.push(self.flush_request(log));
         }
         appended?;
         if !unknown.is_empty() {

@@ -237,20 +237,18 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) {
-        let Some(candidate) = self.high_watermark_candidate(now, view, log) else {
-            return;
-        };
-        if candidate <= self.high_watermark {
-            return;
-        }
-        self.high_watermark = candidate;
-        self.committed = self.committed.max(candidate);
-        out.push(Output::HighWatermark);
-        if let Role::Leader(leader) = &mut self.role {
-            while let Some(w) = leader.waiting.committed.pop_reached(candidate) {
-                out.push(ack(&w, log));
+        let candidate = self.high_watermark_candidate(now, view, log);
+        if let Some(candidate) = candidate.filter(|end| *end > self.high_watermark) {
+            self.high_watermark = candidate;
+            self.committed = self.committed.max(candidate);
+            out.push(Output::HighWatermark);
+            if let Role::Leader(leader) = &mut self.role {
+                while let Some(w) = leader.waiting.committed.pop_reached(candidate) {
+                    out.push(ack(&w, log));
+                }
             }
         }
+        self.complete_synced(log, out);
     }
 
     fn high_watermark_candidate(
@@ -305,7 +303,7 @@ impl PartitionReplica {
             timestamp: -1,
             epoch: self.state.leader_epoch,
         };
-        let limit = self.high_watermark;
+        let limit = self.readable_end(request.isolation, log);
         let found = match request.target {
             OffsetTarget::Earliest => return Ok(Some(plain(log.log_start()))),
             OffsetTarget::Latest | OffsetTarget::MaxTimestamp if !contact => {

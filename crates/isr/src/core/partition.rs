@@ -300,7 +300,7 @@ impl PartitionReplica {
                     offer: Offer::NotMade,
                     offered_at: Offset::ZERO,
                 });
-                if self.state.durability == Durability::Fsync && log.durable_end() < log.log_end() {
+                if self.needs_sync(log) && log.durable_end() < log.log_end() {
                     out.push(Output::Flush);
                 }
             }
@@ -447,10 +447,11 @@ impl PartitionReplica {
     }
 
     /// The flush request for newly appended records, which depends on the durability mode.
-    pub(crate) fn flush_request(&self) -> Output {
-        match self.state.durability {
-            Durability::Fsync if !self.is_flush_delayed => Output::Flush,
-            Durability::Fsync | Durability::Replicated => Output::FlushLater,
+    pub(crate) fn flush_request(&self, log: &dyn ReplicaLog) -> Output {
+        if self.needs_sync(log) && !self.is_flush_delayed {
+            Output::Flush
+        } else {
+            Output::FlushLater
         }
     }
 
@@ -476,6 +477,7 @@ impl PartitionReplica {
             generation,
             result,
         } = flushed;
+        let is_reported = self.needs_sync(log);
         let finished = log.finish_flush(end, generation, result);
         self.is_flush_delayed = matches!(finished, Err(LogError::NoDescriptor(_)));
         if let Err(error) = finished {
@@ -493,9 +495,7 @@ impl PartitionReplica {
                 self.complete_durable(log, out);
                 self.advance_high_watermark(now, view, log, out);
             }
-            Role::Follower(_) if self.state.durability == Durability::Fsync => {
-                out.push(Output::Progress);
-            }
+            Role::Follower(_) if is_reported => out.push(Output::Progress),
             Role::Follower(_) | Role::Idle | Role::Offline(_) => {}
         }
         self.checkpoint(self.settings.checkpoint_bytes, log);

@@ -5,13 +5,15 @@ use rivven_core_types::{LogError, MonoTime, Offset, ProducerId, RecordBatch, Rep
 use super::leader::ack;
 use super::partition::{PartitionReplica, Role};
 use super::producers::SequenceCheck;
-use super::purgatory::{AckId, Waiting};
+use super::purgatory::Waiting;
+use super::transactions::WriteKind;
 use super::types::{Acks, ClusterView, Output, ProduceIn};
 use crate::error::ReplicationError;
 
 /// An accepted write and its offsets.
 struct Admitted<'a> {
     write: &'a ProduceIn<'a>,
+    kind: &'a WriteKind,
     base: Offset,
     end: Offset,
     /// Whether the write still has to be appended; `false` for a duplicate.
@@ -19,7 +21,8 @@ struct Admitted<'a> {
 }
 
 impl PartitionReplica {
-    /// Appends client writes in order. Each result is delivered as an [`Output::Ack`].
+    /// Appends client writes in order. Each result is delivered as an [`Output::Ack`]. It
+    /// refuses transactional and control batches, which only `ReplicationManager` writes.
     pub fn produce(
         &mut self,
         now: MonoTime,
@@ -28,15 +31,14 @@ impl PartitionReplica {
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) {
-        self.produce_resuming(now, (writes, &[]), view, log, out);
+        self.produce_kinds(now, (writes, &[]), view, log, out);
     }
 
-    /// Like [`Self::produce`]. For the writes listed in `resuming`, a producer that this replica
-    /// does not know may start at any sequence number.
-    pub(crate) fn produce_resuming(
+    /// Like [`Self::produce`], with the kind of each write. `kinds` is empty if all are plain.
+    pub(crate) fn produce_kinds(
         &mut self,
         now: MonoTime,
-        (mut writes, resuming): (&[ProduceIn<'_>], &[AckId]),
+        (mut writes, mut kinds): (&[ProduceIn<'_>], &[WriteKind]),
         view: &ClusterView,
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
@@ -44,7 +46,8 @@ impl PartitionReplica {
         while !writes.is_empty() {
             let (group, rest) = writes.split_at(group_length(writes));
             writes = rest;
-            if let Some(error) = self.append_group(now, group, resuming, log, out) {
+            let own = kinds.split_off(..group.len()).unwrap_or_default();
+            if let Some(error) = self.append_group(now, group, own, log, out) {
                 // A producer's later write must not overtake one that has to be retried.
                 out.extend(writes.iter().map(|write| Output::Ack {
                     id: write.id,
@@ -62,21 +65,17 @@ impl PartitionReplica {
         &mut self,
         now: MonoTime,
         writes: &[ProduceIn<'_>],
-        resuming: &[AckId],
+        kinds: &[WriteKind],
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> Option<LogError> {
         let mut admitted = Vec::with_capacity(writes.len());
         let mut batches: Vec<RecordBatch> = Vec::with_capacity(writes.len());
         let mut end = log.log_end();
-        for write in writes {
-            match self.admit(
-                write,
-                resuming.contains(&write.id),
-                admitted.len(),
-                end,
-                log,
-            ) {
+        let mut opening = 0;
+        for (index, write) in writes.iter().enumerate() {
+            let kind = kinds.get(index).unwrap_or(&WriteKind::Plain);
+            match self.admit((write, kind), admitted.len(), &mut opening, end, log) {
                 Ok(one) => {
                     if one.is_fresh {
                         end = one.end;
@@ -95,7 +94,6 @@ impl PartitionReplica {
             let appended = log.append_batches_as_leader(self.state.leader_epoch, &batches);
             failure = appended.err();
             out.push(Output::Appended);
-            out.push(self.flush_request());
         }
         let stored = log.log_end();
         for one in admitted {
@@ -108,7 +106,7 @@ impl PartitionReplica {
                     });
                     continue;
                 }
-                self.producers.record(write.batch.header(), one.base);
+                self.record_write(write.batch, *one.kind, one.base);
             }
             let waiting = Waiting {
                 id: write.id,
@@ -117,7 +115,14 @@ impl PartitionReplica {
                 since: now,
                 deadline: write.deadline,
             };
-            self.await_ack(write.acks, waiting, log, out);
+            if !write.batch.header().is_transactional() {
+                self.await_ack(write.acks, waiting, log, out);
+            } else if let Role::Leader(leader) = &mut self.role {
+                leader.waiting.committed.insert_unsynced(waiting);
+            }
+        }
+        if !batches.is_empty() {
+            out.push(self.flush_request(log));
         }
         if let Some(error) = &failure {
             let _reported = self.on_log_error(error, out);
@@ -129,9 +134,9 @@ impl PartitionReplica {
     /// before it in its group. Its base offset is `log_end`, unless it is a duplicate.
     fn admit<'a>(
         &self,
-        write: &'a ProduceIn<'a>,
-        may_resume: bool,
+        (write, kind): (&'a ProduceIn<'a>, &'a WriteKind),
         ahead: usize,
+        opening: &mut usize,
         log_end: Offset,
         log: &dyn ReplicaLog,
     ) -> Result<Admitted<'a>, ReplicationError> {
@@ -156,8 +161,7 @@ impl PartitionReplica {
                 queue: "pending acknowledgements",
             });
         }
-        let knows_all = !may_resume && log.log_start() == Offset::ZERO;
-        let check = self.producers.check(write.batch.header(), knows_all)?;
+        let check = self.check_write(write.batch.header(), *kind, opening, log)?;
         let (base, end, is_fresh) = match check {
             SequenceCheck::Duplicate { base, end } => (base, end, false),
             SequenceCheck::Fresh => {
@@ -171,6 +175,7 @@ impl PartitionReplica {
         };
         Ok(Admitted {
             write,
+            kind,
             base,
             end,
             is_fresh,

@@ -5,19 +5,24 @@
 //! checkpoint ([`ReplicaLog::checkpoint`]) and the batches after it.
 //!
 //! A producer expires after a day without writes, because each client start takes a new producer
-//! id.
+//! id. A producer with an open transaction neither expires nor is evicted.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use rivven_core_types::transaction::{self, Marker, TransactionNumber};
 use rivven_core_types::{
-    BatchHeader, LogError, MonoTime, Offset, ProducerEpoch, ProducerId, ReplicaLog,
+    BatchHeader, LogError, MonoTime, Offset, ProducerEpoch, ProducerId, RecordBatch, ReplicaLog,
+    scan_with_markers,
 };
 
 use super::partition::PartitionReplica;
 use super::sorted_deque::SortedDeque;
 use crate::error::ReplicationError;
+use transactions::{LastMarker, Transactions};
+
+pub(super) mod transactions;
 
 /// Batches tracked per producer, which is how many a client may have in flight (KIP-98).
 const BATCHES_PER_PRODUCER: usize = 5;
@@ -32,6 +37,8 @@ const SILENCE: Duration = Duration::from_secs(24 * 3_600);
 const EVICTED_NONE: u8 = 0;
 const EVICTED_UNKNOWN: u8 = 1;
 const EVICTED_UP_TO: u8 = 2;
+/// In place of that byte: the transactions follow, and then the table.
+const WITH_TRANSACTIONS: u8 = 3;
 
 /// The number of producers for which [`PartitionReplica::active_producers`] reads a timestamp.
 const MAX_DATED_PRODUCERS: usize = 100;
@@ -44,35 +51,40 @@ pub struct ActiveProducer {
     pub id: ProducerId,
     /// The producer epoch.
     pub epoch: ProducerEpoch,
-    /// The sequence number of its last record.
+    /// The sequence number of its last record, or -1 if a marker has started the epoch and no
+    /// record has followed.
     pub last_sequence: i32,
     /// The greatest timestamp of its last batch, in Unix milliseconds. `None` if that batch has been
     /// deleted, or the producer is not among the 100 most recent.
     pub last_timestamp: Option<i64>,
+    /// The first offset of its open transaction.
+    pub transaction_start: Option<Offset>,
+    /// The number in its last marker, which Kafka calls the coordinator epoch.
+    pub last_marker: Option<TransactionNumber>,
 }
 
 impl PartitionReplica {
     /// The idempotent producers that this replica knows, the most recently active first.
     pub fn active_producers(&self, log: &dyn ReplicaLog) -> Vec<ActiveProducer> {
-        let producers = self.producers.known().producers.iter();
-        let mut newest: Vec<_> = producers
-            .filter_map(|(id, producer)| Some((*producer.newest()?, *id, producer.epoch)))
+        let (known, transactions) = (self.producers.known(), self.producers.transactions());
+        let mut newest: Vec<_> = (known.producers.iter())
+            .filter_map(|(id, producer)| Some((known.end_of(*id)?, *id, producer)))
             .collect();
-        newest.sort_unstable_by_key(|(batch, ..)| std::cmp::Reverse(batch.base));
-        let timestamp = |batch: &RecentBatch| {
-            // The log may start inside the batch.
-            let from = batch.base.max(log.log_start());
-            let slice = log.read(from, batch.end(), 1).ok()?;
-            let header = BatchHeader::parse(&slice.bytes).ok()?;
+        newest.sort_unstable_by_key(|(end, ..)| std::cmp::Reverse(*end));
+        let timestamp = |end: Offset| {
+            let last = Offset::new(end.get() - 1).ok()?;
+            let header = BatchHeader::parse(&log.read(last, end, 1).ok()?.bytes).ok()?;
             Some(header.max_timestamp).filter(|at| *at >= 0)
         };
-        let describe = |(rank, (batch, id, epoch)): (usize, (RecentBatch, _, _))| ActiveProducer {
+        let describe = |(rank, (end, id, producer)): (usize, (_, _, &Producer))| ActiveProducer {
             id,
-            epoch,
-            last_sequence: batch.last,
+            epoch: producer.epoch,
+            last_sequence: producer.newest().map_or(-1, |batch| batch.last),
             last_timestamp: (rank < MAX_DATED_PRODUCERS)
-                .then(|| timestamp(&batch))
+                .then(|| timestamp(end))
                 .flatten(),
+            transaction_start: transactions.open_of(id).map(|open| open.first),
+            last_marker: transactions.last_marker(id).map(|marker| marker.rank.1),
         };
         newest.into_iter().enumerate().map(describe).collect()
     }
@@ -126,7 +138,7 @@ impl RecentBatch {
 #[derive(Debug, Clone)]
 struct Producer {
     epoch: ProducerEpoch,
-    /// Never empty; newest last.
+    /// Newest last. Empty if the epoch has only markers.
     batches: Box<[RecentBatch]>,
 }
 
@@ -147,13 +159,16 @@ pub(crate) struct ProducerTable {
 #[derive(Debug, Clone)]
 struct Entries {
     producers: SortedDeque<ProducerId, Producer>,
-    /// The end offset of each producer's newest batch, to find the least recently active producer.
+    /// The end offset of each producer's newest batch or marker, to find the least recently active
+    /// producer. It lacks those with an open transaction.
     by_age: SortedDeque<Offset, ProducerId>,
     /// The greatest evicted producer id. Ids are allocated in ascending blocks, so a new producer
     /// usually has a greater one and is known not to have been evicted.
     forgot: Option<ProducerId>,
     /// The time of the last expiry check, and the log end at that time.
     looked: Option<(MonoTime, Offset)>,
+    /// `None` until the first transactional batch or marker.
+    transactions: Option<Box<Transactions>>,
 }
 
 static EMPTY: Entries = Entries {
@@ -161,12 +176,45 @@ static EMPTY: Entries = Entries {
     by_age: SortedDeque::new(),
     forgot: None,
     looked: None,
+    transactions: None,
 };
 
 impl Entries {
-    /// Evicts the least recently active producers until at most `max` remain.
+    fn transactions(&self) -> &Transactions {
+        self.transactions.as_deref().unwrap_or(&transactions::NONE)
+    }
+
+    fn transactions_mut(&mut self) -> &mut Transactions {
+        self.transactions
+            .get_or_insert_with(|| Box::new(transactions::NONE.clone()))
+    }
+
+    /// The offset after a producer's newest batch or marker.
+    fn end_of(&self, id: ProducerId) -> Option<Offset> {
+        let batch = self.producers.get(&id)?.newest().map(RecentBatch::end);
+        batch.max(self.transactions().last_marker(id).map(LastMarker::end))
+    }
+
+    /// Takes a producer out of `by_age`, and starts `epoch` if that is not its current one.
+    fn update(&mut self, id: ProducerId, epoch: ProducerEpoch) -> &mut Producer {
+        if let Some(end) = self.end_of(id) {
+            let _previous = self.by_age.remove(&end);
+        }
+        let batches = Box::default;
+        let producer = self.producers.get_or_insert_with(id, || Producer {
+            epoch,
+            batches: batches(),
+        });
+        if producer.epoch != epoch {
+            (producer.epoch, producer.batches) = (epoch, batches());
+        }
+        producer
+    }
+
+    /// Evicts the least recently active producers until at most `max` remain, besides those with an
+    /// open transaction.
     fn keep_within(&mut self, max: usize) {
-        while self.producers.len() > max {
+        while self.by_age.len() > max {
             self.forget_oldest();
         }
     }
@@ -175,6 +223,9 @@ impl Entries {
         if let Some((_, silent)) = self.by_age.pop_first() {
             let _gone = self.producers.remove(&silent);
             self.forgot = self.forgot.max(Some(silent));
+            if let Some(transactions) = &mut self.transactions {
+                transactions.forget(silent);
+            }
         }
     }
 }
@@ -194,15 +245,41 @@ impl ProducerTable {
         self.known.as_deref().unwrap_or(&EMPTY)
     }
 
-    /// Builds the table from the log's checkpoint and the headers of the batches after it.
+    pub(crate) fn transactions(&self) -> &Transactions {
+        self.known().transactions()
+    }
+
+    /// `None` if the table has seen no transaction.
+    pub(crate) fn transactions_mut(&mut self) -> Option<&mut Transactions> {
+        self.known.as_mut()?.transactions.as_deref_mut()
+    }
+
+    /// A producer's epoch, and the offset after its newest batch or marker.
+    pub(crate) fn position_of(&self, id: ProducerId) -> Option<(ProducerEpoch, Offset)> {
+        let known = self.known();
+        Some((known.producers.get(&id)?.epoch, known.end_of(id)?))
+    }
+
+    /// The offset of each producer's last marker, which compaction must keep.
+    pub(crate) fn last_markers(&self) -> impl Iterator<Item = (ProducerId, Offset)> {
+        let ids = self.known().producers.iter().map(|(id, _)| *id);
+        ids.filter_map(|id| Some((id, self.transactions().last_marker(id)?.offset)))
+    }
+
+    /// Builds the table from the log's checkpoint and the batches after it.
     pub(crate) fn rebuild(max: usize, log: &dyn ReplicaLog) -> Result<Self, LogError> {
-        let kept = log
-            .producers()
-            .and_then(|(end, table)| Some((end, Self::decode(max, &table)?)));
+        let kept = log.producers().and_then(|(end, table)| {
+            // Compaction stays below the last stable offset. If it has passed the checkpoint, the
+            // transactions that were open then have ended, and their markers may be gone.
+            let have_ended = end < log.cleaned_to();
+            Some((end, Self::decode_with(max, &table, have_ended)?))
+        });
         let (from, mut table) = kept.unwrap_or_else(|| (log.log_start(), Self::new(max)));
-        log.scan(from, &mut |header| {
-            if let Some(base) = header.base() {
-                table.record(header, base);
+        scan_with_markers(log, from, &mut |header, marker| {
+            match (header.base(), marker) {
+                (Some(base), Some(marker)) => table.record_marker(&marker, base),
+                (Some(base), None) => table.record(header, base),
+                (None, _) => {}
             }
             ControlFlow::Continue(())
         })?;
@@ -213,6 +290,10 @@ impl ProducerTable {
     /// docs/internals/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
+        if let Some(transactions) = &self.known().transactions {
+            out.push(WITH_TRANSACTIONS);
+            transactions.encode(&mut out);
+        }
         match self.known().forgot {
             None => out.push(EVICTED_NONE),
             Some(forgot) => {
@@ -234,9 +315,21 @@ impl ProducerTable {
         out
     }
 
+    #[cfg(test)]
+    fn decode(max: usize, bytes: &[u8]) -> Option<Self> {
+        Self::decode_with(max, bytes, false)
+    }
+
     /// Returns `None` if the bytes are not a valid table.
-    fn decode(max: usize, mut bytes: &[u8]) -> Option<Self> {
+    fn decode_with(max: usize, mut bytes: &[u8], have_ended: bool) -> Option<Self> {
         let mut table = EMPTY.clone();
+        if let [WITH_TRANSACTIONS, rest @ ..] = bytes {
+            bytes = rest;
+            *table.transactions_mut() = Transactions::decode(&mut bytes)?;
+            if have_ended {
+                table.transactions_mut().close_all();
+            }
+        }
         let [forgot] = take(&mut bytes)?;
         table.forgot = match forgot {
             EVICTED_NONE => None,
@@ -260,9 +353,12 @@ impl ProducerTable {
                     return None;
                 }
             }
-            by_age.push((batches.last()?.end(), id));
             let batches = batches.into();
             table.producers.insert(id, Producer { epoch, batches });
+            let end = table.end_of(id)?;
+            if table.transactions().open_of(id).is_none() {
+                by_age.push((end, id));
+            }
         }
         // Inserting in ascending order moves no entries.
         by_age.sort_unstable();
@@ -311,11 +407,14 @@ impl ProducerTable {
             }
         };
         let known = self.known();
-        let Some(producer) = known.producers.get(&id) else {
+        let without_state = || {
             if knows_all && known.forgot.is_none_or(|forgot| id > forgot) {
                 return fresh_if(0);
             }
-            return Ok(SequenceCheck::Fresh);
+            Ok(SequenceCheck::Fresh)
+        };
+        let Some(producer) = known.producers.get(&id) else {
+            return without_state();
         };
         if epoch < producer.epoch {
             return Err(ReplicationError::InvalidProducerEpoch {
@@ -337,31 +436,46 @@ impl ProducerTable {
                 end: recent.end(),
             });
         }
-        fresh_if(
-            producer
-                .newest()
-                .map_or(0, |newest| advance(newest.last, 1)),
-        )
+        // A marker says nothing about sequence numbers.
+        match producer.newest() {
+            Some(newest) => fresh_if(advance(newest.last, 1)),
+            None => without_state(),
+        }
     }
 
-    /// Records a batch that was appended at offset `base`.
-    pub(crate) fn record(&mut self, header: &BatchHeader, base: Offset) {
-        let Some((id, epoch, first)) = header.producer() else {
+    /// Whether the table has a batch of this producer and epoch.
+    pub(crate) fn has_sequence(&self, producer: transaction::Producer) -> bool {
+        let known = self.known().producers.get(&producer.id);
+        known.is_some_and(|known| known.epoch == producer.epoch && !known.batches.is_empty())
+    }
+
+    /// Records a batch or a marker that was appended at offset `base`.
+    pub(crate) fn record_batch(&mut self, batch: &RecordBatch, base: Offset) {
+        match Marker::from_batch(batch) {
+            Ok(Some(marker)) => self.record_marker(&marker, base),
+            Ok(None) | Err(_) => self.record(batch.header(), base),
+        }
+    }
+
+    /// A marker ends the open transaction and may raise the epoch. It has no sequence number.
+    fn record_marker(&mut self, marker: &Marker, offset: Offset) {
+        let id = marker.producer.id;
+        let known = self.known.get_or_insert_with(|| Box::new(EMPTY.clone()));
+        let current = known.producers.get(&id).map(|producer| producer.epoch);
+        let epoch = marker.producer.epoch;
+        known.update(id, current.map_or(epoch, |current| current.max(epoch)));
+        known.transactions_mut().finish(marker, offset);
+        known.by_age.insert(known.transactions().end, id);
+        known.keep_within(self.max);
+    }
+
+    fn record(&mut self, header: &BatchHeader, base: Offset) {
+        let Some((id, epoch, first)) = header.producer().filter(|_| !header.is_control()) else {
             return;
         };
         let known = self.known.get_or_insert_with(|| Box::new(EMPTY.clone()));
-        let producer = known.producers.get_or_insert_with(id, || Producer {
-            epoch,
-            batches: Box::default(),
-        });
-        if let Some(newest) = producer.newest() {
-            let _previous = known.by_age.remove(&newest.end());
-        }
+        let producer = known.update(id, epoch);
         let mut batches = std::mem::take(&mut producer.batches).into_vec();
-        if producer.epoch != epoch {
-            producer.epoch = epoch;
-            batches.clear();
-        }
         if batches.len() == BATCHES_PER_PRODUCER {
             let _oldest = batches.remove(0);
         }
@@ -370,8 +484,14 @@ impl ProducerTable {
         let recent = RecentBatch { first, last, base };
         batches.push(recent);
         producer.batches = batches.into();
-        known.by_age.insert(recent.end(), id);
-        known.keep_within(self.max);
+        if header.is_transactional() {
+            let transactions = known.transactions_mut();
+            transactions.begin(transaction::Producer::new(id, epoch), base);
+            transactions.end = recent.end();
+        } else if known.transactions().open_of(id).is_none() {
+            known.by_age.insert(recent.end(), id);
+            known.keep_within(self.max);
+        }
     }
 
     /// For each producer, the offset from which compaction must keep the headers of its batches.
@@ -398,6 +518,7 @@ impl ProducerTable {
             known.forget_oldest();
         }
         known.looked = Some((now, log_end));
+        known.transactions.take_if(|all| all.is_empty());
     }
 }
 
@@ -408,166 +529,4 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use rivven_core_types::{BatchBuilder, RecordBatch};
-
-    fn batch(id: i64, epoch: i16, first: i32, records: usize) -> RecordBatch {
-        let builder =
-            BatchBuilder::new(0).producer(ProducerId::new(id), ProducerEpoch::new(epoch), first);
-        (0..records)
-            .fold(builder, |b, _| b.record(0, None, Some(b"v")))
-            .build()
-            .unwrap()
-    }
-
-    fn at(offset: i64) -> Offset {
-        Offset::new(offset).unwrap()
-    }
-
-    fn write(table: &mut ProducerTable, b: &RecordBatch, base: i64) {
-        table.record(b.header(), at(base));
-    }
-
-    #[test]
-    fn kip_98_the_last_five_batches_are_recognised_and_a_sixth_is_not() {
-        let mut table = ProducerTable::new(10);
-        for i in 0..6 {
-            let b = batch(1, 0, i * 2, 2);
-            assert_eq!(table.check(b.header(), true), Ok(SequenceCheck::Fresh));
-            write(&mut table, &b, i64::from(i) * 2);
-        }
-        assert_eq!(
-            table.check(batch(1, 0, 2, 2).header(), true),
-            Ok(SequenceCheck::Duplicate {
-                base: at(2),
-                end: at(4)
-            })
-        );
-        assert!(matches!(
-            table.check(batch(1, 0, 0, 2).header(), true),
-            Err(ReplicationError::OutOfOrderSequence { expected: 12, .. })
-        ));
-        // The same first sequence with another length is no retry.
-        assert!(table.check(batch(1, 0, 2, 1).header(), true).is_err());
-    }
-
-    #[test]
-    fn sequences_wrap_to_zero() {
-        let mut table = ProducerTable::new(10);
-        write(&mut table, &batch(1, 0, i32::MAX - 1, 2), 0);
-        assert_eq!(
-            table.check(batch(1, 0, 0, 1).header(), true),
-            Ok(SequenceCheck::Fresh)
-        );
-        let mut table = ProducerTable::new(10);
-        write(&mut table, &batch(1, 0, i32::MAX, 3), 0);
-        assert_eq!(
-            table.check(batch(1, 0, 2, 1).header(), true),
-            Ok(SequenceCheck::Fresh)
-        );
-    }
-
-    #[test]
-    fn an_older_epoch_is_fenced_and_a_newer_one_starts_at_zero() {
-        let mut table = ProducerTable::new(10);
-        write(&mut table, &batch(1, 3, 0, 1), 0);
-        assert!(matches!(
-            table.check(batch(1, 2, 1, 1).header(), true),
-            Err(ReplicationError::InvalidProducerEpoch { .. })
-        ));
-        assert!(matches!(
-            table.check(batch(1, 4, 1, 1).header(), true),
-            Err(ReplicationError::OutOfOrderSequence { expected: 0, .. })
-        ));
-        assert_eq!(
-            table.check(batch(1, 4, 0, 1).header(), true),
-            Ok(SequenceCheck::Fresh)
-        );
-    }
-
-    #[test]
-    fn an_unknown_producer_begins_at_zero_unless_its_records_may_be_gone() {
-        let table = ProducerTable::new(10);
-        assert!(table.check(batch(1, 0, 5, 1).header(), true).is_err());
-        assert!(table.check(batch(1, 0, 5, 1).header(), false).is_ok());
-    }
-
-    #[test]
-    fn a_checkpoint_keeps_the_table() {
-        let mut table = ProducerTable::new(2);
-        for id in 1..=3 {
-            for i in 0..i32::try_from(id).unwrap() {
-                write(&mut table, &batch(id, 4, i, 1), id * 10 + i64::from(i));
-            }
-        }
-        let bytes = table.encode();
-        let again = ProducerTable::decode(2, &bytes).unwrap();
-        assert_eq!(format!("{again:?}"), format!("{table:?}"));
-        // With a smaller bound the one that was silent for longest is forgotten.
-        assert_eq!(ProducerTable::decode(1, &bytes).unwrap().len(), 1);
-        assert!(ProducerTable::decode(2, &bytes[..bytes.len() - 1]).is_none());
-    }
-
-    #[test]
-    fn only_producers_idle_for_a_day_expire() {
-        const HOUR: Duration = Duration::from_secs(3_600);
-        let mut table = ProducerTable::new(10);
-        let check = |table: &mut ProducerTable, hour: u32, end| {
-            table.forget_silent(MonoTime::from_origin(HOUR * hour), at(end));
-        };
-        write(&mut table, &batch(1, 0, 0, 1), 0);
-        write(&mut table, &batch(2, 0, 0, 1), 1);
-        check(&mut table, 1_000, 2);
-        write(&mut table, &batch(2, 0, 1, 1), 2);
-        write(&mut table, &batch(3, 0, 0, 1), 3);
-        check(&mut table, 1_023, 4);
-        assert_eq!(table.len(), 3);
-        check(&mut table, 1_024, 4);
-        assert_eq!(table.len(), 2);
-        // An evicted producer may continue. A producer with a higher id must start at 0.
-        assert!(table.check(batch(1, 0, 1, 1).header(), true).is_ok());
-        assert!(table.check(batch(4, 0, 1, 1).header(), true).is_err());
-        let kept = ProducerTable::decode(10, &table.encode()).unwrap();
-        assert_eq!(kept.known().forgot, Some(ProducerId::new(1)));
-        assert_eq!(kept.len(), 2);
-        // As it was written before.
-        let mut old = table.encode();
-        old.splice(..9, [EVICTED_UNKNOWN]);
-        let old = ProducerTable::decode(10, &old).unwrap();
-        assert!(old.len() == 2 && old.check(batch(4, 0, 1, 1).header(), true).is_ok());
-        check(&mut table, 1_048, 4);
-        assert_eq!(table.len(), 0);
-    }
-
-    #[test]
-    fn the_table_is_bounded_and_forgets_the_longest_silent() {
-        let mut table = ProducerTable::new(2);
-        for id in 1..=3 {
-            write(&mut table, &batch(id, 0, 0, 1), id);
-        }
-        assert_eq!(table.len(), 2);
-        assert!(matches!(
-            table.check(batch(2, 0, 0, 1).header(), true),
-            Ok(SequenceCheck::Duplicate { .. })
-        ));
-        assert_eq!(
-            table.check(batch(1, 0, 7, 1).header(), true),
-            Ok(SequenceCheck::Fresh)
-        );
-    }
-
-    #[test]
-    fn a_checkpoint_records_that_no_producer_was_evicted() {
-        let again = ProducerTable::decode(2, &ProducerTable::new(2).encode()).unwrap();
-        assert!(again.check(batch(1, 0, 5, 1).header(), true).is_err());
-    }
-
-    #[test]
-    fn a_producer_needs_both_an_epoch_and_a_sequence() {
-        for (epoch, first) in [(-1, 0), (0, -1)] {
-            let checked = ProducerTable::new(2).check(batch(1, epoch, first, 1).header(), false);
-            assert!(matches!(checked, Err(ReplicationError::InvalidRequest(_))));
-        }
-    }
-}
+mod tests;

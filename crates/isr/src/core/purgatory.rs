@@ -31,13 +31,17 @@ pub(crate) struct Purgatory(Option<Box<Queue>>);
 #[derive(Debug, Clone, Default)]
 struct Queue {
     writes: VecDeque<Waiting>,
+    /// Transactional writes, which also wait until the in-sync replicas have synced them.
+    unsynced: VecDeque<Waiting>,
     /// A lower bound on the writes' deadlines.
     next_deadline: Option<MonoTime>,
 }
 
 impl Purgatory {
     pub(crate) fn len(&self) -> usize {
-        self.0.as_ref().map_or(0, |queue| queue.writes.len())
+        self.0
+            .as_ref()
+            .map_or(0, |queue| queue.writes.len() + queue.unsynced.len())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -51,11 +55,28 @@ impl Purgatory {
 
     /// Adds a write. New writes arrive in offset order; only a duplicate is inserted further ahead.
     pub(crate) fn insert(&mut self, waiting: Waiting) {
+        self.insert_into(waiting, |queue| &mut queue.writes);
+    }
+
+    /// Adds a write that only [`Self::pop_synced`] completes.
+    pub(crate) fn insert_unsynced(&mut self, waiting: Waiting) {
+        self.insert_into(waiting, |queue| &mut queue.unsynced);
+    }
+
+    pub(crate) fn awaits_sync(&self) -> bool {
+        self.0.as_ref().is_some_and(|q| !q.unsynced.is_empty())
+    }
+
+    pub(crate) fn pop_synced(&mut self, synced: Offset) -> Option<Waiting> {
+        let unsynced = &mut self.0.as_mut()?.unsynced;
+        (unsynced.front()?.required <= synced).then(|| unsynced.pop_front())?
+    }
+
+    fn insert_into(&mut self, waiting: Waiting, of: impl Fn(&mut Queue) -> &mut VecDeque<Waiting>) {
         let queue = self.0.get_or_insert_default();
-        let at = queue
-            .writes
-            .partition_point(|other| other.required <= waiting.required);
-        queue.writes.insert(at, waiting);
+        let writes = of(queue);
+        let at = writes.partition_point(|other| other.required <= waiting.required);
+        writes.insert(at, waiting);
         let next = queue.next_deadline.get_or_insert(waiting.deadline);
         *next = waiting.deadline.min(*next);
     }
@@ -71,19 +92,27 @@ impl Purgatory {
         if self.next_deadline().is_some_and(|next| next > now) {
             return VecDeque::new();
         }
-        let (expired, kept): (VecDeque<_>, VecDeque<_>) =
-            self.drain().into_iter().partition(|w| w.deadline <= now);
-        if let Some(next) = kept.iter().map(|w| w.deadline).min() {
-            self.0 = Some(Box::new(Queue {
-                writes: kept,
-                next_deadline: Some(next),
-            }));
+        let Some(mut queue) = self.0.take() else {
+            return VecDeque::new();
+        };
+        let mut expired = VecDeque::new();
+        for writes in [&mut queue.writes, &mut queue.unsynced] {
+            expired.extend(writes.iter().filter(|w| w.deadline <= now));
+            writes.retain(|w| w.deadline > now);
+            writes.shrink_to_fit();
         }
+        let kept = queue.writes.iter().chain(&queue.unsynced);
+        queue.next_deadline = kept.map(|w| w.deadline).min();
+        self.0 = queue.next_deadline.map(|_| queue);
         expired
     }
 
     /// Removes all writes.
     pub(crate) fn drain(&mut self) -> VecDeque<Waiting> {
-        self.0.take().map(|queue| queue.writes).unwrap_or_default()
+        let all = |mut queue: Box<Queue>| {
+            queue.writes.append(&mut queue.unsynced);
+            queue.writes
+        };
+        self.0.take().map(all).unwrap_or_default()
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rivven_core_types::transaction::{AbortedTransaction, IsolationLevel};
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId};
 
 /// A consumer's read of several partitions.
@@ -46,6 +47,13 @@ impl ReadRequest {
         self
     }
 
+    /// Sets [`ReadOptions::isolation`].
+    #[must_use]
+    pub const fn with_isolation(mut self, isolation: IsolationLevel) -> Self {
+        self.options.isolation = isolation;
+        self
+    }
+
     /// Sets [`ReadOptions::rack_brokers`].
     #[must_use]
     pub fn with_rack_brokers(mut self, brokers: impl Into<Arc<[BrokerId]>>) -> Self {
@@ -74,6 +82,8 @@ pub struct ReadOptions {
     /// The brokers in the consumer's rack, where it may read from followers (KIP-392). If empty, it
     /// reads only from leaders.
     pub rack_brokers: Arc<[BrokerId]>,
+    /// Whether the read, and its wait, stop at the last stable offset.
+    pub isolation: IsolationLevel,
 }
 
 /// What a consumer has read from one partition.
@@ -92,6 +102,11 @@ pub struct ReadResult {
     pub bytes: Bytes,
     /// Whether more batches follow that the consumer may read from this replica.
     pub has_more: bool,
+    /// This replica's last stable offset: every transaction below it has a committed marker.
+    pub last_stable_offset: Offset,
+    /// With [`IsolationLevel::ReadCommitted`], the aborted transactions that have records in
+    /// `bytes`, by first offset. The consumer must skip those records.
+    pub aborted_transactions: Vec<AbortedTransaction>,
 }
 
 impl ReadResult {
@@ -103,6 +118,8 @@ impl ReadResult {
             preferred_read_replica: None,
             bytes: Bytes::new(),
             has_more: false,
+            last_stable_offset: high_watermark,
+            aborted_transactions: Vec::new(),
         }
     }
 }
@@ -115,6 +132,8 @@ pub struct OffsetRequest {
     pub target: OffsetTarget,
     /// The client's current leader epoch (KIP-320).
     pub current_leader_epoch: Option<LeaderEpoch>,
+    /// Whether the lookup stops at the last stable offset.
+    pub isolation: IsolationLevel,
 }
 
 impl OffsetRequest {
@@ -123,7 +142,15 @@ impl OffsetRequest {
         Self {
             target,
             current_leader_epoch: None,
+            isolation: IsolationLevel::ReadUncommitted,
         }
+    }
+
+    /// Sets [`OffsetRequest::isolation`].
+    #[must_use]
+    pub const fn with_isolation(mut self, isolation: IsolationLevel) -> Self {
+        self.isolation = isolation;
+        self
     }
 
     /// Sets [`OffsetRequest::current_leader_epoch`].

@@ -86,7 +86,7 @@ impl PartitionReplica {
         }
         self.delay = Delay::None;
         if log.durable_end() < log.log_end() {
-            out.push(self.flush_request());
+            out.push(self.flush_request(log));
         }
         Ok(())
     }

@@ -29,6 +29,14 @@ impl<K: Ord, V> SortedDeque<K, V> {
         self.search(key).ok().map(|at| &self.0[at].1)
     }
 
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        self.search(key).ok().map(|at| &mut self.0[at].1)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut V> {
+        self.0.iter_mut().map(|(_, value)| value)
+    }
+
     pub(crate) fn get_or_insert_with(&mut self, key: K, value: impl FnOnce() -> V) -> &mut V {
         let at = self.search(&key).unwrap_or_else(|at| {
             if self.0.len() == self.0.capacity() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rivven_core_types::transaction::{Protocol, TransactionalId};
 use rivven_core_types::{
     AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId, Clock, LeaderEpoch,
     LogConfig, LogStore, NodeEpoch, NodeName, Offset, PartitionId, PartitionState, PeerRpc,
@@ -151,6 +152,11 @@ pub struct ProduceOptions<'a> {
     /// was refused for load or for lack of disk space, those of later turns fail with
     /// [`Overloaded`](crate::ReplicationError::Overloaded), so that they do not overtake its retry.
     pub turn: Option<&'a write_order::WriteTurn>,
+    /// The producer's transactional id and protocol, which a transactional batch needs. The manager
+    /// asks its [authority](crate::ReplicationManager::set_transaction_authority) before the batch
+    /// opens a transaction. Whatever its `acks`, it is acknowledged only when it is committed and
+    /// every in-sync replica has synced it.
+    pub transaction: Option<(&'a TransactionalId, Protocol)>,
 }
 
 /// The result of a successful write.

@@ -4,17 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use rivven_core_types::transaction::{
+    Enlistment, TransactionError, TransactionNumber, TransactionalId,
+};
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, CleaningJob, CleaningProgress, EpochEnd, LeaderEpoch,
-    LogConfig, MonoTime, NodeEpoch, Offset, PartitionId, PartitionState, RecordBatch, ScrubOutcome,
-    ScrubTicket, TimestampedOffset, TopicId,
+    LogConfig, MonoTime, NodeEpoch, Offset, PartitionId, PartitionState, ProducerId, RecordBatch,
+    ScrubOutcome, ScrubTicket, TimestampedOffset, TopicId,
 };
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
 use super::api::write_order::WriteTurn;
 use super::api::{Fetched, LocalLog, Produced};
 use super::fetch::protocol::FetchEntry;
 use super::fetch::session::{ReportedPosition, Session};
+use crate::core::transactions::{OpenTransaction, WriteKind};
 use crate::core::{
     Acks, ActiveProducer, AlterResult, ClusterView, FetchPartition, FetchPosition, FetchReply,
     OffsetRequest, ReadOptions, ReadResult, ReplicaFetched,
@@ -143,6 +147,68 @@ pub(crate) struct WriteOptions {
     /// Receives the `LogAppendTime` of the original batch if this one is a duplicate.
     pub(crate) original_time: Option<Arc<OnceLock<i64>>>,
     pub(crate) turn: Option<WriteTurn>,
+    /// Set for a transactional batch or a marker.
+    pub(crate) transaction: Option<Box<TransactionalWrite>>,
+}
+
+impl WriteOptions {
+    pub(crate) fn kind(&self) -> WriteKind {
+        match &self.transaction {
+            Some(transaction) => transaction.kind,
+            None if self.may_resume => WriteKind::Resuming,
+            None => WriteKind::Plain,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct TransactionalWrite {
+    pub(crate) kind: WriteKind,
+    /// `None` for a marker.
+    pub(crate) id: Option<TransactionalId>,
+}
+
+/// A marker to append.
+#[derive(Debug)]
+pub(super) struct MarkerWrite {
+    pub(super) partition: PartitionId,
+    pub(super) batch: RecordBatch,
+    pub(super) kind: WriteKind,
+    pub(super) deadline: MonoTime,
+    pub(super) reply: Responder<Produced>,
+}
+
+/// A request that concerns transactions.
+#[derive(Debug)]
+pub(super) enum TransactionCommand {
+    Markers(Vec<MarkerWrite>),
+    /// The result of a [`Question::Enlist`].
+    Enlisted {
+        partition: PartitionId,
+        producer: ProducerId,
+        result: Result<TransactionNumber, TransactionError>,
+    },
+    /// Asks the leader for a producer's open transaction.
+    Find {
+        partition: PartitionId,
+        producer: ProducerId,
+        reply: Responder<Option<OpenTransaction>>,
+    },
+    /// The coordinator has told an open transaction's number.
+    Numbered {
+        partition: PartitionId,
+        transaction: OpenTransaction,
+        number: TransactionNumber,
+    },
+}
+
+/// A shard's question to the transaction coordinator.
+#[derive(Debug)]
+pub(super) enum Question {
+    /// May the producer open a transaction in the partition?
+    Enlist(PartitionId, Enlistment),
+    /// What has become of this transaction? The permit bounds the questions in flight.
+    Resolve(PartitionId, OpenTransaction, OwnedSemaphorePermit),
 }
 
 /// One shard's part of a consumer's fetch.
@@ -251,6 +317,7 @@ pub(super) enum Command {
     },
     Scrubbed(ScrubDone),
     Cleaning(CleaningCommand),
+    Transaction(TransactionCommand),
     Producers {
         partition: PartitionId,
         reply: Responder<Vec<ActiveProducer>>,

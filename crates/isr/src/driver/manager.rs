@@ -31,6 +31,7 @@ mod consumer_fetch;
 pub(super) mod inner;
 mod long_poll;
 pub(super) mod network;
+mod questions;
 pub(super) mod records;
 mod scrubber;
 mod settings;
@@ -38,6 +39,7 @@ mod shutdown;
 pub(super) mod state_report;
 mod tasks;
 pub(super) mod ticker;
+pub(super) mod transactions;
 
 /// How long a call waits beyond its own timeout for an unresponsive shard.
 const SHARD_GRACE: Duration = Duration::from_secs(5);
@@ -242,16 +244,21 @@ impl ReplicationManager {
     /// batch that has one. For a duplicate it is that of the original.
     pub fn produce_with(
         &self,
-        produce: Produce,
+        mut produce: Produce,
         options: ProduceOptions<'_>,
     ) -> BoxFuture<'static, Result<(Produced, Option<i64>), ReplicationError>> {
-        let ProduceOptions { may_resume, turn } = options;
+        let (may_resume, turn) = (options.may_resume, options.turn);
+        let transaction = match self.transactional_write(&mut produce, &options) {
+            Ok(transaction) => transaction,
+            Err(error) => return Box::pin(std::future::ready(Err(error))),
+        };
         let (timeout, time) = (produce.timeout, produce.batch.header().append_time());
         let original = time.map(|_| Arc::default());
         let options = WriteOptions {
             may_resume,
             original_time: original.clone(),
             turn: turn.cloned(),
+            transaction,
         };
         let queued = self.queue_produce(produce, options);
         if let (Err(error), Some(turn)) = (&queued, turn) {

@@ -2,8 +2,8 @@
 //!
 //! A *round* is the batch of commands that the shard takes from its queue at once. This file
 //! dispatches them. `replicas` holds the partitions and runs their state machines. `produce`,
-//! `read`, `fetch_response`, `metadata`, `maintenance` and `cleaning` each handle one kind of work
-//! on them, and `rounds` decides on which thread a round runs.
+//! `read`, `fetch_response`, `metadata`, `maintenance`, `cleaning` and `transactions` each handle
+//! one kind of work on them, and `rounds` decides on which thread a round runs.
 
 use rivven_core_types::MonoTime;
 
@@ -28,6 +28,7 @@ mod replicas;
 pub(super) mod rounds;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 pub(crate) struct Shard {
     replicas: Replicas,
@@ -61,7 +62,11 @@ impl Shard {
         self.replicas.context().mailbox.progress.step();
         metadata::adopt(&mut self.replicas);
         for command in round.drain(..) {
-            if !matches!(command, Command::Produce { .. }) {
+            let is_write = match &command {
+                Command::Transaction(command) => transactions::is_write(command),
+                other => matches!(other, Command::Produce { .. }),
+            };
+            if !is_write {
                 self.writes.append_queued(&mut self.replicas);
             }
             if let Command::Shutdown { reply } = command {
@@ -147,6 +152,9 @@ impl Shard {
             }
             Command::Scrubbed(done) => self.scrub.finish(replicas, done),
             Command::Cleaning(command) => cleaning::handle(replicas, command),
+            Command::Transaction(command) => {
+                transactions::handle(replicas, &mut self.writes, command);
+            }
             Command::Producers { partition, reply } => {
                 let _gone = reply.send(read::consumer::producers(replicas, partition));
             }
@@ -253,6 +261,7 @@ impl Shard {
             }
             Command::ReplicaRead(_) => self.writes.held_may_block(replicas),
             Command::Produce { partition, .. } => produce::may_block(replicas, *partition),
+            Command::Transaction(command) => transactions::may_block(replicas, command),
             Command::Fetched { replies, .. } => replies.iter().any(|(partition, _, reply)| {
                 fetch_response::may_block(replicas, *partition, reply)
             }),

@@ -246,6 +246,7 @@ impl Node {
         };
         let options = ReadOptions {
             rack_brokers: read.rack_brokers.into(),
+            ..ReadOptions::default()
         };
         self.core.read_batches(
             &wanted,

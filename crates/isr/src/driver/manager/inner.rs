@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
+use rivven_core_types::transaction::TransactionAuthority;
 use rivven_core_types::{
     BrokerId, Clock, LogStore, Offset, PartitionId, PeerRpc, SharedIoExecutor, Unpoisoned,
 };
@@ -14,7 +15,7 @@ use super::network::Network;
 use super::state_report::Peers;
 use super::tasks::Tasks;
 use super::ticker::{self, Ticker};
-use super::{alter_partition, cleaner, scrubber};
+use super::{alter_partition, cleaner, questions, scrubber};
 use crate::config::ReplicationConfig;
 use crate::driver::api::cleaner::Cleanup;
 use crate::driver::api::{ReplicationPorts, events};
@@ -33,6 +34,8 @@ use crate::driver::shard::{Shard, rounds};
 const FLUSH_QUEUE: usize = 1024;
 /// Capacity of the queue of ISR proposals. Further proposals are retried later.
 const ALTER_QUEUE: usize = 4096;
+/// Capacity of the queue of questions to the transaction coordinator. Further writes are refused.
+const QUESTION_QUEUE: usize = 16_384;
 
 /// The interfaces that a manager keeps after its shutdown.
 pub(crate) struct Ports {
@@ -51,6 +54,8 @@ pub(crate) struct Inner {
     pub(crate) ports: Ports,
     /// `None` after the shutdown.
     logs: Mutex<Option<Arc<dyn LogStore>>>,
+    /// `None` until the application sets it, and after the shutdown.
+    pub(super) authority: RwLock<Option<Arc<dyn TransactionAuthority>>>,
     /// Has no endpoint in a manager from `with_ports`, whose caller owns the network.
     pub(crate) network: Arc<Network>,
     /// The known leaders and followers. Used only by a manager without a controller.
@@ -115,6 +120,7 @@ impl Inner {
         ports.disk = tasks.counting(ports.disk);
         let (flush_tx, flush_rx) = mpsc::channel(FLUSH_QUEUE);
         let (alter_tx, alter_rx) = mpsc::channel(ALTER_QUEUE);
+        let (question_tx, question_rx) = mpsc::channel(QUESTION_QUEUE);
         let statuses = StatusTable::default();
         let signals = SignalTable::default();
         let contact_until = Arc::new(AtomicU64::new(0));
@@ -139,6 +145,7 @@ impl Inner {
                 flusher: flush_tx.clone(),
                 flushes: Arc::clone(&flushes),
                 alters: alter_tx.clone(),
+                questions: question_tx.clone(),
                 statuses: Arc::clone(&statuses),
                 signals: Arc::clone(&signals),
                 contact_until: Arc::clone(&contact_until),
@@ -182,6 +189,7 @@ impl Inner {
                 disk: ports.disk,
             },
             logs: Mutex::new(Some(ports.logs)),
+            authority: RwLock::default(),
             network,
             peers: tokio::sync::Mutex::default(),
             shards,
@@ -204,6 +212,7 @@ impl Inner {
         });
         let (tasks, weak) = (&inner.tasks, || Arc::downgrade(&inner));
         tasks.spawn(Box::pin(ticker::run(weak(), ticker)));
+        tasks.spawn(Box::pin(questions::run(weak(), question_rx)));
         tasks.spawn(Box::pin(scrubber::run(weak())));
         tasks.spawn(Box::pin(cleaner::run(weak(), cleanup)));
         inner

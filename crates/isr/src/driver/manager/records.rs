@@ -101,7 +101,8 @@ impl ReplicationManager {
     /// It returns as soon as there is a record, with up to about 1 MiB of them. The result is empty
     /// if no record is committed at `from` within `max_wait` (at most 60 seconds). A follower learns
     /// of a commit up to [`fetch_max_wait`](crate::ReplicationConfig::fetch_max_wait) after the
-    /// leader.
+    /// leader. Transaction markers are skipped, but the records of open and aborted transactions are
+    /// not: use [`ReplicationManager::read_batches`] for that.
     ///
     /// # Errors
     /// [`ReplicationError::OffsetOutOfRange`] on the leader if `from` is outside the log. After
@@ -112,7 +113,7 @@ impl ReplicationManager {
     pub async fn read(
         &self,
         partition: PartitionId,
-        from: Offset,
+        mut from: Offset,
         max_wait: Duration,
     ) -> Result<Vec<CommittedRecord>, ReplicationError> {
         let deadline = Instant::now() + max_wait.min(MAX_READ_WAIT);
@@ -130,7 +131,14 @@ impl ReplicationManager {
             request = request.with_wait(1, deadline.saturating_duration_since(Instant::now()));
             let fetched = self.read_batches(&request, None).await.pop();
             let error = match fetched.ok_or(ReplicationError::Shutdown)? {
-                Ok(fetched) => return decode(fetched.bytes, from),
+                Ok(fetched) => match decode(fetched.bytes, from)? {
+                    (records, Some(after_markers)) if records.is_empty() => {
+                        from = after_markers;
+                        request.partitions.iter_mut().for_each(|p| p.offset = from);
+                        continue;
+                    }
+                    (records, _) => return Ok(records),
+                },
                 Err(error) => error,
             };
             let is_transient = self.awaits_assignment(&error)
@@ -167,11 +175,19 @@ impl ReplicationManager {
     }
 }
 
-fn decode(bytes: Bytes, from: Offset) -> Result<Vec<CommittedRecord>, ReplicationError> {
+/// Returns the records, and the offset after the last marker.
+fn decode(
+    bytes: Bytes,
+    from: Offset,
+) -> Result<(Vec<CommittedRecord>, Option<Offset>), ReplicationError> {
     const UNREADABLE: ReplicationError =
         ReplicationError::InvalidRequest("a batch is compressed or malformed; use `read_batches`");
-    let mut records = Vec::new();
+    let (mut records, mut after_markers) = (Vec::new(), None);
     for batch in split_stored_batches(bytes).map_err(|_| UNREADABLE)? {
+        if batch.header().is_control() {
+            after_markers = batch.header().end_offset();
+            continue;
+        }
         let share = |part: &[u8]| batch.bytes().slice_ref(part);
         for record in batch.records() {
             let record = record.map_err(|_| UNREADABLE)?;
@@ -188,5 +204,5 @@ fn decode(bytes: Bytes, from: Offset) -> Result<Vec<CommittedRecord>, Replicatio
             }
         }
     }
-    Ok(records)
+    Ok((records, after_markers))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use rivven_core_types::Unpoisoned;
 use tokio::sync::oneshot;
 
 use super::{ReplicationManager, send};
@@ -33,6 +34,8 @@ impl ReplicationManager {
             }
         }
         inner.tasks.abort();
+        // The authority may hold a clone of this manager.
+        let _authority = inner.authority.write().unpoisoned().take();
         // The flusher still has the store, so it is not dropped on the caller's thread.
         inner.release_logs();
         inner.network.shutdown().await;

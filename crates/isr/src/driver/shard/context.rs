@@ -15,7 +15,7 @@ use crate::config::ReplicationConfig;
 use crate::driver::api::PartitionController;
 use crate::driver::api::cleaner::Cleanup;
 use crate::driver::api::events::EventQueue;
-use crate::driver::command::{Command, shard_of};
+use crate::driver::command::{Command, Question, shard_of};
 use crate::driver::disk::flusher::FlushWork;
 use crate::driver::disk::watchdog::{Flushes, Progress};
 use crate::driver::fetch::throttle::Throttles;
@@ -66,6 +66,7 @@ pub(crate) struct ShardContext {
     pub(crate) flusher: mpsc::Sender<FlushWork>,
     pub(crate) flushes: Arc<Flushes>,
     pub(crate) alters: mpsc::Sender<AlterPartitionProposal>,
+    pub(crate) questions: mpsc::Sender<Question>,
     pub(crate) statuses: StatusTable,
     pub(crate) signals: SignalTable,
     /// When the controller session expires, in nanoseconds since the clock's origin.

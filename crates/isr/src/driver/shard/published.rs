@@ -6,6 +6,7 @@ use std::sync::{Arc, RwLock};
 
 use rivven_core_types::{Offset, PartitionId, PartitionMap};
 
+use crate::core::transactions::Unstable;
 use crate::core::{CompactStatus, LogConflict};
 
 /// The published statuses, by partition.
@@ -19,6 +20,8 @@ pub(crate) struct Published {
     /// The failed logs, each with whether corruption is the cause.
     failed: BTreeMap<PartitionId, bool>,
     conflicts: BTreeMap<PartitionId, LogConflict>,
+    /// The partitions that have a transaction without a committed marker.
+    unstable: BTreeMap<PartitionId, Unstable>,
     /// Whether a high watermark was changed or removed since the last checkpoint.
     has_changed: AtomicBool,
 }
@@ -44,6 +47,17 @@ impl Published {
             Some(conflict) => self.conflicts.insert(partition, conflict.clone()),
             None => self.conflicts.remove(&partition),
         };
+    }
+
+    pub(crate) fn set_unstable(&mut self, partition: PartitionId, unstable: Option<Unstable>) {
+        let _before = match unstable {
+            Some(unstable) => self.unstable.insert(partition, unstable),
+            None => self.unstable.remove(&partition),
+        };
+    }
+
+    pub(crate) const fn unstable(&self) -> &BTreeMap<PartitionId, Unstable> {
+        &self.unstable
     }
 
     pub(crate) fn conflicts(&self) -> Vec<LogConflict> {

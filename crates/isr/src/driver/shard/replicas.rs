@@ -13,6 +13,7 @@ use rivven_core_types::{
 use tokio::sync::Notify;
 
 use super::context::ShardContext;
+use crate::core::transactions::WriteKind;
 use crate::core::{AckId, Acks, ClusterView, Flushed, Output, PartitionReplica, ProduceIn};
 use crate::driver::api::LocalLog;
 use crate::driver::command::{FlushDone, Positions, Wanted, WriteOptions};
@@ -24,6 +25,7 @@ use consumers::WaitingConsumers;
 use deadlines::Deadlines;
 use flushes::FlushQueue;
 use follower_readers::FollowerReaders;
+use inquiries::Inquiries;
 use logs::Logs;
 use pacing::Pacer;
 use positions::FetchPositions;
@@ -35,6 +37,7 @@ mod consumers;
 mod deadlines;
 mod flushes;
 mod follower_readers;
+mod inquiries;
 mod logs;
 mod pacing;
 mod positions;
@@ -75,6 +78,19 @@ impl Write {
     }
 }
 
+/// Counts the markers among `kinds` that were appended at `base` or later.
+fn count_markers(core: &PartitionReplica, kinds: &[WriteKind], base: Offset) {
+    for kind in kinds {
+        if let WriteKind::Marker { marker, .. } = kind
+            && core.has_marker_from(marker, base)
+        {
+            let is_commit = marker.outcome.is_commit();
+            let outcome = if is_commit { "commit" } else { "abort" };
+            crate::metrics::MARKERS.with([outcome]).increment(1);
+        }
+    }
+}
+
 /// The replicas of one shard.
 pub(crate) struct Replicas {
     context: ShardContext,
@@ -90,6 +106,7 @@ pub(crate) struct Replicas {
     flushes: FlushQueue,
     deadlines: Deadlines,
     positions: FetchPositions,
+    inquiries: Inquiries,
 }
 
 impl Replicas {
@@ -107,6 +124,7 @@ impl Replicas {
             flushes: FlushQueue::default(),
             deadlines: Deadlines::default(),
             positions: FetchPositions::default(),
+            inquiries: Inquiries::default(),
         }
     }
 
@@ -213,6 +231,9 @@ impl Replicas {
                 Output::Flush => self.flushes.request(partition),
                 Output::FlushLater => self.flushes.request_lazily(partition),
             }
+        }
+        if core.review_transactions(now) {
+            self.inquiries.watch(partition, now);
         }
         if let Some(deadline) = core.next_deadline() {
             self.deadlines.set(partition, deadline);
@@ -363,9 +384,15 @@ impl Replicas {
             });
             let inputs: Vec<_> = inputs.collect();
             let (base, size) = (log.log_end(), log.size_bytes());
-            let resuming = writes.iter().filter(|write| write.options.may_resume);
-            let resuming: Vec<AckId> = resuming.map(|write| write.id).collect();
-            core.produce_resuming(now, (&inputs, &resuming), view, log, out);
+            let kinds = writes.iter().map(|write| write.options.kind());
+            let are_plain = kinds.clone().all(|kind| matches!(kind, WriteKind::Plain));
+            let kinds: Vec<_> = if are_plain {
+                Vec::new()
+            } else {
+                kinds.collect()
+            };
+            core.produce_kinds(now, (&inputs, &kinds), view, log, out);
+            count_markers(core, &kinds, base);
             // If a write was rejected or was a duplicate, only the log knows the offsets of the
             // others.
             let records = writes.iter().map(|write| write.batch.record_count()).sum();
@@ -454,7 +481,7 @@ impl Replicas {
             core.flushed(now, flushed, view, log, out);
             let behind = log.durable_end() < log.log_end();
             if behind && !core.is_offline() {
-                out.push(core.flush_request());
+                out.push(core.flush_request(log));
             }
         });
     }
@@ -498,6 +525,7 @@ impl Replicas {
             });
         }
         self.pacer.expire(now);
+        self.inquiries.run(&self.context, &mut self.logs, now);
     }
 
     /// Evicts expired batches from the cache of uncommitted writes, and schedules the background
@@ -515,6 +543,7 @@ impl Replicas {
             self.pacer.next_expiry(),
             self.tails.next_expiry(),
             self.flushes.next_due(),
+            self.inquiries.next_due(),
         ];
         times.into_iter().flatten()
     }

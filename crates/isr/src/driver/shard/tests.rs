@@ -69,6 +69,7 @@ fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
         flusher,
         flushes: Arc::default(),
         alters,
+        questions: mpsc::channel(1).0,
         statuses: Arc::default(),
         signals: Arc::default(),
         contact_until: Arc::new(AtomicU64::new(u64::MAX)),

@@ -1,6 +1,7 @@
 //! Consumer requests: fetches and offset lookups.
 
 use bytes::Bytes;
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{EpochEnd, LeaderEpoch, PartitionId, TimestampedOffset};
 
 use crate::core::{ActiveProducer, OffsetRequest, ReadResult};
@@ -29,11 +30,15 @@ pub(crate) fn fetch(replicas: &mut Replicas, fetch: ConsumerFetch) {
         if let Ok(fetched) = &mut result {
             if fetched.bytes.len() > allowed && !may_exceed {
                 fetched.bytes = Bytes::new();
+                fetched.aborted_transactions.clear();
                 checks_size = true;
             }
             if fetched.bytes.is_empty() {
-                fetched.has_more = fetched.preferred_read_replica.is_none()
-                    && wanted.offset < fetched.high_watermark;
+                let end = match fetch.options.isolation {
+                    IsolationLevel::ReadUncommitted => fetched.high_watermark,
+                    _ => fetched.last_stable_offset,
+                };
+                fetched.has_more = fetched.preferred_read_replica.is_none() && wanted.offset < end;
                 if fetched.has_more && allowed == left {
                     // The response is nearly full, so do not search the other logs for a small batch.
                     left = 0;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{BrokerId, Offset, PartitionId, ReadAheadJob};
 use tokio::sync::Semaphore;
 
@@ -74,6 +75,8 @@ impl ReadAhead {
         for (_, wanted) in &fetch.partitions {
             let max_bytes = wanted.max_bytes.min(left);
             if let Some(replica) = replicas.logs().get(wanted.partition)
+                && (fetch.options.isolation == IsolationLevel::ReadUncommitted
+                    || wanted.offset < replica.core.last_stable_offset(&*replica.log))
                 && let Some(job) = replica.log.read_ahead(wanted.offset, max_bytes)
             {
                 jobs.push(job);

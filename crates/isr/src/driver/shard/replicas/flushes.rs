@@ -54,12 +54,15 @@ impl FlushQueue {
             if let Some(replica) = logs.get_mut(partition)
                 && let Some(ticket) = replica.begin_flush()
             {
+                let core = &replica.core;
+                let is_awaited =
+                    core.needs_sync(&*replica.log) && core.record().isr.contains(&context.me);
                 self.unsent.push_back(FlushJob {
                     shard: context.index,
                     partition,
                     instance: replica.instance(),
                     ticket,
-                    _in_flight: context.flushes.begin(replica.core.is_flush_awaited()),
+                    _in_flight: context.flushes.begin(is_awaited),
                 });
             }
         }

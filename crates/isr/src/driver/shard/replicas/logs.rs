@@ -280,6 +280,8 @@ impl Logs {
             table.set(partition, status);
             let conflict = self.get(partition).and_then(|r| r.core.conflict());
             table.set_conflict(partition, conflict);
+            let unstable = self.get(partition).and_then(|r| r.core.unstable(&*r.log));
+            table.set_unstable(partition, unstable);
             if self
                 .get(partition)
                 .is_some_and(|replica| replica.core.is_delayed())

@@ -1,0 +1,3 @@
+//! The producer table by itself.
+
+mod table;

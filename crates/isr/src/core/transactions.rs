@@ -1,0 +1,384 @@
+//! Transactions in one partition (KIP-98, KIP-890): the last stable offset, and which transactional
+//! batches and markers a leader accepts.
+//!
+//! The markers and transactions of one producer id are ordered by their *rank*: the epoch, and then
+//! the transaction's number.
+#![cfg_attr(
+    not(feature = "tokio"),
+    allow(dead_code, reason = "only the driver talks to the coordinator")
+)]
+
+use std::time::Duration;
+
+use rivven_core_types::transaction::{
+    IsolationLevel, Marker, Producer, Protocol, TransactionError, TransactionNumber,
+};
+use rivven_core_types::{
+    BatchHeader, Durability, LeaderEpoch, MonoTime, Offset, ProducerId, RecordBatch, ReplicaLog,
+};
+
+use super::leader::ack;
+use super::partition::{PartitionReplica, Role};
+use super::producers::SequenceCheck;
+use super::shortage::Delay;
+use super::types::Output;
+use crate::error::ReplicationError;
+
+/// How long a transaction is open before the leader first asks the coordinator about it. It is also
+/// the shortest time between two such questions.
+const MIN_INQUIRY_PAUSE: Duration = Duration::from_secs(2);
+/// The pause grows with the transaction's age, up to this.
+const MAX_INQUIRY_PAUSE: Duration = Duration::from_secs(15);
+
+/// The write must wait until an earlier transaction has ended, or must be enlisted again.
+pub(crate) const CONCURRENT: ReplicationError =
+    ReplicationError::Transaction(TransactionError::Concurrent);
+
+/// What a write is, beyond its batch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    #[default]
+    Plain,
+    /// A producer that this replica does not know may start at any sequence number.
+    Resuming,
+    Transactional {
+        protocol: Protocol,
+        may_resume: bool,
+        enlisted: Option<Enlisted>,
+    },
+    Marker {
+        marker: Marker,
+        /// The transaction for which the coordinator has confirmed the marker.
+        confirmed: Option<OpenTransaction>,
+    },
+}
+
+/// The leader's state when it asked the coordinator to enlist the partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AskedAt {
+    leader_epoch: LeaderEpoch,
+    log_end: Offset,
+}
+
+/// The coordinator's permission to open a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Enlisted {
+    pub(crate) number: TransactionNumber,
+    pub(crate) asked: AskedAt,
+}
+
+/// Identifies an open transaction. An answer of the coordinator applies only while all of it holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct OpenTransaction {
+    pub(crate) producer: Producer,
+    pub(crate) first_offset: Offset,
+    pub(crate) leader_epoch: LeaderEpoch,
+}
+
+/// The transactions that keep the last stable offset from the log end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Unstable {
+    pub(crate) last_stable_offset: Offset,
+    pub(crate) is_leader: bool,
+    pub(crate) open: usize,
+    /// The producer and first offset of the oldest open transaction, and when it was first seen.
+    pub(crate) oldest: Option<(Producer, Offset, MonoTime)>,
+}
+
+fn producer_of(header: &BatchHeader) -> Option<Producer> {
+    let (id, epoch, _) = header.producer()?;
+    Some(Producer::new(id, epoch))
+}
+
+impl PartitionReplica {
+    /// The last stable offset: the high watermark or, if that is lower, the first offset of the
+    /// oldest transaction without a committed marker. It is never below the log start.
+    pub fn last_stable_offset(&self, log: &dyn ReplicaLog) -> Offset {
+        let first = match self.delay {
+            Delay::Producers => Some(Offset::ZERO),
+            Delay::None | Delay::Log => {
+                let transactions = self.producers.transactions();
+                transactions.first_unstable(self.high_watermark)
+            }
+        };
+        first.map_or(self.high_watermark, |first| {
+            first.max(log.log_start()).min(self.high_watermark)
+        })
+    }
+
+    /// The end of what a consumer may read.
+    pub(super) fn readable_end(&self, isolation: IsolationLevel, log: &dyn ReplicaLog) -> Offset {
+        if isolation == IsolationLevel::ReadUncommitted {
+            self.high_watermark
+        } else {
+            self.last_stable_offset(log)
+        }
+    }
+
+    /// Whether a transactional batch or a marker is not on stable storage yet. Its acknowledgement
+    /// waits for that in both durability modes: the coordinator syncs the decision and the offsets,
+    /// so a power loss must not erase the records.
+    fn has_unsynced_transaction(&self, log: &dyn ReplicaLog) -> bool {
+        let end = self.producers.transactions().end;
+        end > Offset::ZERO && end > log.durable_end()
+    }
+
+    /// Whether an acknowledgement may wait for this replica's next flush.
+    pub(crate) fn needs_sync(&self, log: &dyn ReplicaLog) -> bool {
+        self.state.durability == Durability::Fsync || self.has_unsynced_transaction(log)
+    }
+
+    /// Acknowledges the transactional writes that are committed, and synced on the maximal ISR.
+    pub(super) fn complete_synced(&mut self, log: &dyn ReplicaLog, out: &mut Vec<Output>) {
+        let Role::Leader(leader) = &self.role else {
+            return;
+        };
+        if !leader.waiting.committed.awaits_sync() || self.is_under_min_isr() {
+            return;
+        }
+        let durable_end = |broker: &_| {
+            let progress = leader.remotes.get(*broker).and_then(|r| r.progress);
+            progress.map_or(Offset::ZERO, |p| p.durable_end)
+        };
+        let own = self.high_watermark.min(log.durable_end());
+        let reached = (self.maximal_isr().iter())
+            .filter(|broker| **broker != self.me)
+            .map(durable_end)
+            .fold(own, Offset::min);
+        if let Role::Leader(leader) = &mut self.role {
+            while let Some(w) = leader.waiting.committed.pop_synced(reached) {
+                out.push(ack(&w, log));
+            }
+        }
+    }
+
+    /// Whether a transactional batch needs the coordinator's permission. It needs none if it
+    /// continues the open transaction, is a retry, or is refused anyway.
+    pub(crate) fn needs_enlistment(
+        &self,
+        header: &BatchHeader,
+        log: &dyn ReplicaLog,
+    ) -> Option<AskedAt> {
+        let producer = producer_of(header)?;
+        let open = self.producers.transactions().open_of(producer.id);
+        let is_needed = open.is_none_or(|open| open.producer != producer)
+            && matches!(self.role, Role::Leader(_))
+            && !self.is_under_min_isr()
+            && matches!(
+                self.producers.check(header, false),
+                Ok(SequenceCheck::Fresh) | Err(ReplicationError::OutOfOrderSequence { .. })
+            );
+        is_needed.then(|| AskedAt {
+            leader_epoch: self.state.leader_epoch,
+            log_end: log.log_end(),
+        })
+    }
+
+    /// Checks a write against its producer's batches and transactions. `opening` counts the
+    /// transactions that accepted writes are about to open.
+    pub(super) fn check_write(
+        &self,
+        header: &BatchHeader,
+        kind: WriteKind,
+        opening: &mut usize,
+        log: &dyn ReplicaLog,
+    ) -> Result<SequenceCheck, ReplicationError> {
+        let (may_resume, transactional) = match kind {
+            WriteKind::Marker { marker, confirmed } => {
+                return self.check_marker(&marker, confirmed);
+            }
+            WriteKind::Plain => (false, None),
+            WriteKind::Resuming => (true, None),
+            WriteKind::Transactional {
+                protocol,
+                may_resume,
+                enlisted,
+            } => (may_resume, Some((protocol, enlisted))),
+        };
+        let invalid = |text| Err(ReplicationError::InvalidRequest(text));
+        if header.is_control() {
+            return invalid("only the transaction coordinator writes control batches");
+        }
+        let producer = producer_of(header);
+        if header.is_transactional() && (transactional.is_none() || producer.is_none()) {
+            return invalid("a transactional batch needs a transactional id and a producer id");
+        }
+        let knows_all = !may_resume && log.log_start() == Offset::ZERO;
+        let check = self.producers.check(header, knows_all)?;
+        let (Some(producer), SequenceCheck::Fresh) = (producer, check) else {
+            return Ok(check);
+        };
+        let transactions = self.producers.transactions();
+        let (protocol, enlisted) = match (transactional, transactions.open_of(producer.id)) {
+            (None, None) => return Ok(check),
+            (None, Some(_)) => return Err(TransactionError::InvalidState.into()),
+            (Some((_, enlisted)), Some(open)) => {
+                let is_same = open.producer == producer
+                    && (open.number.zip(enlisted)).is_none_or(|(own, e)| own == e.number);
+                return is_same.then_some(check).ok_or(CONCURRENT);
+            }
+            (Some(transactional), None) => transactional,
+        };
+        // The transaction may have ended since the coordinator answered.
+        let last = transactions.last_marker(producer.id);
+        let is_valid = enlisted.is_some_and(|Enlisted { number, asked }| {
+            asked.leader_epoch == self.state.leader_epoch
+                && match last {
+                    Some(last) => last.rank < (producer.epoch, number),
+                    None => transactions.forgotten_to <= asked.log_end,
+                }
+        });
+        if !is_valid {
+            return Err(CONCURRENT);
+        }
+        let found = header.base_sequence;
+        if protocol == Protocol::V2 && found != 0 && !self.producers.has_sequence(producer) {
+            return Err(ReplicationError::OutOfOrderSequence { expected: 0, found });
+        }
+        let max = self.settings.max_producers;
+        if transactions.open_count() + *opening >= max {
+            return Err(ReplicationError::TooManyOpenTransactions { max });
+        }
+        *opening += 1;
+        Ok(check)
+    }
+
+    /// Decides whether to append a marker. One that is not needed is a duplicate of what has
+    /// superseded it. [`CONCURRENT`] means that the coordinator must confirm it first.
+    fn check_marker(
+        &self,
+        marker: &Marker,
+        confirmed: Option<OpenTransaction>,
+    ) -> Result<SequenceCheck, ReplicationError> {
+        let Producer { id, epoch, .. } = marker.producer;
+        let append_if = |holds: bool| holds.then_some(SequenceCheck::Fresh).ok_or(CONCURRENT);
+        if confirmed.is_some() {
+            return append_if(confirmed == self.open_transaction(id));
+        }
+        let superseded = |end| Ok(SequenceCheck::Duplicate { base: end, end });
+        let (transactions, rank) = (self.producers.transactions(), (epoch, marker.number));
+        if let Some(last) = transactions.last_marker(id)
+            && rank <= last.rank
+        {
+            return superseded(last.end());
+        }
+        let Some((current, end)) = self.producers.position_of(id) else {
+            return Ok(SequenceCheck::Fresh);
+        };
+        if epoch < current {
+            return superseded(end);
+        }
+        let Some(open) = transactions.open_of(id) else {
+            return Ok(SequenceCheck::Fresh);
+        };
+        match open.number {
+            Some(number) if rank < (open.producer.epoch, number) => superseded(end),
+            // It may be a delayed copy of an earlier marker that this log no longer has.
+            None if epoch == open.producer.epoch => Err(CONCURRENT),
+            // A later transaction's marker must not commit an orphan.
+            number => append_if(
+                !marker.outcome.is_commit()
+                    || marker.producer <= open.producer.next_epoch()
+                        && number.is_none_or(|number| number == marker.number),
+            ),
+        }
+    }
+
+    /// Updates the producer table for a write that the leader has appended at `base`.
+    pub(super) fn record_write(&mut self, batch: &RecordBatch, kind: WriteKind, base: Offset) {
+        self.producers.record_batch(batch, base);
+        if let WriteKind::Transactional {
+            enlisted: Some(enlisted),
+            ..
+        } = kind
+            && let Some(producer) = producer_of(batch.header())
+        {
+            let opened = OpenTransaction {
+                producer,
+                first_offset: base,
+                leader_epoch: self.state.leader_epoch,
+            };
+            self.learn_number(opened, enlisted.number);
+        }
+    }
+
+    /// Whether `marker` is its producer's last one, at `base` or later.
+    pub(crate) fn has_marker_from(&self, marker: &Marker, base: Offset) -> bool {
+        let last = self
+            .producers
+            .transactions()
+            .last_marker(marker.producer.id);
+        last.is_some_and(|l| l.offset >= base && l.rank == (marker.producer.epoch, marker.number))
+    }
+
+    /// A producer's open transaction.
+    pub(crate) fn open_transaction(&self, id: ProducerId) -> Option<OpenTransaction> {
+        let open = self.producers.transactions().open_of(id)?;
+        Some(OpenTransaction {
+            producer: open.producer,
+            first_offset: open.first,
+            leader_epoch: self.state.leader_epoch,
+        })
+    }
+
+    /// Records the number of a transaction, if it is still open.
+    pub(crate) fn learn_number(&mut self, transaction: OpenTransaction, number: TransactionNumber) {
+        let id = transaction.producer.id;
+        if self.open_transaction(id) == Some(transaction)
+            && let Some(transactions) = self.producers.transactions_mut()
+            && let Some(open) = transactions.open_mut(id)
+        {
+            open.number = Some(number);
+        }
+    }
+
+    /// Dates the transactions that were opened since the last call, and frees those that are
+    /// stable. Returns whether this replica leads and has an open one.
+    pub(crate) fn review_transactions(&mut self, now: MonoTime) -> bool {
+        let Some(transactions) = self.producers.transactions_mut() else {
+            return false;
+        };
+        transactions.settle(self.high_watermark);
+        let newest = transactions.all_open_mut().rev();
+        for open in newest.take_while(|open| open.seen.is_none()) {
+            open.seen = Some(now);
+        }
+        transactions.open_count() > 0 && matches!(self.role, Role::Leader(_))
+    }
+
+    /// Calls `ask` for each open transaction about which the coordinator should be asked now. `ask`
+    /// returns `false` if it cannot take any more.
+    pub(crate) fn inquire(&mut self, now: MonoTime, mut ask: impl FnMut(OpenTransaction) -> bool) {
+        let leader_epoch = self.state.leader_epoch;
+        let transactions = self.producers.transactions_mut().into_iter();
+        for open in transactions.flat_map(|all| all.all_open_mut()) {
+            let seen = open.seen.unwrap_or(now);
+            let pause = (now.since(seen) / 4).clamp(MIN_INQUIRY_PAUSE, MAX_INQUIRY_PAUSE);
+            if now.since(open.asked.unwrap_or(seen)) < pause {
+                continue;
+            }
+            let transaction = OpenTransaction {
+                producer: open.producer,
+                first_offset: open.first,
+                leader_epoch,
+            };
+            if !ask(transaction) {
+                return;
+            }
+            open.asked = Some(now);
+        }
+    }
+
+    /// `None` if every transaction has a committed marker.
+    pub(crate) fn unstable(&self, log: &dyn ReplicaLog) -> Option<Unstable> {
+        let transactions = self.producers.transactions();
+        let _first = transactions.first_unstable(self.high_watermark)?;
+        let oldest = transactions.all_open().next();
+        Some(Unstable {
+            last_stable_offset: self.last_stable_offset(log),
+            is_leader: matches!(self.role, Role::Leader(_)),
+            open: transactions.open_count(),
+            oldest: oldest.and_then(|open| Some((open.producer, open.first, open.seen?))),
+        })
+    }
+}

@@ -1,0 +1,213 @@
+//! A leader's questions to the transaction coordinator, and what it does with the answers.
+
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use rivven_core_types::transaction::{
+    Enlistment, Inquiry, Marker, Outcome, Resolution, TransactionError, TransactionNumber,
+};
+use rivven_core_types::{BoxFuture, MonoTime, PartitionId, ProducerId};
+use tokio::sync::mpsc;
+
+use super::inner::Inner;
+use super::{ReplicationManager, send};
+use crate::core::transactions::{CONCURRENT, OpenTransaction};
+use crate::driver::command::{Command, Question, TransactionCommand, shard_of};
+use crate::error::ReplicationError;
+
+/// Deadline of a call to the coordinator, and of the steps of one inquiry together.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum questions taken from the queue at once.
+const MAX_GROUP: usize = 1024;
+/// The pause before a leader asks again about a transaction that seems to be an orphan. A deposed
+/// leader also finds transactions open that have ended, and learns of its successor meanwhile.
+const ORPHAN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Asks the shards' questions concurrently, until the manager stops. The shards bound their number.
+pub(super) async fn run(manager: Weak<Inner>, mut queue: mpsc::Receiver<Question>) {
+    let mut running = FuturesUnordered::new();
+    let mut group = Vec::new();
+    loop {
+        tokio::select! {
+            biased;
+            taken = queue.recv_many(&mut group, MAX_GROUP) => {
+                let Some(inner) = manager.upgrade().filter(|_| taken > 0) else {
+                    return;
+                };
+                let manager = ReplicationManager { inner };
+                running.extend(group.drain(..).map(|question| manager.clone().start(question)));
+            }
+            Some(()) = running.next() => {}
+        }
+    }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    call: BoxFuture<'static, Result<T, TransactionError>>,
+) -> Result<T, TransactionError> {
+    let result = tokio::time::timeout(timeout, call).await;
+    result.unwrap_or(Err(TransactionError::Unavailable))
+}
+
+impl ReplicationManager {
+    fn start(self, question: Question) -> BoxFuture<'static, ()> {
+        match question {
+            Question::Enlist(partition, enlistment) => self.enlist(partition, enlistment),
+            Question::Resolve(partition, transaction, permit) => Box::pin(async move {
+                // The shard asks again while the transaction stays open.
+                if let Err(error) = self.sweep(partition, transaction).await {
+                    tracing::debug!(%partition, %error, "an open transaction was not resolved");
+                }
+                drop(permit);
+            }),
+        }
+    }
+
+    /// Calls the authority before it returns, so that it can batch the calls that come together.
+    fn enlist(self, partition: PartitionId, enlistment: Enlistment) -> BoxFuture<'static, ()> {
+        let producer = enlistment.producer.id;
+        let call = self.authority().map(|it| it.enlist(enlistment));
+        Box::pin(async move {
+            let result = async { within(CALL_TIMEOUT, call?).await }.await;
+            let enlisted = TransactionCommand::Enlisted {
+                partition,
+                producer,
+                result,
+            };
+            let _stopped = self.tell(partition, enlisted).await;
+        })
+    }
+
+    async fn tell(
+        &self,
+        partition: PartitionId,
+        command: TransactionCommand,
+    ) -> Result<(), ReplicationError> {
+        let shards = &self.inner.shards;
+        let shard = shards.get(shard_of(partition, shards.len()));
+        let shard = shard.ok_or(ReplicationError::Shutdown)?;
+        send(shard, Command::Transaction(command)).await
+    }
+
+    /// A producer's open transaction in a partition that this node leads.
+    pub(super) async fn find_transaction(
+        &self,
+        partition: PartitionId,
+        producer: ProducerId,
+    ) -> Result<Option<OpenTransaction>, ReplicationError> {
+        self.ask(partition, |reply| {
+            Command::Transaction(TransactionCommand::Find {
+                partition,
+                producer,
+                reply,
+            })
+        })
+        .await
+    }
+
+    /// Asks the coordinator about an open transaction. Records its number, or writes its marker.
+    async fn resolve(
+        &self,
+        inquiry: Inquiry,
+        transaction: OpenTransaction,
+        deadline: MonoTime,
+    ) -> Result<Resolution, ReplicationError> {
+        let (partition, producer) = (inquiry.partition, transaction.producer);
+        let left = deadline.since(self.inner.ports.clock.now());
+        let resolution = within(left, self.authority()?.resolve(inquiry)).await?;
+        match resolution {
+            Resolution::Open { number, .. } => {
+                let numbered = TransactionCommand::Numbered {
+                    partition,
+                    transaction,
+                    number,
+                };
+                self.tell(partition, numbered).await?;
+            }
+            Resolution::Decided(marker) => {
+                if marker.producer.id != producer.id || marker.producer.epoch < producer.epoch {
+                    return Err(TransactionError::InvalidState.into());
+                }
+                let confirmed = Some(transaction);
+                match self
+                    .write_marker(partition, marker, confirmed, deadline)
+                    .await
+                {
+                    // The transaction has ended meanwhile, or the leader epoch has changed.
+                    Err(error) if error == CONCURRENT => {
+                        self.write_marker(partition, marker, None, deadline).await?;
+                    }
+                    result => result?,
+                }
+            }
+            _ => {}
+        }
+        Ok(resolution)
+    }
+
+    /// Writes a marker that the leader could not match with its producer's open transaction. If that
+    /// is an orphan, this fails until the sweep has aborted it.
+    pub(super) async fn confirm(
+        &self,
+        partition: PartitionId,
+        marker: Marker,
+        deadline: MonoTime,
+    ) -> Result<(), ReplicationError> {
+        if let Some(open) = self.find_transaction(partition, marker.producer.id).await? {
+            let inquiry = Inquiry::new(open.producer, partition);
+            let _acted_on = self.resolve(inquiry, open, deadline).await?;
+        }
+        self.write_marker(partition, marker, None, deadline).await
+    }
+
+    /// Ends a transaction that stays open, if it is decided or an orphan.
+    async fn sweep(
+        &self,
+        partition: PartitionId,
+        open: OpenTransaction,
+    ) -> Result<(), ReplicationError> {
+        let deadline = self.inner.ports.clock.now() + CALL_TIMEOUT;
+        let inquiry = Inquiry::new(open.producer, partition);
+        if self.resolve(inquiry, open, deadline).await? == Resolution::Unknown {
+            tokio::time::sleep(ORPHAN_PAUSE).await;
+            if self.find_transaction(partition, open.producer.id).await? == Some(open) {
+                let _outcome = self.force_end(partition, open, deadline).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the coordinator abort a transaction, or aborts it as an orphan. A decided transaction
+    /// keeps its outcome.
+    pub(super) async fn force_end(
+        &self,
+        partition: PartitionId,
+        open: OpenTransaction,
+        deadline: MonoTime,
+    ) -> Result<Outcome, ReplicationError> {
+        // Without a controller session, this log may be outdated.
+        let contact_until = Duration::from_nanos(self.inner.contact_until.load(Ordering::Acquire));
+        if self.inner.ports.clock.now().since_origin() >= contact_until {
+            return Err(ReplicationError::ControllerContactLost);
+        }
+        let producer = open.producer;
+        let inquiry = Inquiry::new(producer, partition).aborting();
+        match self.resolve(inquiry, open, deadline).await? {
+            Resolution::Decided(marker) => return Ok(marker.outcome),
+            Resolution::Unknown => {}
+            _ => return Err(CONCURRENT),
+        }
+        let number = TransactionNumber::new(0);
+        let marker = Marker::new(producer.next_epoch(), number, Outcome::Abort);
+        self.write_marker(partition, marker, Some(open), deadline)
+            .await?;
+        crate::metrics::ORPHANS_ABORTED.get().increment(1);
+        tracing::warn!(%partition, %producer, first_offset = %open.first_offset,
+            "aborted an open transaction that the coordinator does not know");
+        Ok(Outcome::Abort)
+    }
+}
