@@ -46,7 +46,8 @@ pub struct ReplicationConfig {
     /// ended. It is no limit: a commit wakes every long poll.
     pub max_waiting_fetches: usize,
     /// Maximum idempotent producers tracked per partition. Beyond it, the least recently active
-    /// producer is evicted.
+    /// producer is evicted. Producers with an open transaction are never evicted; as many of them
+    /// again are allowed.
     pub max_producers: usize,
     /// Bytes appended to a log between two recovery checkpoints. Each new segment also gets a
     /// checkpoint. Crash recovery and truncation read only what follows the checkpoint. A

@@ -34,4 +34,6 @@ pub use types::{
 };
 
 #[cfg(test)]
+pub(crate) mod test_batches;
+#[cfg(test)]
 mod tests;

@@ -518,7 +518,9 @@ impl ProducerTable {
             known.forget_oldest();
         }
         known.looked = Some((now, log_end));
-        known.transactions.take_if(|all| all.is_empty());
+        known
+            .transactions
+            .take_if(|all| all.is_empty() && all.end <= end);
     }
 }
 

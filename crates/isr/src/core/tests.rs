@@ -17,4 +17,5 @@ mod sessions;
 mod sim;
 mod storage;
 mod support;
+mod transactions;
 mod writes;

@@ -21,4 +21,5 @@ mod standalone;
 pub(super) mod support;
 mod threads;
 mod throttle;
+mod transactions;
 mod write_order;

@@ -1,3 +1,4 @@
 //! The producer table by itself.
 
 mod table;
+mod transactions;

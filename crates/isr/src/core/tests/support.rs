@@ -13,6 +13,7 @@ use rivven_core_types::{
 use crate::core::deletion::DeleteIn;
 use crate::core::partition::PartitionReplica;
 use crate::core::read::{FetchPartition, ReadOptions, ReadResult};
+use crate::core::transactions::WriteKind;
 use crate::core::{
     Acked, Acks, ClusterView, FetchReply, Flushed, Output, ProduceIn, ReplicaFetch, ReplicaFetched,
     ReplicaRole, Settings,
@@ -166,6 +167,21 @@ impl Node {
         self.next_id += inputs.len() as u64;
         self.core
             .produce(self.now, &inputs, &self.view, &mut self.log, &mut self.out);
+    }
+
+    pub(super) fn produce_kind(&mut self, batch: &RecordBatch, kind: WriteKind) -> u64 {
+        self.next_id += 1;
+        let write = ProduceIn {
+            id: self.next_id,
+            batch,
+            acks: Acks::All,
+            deadline: self.now + Duration::from_secs(30),
+            contact: true,
+        };
+        let (log, out) = (&mut self.log, &mut self.out);
+        self.core
+            .produce_kinds(self.now, (&[write], &[kind]), &self.view, log, out);
+        self.next_id
     }
 
     pub(super) fn delete(&mut self, before: Option<Offset>) -> u64 {
