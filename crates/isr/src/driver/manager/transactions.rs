@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 
 use super::long_poll::group;
 use super::{ReplicationManager, acknowledged};
+use crate::core::Acks;
 use crate::core::transactions::{CONCURRENT, OpenTransaction, Unstable, WriteKind};
-use crate::core::{Acks, CompactStatus};
 use crate::driver::api::{Produce, ProduceOptions, Produced};
 use crate::driver::command::{Command, MarkerWrite, TransactionCommand, TransactionalWrite};
 use crate::error::ReplicationError;
@@ -192,9 +192,10 @@ impl ReplicationManager {
     /// The latest published last stable offset of a partition.
     pub fn last_stable_offset(&self, partition: PartitionId) -> Option<Offset> {
         let published = self.inner.published();
-        let unstable = published.unstable().get(&partition);
-        let status = published.statuses().get(&partition);
-        (unstable.map(|u| u.last_stable_offset)).or(status.map(CompactStatus::high_watermark))
+        match published.unstable().get(&partition) {
+            Some(unstable) => Some(unstable.last_stable_offset),
+            None => Some(published.statuses().get(&partition)?.high_watermark()),
+        }
     }
 
     /// The local replicas that have an open transaction, sorted by partition. The cost does not

@@ -4,6 +4,7 @@
 //! behind the first, so that they keep their order.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use rivven_core_types::transaction::{Enlistment, Producer, TransactionError, TransactionNumber};
 use rivven_core_types::{PartitionId, ProducerId};
@@ -55,7 +56,7 @@ impl Enlisting {
         };
         let (key, producer) = ((partition, producer), Producer::new(producer, epoch));
         let has_room = self.bytes < replicas.context().config.shard_queue_bytes;
-        if !self.lanes.contains_key(&key) {
+        if let Entry::Vacant(vacant) = self.lanes.entry(key) {
             let replica = replicas.logs().get(partition);
             let Some(asked) = replica.and_then(|r| r.core.needs_enlistment(header, &*r.log)) else {
                 return Some(write);
@@ -68,7 +69,7 @@ impl Enlisting {
                     asked,
                     writes: Vec::new(),
                 };
-                self.lanes.insert(key, lane);
+                vacant.insert(lane);
             }
         }
         match self.lanes.get_mut(&key).filter(|_| has_room) {
@@ -86,7 +87,7 @@ impl Enlisting {
         &mut self,
         replicas: &mut Replicas,
         key: (PartitionId, ProducerId),
-        result: Result<TransactionNumber, TransactionError>,
+        mut result: Result<TransactionNumber, TransactionError>,
         ready: &mut Vec<Write>,
     ) {
         let Some(lane) = self.lanes.remove(&key) else {
@@ -96,9 +97,8 @@ impl Enlisting {
         let (asked, now) = (lane.asked, replicas.context().now());
         let mut writes = lane.writes.into_iter().peekable();
         let is_answered = |w: &Write| w.batch.header().producer_epoch == lane.producer.epoch.get();
-        // A write that is appended after its timeout would only surprise its caller.
-        let mut result = result;
         while let Some(mut write) = writes.next_if(is_answered) {
+            // Neither a write that has timed out nor those behind it are appended.
             if now >= write.deadline {
                 result = result.and(Err(TransactionError::Unavailable));
             }
