@@ -27,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
 const INSTALL: &str = "cargo install cargo-deny --locked --version 0.19.0";
 
 /// The crates that promise to need no C compiler, without default features and with them.
-const PURE: [&str; 9] = [
+const PURE: [&str; 10] = [
     "rivven-core-types",
     "rivven-auth",
     "rivven-swim",
@@ -35,6 +35,7 @@ const PURE: [&str; 9] = [
     "rivven-isr",
     "rivven-placement",
     "rivven-consumer-groups",
+    "rivven-transactions",
     "rivven-metadata",
     "rivven-segment-log",
 ];

@@ -19,6 +19,8 @@ pub use rivven_placement as placement;
 pub use rivven_raft_store as raft;
 #[cfg(feature = "swim")]
 pub use rivven_swim as swim;
+#[cfg(feature = "transactions")]
+pub use rivven_transactions as transactions;
 pub use rivven_transport as transport;
 
 pub use rivven_consumer_groups::{

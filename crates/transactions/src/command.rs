@@ -1,0 +1,98 @@
+//! The Raft command: a batch of operations, each with its own result.
+
+use bytes::Bytes;
+use rivven_core_types::limits::MAX_COMMAND_BYTES;
+use rivven_core_types::transaction::{
+    Inquiry, Outcome, Producer, Protocol, Resolution, TransactionError, TransactionNumber,
+    TransactionalId,
+};
+use rivven_core_types::wire::{self, WireError};
+use rivven_core_types::{PartitionId, ProducerId, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+/// The first byte of a command and of its results. It is high, so that another state machine can
+/// share the Raft log.
+pub(crate) const VERSION: u8 = 128;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Command<O = Op> {
+    /// The proposer's wall clock.
+    pub(crate) at: UnixMillis,
+    /// The proposer's limit on the state's size. It is in the command, so that all nodes refuse the
+    /// same operations.
+    pub(crate) max_bytes: u64,
+    pub(crate) ops: Vec<O>,
+}
+
+impl Command {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        wire::decode(VERSION, bytes, MAX_COMMAND_BYTES)
+    }
+}
+
+/// New variants go at the end.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Op {
+    /// Changes nothing. Its result proves that all earlier commands are applied.
+    Barrier,
+    /// Starts a producer, and fences its predecessor.
+    Init {
+        id: TransactionalId,
+        timeout_ms: u32,
+        /// What the caller holds, if it only wants a new epoch (KIP-360).
+        current: Option<Producer>,
+        /// An unused producer id, in case one is needed.
+        spare: Option<ProducerId>,
+    },
+    /// A request of the producer that holds the id.
+    Act {
+        id: TransactionalId,
+        producer: Producer,
+        action: Action,
+    },
+    /// Aborts this transaction if it is still open.
+    TimeOut(TransactionalId, TransactionKey),
+    /// Forgets this decided transaction and earlier ones, because their markers are durable.
+    Complete(TransactionalId, TransactionKey),
+    Resolve(Inquiry),
+    /// Removes the id if it has been idle since that time.
+    Expire(TransactionalId, UnixMillis),
+    /// Retires every producer id, unless this or a later generation has already done so.
+    Renew(u64),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Action {
+    AddPartitions(Vec<PartitionId>),
+    Verify(Vec<PartitionId>),
+    AddGroup(String),
+    Stage {
+        group: String,
+        data: Bytes,
+        protocol: Protocol,
+    },
+    End {
+        outcome: Outcome,
+        protocol: Protocol,
+        spare: Option<ProducerId>,
+    },
+}
+
+/// Identifies a transaction among all others.
+pub(crate) type TransactionKey = (ProducerId, TransactionNumber);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Done,
+    Producer(Producer),
+    /// The open transaction.
+    Open(TransactionNumber),
+    /// The participant's result.
+    Staged(Bytes),
+    /// The id that an inquiry concerns, and the answer.
+    Resolved(Option<TransactionalId>, Resolution),
+    /// Nothing has changed. Repeat the operation with a spare producer id.
+    NeedsProducerId,
+}
+
+pub(crate) type OpResult = Result<Reply, TransactionError>;

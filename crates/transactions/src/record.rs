@@ -1,0 +1,198 @@
+//! What the coordinator stores about one transactional id.
+
+use std::time::Duration;
+
+use rivven_core_types::transaction::{
+    Marker, Outcome, Producer, TransactionNumber, TransactionalId,
+};
+use rivven_core_types::{PartitionId, ProducerEpoch, UnixMillis, wire};
+use rpds::RedBlackTreeSetSync;
+use serde::{Deserialize, Serialize};
+
+use crate::command::TransactionKey;
+
+/// Estimated memory of a record, its entries in the indexes included, without the id's text.
+const RECORD_BYTES: usize = 640;
+/// Estimated memory of one enlisted partition, or of a group without its name.
+pub(crate) const MEMBER_BYTES: usize = 96;
+
+/// A set that is cloned, hashed and sized in constant time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<T>", into = "Vec<T>")]
+pub(crate) struct Members<T: Member> {
+    set: RedBlackTreeSetSync<T>,
+    hash: u64,
+    bytes: usize,
+}
+
+/// A partition or a group's name.
+pub(crate) trait Member: Ord + Clone + Serialize {
+    fn bytes(&self) -> usize;
+}
+
+impl Member for PartitionId {
+    fn bytes(&self) -> usize {
+        MEMBER_BYTES
+    }
+}
+
+impl Member for String {
+    fn bytes(&self) -> usize {
+        MEMBER_BYTES + self.len()
+    }
+}
+
+impl<T: Member> Members<T> {
+    pub(crate) fn insert(&mut self, member: T) {
+        if !self.set.contains(&member) {
+            self.hash = self.hash.wrapping_add(wire::hash(0, &member));
+            self.bytes += member.bytes();
+            self.set.insert_mut(member);
+        }
+    }
+
+    pub(crate) fn contains(&self, member: &T) -> bool {
+        self.set.contains(member)
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl<T: Member> Default for Members<T> {
+    fn default() -> Self {
+        Self {
+            set: RedBlackTreeSetSync::new_sync(),
+            hash: 0,
+            bytes: 0,
+        }
+    }
+}
+
+impl<T: Member> From<Vec<T>> for Members<T> {
+    fn from(list: Vec<T>) -> Self {
+        let mut members = Self::default();
+        list.into_iter().for_each(|member| members.insert(member));
+        members
+    }
+}
+
+impl<T: Member> From<Members<T>> for Vec<T> {
+    fn from(members: Members<T>) -> Self {
+        members.set.iter().cloned().collect()
+    }
+}
+
+/// A transaction that is not decided yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OpenTransaction {
+    /// When it began.
+    pub started_at: UnixMillis,
+    pub(crate) partitions: Members<PartitionId>,
+    pub(crate) groups: Members<String>,
+}
+
+impl OpenTransaction {
+    /// Its partitions, in order.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.partitions.set.iter().copied()
+    }
+
+    /// The groups whose offsets it may hold, in order.
+    pub fn groups(&self) -> impl Iterator<Item = &str> {
+        self.groups.set.iter().map(String::as_str)
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.partitions.bytes() + self.groups.bytes()
+    }
+}
+
+/// A transaction that is decided, and whose markers are not yet recorded as durable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DecidedTransaction {
+    /// When it began.
+    pub started_at: UnixMillis,
+    /// What each of its partitions gets.
+    pub marker: Marker,
+    /// The epoch of its records.
+    pub(crate) epoch: ProducerEpoch,
+    pub(crate) partitions: Members<PartitionId>,
+}
+
+impl DecidedTransaction {
+    /// Its partitions, in order.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.partitions.set.iter().copied()
+    }
+
+    pub(crate) const fn key(&self) -> TransactionKey {
+        (self.marker.producer.id, self.marker.number)
+    }
+
+    /// The producer of its records.
+    pub(crate) const fn writer(&self) -> Producer {
+        Producer::new(self.marker.producer.id, self.epoch)
+    }
+}
+
+/// The state of one transactional id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ProducerRecord {
+    /// The id.
+    pub id: TransactionalId,
+    /// The producer that may use it. No producer holds the highest epoch.
+    pub producer: Producer,
+    /// The producer before the epoch last rose, if that was the same instance. It may repeat the
+    /// request whose response it has missed.
+    pub(crate) previous: Option<Producer>,
+    /// The number of the open transaction, or else of the last one.
+    pub(crate) number: TransactionNumber,
+    pub(crate) timeout_ms: u32,
+    /// When it last changed.
+    pub updated_at: UnixMillis,
+    /// How this producer's last transaction ended, unless another is open.
+    pub last_outcome: Option<Outcome>,
+    /// The open transaction.
+    pub open: Option<OpenTransaction>,
+    /// The decided transactions, oldest first. There are at most two.
+    pub decided: Vec<DecidedTransaction>,
+}
+
+impl ProducerRecord {
+    /// How long a transaction may stay open.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms.into())
+    }
+
+    /// Whether it has an open or a decided transaction.
+    pub const fn is_active(&self) -> bool {
+        self.open.is_some() || !self.decided.is_empty()
+    }
+
+    pub(crate) fn open_key(&self) -> Option<TransactionKey> {
+        self.open.as_ref().map(|_| (self.producer.id, self.number))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        let decided = self.decided.iter().map(|d| d.partitions.bytes());
+        let open = self.open.as_ref().map_or(0, OpenTransaction::bytes);
+        RECORD_BYTES + self.id.as_str().len() + open + decided.sum::<usize>()
+    }
+
+    pub(crate) fn hash(&self) -> u64 {
+        let open = self.open.as_ref();
+        let open = open.map(|o| (o.started_at, o.partitions.hash, o.groups.hash));
+        let decided = self.decided.iter();
+        let decided: Vec<_> = decided
+            .map(|d| (d.started_at, d.marker, d.epoch, d.partitions.hash))
+            .collect();
+        let identity = (&self.id, self.producer, self.previous, self.number);
+        let rest = (self.timeout_ms, self.updated_at, self.last_outcome);
+        wire::hash(1, &(identity, rest, open, decided))
+    }
+}

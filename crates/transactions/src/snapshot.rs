@@ -1,0 +1,78 @@
+//! The snapshot format: a header, and then one record per id. Each is a little-endian `u32` length
+//! followed by the versioned `wire` encoding.
+
+use std::io::{self, Read, Write};
+
+use rivven_core_types::{FrozenState, LogIndex, RestoreError, wire};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::command::VERSION;
+use crate::state::TransactionsState;
+
+/// The maximum size of a record. It fits the three largest transactions that an id can have.
+const MAX_RECORD_BYTES: u32 = 32 * 1024 * 1024;
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    applied: LogIndex,
+    generation: u64,
+    records: u64,
+    hash: u64,
+}
+
+impl FrozenState for TransactionsState {
+    fn write_to(&self, sink: &mut dyn Write) -> io::Result<()> {
+        let header = Header {
+            applied: self.applied,
+            generation: self.generation,
+            records: self.records().len() as u64,
+            hash: self.hash(),
+        };
+        write(sink, &header)?;
+        self.records().try_for_each(|record| write(sink, record))
+    }
+}
+
+impl TransactionsState {
+    /// Reads what [`FrozenState::write_to`] wrote, and nothing after it.
+    ///
+    /// # Errors
+    /// The snapshot is truncated, corrupt, or from a later version.
+    pub fn read_from(image: &mut dyn Read) -> Result<Self, RestoreError> {
+        let header: Header = read(image)?;
+        let mut state = Self::default();
+        (state.applied, state.generation) = (header.applied, header.generation);
+        for _ in 0..header.records {
+            state.put(read(image)?);
+        }
+        if state.hash() != header.hash {
+            let reason = "the transactions do not match their hash";
+            return Err(RestoreError::Malformed(reason.to_owned()));
+        }
+        Ok(state)
+    }
+}
+
+fn write(sink: &mut dyn Write, record: &impl Serialize) -> io::Result<()> {
+    let bytes =
+        wire::encode(VERSION, record, MAX_RECORD_BYTES as usize).map_err(io::Error::other)?;
+    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+    sink.write_all(&length.to_le_bytes())?;
+    sink.write_all(&bytes)
+}
+
+fn read<T: DeserializeOwned>(image: &mut dyn Read) -> Result<T, RestoreError> {
+    let mut length = [0; 4];
+    image.read_exact(&mut length)?;
+    let length = u32::from_le_bytes(length);
+    // The buffer grows as bytes arrive, so a wrong length cannot force a large allocation.
+    let mut bytes = Vec::new();
+    let limit = length.min(MAX_RECORD_BYTES);
+    image.take(limit.into()).read_to_end(&mut bytes)?;
+    if bytes.len() != length as usize {
+        let reason = "a record of the transactions is truncated or too long";
+        return Err(RestoreError::Malformed(reason.to_owned()));
+    }
+    Ok(wire::decode(VERSION, &bytes, bytes.len())?)
+}
