@@ -6,6 +6,7 @@ mod key_map;
 mod state;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -113,13 +114,17 @@ pub struct CleaningRequest {
     pub config: CleanupConfig,
     /// The current time.
     pub now: UnixMillis,
-    /// The high watermark. Records from here on are neither removed nor cause a removal.
+    /// At most the last stable offset, which is the high watermark unless a transaction is open.
+    /// Records from here on are neither removed nor cause a removal.
     pub committed: Offset,
-    /// Tombstones from this offset on stay, because a follower has yet to fetch them.
+    /// Tombstones and markers from this offset on stay, because a follower has yet to fetch them.
     pub tombstone_limit: Offset,
     /// The live idempotent producers, each with the offset from which its batches keep their
     /// headers. `None` stands for its last batch among those that are cleaned.
     pub producers: BTreeMap<ProducerId, Option<Offset>>,
+    /// The offset of each live producer's last marker, if that is below the high watermark. A
+    /// producer without an entry keeps its last marker among those that are cleaned.
+    pub last_markers: BTreeMap<ProducerId, Offset>,
     /// Maximum size of the key map, in bytes. A key takes about 22.
     pub key_map_bytes: usize,
     /// Without codecs, compressed batches stay whole, and so do all tombstones after the first.
@@ -142,6 +147,7 @@ impl CleaningRequest {
             committed,
             tombstone_limit: committed,
             producers: BTreeMap::new(),
+            last_markers: BTreeMap::new(),
             key_map_bytes: Self::DEFAULT_KEY_MAP_BYTES,
             codecs: None,
             is_disk_short: false,

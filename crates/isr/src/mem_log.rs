@@ -12,7 +12,7 @@ use rivven_core_types::{
     Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest, CompactionState,
     Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset,
     ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset,
-    UnixMillis, Unpoisoned,
+    UnixMillis, Unpoisoned, aborted_transactions,
 };
 
 pub use store::MemLogStore;
@@ -499,7 +499,9 @@ impl ReplicaLog for MemLog {
     }
 
     fn begin_cleaning(&mut self, request: &CleaningRequest) -> Option<Box<dyn CleaningJob>> {
-        self.lock().begin_cleaning(request)
+        let (_, end) = self.lock().cleaning_due(request)?;
+        let aborted = aborted_transactions(self, Offset::ZERO, end).ok()?;
+        Some(self.lock().begin_cleaning(request, end, aborted))
     }
 
     fn install_cleaned(

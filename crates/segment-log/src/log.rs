@@ -1,6 +1,7 @@
 //! One partition's log. [`SegmentLog`] holds the components that the submodules define, and
 //! sequences the calls between them.
 
+mod aborted;
 mod checkpoint;
 mod compaction;
 pub(crate) mod creation;
@@ -44,7 +45,7 @@ use crate::disk::errors::{classify_retryable, is_shortage};
 use crate::disk::layout::partition_dir;
 use crate::recovery;
 use crate::segment::list::SegmentList;
-use crate::segment::{Boundary, Segment, missing_files};
+use crate::segment::{Boundary, Segment, missing_files, transactions};
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::meta::{Meta, Pending};
@@ -327,6 +328,12 @@ impl SegmentLog {
         epoch: LeaderEpoch,
         batches: &[RecordBatch],
     ) -> Result<(), LogError> {
+        if batches
+            .iter()
+            .any(|b| transactions::is_relevant(b.header()))
+        {
+            self.load_active_transactions()?;
+        }
         // A file stays open once it holds part of a batch, so running out of file descriptors
         // cannot leave a partial batch.
         let written = self.write_batches(base, epoch, batches);
@@ -389,6 +396,7 @@ impl SegmentLog {
         i: usize,
         boundary: Boundary,
     ) -> Result<Vec<PathBuf>, LogError> {
+        let transactions = self.transactions_before(i, boundary.position)?;
         let left = self.flusher.leave_journal(&self.dir);
         self.poison_on_error(left, self.durable_end().min(boundary.offset))?;
         self.flusher.begin_truncation(boundary.offset);
@@ -397,6 +405,7 @@ impl SegmentLog {
             // The index file is about to be deleted, so load its entries. If that fails, reads are
             // slower until the log is reopened.
             let _complete = segment.complete_index(self.dir.files());
+            segment.transactions = transactions;
         }
         let later = paths(self.segments.iter().skip(i + 1).rev());
         self.segments.truncate(i, boundary);

@@ -32,7 +32,7 @@ use crate::disk::errors::corrupt;
 use crate::disk::open_files::OpenFiles;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
 use crate::segment::index::{self, SegmentIndex};
-use crate::segment::{Segment, swap};
+use crate::segment::{Segment, swap, transactions};
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::meta::{Meta, Pending};
@@ -247,7 +247,12 @@ impl Scan<'_> {
         let window = window_bytes(crc);
         let mut reader = BatchReader::new(file.as_ref(), file.len()?, window);
         let bad = loop {
-            match reader.batch(segment.length, crc)? {
+            let mut found = reader.batch(segment.length, crc)?;
+            // A damaged marker must not change the outcome of intact records.
+            if !crc && matches!(&found, Ok(Some(header)) if transactions::is_relevant(header)) {
+                found = reader.batch(segment.length, true)?;
+            }
+            match found {
                 Ok(None) => break None,
                 Ok(Some(header)) => {
                     let at = segment.length;
@@ -258,7 +263,8 @@ impl Scan<'_> {
                         break Some((at, "its first bytes are missing".to_owned()));
                     }
                     self.check_batch(&header, i == 0 && segment.length == 0)?;
-                    segment.record_batch(&header, self.config.index_interval_bytes);
+                    let outcome = reader.outcome(at, &header)?;
+                    segment.record_batch(&header, outcome, self.config.index_interval_bytes);
                     self.expected = segment.end;
                     if segment.end > self.mark {
                         self.unmarked_bytes += header.total_bytes as u64;

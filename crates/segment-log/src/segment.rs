@@ -11,6 +11,7 @@ pub(crate) mod index;
 pub(crate) mod list;
 pub(crate) mod missing_files;
 pub(crate) mod swap;
+pub(crate) mod transactions;
 pub(crate) mod trash;
 
 use std::borrow::Cow;
@@ -18,12 +19,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rivven_core_types::transaction::Outcome;
 use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, OpenMode, UnixMillis, Vfs, VfsFile};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::open_files::{OpenFiles, PooledFile};
 use crate::segment::age::{SegmentAge, is_implausible, is_undated};
 use crate::segment::index::{IndexEntry, SegmentIndex};
+use crate::segment::transactions::Transactions;
 
 const SUFFIX: &str = "log";
 const NAME_DIGITS: usize = 20;
@@ -54,6 +57,7 @@ pub(crate) struct Segment<F = Arc<PooledFile>> {
     /// The greatest timestamp of its first batch with records; `i64::MIN` while it has none.
     pub(crate) first_timestamp: i64,
     pub(crate) age: SegmentAge,
+    pub(crate) transactions: Transactions,
     index: Vec<IndexEntry>,
     /// Whether `thin_index` has dropped the entries between the first two in `index`, which now
     /// exist only in the index file.
@@ -73,6 +77,7 @@ impl<F> Segment<F> {
             max_timestamp: self.max_timestamp,
             first_timestamp: self.first_timestamp,
             age: self.age,
+            transactions: self.transactions.clone(),
             index: self.index.clone(),
             is_thinned: self.is_thinned,
             stored_index: self.stored_index,
@@ -91,6 +96,7 @@ impl Segment {
             max_timestamp: i64::MIN,
             first_timestamp: i64::MIN,
             age: SegmentAge::EMPTY,
+            transactions: Transactions::None,
             index: Vec::new(),
             is_thinned: false,
             stored_index: None,
@@ -105,6 +111,7 @@ impl Segment {
         self.max_timestamp = stored.max_timestamp;
         self.age.has_undated_batch = None;
         self.index = stored.entries;
+        self.transactions = Transactions::of(stored.transactions);
         self.stored_index = Some((stored.length, stored.end));
     }
 
@@ -126,6 +133,7 @@ impl Segment {
             first_timestamp: self.first_timestamp,
             max_timestamp: self.max_timestamp,
             entries: std::mem::take(&mut self.index),
+            transactions: self.transactions.loaded().cloned(),
         };
         let stored = files.with_descriptors(|vfs| index.store(vfs, self.file.path()));
         self.index = index.entries;
@@ -140,38 +148,51 @@ impl Segment {
 
     /// Whether [`Segment::thin_index`] would free memory.
     pub(crate) const fn has_long_index(&self) -> bool {
-        self.index.len() > 2
+        self.index.len() > 2 || self.transactions.loaded().is_some()
     }
 
-    /// Drops all but the first and last index entries from memory. The index file must have just
-    /// been written or read.
+    /// Drops the transactions, and all but the first and last index entries, from memory. The index
+    /// file must have just been written or read.
     pub(crate) fn thin_index(&mut self) {
         if let [first, _, .., last] = self.index[..] {
             self.index = vec![first, last];
             self.is_thinned = true;
         }
-    }
-
-    /// Reloads the entries that only the index file has. Returns `false` if the file is missing or
-    /// corrupt.
-    pub(crate) fn complete_index(&mut self, files: &OpenFiles) -> io::Result<bool> {
-        if self.is_thinned
-            && let Some(entries) = self.load_index(files)?
-        {
-            self.index = entries;
-            self.is_thinned = false;
+        if self.is_index_stored() {
+            self.transactions.offload();
         }
-        Ok(!self.is_thinned)
     }
 
-    /// Returns the entries in the index file, followed by those added since it was written.
-    fn load_index(&self, files: &OpenFiles) -> io::Result<Option<Vec<IndexEntry>>> {
+    /// Reloads what only the index file has. Returns `false` if the file is missing or corrupt.
+    pub(crate) fn complete_index(&mut self, files: &OpenFiles) -> io::Result<bool> {
+        if !self.is_thinned && !self.transactions.is_offloaded() {
+            return Ok(true);
+        }
+        let Some(stored) = self.load_index(files)? else {
+            return Ok(false);
+        };
+        if std::mem::take(&mut self.is_thinned) {
+            self.index = stored.entries;
+        }
+        if self.transactions.is_offloaded() {
+            self.transactions = Transactions::of(stored.transactions);
+        }
+        Ok(true)
+    }
+
+    /// The length and end offset of the part of the segment that the index file covers.
+    pub(crate) const fn stored_index(&self) -> Option<(u64, Offset)> {
+        self.stored_index
+    }
+
+    /// Returns the index file, with the entries that were added since it was written.
+    pub(crate) fn load_index(&self, files: &OpenFiles) -> io::Result<Option<SegmentIndex>> {
         let stored = files.with_descriptors(|vfs| SegmentIndex::load(vfs, self.file.path()))?;
         let stored = stored.filter(|stored| Some((stored.length, stored.end)) == self.stored_index);
         Ok(stored.map(|mut stored| {
             let since = self.index.iter().filter(|e| e.position >= stored.length);
             stored.entries.extend(since);
-            stored.entries
+            stored
         }))
     }
 
@@ -179,8 +200,8 @@ impl Segment {
     /// entry, which is slow.
     fn entries(&self, files: &OpenFiles) -> Cow<'_, [IndexEntry]> {
         if self.is_thinned {
-            if let Ok(Some(entries)) = self.load_index(files) {
-                return Cow::Owned(entries);
+            if let Ok(Some(stored)) = self.load_index(files) {
+                return Cow::Owned(stored.entries);
             }
             tracing::warn!(path = %self.file.path().display(), "the index of a segment cannot be read");
         }
@@ -224,8 +245,13 @@ impl Segment {
         Ok(found)
     }
 
-    /// Updates the segment's state and index for an appended batch.
-    pub(crate) fn record_batch(&mut self, header: &BatchHeader, interval: u64) {
+    /// Updates the segment's state and index for an appended batch. `outcome` is that of its marker.
+    pub(crate) fn record_batch(
+        &mut self,
+        header: &BatchHeader,
+        outcome: Option<Outcome>,
+        interval: u64,
+    ) {
         let (Some(base), Some(end)) = (header.base(), header.end_offset()) else {
             return;
         };
@@ -244,12 +270,16 @@ impl Segment {
         if is_undated(header) {
             self.age.has_undated_batch = Some(true);
         }
+        if transactions::is_relevant(header) {
+            self.transactions.record(header, outcome);
+        }
         self.length += header.total_bytes as u64;
         self.end = end;
         self.max_timestamp = self.max_timestamp.max(header.max_timestamp);
     }
 
     /// Drops the state for everything from `position` on. `end` is the offset at that position.
+    /// The caller replaces `transactions`.
     pub(crate) fn truncate(&mut self, position: u64, end: Offset, max_timestamp: i64) {
         self.index.retain(|entry| entry.position < position);
         self.is_thinned &= position > 0;

@@ -15,6 +15,7 @@ mod journal;
 mod model;
 mod planted;
 mod power_loss;
+pub(crate) mod transactions;
 
 pub(crate) const DIR: &str = "/data/logs";
 

@@ -6,7 +6,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{BatchError, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch};
+use super::{BatchError, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch, TRANSACTIONAL};
 use crate::cluster::epochs::Offset;
 use crate::limits::MAX_LARGE_BATCH_BYTES;
 
@@ -75,6 +75,13 @@ impl RecordBatch {
         }
         let fits = HEADER_BYTES + payload.len() <= MAX_LARGE_BATCH_BYTES;
         fits.then(|| Self::assemble(header, payload))
+    }
+
+    /// This batch without the transactional bit, so that it no longer depends on a marker.
+    pub(crate) fn without_transaction(&self) -> Self {
+        let mut header = self.header;
+        header.attributes &= !TRANSACTIONAL;
+        Self::assemble(header, self.payload())
     }
 
     /// Encodes a batch, and computes its length and CRC.

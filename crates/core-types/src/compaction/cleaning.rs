@@ -1,16 +1,21 @@
 //! One cleaning, without I/O: it maps the keys of the dirty records, and then filters the log.
+//!
+//! It also settles transactions. It removes aborted batches, and clears the transactional bit of
+//! committed ones. After that no record depends on the marker, which expires like a tombstone.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
 use super::key_map::{KeyHash, KeyMap};
+use super::transactions::Aborted;
 use super::{CleaningProgress, CleaningRequest, CompactionState};
 use crate::batch::{BatchHeader, Compression, Record, RecordBatch};
 use crate::cluster::epochs::Offset;
 use crate::cluster::ids::ProducerId;
 use crate::environment::clock::UnixMillis;
 use crate::limits::MAX_LARGE_BATCH_BYTES;
+use crate::transaction::{AbortedTransaction, Marker};
 
 /// Maximum size of a batch's decompressed records, in bytes.
 const MAX_PLAIN_BYTES: usize = 4 * MAX_LARGE_BATCH_BYTES;
@@ -31,6 +36,7 @@ pub struct Cleaning {
     droppable_to: Offset,
     /// The base offset of each live producer's last mapped batch.
     last_batches: BTreeMap<ProducerId, Offset>,
+    aborted: Aborted,
     /// The removed batches that are not yet in the output.
     gap: Option<BatchHeader>,
     undecodable: Option<Offset>,
@@ -70,11 +76,20 @@ impl Cleaning {
             is_full: false,
             droppable_to: state.droppable_to(request),
             last_batches: BTreeMap::new(),
+            aborted: Aborted::default(),
             gap: None,
             undecodable: None,
             tombstones: Tombstones::default(),
             kept: Vec::new(),
         }
+    }
+
+    /// Names the aborted transactions with records below the end. Every other transaction there
+    /// must have a commit marker.
+    #[must_use]
+    pub fn with_aborted(mut self, aborted: Vec<AbortedTransaction>) -> Self {
+        self.aborted = Aborted::new(aborted);
+        self
     }
 
     /// The first offset that no earlier cleaning has covered.
@@ -109,7 +124,15 @@ impl Cleaning {
         if let (Some((id, ..)), Some(base)) = (header.producer(), header.base())
             && self.request.producers.contains_key(&id)
         {
-            let _earlier = self.last_batches.insert(id, base);
+            if header.is_control() {
+                let last = self.request.last_markers.entry(id).or_insert(base);
+                *last = base.max(*last);
+            } else {
+                let _earlier = self.last_batches.insert(id, base);
+            }
+        }
+        if self.aborted.contains(header) {
+            return true;
         }
         for group in self
             .dirty_keys(batch)
@@ -148,7 +171,7 @@ impl Cleaning {
     pub fn filter(&mut self, batch: &RecordBatch, out: &mut Vec<RecordBatch>) -> bool {
         let header = batch.header();
         let before = self.tombstones;
-        let remainder = self.remainder(batch).unwrap_or_else(|| {
+        let mut remainder = self.remainder(batch).unwrap_or_else(|| {
             self.tombstones = before;
             self.undecodable = self.undecodable.or_else(|| header.base());
             batch.clone()
@@ -157,7 +180,13 @@ impl Cleaning {
             return self.extend_gap(header, out) || !header.is_gap();
         }
         self.close_gap(out);
-        let has_changed = remainder.record_count() != batch.record_count();
+        let is_committed = remainder.header().is_transactional()
+            && !header.is_control()
+            && header.base() < Some(self.end);
+        if is_committed {
+            remainder = remainder.without_transaction();
+        }
+        let has_changed = is_committed || remainder.record_count() != batch.record_count();
         out.push(remainder);
         has_changed
     }
@@ -165,6 +194,10 @@ impl Cleaning {
     /// Returns the batch with the records that stay, or `None` if it cannot be rewritten.
     fn remainder(&mut self, batch: &RecordBatch) -> Option<RecordBatch> {
         let header = batch.header();
+        let is_covered = header.base() < Some(self.end);
+        if is_covered && (self.aborted.contains(header) || self.drops_marker(batch)) {
+            return Some(RecordBatch::empty(header));
+        }
         if header.is_control() || header.record_count == 0 {
             return Some(batch.clone());
         }
@@ -214,21 +247,48 @@ impl Cleaning {
         let (None, Ok(after)) = (record.value, Offset::new(record.offset + 1)) else {
             return true;
         };
+        !self.drops_tombstone(after)
+    }
+
+    /// Whether the batch is a marker that has expired. A live producer's last marker stays, because
+    /// a replica rebuilds the producer's epoch and transaction number from it.
+    fn drops_marker(&mut self, batch: &RecordBatch) -> bool {
+        let header = batch.header();
+        let (Ok(Some(marker)), Some(after)) = (Marker::from_batch(batch), header.end_offset())
+        else {
+            return false;
+        };
+        let id = marker.producer.id;
+        let last = self.request.last_markers.get(&id);
+        if self.request.producers.contains_key(&id) && last.is_none_or(|last| *last < after) {
+            self.note_kept(after);
+            return false;
+        }
+        self.drops_tombstone(after)
+    }
+
+    /// Decides on the tombstone or marker that ends at `after`.
+    fn drops_tombstone(&mut self, after: Offset) -> bool {
         // The last committed record stays, because some clients advance only by records.
         let is_last = after >= self.request.committed;
         if after <= self.droppable_to && self.undecodable.is_none() && !is_last {
             self.tombstones.dropped_to = Some(after);
-            return false;
+            return true;
         }
+        self.note_kept(after);
+        false
+    }
+
+    /// Starts the retention of a tombstone or marker, if this is its first cleaning.
+    fn note_kept(&mut self, after: Offset) {
         if after > self.dirty_from {
             self.tombstones.kept_to = Some(after);
         }
-        true
     }
 
     /// Whether a replica needs this header to rebuild the state of a live producer.
     fn keeps_header(&self, header: &BatchHeader) -> bool {
-        let Some((id, ..)) = header.producer() else {
+        let Some((id, ..)) = header.producer().filter(|_| !header.is_control()) else {
             return false;
         };
         self.request.producers.get(&id).is_some_and(|from| {

@@ -459,8 +459,9 @@ pub trait ReplicaLog: Debug + Send {
     }
 
     /// The offset below which tombstones may be missing, together with the values that they
-    /// deleted. It is durable, and above the log end while the log is being copied from a leader
-    /// with that horizon. [`ReplicaLog::truncate_to`] lowers it to the new log end. It is queried for
+    /// deleted, and so may transaction markers. It is durable, and above the log end while the log
+    /// is being copied from a leader with that horizon.
+    /// [`ReplicaLog::truncate_to`] lowers it to the new log end. It is queried for
     /// every fetch, so it must be cheap.
     fn tombstone_horizon(&self) -> Offset {
         Offset::ZERO

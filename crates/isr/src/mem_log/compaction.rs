@@ -2,6 +2,7 @@
 
 use std::any::Any;
 
+use rivven_core_types::transaction::AbortedTransaction;
 use rivven_core_types::{
     CleanableRange, Cleaning, CleaningJob, CleaningProgress, CleaningRequest, Offset, RecordBatch,
     UnixMillis,
@@ -57,15 +58,20 @@ impl Data {
         Some((self.compaction.due(request, &range)?, range.end))
     }
 
-    pub(super) fn begin_cleaning(&self, request: &CleaningRequest) -> Option<Box<dyn CleaningJob>> {
-        let (_, end) = self.cleaning_due(request)?;
-        Some(Box::new(Job {
-            cleaning: Cleaning::new(&self.compaction, request, self.start, end),
+    pub(super) fn begin_cleaning(
+        &self,
+        request: &CleaningRequest,
+        end: Offset,
+        aborted: Vec<AbortedTransaction>,
+    ) -> Box<dyn CleaningJob> {
+        let cleaning = Cleaning::new(&self.compaction, request, self.start, end);
+        Box::new(Job {
+            cleaning: cleaning.with_aborted(aborted),
             began_in: (self.generation, self.start),
             end,
             batches: self.batches.range(..end).map(|(_, b)| b.clone()).collect(),
             is_cleaned: false,
-        }))
+        })
     }
 
     pub(super) fn install(

@@ -6,6 +6,7 @@ mod job;
 use std::io;
 use std::sync::Arc;
 
+use rivven_core_types::transaction::AbortedTransaction;
 use rivven_core_types::{
     CleanableRange, Cleaning, CleaningProgress, CleaningRequest, CompactionState, LogError, Offset,
     OpenMode, ReplicaLog, UnixMillis, Vfs, VfsFile,
@@ -18,6 +19,9 @@ use crate::segment::Segment;
 use crate::segment::age::{is_implausible, is_older};
 use crate::segment::swap::{self, Swap};
 use crate::state_files::compaction;
+
+/// A cleaning takes no further segment once it has this many aborted transactions, of 24 bytes each.
+const MAX_ABORTED_PER_CLEANING: usize = 1 << 20;
 
 /// A cleaning that is due.
 pub(super) struct Plan {
@@ -43,7 +47,8 @@ fn times(segment: &mut Segment, now: UnixMillis) -> (i64, i64) {
 
 impl SegmentLog {
     /// Compacts the log in the calling thread if a cleaning is due, and returns how that ended. It
-    /// covers the closed segments that are flushed and below `request.committed`.
+    /// covers the closed segments that are flushed, below `request.committed` and before the first
+    /// transaction without a marker.
     ///
     /// ```
     /// use rivven_segment_log::*;
@@ -160,10 +165,32 @@ impl SegmentLog {
         })
     }
 
+    /// Returns how far below `end` the outcome of every record is known, and the aborted
+    /// transactions up to there.
+    fn decided_range(&self, end: Offset) -> Result<(Offset, Vec<AbortedTransaction>), LogError> {
+        let mut aborted = Vec::new();
+        for (i, segment) in self.segments.iter().enumerate() {
+            if segment.end > end
+                || aborted.len() >= MAX_ABORTED_PER_CLEANING
+                || !self.collect_aborted(i, self.log_start(), end, &mut aborted)?
+            {
+                return Ok((segment.base.min(end), aborted));
+            }
+        }
+        Ok((end, aborted))
+    }
+
     pub(super) fn cleaning_job(&mut self, request: &CleaningRequest) -> Option<Job> {
-        let (end, start) = (self.plan_cleaning(request)?.end, self.log_start());
+        let (planned, start) = (self.plan_cleaning(request)?.end, self.log_start());
+        let decided = self.decided_range(planned).inspect_err(|error| {
+            tracing::warn!(partition = %self.partition(), %error, "cannot read the aborted transactions for compaction");
+        });
+        let (end, aborted) = decided.ok()?;
         let state = self.compaction().cloned().unwrap_or_default();
-        let cleaning = Cleaning::new(&state, request, start, end);
+        if end < planned && end <= state.cleaned_to().max(start) {
+            return None;
+        }
+        let cleaning = Cleaning::new(&state, request, start, end).with_aborted(aborted);
         let mut inputs = Vec::new();
         let stored = self
             .segments

@@ -5,9 +5,10 @@ use std::io;
 use std::ops::ControlFlow;
 
 use rivven_core_types::{
-    Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest, Durability, EpochEnd,
-    FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset, ReadAheadJob, RecordBatch,
-    ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset, UnixMillis,
+    AbortedIndex, Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest,
+    Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset,
+    ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset,
+    UnixMillis,
 };
 
 use super::SegmentLog;
@@ -294,6 +295,10 @@ impl ReplicaLog for SegmentLog {
     fn max_timestamp(&self, limit: Offset) -> Result<Option<i64>, LogError> {
         let found = self.reader().find_max_timestamp(limit);
         found.map_err(|error| read_error(error, self.log_start()))
+    }
+
+    fn aborted_index(&self) -> Option<&dyn AbortedIndex> {
+        Some(self)
     }
 
     fn bytes_since_checkpoint(&self) -> u64 {

@@ -16,3 +16,4 @@ mod retention;
 mod retention_timestamps;
 mod scrub;
 mod shortages;
+mod transactions;

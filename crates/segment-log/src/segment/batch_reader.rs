@@ -3,7 +3,11 @@
 
 use std::io;
 
-use rivven_core_types::{BatchHeader, HEADER_BYTES, VfsFile};
+use bytes::Bytes;
+use rivven_core_types::transaction::Outcome;
+use rivven_core_types::{BatchHeader, HEADER_BYTES, RecordBatch, VfsFile};
+
+use super::transactions;
 
 /// Position in a batch of the first byte that its CRC-32C covers.
 pub(crate) const CRC_COVERS_FROM: usize = 21;
@@ -89,6 +93,20 @@ impl<'a> BatchReader<'a> {
             return Ok(Err("CRC-32C mismatch".to_owned()));
         }
         Ok(Ok(Some(header)))
+    }
+
+    /// The outcome of the marker in the valid batch at `position`, if it holds one.
+    pub(crate) fn outcome(
+        &mut self,
+        position: u64,
+        header: &BatchHeader,
+    ) -> io::Result<Option<Outcome>> {
+        if !header.is_control() {
+            return Ok(None);
+        }
+        let mut bytes = Bytes::copy_from_slice(self.bytes(position, header.total_bytes)?);
+        let batch = RecordBatch::split_stored(&mut bytes).ok();
+        Ok(batch.as_ref().and_then(transactions::outcome_of))
     }
 }
 

@@ -7,14 +7,18 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rivven_core_types::{LeaderEpoch, Offset, Vfs};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::frame::{self, Fields, FileKind};
+use crate::segment::transactions::Summary;
 
 const SUFFIX: &str = "index";
 const ENTRY_BYTES: usize = 24;
+/// Starts an index with transactions. Any other starts with its length, which is never 0.
+const WITH_TRANSACTIONS: [u8; 8] = [0; 8];
 
 /// The position of one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +42,8 @@ pub(crate) struct SegmentIndex {
     pub(crate) first_timestamp: i64,
     pub(crate) max_timestamp: i64,
     pub(crate) entries: Vec<IndexEntry>,
+    /// `None` if the indexed batches include no transactional batch and no marker.
+    pub(crate) transactions: Option<Arc<Summary>>,
 }
 
 /// The path of a segment's index file.
@@ -66,6 +72,10 @@ impl SegmentIndex {
     /// Overwrites the index file in place, without a sync.
     pub(crate) fn store(&self, vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
         let mut body = Vec::with_capacity(36 + self.entries.len() * ENTRY_BYTES);
+        if let Some(transactions) = &self.transactions {
+            body.extend_from_slice(&WITH_TRANSACTIONS);
+            transactions.encode(&mut body);
+        }
         body.extend_from_slice(&self.length.to_be_bytes());
         body.extend_from_slice(&self.end.get().to_be_bytes());
         body.extend_from_slice(&self.last_epoch.get().to_be_bytes());
@@ -81,7 +91,13 @@ impl SegmentIndex {
 
     fn decode(body: &[u8]) -> Option<Self> {
         let mut fields = Fields(body);
+        let mut transactions = None;
+        if let Some(rest) = body.strip_prefix(&WITH_TRANSACTIONS) {
+            fields = Fields(rest);
+            transactions = Some(Arc::new(Summary::decode(&mut fields)?));
+        }
         let mut index = Self {
+            transactions,
             length: u64::from_be_bytes(fields.array()?),
             end: fields.offset()?,
             last_epoch: LeaderEpoch::new(i32::from_be_bytes(fields.array()?)),

@@ -14,6 +14,7 @@ use std::cell::{Cell, OnceCell};
 use std::io;
 use std::ops::ControlFlow;
 
+use rivven_core_types::transaction::AbortedTransaction;
 use rivven_core_types::{
     AbortedIndex, Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest,
     CompactionState, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice,
@@ -237,6 +238,15 @@ macro_rules! forward {
     )*};
 }
 
+impl AbortedIndex for LogOnDemand {
+    fn aborted(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
+        if self.has_nothing_at(from) {
+            return Ok(Vec::new());
+        }
+        self.load_for_reading()?.aborted(from, to)
+    }
+}
+
 // A default method would bypass the wrapped log.
 #[deny(clippy::missing_trait_methods)]
 impl ReplicaLog for LogOnDemand {
@@ -416,7 +426,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn aborted_index(&self) -> Option<&dyn AbortedIndex> {
-        None
+        Some(self)
     }
 
     fn bytes_since_checkpoint(&self) -> u64 {

@@ -36,7 +36,7 @@ pub(crate) fn request(log: &dyn ReplicaLog, now: i64) -> CleaningRequest {
 }
 
 /// The offset and value of each key that is not deleted.
-fn table(rows: &[Row]) -> BTreeMap<u8, (i64, u8)> {
+pub(super) fn table(rows: &[Row]) -> BTreeMap<u8, (i64, u8)> {
     let mut table = BTreeMap::new();
     for (offset, key, value) in rows {
         let _before = match value {

@@ -25,7 +25,7 @@ use crate::log::read::batches::BatchChecker;
 use crate::segment::age::{is_implausible, is_older};
 use crate::segment::batch_reader::BODY_WINDOW_BYTES;
 use crate::segment::trash::Trash;
-use crate::segment::{Boundary, Segment, swap};
+use crate::segment::{Boundary, Segment, swap, transactions};
 use crate::state_files::epoch_table::EpochTable;
 
 /// A segment is rewritten without measuring it first, and may be merged, if the free disk space is
@@ -414,6 +414,9 @@ impl Output {
     /// records from expiring.
     fn can_merge(&self, input: &Input, layout: &Layout) -> bool {
         let segment = &self.segment;
+        if segment.transactions.is_full() {
+            return false;
+        }
         let is_recent = |span_ms| !input.has_records || self.is_within(span_ms, input, layout.now);
         segment.length + input.length <= layout.segment_bytes
             && layout.segment_ms.is_none_or(is_recent)
@@ -440,7 +443,9 @@ impl Output {
         let mut slices: Vec<_> = batches.iter().map(|b| IoSlice::new(b.bytes())).collect();
         self.file.write_all_vectored_at(&mut slices, before)?;
         for batch in batches {
-            self.segment.record_batch(batch.header(), index_interval);
+            let outcome = transactions::outcome_of(batch);
+            self.segment
+                .record_batch(batch.header(), outcome, index_interval);
         }
         if self.has_changed && self.segment.length - self.synced >= SYNC_BYTES {
             self.file.sync_data()?;

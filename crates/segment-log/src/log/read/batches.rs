@@ -1,5 +1,6 @@
 //! Iterates over stored batches, and checks the fields that their CRC does not cover.
 
+use rivven_core_types::transaction::Outcome;
 use rivven_core_types::{BatchHeader, LogError, Offset};
 
 use crate::disk::errors::corrupt;
@@ -63,6 +64,15 @@ impl Batches<'_> {
     /// The offset after the batch that was returned last.
     pub(crate) const fn end(&self) -> Offset {
         self.expected
+    }
+
+    /// The outcome of the marker in a batch that [`Batches::next`] has returned.
+    pub(crate) fn outcome(
+        &mut self,
+        position: u64,
+        header: &BatchHeader,
+    ) -> Result<Option<Outcome>, LogError> {
+        Ok(self.reader.outcome(position, header)?)
     }
 
     /// The next batch and its position.

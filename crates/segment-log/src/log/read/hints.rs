@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use rivven_core_types::Offset;
 
 use crate::disk::open_files::OpenFiles;
+use crate::log::aborted::AbortedCache;
 use crate::segment::{Boundary, Segment};
 
 /// Number of cached read positions: enough for a few followers and consumers at different offsets.
@@ -15,6 +16,8 @@ const READ_HINTS: usize = 4;
 pub(crate) struct ReadHints {
     hints: RefCell<[Option<Hint>; READ_HINTS]>,
     next_hint: Cell<usize>,
+    /// `None` until a read needs the aborted index.
+    pub(in crate::log) aborted: RefCell<Option<Box<AbortedCache>>>,
 }
 
 /// Where an earlier read ended.
@@ -83,5 +86,6 @@ impl ReadHints {
 
     pub(crate) fn clear(&self) {
         *self.hints.borrow_mut() = [None; READ_HINTS];
+        *self.aborted.borrow_mut() = None;
     }
 }

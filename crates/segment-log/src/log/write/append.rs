@@ -3,11 +3,12 @@
 use std::io::{self, IoSlice};
 
 use bytes::Bytes;
+use rivven_core_types::transaction::Outcome;
 use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, RecordBatch, Shortage, VfsFile};
 
 use super::preallocation;
 use crate::disk::sync_gate::SyncGate;
-use crate::segment::Segment;
+use crate::segment::{Segment, transactions};
 
 /// Batches of up to this many bytes are copied into one write buffer. Larger batches are written
 /// from their own memory.
@@ -22,7 +23,8 @@ pub(crate) struct WriteBuffer {
     long: Vec<(usize, Bytes)>,
     /// Total number of bytes in `bytes` and `long`.
     length: usize,
-    headers: Vec<BatchHeader>,
+    /// Each batch's header, and the outcome of its marker.
+    headers: Vec<(BatchHeader, Option<Outcome>)>,
 }
 
 impl WriteBuffer {
@@ -63,7 +65,9 @@ impl WriteBuffer {
             self.bytes.extend_from_slice(&rest);
         }
         self.length += header.total_bytes;
-        self.headers.push(header);
+        let marker = Some(batch).filter(|_| header.is_control());
+        self.headers
+            .push((header, marker.and_then(transactions::outcome_of)));
         header.end_offset()
     }
 
@@ -109,11 +113,12 @@ impl Appender {
     }
 
     /// Whether a new segment is needed: the active one, including `buffer`, is not empty and has no
-    /// space for `more` bytes.
+    /// space for `more` bytes, or its index has no space for more transactions.
     pub(crate) fn is_full(&self, segments: &[Segment], buffer: &WriteBuffer, more: usize) -> bool {
         segments.last().is_none_or(|segment| {
             let length = segment.length + buffer.length as u64;
             length > 0 && length + more as u64 > self.segment_bytes
+                || segment.transactions.is_full()
         })
     }
 
@@ -146,8 +151,8 @@ impl Appender {
             }
             return Err(error);
         }
-        for header in buffer.headers.drain(..) {
-            active.record_batch(&header, self.index_interval_bytes);
+        for (header, outcome) in buffer.headers.drain(..) {
+            active.record_batch(&header, outcome, self.index_interval_bytes);
         }
         buffer.bytes.clear();
         buffer.long.clear();
