@@ -3,7 +3,8 @@
 //! Each replica cleans its own log. A follower must not continue its log across a tombstone that
 //! the leader has dropped, because it would keep the deleted value. Below a tombstone horizon, a
 //! follower therefore copies only from a leader with the same horizon as its own. Otherwise it
-//! empties its log, adopts the leader's horizon and starts again.
+//! empties its log, adopts the leader's horizon and starts again. Transaction markers are dropped
+//! under the same horizon.
 //!
 //! A horizon never exceeds the high watermark. Such a follower thus lacks committed records, so it
 //! is in neither the ISR nor the ELR, and the leader does not count its fetch as progress.
@@ -103,8 +104,15 @@ impl PartitionReplica {
         config: CleanupConfig,
         now: UnixMillis,
         view: &ClusterView,
+        log: &dyn ReplicaLog,
     ) -> Option<CleaningRequest> {
-        let mut request = CleaningRequest::new(config, now, self.high_watermark);
+        let mut end = self.last_stable_offset(log);
+        if end < self.high_watermark {
+            // The last stable record stays even if it is aborted, so that a `read_committed`
+            // consumer's read finds a record.
+            end = Offset::new(end.get() - 1).unwrap_or(Offset::ZERO);
+        }
+        let mut request = CleaningRequest::new(config, now, end);
         match &self.role {
             _ if self.is_delayed() => return None,
             Role::Idle | Role::Offline(_) => return None,
@@ -121,6 +129,10 @@ impl PartitionReplica {
             }
         }
         request.producers = self.producers.needed_headers(self.high_watermark);
+        let markers = self.producers.last_markers();
+        request.last_markers = markers
+            .filter(|(_, at)| *at < self.high_watermark)
+            .collect();
         Some(request)
     }
 }

@@ -1,5 +1,7 @@
 //! Replication of compacted logs.
 
+mod transactions;
+
 use rivven_core_types::{
     BatchBuilder, CleaningProgress, CleanupConfig, Durability, Offset, PartitionState,
     ProducerEpoch, ProducerId, RecordBatch, ReplicaLog, Rng, UnixMillis, split_stored_batches,
@@ -72,7 +74,7 @@ fn clean(node: &mut Node) {
     for _ in 0..2 {
         let request = node
             .core
-            .cleaning_request(config, UnixMillis(0), &node.view);
+            .cleaning_request(config, UnixMillis(0), &node.view, &node.log);
         if let Some(mut job) = node.log.begin_cleaning(&request.unwrap()) {
             while job.step(1).is_some() {}
             let progress = node.log.install_cleaned(&mut *job, UnixMillis(0));

@@ -59,7 +59,7 @@ fn with_request<T>(
     );
     let (wall, is_disk_short) = (context.clock.wall(), context.cleanup.is_disk_short());
     let done = replicas.drive(partition, |core, log, view, _now, _out| {
-        let mut request = core.cleaning_request(config, wall, view)?;
+        let mut request = core.cleaning_request(config, wall, view, log)?;
         request.key_map_bytes = cleaner.key_map_bytes;
         request.codecs = cleaner.codecs;
         request.is_disk_short = is_disk_short;
