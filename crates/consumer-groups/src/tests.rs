@@ -21,7 +21,11 @@ mod migration_model;
 mod model;
 mod rules;
 mod sizes;
+#[cfg(feature = "tokio")]
+mod stable_offsets;
 mod state;
 mod takeover;
+mod transactions;
+mod transactions_model;
 mod viewers;
 mod world;

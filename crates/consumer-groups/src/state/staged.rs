@@ -109,7 +109,9 @@ impl Group {
     fn discard_range(&mut self, keys: RangeInclusive<(PartitionId, u64)>) {
         if self.staged_offset_count() > 0 {
             let keys: Vec<_> = self.staged.offsets.range(keys).map(|(k, _)| *k).collect();
-            keys.into_iter().for_each(|key| self.remove_staged(key));
+            for key in keys {
+                self.remove_staged(key);
+            }
         }
     }
 

@@ -9,12 +9,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rivven_core_types::test_util::golden::{self, hex, unhex};
+use rivven_core_types::transaction::Participant as _;
 use rivven_core_types::{
-    CommittedEntry, LogIndex, PartitionId, StateMachine, Term, TopicId, TopicName, UnixMillis,
+    CommittedEntry, LogIndex, PartitionId, ProducerId, StateMachine, Term, TopicId, TopicName,
+    UnixMillis,
 };
 
 use super::world::{group, member};
 use crate::command::{ClassicDetails, ClassicJoin, Downgrade, Upgrade, UpgradedMember};
+use crate::transaction::encode_payload;
 use crate::{
     Batch, ClassicMember, ClassicRound, ClientInfo, Committer, Epoch, GroupsStateMachine,
     Heartbeat, InstanceId, OffsetToCommit, Op, Partitions, SetTarget, Shared,
@@ -26,6 +29,12 @@ const EXTENSIONS: &str = include_str!("golden_extensions.txt");
 const EXTENSIONS_PATH: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/src/tests/golden_extensions.txt"
+);
+
+const TRANSACTIONS: &str = include_str!("golden_transactions.txt");
+const TRANSACTIONS_PATH: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/src/tests/golden_transactions.txt"
 );
 
 /// Exhaustive on purpose: a new operation needs its bytes here.
@@ -272,18 +281,53 @@ fn golden_bytes_of_operations_results_and_images_never_change() {
     assert_eq!(names.len(), OPERATIONS, "{names:?}");
     golden::hold(&encoded(history()), GOLDEN, PATH).unwrap();
     golden::hold(&encoded(extended_history()), EXTENSIONS, EXTENSIONS_PATH).unwrap();
+    golden::hold(&encoded_staging(), TRANSACTIONS, TRANSACTIONS_PATH).unwrap();
 }
 
 fn encoded(history: Vec<Op>) -> String {
     let mut machine = blank();
+    let lines = apply_all(&mut machine, history);
+    with_image(&machine, lines)
+}
+
+fn stage(machine: &mut GroupsStateMachine, producer: u64, payload: &[u8]) -> Bytes {
+    let producer = ProducerId::new(producer.try_into().unwrap());
+    machine.stage(producer, "modern", payload, UnixMillis(1_700_000_001_000))
+}
+
+/// Offsets that a member, a stranger and a client without a member stage.
+fn encoded_staging() -> String {
+    let mut machine = blank();
+    let beat = |epoch| Op::Heartbeat(Shared::new(heartbeat("a", epoch)));
+    let mut lines = apply_all(
+        &mut machine,
+        vec![beat(0), target(1, "a", vec![2]), beat(0)],
+    );
+    for (by, epoch) in [(Some("a"), 1), (Some("b"), 1), (None, -1)] {
+        let Op::Commit { by, offsets, .. } = commit("modern", by, epoch) else {
+            panic!("not a commit")
+        };
+        let payload = encode_payload(&by, &offsets).unwrap();
+        let result = stage(&mut machine, lines.len() as u64 + 1, &payload);
+        lines.push(format!("Stage {} {}", hex(&payload), hex(&result)));
+    }
+    assert_eq!(machine.state().staged_offset_count(), 2 * 3);
+    with_image(&machine, lines)
+}
+
+fn apply_all(machine: &mut GroupsStateMachine, history: Vec<Op>) -> Vec<String> {
     let mut lines = Vec::new();
     for (index, op) in (1..).zip(history) {
         let name = name(&op);
         let at = UnixMillis(1_700_000_000_000 + i64::try_from(index).unwrap());
         let command = Batch { at, ops: vec![op] }.encode().unwrap();
-        let result = apply(&mut machine, index, command.clone());
+        let result = apply(machine, index, command.clone());
         lines.push(format!("{name} {} {}", hex(&command), hex(&result)));
     }
+    lines
+}
+
+fn with_image(machine: &GroupsStateMachine, mut lines: Vec<String>) -> String {
     let mut image = Vec::new();
     machine.freeze().write_to(&mut image).unwrap();
     lines.push(format!("Image {}", hex(&image)));
@@ -296,6 +340,7 @@ fn encoded(history: Vec<Op>) -> String {
 fn golden_bytes_are_understood() {
     understand(GOLDEN);
     understand(EXTENSIONS);
+    understand(TRANSACTIONS);
 }
 
 fn understand(golden: &str) {
@@ -312,6 +357,9 @@ fn understand(golden: &str) {
             ["Hash", hash] => {
                 let hash = u64::from_str_radix(hash, 16).unwrap();
                 assert_eq!((machine.hash(), restored), (hash, Some(hash)));
+            }
+            ["Stage", payload, result] => {
+                assert_eq!(stage(&mut machine, index, &bytes(payload)), bytes(result));
             }
             [name, command, result] => {
                 let found = apply(&mut machine, index, bytes(command).into());

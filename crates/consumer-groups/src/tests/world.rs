@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
+use rivven_core_types::transaction::{Outcome, Participant as _};
 use rivven_core_types::{
-    CommittedEntry, LogIndex, MonoTime, PartitionId, RackId, Rng, StateMachine, Term, TopicId,
-    TopicName, UnixMillis,
+    CommittedEntry, LogIndex, MonoTime, PartitionId, ProducerId, RackId, Rng, StateMachine, Term,
+    TopicId, TopicName, UnixMillis,
 };
 
 use crate::{
@@ -230,12 +232,14 @@ impl World {
     pub(super) fn fail_over_to_snapshot(&mut self) {
         let mut image = Vec::new();
         self.machine.freeze().write_to(&mut image).unwrap();
-        let mut restored = self.machine.restore(&mut image.as_slice()).unwrap();
+        let mut restored = self.machine.restored(&mut image.as_slice()).unwrap();
         assert_eq!(restored.hash(), self.machine.hash());
         restored.installed();
         let mut again = Vec::new();
         restored.freeze().write_to(&mut again).unwrap();
         assert_eq!(image, again, "an image of an image is the same");
+        // The replica keeps its state, so later entries show anything that the image lacks.
+        self.machine = restored;
         self.fail_over();
     }
 
@@ -290,6 +294,36 @@ impl World {
         assert_eq!(results, self.replica.apply(&[entry]).unwrap());
         assert_eq!(self.machine.hash(), self.replica.hash());
         decode_results(&results[0]).unwrap()
+    }
+
+    /// Applies an entry of a transaction coordinator on both replicas.
+    fn transact(&mut self, apply: impl Fn(&mut GroupsStateMachine, UnixMillis) -> Bytes) -> Bytes {
+        self.index += 1;
+        let (index, now) = (LogIndex::new(self.index), self.wall());
+        let [result, other] = [&mut self.machine, &mut self.replica].map(|machine| {
+            let result = apply(machine, now);
+            machine.advance(index);
+            machine.publish();
+            result
+        });
+        assert_eq!(
+            (&result, self.machine.hash()),
+            (&other, self.replica.hash())
+        );
+        result
+    }
+
+    pub(super) fn stage(&mut self, producer: i64, group: &GroupId, payload: &[u8]) -> Bytes {
+        let producer = ProducerId::new(producer);
+        self.transact(|machine, now| machine.stage(producer, group.as_str(), payload, now))
+    }
+
+    /// Ends the producer's transaction in the group `g`.
+    pub(super) fn resolve(&mut self, producer: i64, outcome: Outcome) {
+        self.transact(|machine, now| {
+            machine.resolve(ProducerId::new(producer), "g", outcome, now);
+            Bytes::new()
+        });
     }
 
     pub(super) fn lose(&mut self, batch: Vec<Proposal>) {
