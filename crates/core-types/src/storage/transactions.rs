@@ -62,8 +62,10 @@ pub fn aborted_transactions(
 /// Like [`ReplicaLog::scan`], and passes the marker of each control batch along with its header.
 /// Up to the first control batch, it reads only headers.
 ///
+/// A control batch that holds something else is passed without a marker.
+///
 /// # Errors
-/// [`LogError::Corrupt`] also if a control batch holds no valid marker.
+/// The log cannot be read, or a batch is corrupt.
 pub fn scan_with_markers(
     log: &dyn ReplicaLog,
     from: Offset,
@@ -91,7 +93,8 @@ pub fn scan_with_markers(
         // An empty read fails to parse, so the loop cannot stall.
         loop {
             let batch = RecordBatch::split_stored(&mut bytes).map_err(corrupt)?;
-            let marker = Marker::from_batch(&batch).map_err(corrupt)?;
+            // The checksum has matched, so this is a control batch of an application's own.
+            let marker = Marker::from_batch(&batch).ok().flatten();
             if visit(batch.header(), marker).is_break() {
                 return Ok(());
             }

@@ -395,3 +395,22 @@ fn a_transactional_write_fails_like_any_other_while_it_waits() {
         Some(Err(ReplicationError::NotEnoughReplicasAfterAppend { .. }))
     ));
 }
+
+/// Releases before 0.1.3 stored whatever control batches an application wrote.
+#[test]
+fn a_control_batch_without_a_marker_is_no_corruption() {
+    let mut log = crate::MemLog::default();
+    let valid = commit(producer(1, 0), 1);
+    for marker in [commit(producer(-1, 0), 1), valid] {
+        let batch = marker.to_batch(UnixMillis(0)).unwrap();
+        let epoch = rivven_core_types::LeaderEpoch::new(0);
+        let _appended = log.append_as_leader(epoch, &batch).unwrap();
+    }
+    let mut seen = Vec::new();
+    rivven_core_types::scan_with_markers(&log, Offset::ZERO, &mut |_, marker| {
+        seen.push(marker);
+        std::ops::ControlFlow::Continue(())
+    })
+    .unwrap();
+    assert_eq!(seen, [None, Some(valid)]);
+}
