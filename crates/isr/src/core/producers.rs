@@ -30,6 +30,8 @@ const BATCHES_PER_PRODUCER: usize = 5;
 /// A producer expires after one to two times this period without writes (Kafka's
 /// `producer.id.expiration.ms`).
 const SILENCE: Duration = Duration::from_secs(24 * 3_600);
+/// Below every producer id.
+const NO_PRODUCER: ProducerId = ProducerId::new(-1);
 
 /// The first byte of an encoded table says whether any producer was evicted. `EVICTED_UP_TO` is
 /// followed by the greatest evicted id. `EVICTED_UNKNOWN` lacks that id, and is read but no longer
@@ -163,8 +165,9 @@ struct Entries {
     /// producer. It lacks those with an open transaction.
     by_age: SortedDeque<Offset, ProducerId>,
     /// The greatest evicted producer id. Ids are allocated in ascending blocks, so a new producer
-    /// usually has a greater one and is known not to have been evicted.
-    forgot: Option<ProducerId>,
+    /// usually has a greater one and is known not to have been evicted. It is [`NO_PRODUCER`] if
+    /// none was, because an `Option` would cost every idle partition 8 bytes.
+    forgot: ProducerId,
     /// The time of the last expiry check, and the log end at that time.
     looked: Option<(MonoTime, Offset)>,
     /// `None` until the first transactional batch or marker.
@@ -174,7 +177,7 @@ struct Entries {
 static EMPTY: Entries = Entries {
     producers: SortedDeque::new(),
     by_age: SortedDeque::new(),
-    forgot: None,
+    forgot: NO_PRODUCER,
     looked: None,
     transactions: None,
 };
@@ -222,7 +225,7 @@ impl Entries {
     fn forget_oldest(&mut self) {
         if let Some((_, silent)) = self.by_age.pop_first() {
             let _gone = self.producers.remove(&silent);
-            self.forgot = self.forgot.max(Some(silent));
+            self.forgot = self.forgot.max(silent);
             if let Some(transactions) = &mut self.transactions {
                 transactions.forget(silent);
             }
@@ -295,8 +298,8 @@ impl ProducerTable {
             transactions.encode(&mut out);
         }
         match self.known().forgot {
-            None => out.push(EVICTED_NONE),
-            Some(forgot) => {
+            NO_PRODUCER => out.push(EVICTED_NONE),
+            forgot => {
                 out.push(EVICTED_UP_TO);
                 out.extend_from_slice(&forgot.get().to_be_bytes());
             }
@@ -331,12 +334,13 @@ impl ProducerTable {
             }
         }
         let [forgot] = take(&mut bytes)?;
-        table.forgot = match forgot {
+        let forgot = match forgot {
             EVICTED_NONE => None,
             EVICTED_UNKNOWN => Some(ProducerId::new(i64::MAX)),
             EVICTED_UP_TO => Some(ProducerId::new(i64::from_be_bytes(take(&mut bytes)?))),
             _ => return None,
         };
+        table.forgot = forgot.unwrap_or(NO_PRODUCER);
         let mut by_age = Vec::new();
         while !bytes.is_empty() {
             let id = ProducerId::new(i64::from_be_bytes(take(&mut bytes)?));
@@ -366,7 +370,7 @@ impl ProducerTable {
             table.by_age.insert(end, id);
         }
         table.keep_within(max);
-        let knows_any = table.forgot.is_some() || table.producers.len() > 0;
+        let knows_any = table.forgot != NO_PRODUCER || table.producers.len() > 0;
         let known = knows_any.then(|| Box::new(table));
         Some(Self { max, known })
     }
@@ -408,7 +412,7 @@ impl ProducerTable {
         };
         let known = self.known();
         let without_state = || {
-            if knows_all && known.forgot.is_none_or(|forgot| id > forgot) {
+            if knows_all && id > known.forgot {
                 return fresh_if(0);
             }
             Ok(SequenceCheck::Fresh)

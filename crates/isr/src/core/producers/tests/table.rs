@@ -120,7 +120,7 @@ fn only_producers_idle_for_a_day_expire() {
     assert!(table.check(batch(1, 0, 1, 1).header(), true).is_ok());
     assert!(table.check(batch(4, 0, 1, 1).header(), true).is_err());
     let kept = ProducerTable::decode(10, &table.encode()).unwrap();
-    assert_eq!(kept.known().forgot, Some(ProducerId::new(1)));
+    assert_eq!(kept.known().forgot, ProducerId::new(1));
     assert_eq!(kept.len(), 2);
     // As it was written before.
     let mut old = table.encode();
