@@ -43,6 +43,9 @@ impl MetadataLevel {
     /// The seventh level, from which new topics follow the brokers' default of
     /// `min.insync.replicas` when it changes ([`crate::LevelCommand::ReportMinIsr`]).
     pub const SEVENTH: Self = Self(7);
+    /// The eighth level, which allows transactions. It adds no metadata command: it gates their
+    /// commands in Raft group 1, and their batches in the partitions.
+    pub const EIGHTH: Self = Self(8);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -81,7 +84,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::SEVENTH,
+        max: MetadataLevel::EIGHTH,
     };
 
     /// Returns whether the level is in the range.
