@@ -206,7 +206,7 @@ pub(super) enum TransactionCommand {
 #[derive(Debug)]
 pub(super) enum Question {
     /// May the producer open a transaction in the partition?
-    Enlist(PartitionId, Enlistment),
+    Enlist(Enlistment),
     /// What has become of this transaction? The permit bounds the questions in flight.
     Resolve(PartitionId, OpenTransaction, OwnedSemaphorePermit),
 }

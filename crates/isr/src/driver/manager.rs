@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
+use rivven_core_types::transaction::{Inquiry, Producer};
 use rivven_core_types::{
     BoxFuture, BrokerId, DiskRoom, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId,
     PeerIdentity, Reply, RpcKind, RpcRequest, SystemClock, TimestampedOffset, Unpoisoned,
@@ -254,6 +255,8 @@ impl ReplicationManager {
         };
         let (timeout, time) = (produce.timeout, produce.batch.header().append_time());
         let original = time.map(|_| Arc::default());
+        let writer = (transaction.as_ref()).and_then(|_| produce.batch.header().producer());
+        let partition = produce.partition;
         let options = WriteOptions {
             may_resume,
             original_time: original.clone(),
@@ -264,10 +267,22 @@ impl ReplicationManager {
         if let (Err(error), Some(turn)) = (&queued, turn) {
             turn.failed(error);
         }
-        Box::pin(async move {
+        let written = async move {
             let produced = acknowledged(queued?, timeout).await?;
             let original = original.and_then(|original| original.get().copied());
             Ok((produced, original.or(time)))
+        };
+        let Some((id, ..)) = writer else {
+            return Box::pin(written);
+        };
+        let manager = self.clone();
+        Box::pin(async move {
+            let result = written.await;
+            if let Err(ReplicationError::InvalidProducerEpoch { current, .. }) = result {
+                let inquiry = Inquiry::new(Producer::new(id, current), partition);
+                manager.report_epoch(inquiry).await;
+            }
+            result
         })
     }
 

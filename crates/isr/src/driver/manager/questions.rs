@@ -1,16 +1,16 @@
 //! A leader's questions to the transaction coordinator, and what it does with the answers.
 
+use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use rivven_core_types::transaction::{
-    Enlistment, Inquiry, Marker, Outcome, Resolution, TransactionError, TransactionNumber,
+    Enlistment, Inquiry, Marker, Outcome, Protocol, Resolution, TransactionError, TransactionNumber,
 };
 use rivven_core_types::{BoxFuture, MonoTime, PartitionId, ProducerId};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use super::inner::Inner;
 use super::{ReplicationManager, send};
@@ -20,6 +20,8 @@ use crate::error::ReplicationError;
 
 /// Deadline of a call to the coordinator, and of the steps of one inquiry together.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the refusal of an old epoch waits for the coordinator.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum questions taken from the queue at once.
 const MAX_GROUP: usize = 1024;
 /// The pause before a leader asks again about a transaction that seems to be an orphan. A deposed
@@ -28,19 +30,21 @@ const ORPHAN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Asks the shards' questions concurrently, until the manager stops. The shards bound their number.
 pub(super) async fn run(manager: Weak<Inner>, mut queue: mpsc::Receiver<Question>) {
-    let mut running = FuturesUnordered::new();
+    let mut running = JoinSet::new();
     let mut group = Vec::new();
     loop {
         tokio::select! {
             biased;
             taken = queue.recv_many(&mut group, MAX_GROUP) => {
+                // The other shards may have further partitions of the same transactions.
+                tokio::task::yield_now().await;
+                group.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(MAX_GROUP));
                 let Some(inner) = manager.upgrade().filter(|_| taken > 0) else {
                     return;
                 };
-                let manager = ReplicationManager { inner };
-                running.extend(group.drain(..).map(|question| manager.clone().start(question)));
+                ReplicationManager { inner }.start(&mut group, &mut running);
             }
-            Some(()) = running.next() => {}
+            Some(_ended) = running.join_next() => {}
         }
     }
 }
@@ -54,32 +58,69 @@ async fn within<T>(
 }
 
 impl ReplicationManager {
-    fn start(self, question: Question) -> BoxFuture<'static, ()> {
-        match question {
-            Question::Enlist(partition, enlistment) => self.enlist(partition, enlistment),
-            Question::Resolve(partition, transaction, permit) => Box::pin(async move {
-                // The shard asks again while the transaction stays open.
-                if let Err(error) = self.sweep(partition, transaction).await {
-                    tracing::debug!(%partition, %error, "an open transaction was not resolved");
+    /// Starts the questions. The enlistments of one transaction share a call.
+    fn start(&self, questions: &mut Vec<Question>, running: &mut JoinSet<()>) {
+        let mut merged: BTreeMap<_, Enlistment> = BTreeMap::new();
+        for question in questions.drain(..) {
+            match question {
+                Question::Enlist(asked) => {
+                    let is_v1 = asked.protocol == Protocol::V1;
+                    merged
+                        .entry((asked.producer, asked.id.clone(), is_v1))
+                        .and_modify(|all| all.partitions.extend(&asked.partitions))
+                        .or_insert(asked);
                 }
-                drop(permit);
-            }),
+                Question::Resolve(partition, transaction, permit) => {
+                    let manager = self.clone();
+                    running.spawn(async move {
+                        // The shard asks again while the transaction stays open.
+                        if let Err(error) = manager.sweep(partition, transaction).await {
+                            tracing::debug!(%partition, %error, "an open transaction was not resolved");
+                        }
+                        drop(permit);
+                    });
+                }
+            }
+        }
+        for enlistment in merged.into_values() {
+            running.spawn(self.clone().enlist(enlistment));
         }
     }
 
     /// Calls the authority before it returns, so that it can batch the calls that come together.
-    fn enlist(self, partition: PartitionId, enlistment: Enlistment) -> BoxFuture<'static, ()> {
-        let producer = enlistment.producer.id;
-        let call = self.authority().map(|it| it.enlist(enlistment));
+    fn enlist(self, asked: Enlistment) -> BoxFuture<'static, ()> {
+        let call = self.authority().map(|it| it.enlist(asked.clone()));
         Box::pin(async move {
             let result = async { within(CALL_TIMEOUT, call?).await }.await;
-            let enlisted = TransactionCommand::Enlisted {
-                partition,
-                producer,
-                result,
-            };
-            let _stopped = self.tell(partition, enlisted).await;
+            if result == Err(TransactionError::InvalidState) && asked.partitions.len() > 1 {
+                // The producer may have added some of the partitions.
+                let alone = |partition: &PartitionId| {
+                    let (id, one) = (asked.id.clone(), vec![*partition]);
+                    let asked = Enlistment::new(id, asked.producer, one, asked.protocol);
+                    self.clone().enlist(asked)
+                };
+                let calls: JoinSet<()> = asked.partitions.iter().map(alone).collect();
+                calls.join_all().await;
+                return;
+            }
+            for partition in asked.partitions {
+                let enlisted = TransactionCommand::Enlisted {
+                    partition,
+                    producer: asked.producer.id,
+                    result,
+                };
+                let _stopped = self.tell(partition, enlisted).await;
+            }
         })
+    }
+
+    /// Tells the coordinator of the epoch for which a partition has refused a batch. If the
+    /// coordinator was restored from an older backup, it has not reached that epoch, and must
+    /// replace the producer id.
+    pub(super) async fn report_epoch(&self, inquiry: Inquiry) {
+        if let Ok(authority) = self.authority() {
+            let _next_refusal_repeats_it = within(REPORT_TIMEOUT, authority.resolve(inquiry)).await;
+        }
     }
 
     async fn tell(

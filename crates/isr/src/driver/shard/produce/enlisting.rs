@@ -62,7 +62,7 @@ impl Enlisting {
                 return Some(write);
             };
             let enlistment = Enlistment::new(id.clone(), producer, vec![partition], protocol);
-            let question = Question::Enlist(partition, enlistment);
+            let question = Question::Enlist(enlistment);
             if has_room && replicas.context().questions.try_send(question).is_ok() {
                 let lane = Lane {
                     producer,
