@@ -20,9 +20,11 @@ mod slots;
 #[cfg(test)]
 mod tests;
 mod topic_reader;
+mod transactional;
 
 use std::time::Duration;
 
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{TopicId, TopicName};
 use rivven_metadata::{Configs, Rejection};
 use rivven_placement::PlacementError;
@@ -35,6 +37,7 @@ pub use members::MemberDescription;
 pub use messages::PartitionOffsets;
 pub use record::{NewRecord, Record, RecordPosition};
 pub use topic_reader::TopicReader;
+pub use transactional::TransactionalProducer;
 
 use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;
@@ -64,14 +67,18 @@ struct ClientState {
 pub struct Client {
     node: ClusterCoordinator,
     timeout: Duration,
+    isolation: IsolationLevel,
 }
 
 impl ClusterCoordinator {
     /// Returns a client that creates topics, produces and consumes through this node. This is cheap:
     /// all clients of a node share one producer and the node's connections.
     pub fn client(&self) -> Client {
-        let (node, timeout) = (self.clone(), DEFAULT_TIMEOUT);
-        Client { node, timeout }
+        Client {
+            node: self.clone(),
+            timeout: DEFAULT_TIMEOUT,
+            isolation: IsolationLevel::default(),
+        }
     }
 
     fn client_state(&self) -> &ClientState {
@@ -84,6 +91,14 @@ impl Client {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(MAX_TIMEOUT);
+        self
+    }
+
+    /// Sets which records of transactions this client's fetches, consumers and topic readers return.
+    /// The default is [`IsolationLevel::ReadUncommitted`], as in Kafka's Java client.
+    #[must_use]
+    pub const fn with_isolation(mut self, isolation: IsolationLevel) -> Self {
+        self.isolation = isolation;
         self
     }
 

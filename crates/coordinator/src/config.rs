@@ -10,6 +10,7 @@ use rivven_isr::{CleanerConfig, ReplicationConfig};
 use rivven_placement::{Limits, PlacementConfig};
 use rivven_raft_store::{RaftLimits, RaftNodeConfig};
 use rivven_swim::SwimConfig;
+use rivven_transactions::TransactionConfig;
 use serde::{Deserialize, Serialize};
 
 /// Whether the node has peers.
@@ -185,16 +186,28 @@ pub struct CoordinatorConfig {
 pub struct StateLimits {
     /// The maximum number of partitions of all topics together. Default: 100,000.
     pub max_partitions: usize,
-    /// The maximum size of all consumer groups, with their members and offsets, in bytes. Default:
-    /// 256 MiB.
+    /// The maximum size of all consumer groups, offsets and transactions together, in bytes.
+    /// Default: 256 MiB.
     pub max_group_state_bytes: usize,
     /// The memory in which the log cleaner maps keys, in bytes. Default: 128 MiB.
     pub cleaner_dedupe_buffer_bytes: usize,
     /// How many bytes the log cleaner may read and write per second. Default: 64 MiB.
     pub cleaner_io_max_bytes_per_second: u64,
+    /// The longest timeout that a transactional producer may choose. Default: 15 minutes.
+    pub max_transaction_timeout: Duration,
+    /// How long a transactional id without a transaction is kept. Default: 7 days.
+    pub transactional_id_expiration: Duration,
 }
 
 impl StateLimits {
+    pub(crate) fn transactions(&self) -> TransactionConfig {
+        let mut config = TransactionConfig::default();
+        config.max_timeout = self.max_transaction_timeout;
+        config.id_expiration = self.transactional_id_expiration;
+        config.max_state_bytes = self.max_group_state_bytes;
+        config
+    }
+
     pub(crate) fn cleaner(&self) -> CleanerConfig {
         let mut cleaner = CleanerConfig::default();
         cleaner.key_map_bytes = self.cleaner_dedupe_buffer_bytes;
@@ -205,12 +218,14 @@ impl StateLimits {
 
 impl Default for StateLimits {
     fn default() -> Self {
-        let cleaner = CleanerConfig::default();
+        let (cleaner, transactions) = (CleanerConfig::default(), TransactionConfig::default());
         Self {
             max_partitions: 100_000,
             max_group_state_bytes: DEFAULT_MAX_STATE_BYTES,
             cleaner_dedupe_buffer_bytes: cleaner.key_map_bytes,
             cleaner_io_max_bytes_per_second: cleaner.bytes_per_second,
+            max_transaction_timeout: transactions.max_timeout,
+            transactional_id_expiration: transactions.id_expiration,
         }
     }
 }

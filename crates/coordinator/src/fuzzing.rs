@@ -6,6 +6,7 @@ use rivven_core_types::{
     Address, ClusterId, Incarnation, LeaderEpoch, NodeName, Offset, PartitionEpoch, PartitionId,
     RaftNodeId, RpcError, TopicId,
 };
+use rivven_transactions::TransactionalId;
 use serde::de::DeserializeOwned;
 
 use crate::admin::quorum::QuorumStatus;
@@ -24,8 +25,9 @@ use crate::reports::{
     AccessReport, Evidence, FaultReport, GroupReport, GroupsReport, ListenerReport, LogReport,
     NodeReport,
 };
+use crate::transaction_service::messages::{self as transactions, Answers, Call};
 
-const DECODERS: [fn(&[u8]) -> bool; 29] = [
+const DECODERS: [fn(&[u8]) -> bool; 32] = [
     is::<Announcement>,
     is::<Report>,
     is::<ProbeRequest>,
@@ -45,6 +47,9 @@ const DECODERS: [fn(&[u8]) -> bool; 29] = [
     is::<ClaimsRequest>,
     is::<ClaimsReply>,
     is::<ProduceRequest>,
+    is::<(ProduceRequest, TransactionalId)>,
+    |bytes| transactions::decode::<Vec<Call>>(bytes).is_ok(),
+    |bytes| transactions::decode::<Answers>(bytes).is_ok(),
     is::<ProduceReply>,
     is::<FetchRequest>,
     is::<FetchReply>,
@@ -93,6 +98,7 @@ pub fn samples() -> Option<Vec<Vec<u8>>> {
         encode(&ProposeReply::Unknown {
             reason: "the leader is gone".to_owned(),
         }),
+        transactions::encode(&vec![Call::Abort(TransactionalId::new("billing").ok()?); 2]),
         encode(&ProduceRequest {
             partition,
             timeout_ms: 10_000,

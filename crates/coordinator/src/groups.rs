@@ -1,24 +1,27 @@
 //! Runs the group coordinator on the leader of Raft group 1, which stores the consumer groups.
 //!
 //! `leadership` and `lookup` serve every coordinator on that Raft group. A further one implements
-//! `Role`, and joins the list in `GroupService::new`.
+//! `Role`, and is passed to `GroupService::share_with`.
 
 mod catalog;
 mod leadership;
 mod lookup;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use rivven_consumer_groups::{
-    ConsumerCoordinator, Group, GroupConfig, GroupError, GroupPhase, GroupPorts, GroupsState,
-    GroupsWatch, MemberRequest, MemberResponse, Request, Response, TopicCatalog,
+    ConsumerCoordinator, Group, GroupConfig, GroupError, GroupOffsets, GroupPhase, GroupPorts,
+    GroupsState, GroupsWatch, MemberRequest, MemberResponse, PreparedOffsets, Request, Response,
+    TopicCatalog,
 };
 use rivven_core_types::{BoxFuture, Clock, Entropy, NodeName, PeerRpc, ProposeError, Reply, Term};
 use rivven_raft_store::{RaftHandle, RaftStatus};
 
 use crate::raft::state_watch::StateWatch;
 use catalog::Catalog;
-use leadership::{Leadership, Role};
+use leadership::Leadership;
+pub(crate) use leadership::Role;
 use lookup::{ASK_DEADLINE, LeaderLookup};
 
 /// The consumer group service of a node. Clones refer to the same service.
@@ -72,6 +75,27 @@ impl GroupService {
         }
     }
 
+    /// Lets another coordinator lead and resign with this one, and counts the `size` of its state
+    /// against the same limit. Call it before the service is cloned.
+    pub(crate) fn share_with(&mut self, other: Box<dyn Role>, size: Arc<AtomicUsize>) {
+        self.coordinator.share_state_limit(size);
+        let roles = vec![Box::new(self.coordinator.clone()), other];
+        self.leadership = Leadership::new(self.raft.clone(), roles);
+        self.lookup.leadership = self.leadership.clone();
+    }
+
+    /// The term in which this node is the coordinator. Waits briefly for an election.
+    pub(crate) async fn leading_term(&self) -> Option<Term> {
+        self.leadership.term().await
+    }
+
+    pub(crate) fn prepare_offsets(
+        &self,
+        offsets: GroupOffsets,
+    ) -> Result<PreparedOffsets, GroupError> {
+        self.coordinator.prepare_offsets(offsets)
+    }
+
     pub(crate) fn set_max_state_bytes(&self, bytes: usize) {
         self.coordinator.set_max_state_bytes(bytes);
     }
@@ -119,7 +143,11 @@ impl GroupService {
 
     /// Handles a request of an in-process consumer. Waits briefly for an election, as [`Self::call`] does.
     pub(crate) async fn serve(&self, request: MemberRequest) -> MemberResponse {
-        self.leadership.wait_until_ready().await;
+        if !request.reads_offsets() {
+            self.leadership.wait_until_ready().await;
+        } else if let Err(error) = self.read().await {
+            return MemberResponse::refused(error);
+        }
         self.coordinator.serve(request).await
     }
 

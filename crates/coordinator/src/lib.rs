@@ -32,6 +32,7 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transaction_service;
 
 pub use self::metrics::METRICS;
 /// The consumer group types that [`ClusterCoordinator::groups`] uses.
@@ -54,6 +55,8 @@ pub use rivven_raft_store::NodeScope;
 pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
 /// The on-disk partition logs, for tools that inspect a stopped node.
 pub use rivven_segment_log as segment_log;
+/// The types that [`ClusterCoordinator::transactions`] and [`TransactionalProducer`] use.
+pub use rivven_transactions as transactions;
 /// The transport between nodes, and its certificate handling.
 pub use rivven_transport as transport;
 
@@ -64,7 +67,7 @@ pub use admin::reassignments::ReassignTo;
 pub use broker::session::SessionStatus;
 pub use client::{
     Client, ClientError, Consumer, FetchedRecords, MemberDescription, NewRecord, PartitionOffsets,
-    Record, RecordPosition, TopicReader, batch_rules,
+    Record, RecordPosition, TopicReader, TransactionalProducer, batch_rules,
 };
 pub use config::{
     ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, StateLimits,
@@ -83,6 +86,8 @@ pub use node::{ClusterCoordinator, CoordinatorState};
 pub use raft::state_watch::StateWatch;
 pub use recovery::lost_quorum;
 pub use rivven_core_types::partition_for_key;
+pub use rivven_core_types::transaction::IsolationLevel;
 pub use settings::{ClusterConfig, ConfigError, RaftConfig, SecuritySettings};
 pub use startup::builder::CoordinatorBuilder;
 pub use topics::NewTopic;
+pub use transaction_service::TransactionService;

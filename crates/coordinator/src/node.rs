@@ -39,6 +39,7 @@ use crate::raft::registry::RaftStores;
 use crate::recovery::generation::Generations;
 use crate::recovery::unclean::UncleanRecovery;
 use crate::topics::quota::PartitionQuota;
+use crate::transaction_service::TransactionService;
 use announcements::Announcements;
 use extensions::Extensions;
 use health::ClusterHealth;
@@ -67,6 +68,7 @@ pub(crate) struct Inner {
     pub(crate) raft_stores: RaftStores,
     pub(crate) held: Held,
     pub(crate) groups: GroupService,
+    pub(crate) transactions: TransactionService,
     pub(crate) log_sizes: Arc<LogSizes>,
     pub(crate) bootstrapper: Arc<Bootstrapper>,
     pub(crate) generations: Arc<Generations>,
@@ -74,7 +76,7 @@ pub(crate) struct Inner {
     pub(crate) detector: Arc<FailureDetector>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) partition_quota: PartitionQuota,
-    pub(crate) producer_ids: ProducerIds,
+    pub(crate) producer_ids: Arc<ProducerIds>,
     /// Identifies this start of the process.
     pub(crate) boot_id: u64,
     pub(crate) extensions: Extensions,
@@ -144,7 +146,12 @@ impl ClusterCoordinator {
         &self.inner.groups
     }
 
-    /// The broker that is the group coordinator. Waits briefly if an election is in progress.
+    /// This node's transaction service.
+    pub fn transactions(&self) -> TransactionService {
+        self.inner.transactions.clone()
+    }
+
+    /// The broker that coordinates groups and transactions. Waits briefly if an election is in progress.
     pub async fn group_coordinator(&self) -> Option<BrokerId> {
         let (metadata, rpc) = (self.raft_status(), self.context().rpc());
         let name = self.inner.groups.find_coordinator(&metadata, &rpc).await?;

@@ -51,7 +51,7 @@ pub use sections::{
     ClientSettings, CompressionKind, GossipEncryptionKind, GroupSettings, LimitSettings,
     LogFormatKind, MemberSettings, MetricsSettings, PlacementSettings, Preset, RaftConfig,
     ReplicationSettings, SecurityKind, SecuritySettings, SessionSettings, SwimSettings,
-    TopicSettings, TransportKind,
+    TopicSettings, TransactionSettings, TransportKind,
 };
 
 declare::cluster_config! {
@@ -163,6 +163,9 @@ declare::cluster_config! {
         replication: ReplicationSettings;
         /// Consumer groups.
         groups: GroupSettings;
+        /// Transactions.
+        #[serde(skip_serializing_if = "is_default")]
+        transactions: TransactionSettings;
         /// Defaults for new topics.
         topic_defaults: TopicSettings;
         /// Placement and movement of replicas.

@@ -11,7 +11,7 @@ mod watchers;
 
 use std::sync::Arc;
 
-use rivven_consumer_groups::{GroupsStateMachine, GroupsWatch};
+use rivven_consumer_groups::GroupsWatch;
 use rivven_core_types::{BoxFuture, PeerRpc, RaftGroupId, StateMachine, watch};
 
 use self::router::Router;
@@ -44,6 +44,8 @@ use crate::raft::registry::{GROUP_COUNT, RaftStores};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::{GatedRpc, Generations, SharedGate};
 use crate::topics::quota::PartitionQuota;
+use crate::transaction_service::TransactionService;
+use crate::transaction_service::state_machine::SharedState;
 
 impl ClusterCoordinator {
     /// Starts a node: reads its identity, binds its network and opens its stores. The node forms or
@@ -104,16 +106,14 @@ impl ClusterCoordinator {
         });
         let network = network.await?;
         let rpc: Arc<dyn PeerRpc> = Arc::clone(&network.rpc) as _;
-        let (state, groups_state) = (StateWatch::default(), GroupsWatch::default());
+        let (state, shared) = (StateWatch::default(), SharedState::default());
         let gate = SharedGate::default();
         let gated: Arc<dyn PeerRpc> = Arc::new(GatedRpc {
             gate: gate.clone(),
             rpc: Arc::clone(&rpc),
         });
-        let machines: [Box<dyn StateMachine>; GROUP_COUNT] = [
-            state.state_machine(),
-            Box::new(GroupsStateMachine::new(groups_state.publisher())),
-        ];
+        let machines: [Box<dyn StateMachine>; GROUP_COUNT] =
+            [state.state_machine(), shared.state_machine()];
         let mut raft_stores = RaftStores::default();
         let replicas = Replicas::new(Arc::clone(&ports.clock)).with_cleaner(cleaner);
         let opened = async {
@@ -157,7 +157,18 @@ impl ClusterCoordinator {
             proposer,
         };
         let generations = Generations::new(&context, generations, recovery, gate);
-        let groups = group_service(&context, groups_state, limits);
+        let mut groups = group_service(&context, shared.groups.clone(), limits);
+        let (replicas, producer_ids) = (Arc::new(replicas), Arc::<ProducerIds>::default());
+        let session = watch::Sender::new(SessionStatus::NONE);
+        let transactions = TransactionService::new(
+            &context,
+            &mut groups,
+            &shared,
+            Arc::clone(&replicas),
+            Arc::clone(&producer_ids),
+            session.subscribe(),
+            limits,
+        );
         let inner = Arc::new(Inner {
             raft_stores,
             held,
@@ -166,15 +177,16 @@ impl ClusterCoordinator {
             generations: Arc::new(generations),
             members: Arc::new(Members::new(&context)),
             detector: Arc::default(),
-            replicas: Arc::new(replicas),
+            replicas,
             partition_quota: PartitionQuota::new(limits.max_partitions),
-            producer_ids: ProducerIds::default(),
+            producer_ids,
             boot_id,
             extensions: Extensions::default(),
-            session: watch::Sender::new(SessionStatus::NONE),
+            session,
             announcements: Announcements::default(),
             lifecycle: Lifecycle::new(&context.ports),
             groups,
+            transactions,
             context,
         });
         let this = Self { inner };
@@ -225,6 +237,7 @@ impl ClusterCoordinator {
         // The group coordinator runs on the data runtime: a large partition assignment or a burst
         // of offset commits must not delay the controller.
         tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
+        tasks.spawn_data(inner.transactions.clone().run());
         for group in context.rafts.secondaries() {
             let metadata = context.rafts.metadata().clone();
             tasks.spawn_control(async move { group.follow_voters(&metadata).await });
@@ -294,7 +307,9 @@ impl ClusterCoordinator {
             inner.session.clone(),
         );
         let local = registration::register(inner, &session, &inventory, &logs).await?;
-        let (replication, feed) = inner.replicas.start(context, &session, local.id, logs);
+        let authority = Arc::new(inner.transactions.clone());
+        let (replication, feed) =
+            (inner.replicas).start(context, &session, local.id, logs, authority);
         tasks.spawn_data(feed);
         if inner.generations.recovery().accepts_loss() {
             tasks.spawn_control(after_lost_quorum::elect_accepting_loss(self.clone()));

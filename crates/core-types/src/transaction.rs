@@ -5,11 +5,13 @@
 //! their leaders ask a [`TransactionAuthority`] before they let a producer open a transaction.
 
 mod error;
+mod filter;
 mod ids;
 mod marker;
 mod ports;
 
 pub use error::TransactionError;
+pub use filter::without_markers_and_aborted;
 pub use ids::{Producer, TransactionNumber, TransactionalId};
 pub use marker::{AbortedTransaction, IsolationLevel, Marker, Outcome};
 pub use ports::{

@@ -42,6 +42,8 @@ pub fn catalogue() -> impl Iterator<Item = &'static Metric> {
         rivven_raft_store::METRICS,
         rivven_isr::METRICS,
         rivven_consumer_groups::METRICS,
+        #[cfg(feature = "transactions")]
+        rivven_transactions::METRICS,
         #[cfg(feature = "swim")]
         rivven_swim::METRICS,
         rivven_transport::METRICS,

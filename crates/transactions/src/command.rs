@@ -59,6 +59,8 @@ pub(crate) enum Op {
     Expire(TransactionalId, UnixMillis),
     /// Retires every producer id, unless this or a later generation has already done so.
     Renew(u64),
+    /// Aborts the open transaction, if there is one, and fences its producer.
+    Abort(TransactionalId),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -93,6 +95,8 @@ pub(crate) enum Reply {
     Resolved(Option<TransactionalId>, Resolution),
     /// Nothing has changed. Repeat the operation with a spare producer id.
     NeedsProducerId,
+    /// A timeout or an operator has aborted a transaction.
+    Aborted,
 }
 
 pub(crate) type OpResult = Result<Reply, TransactionError>;

@@ -129,7 +129,26 @@ impl<T> Core<T> {
         (self.queued_bytes, self.barrier_at, self.expire_at) = (0, None, None);
     }
 
-    pub(crate) fn submit(&mut self, op: Op, caller: T) {
+    /// Takes a request.
+    ///
+    /// A verification that the applied state confirms needs no entry. That state may be stale, but a
+    /// transaction can end right after any answer, and the partition detects both by its markers.
+    pub(crate) fn request(&mut self, view: View<'_>, op: Op, caller: T) {
+        if self.is_leading
+            && let Op::Act {
+                id,
+                producer,
+                action: Action::Verify(partitions),
+            } = &op
+            && let Some(record) = view.state.get(id.as_str())
+            && let Ok(number) = record.verify(*producer, partitions)
+        {
+            return self.answer(view, &record.id, op, Ok(Reply::Open(number)), caller);
+        }
+        self.submit(op, caller);
+    }
+
+    fn submit(&mut self, op: Op, caller: T) {
         let refusal = if !self.is_leading {
             TransactionError::NotCoordinator
         } else if size_of_op(&op) > MAX_OP_BYTES {
@@ -194,7 +213,7 @@ impl<T> Core<T> {
             }
             let id = match (&op, &result) {
                 (Op::Init { id, .. } | Op::Act { id, .. }, _)
-                | (Op::TimeOut(id, _) | Op::Complete(id, _), _)
+                | (Op::TimeOut(id, _) | Op::Complete(id, _) | Op::Abort(id), _)
                 | (_, Ok(Reply::Resolved(Some(id), _))) => Some(id.clone()),
                 (Op::Barrier | Op::Renew(_), Ok(_)) => {
                     self.advance_all(view);
@@ -260,9 +279,11 @@ fn size_of_op(op: &Op) -> usize {
     const PARTITION_BYTES: usize = 24;
     let (id, rest) = match op {
         Op::Barrier | Op::Resolve(_) | Op::Renew(_) => return FIXED_BYTES,
-        Op::Init { id, .. } | Op::TimeOut(id, _) | Op::Complete(id, _) | Op::Expire(id, _) => {
-            (id, 0)
-        }
+        Op::Init { id, .. }
+        | Op::TimeOut(id, _)
+        | Op::Complete(id, _)
+        | Op::Expire(id, _)
+        | Op::Abort(id) => (id, 0),
         Op::Act { id, action, .. } => match action {
             Action::AddPartitions(list) | Action::Verify(list) => {
                 (id, list.len() * PARTITION_BYTES)

@@ -21,12 +21,15 @@ use tokio::task::JoinSet;
 
 use crate::command::{Action, Op, OpResult, Reply};
 use crate::coordinator::TransactionConfig;
+use crate::metrics;
 use crate::state::TransactionsState;
 use crate::state_machine::TransactionsWatch;
 use service::Service;
 
 /// How often [`TransactionCoordinator::run_on_raft`] confirms its leadership with a quorum.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the gauges are updated.
+const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many new producer ids a request tries, if the state already has the earlier ones.
 const MAX_SPARE_IDS: usize = 4;
 
@@ -113,7 +116,20 @@ impl TransactionCoordinator {
     /// Runs the timers, proposals and marker writes. Never returns: at shutdown, call
     /// [`Self::resign`] and abort it.
     pub async fn run(&self) {
-        tokio::join!(self.0.driver.run(), self.write_markers());
+        tokio::join!(self.0.driver.run(), self.write_markers(), self.set_gauges());
+    }
+
+    async fn set_gauges(&self) {
+        loop {
+            let state = if self.is_leading() {
+                self.state()
+            } else {
+                Arc::default()
+            };
+            metrics::set_gauges(&state, self.0.ports.clock.wall());
+            drop(state);
+            tokio::time::sleep(GAUGE_INTERVAL).await;
+        }
     }
 
     /// Like [`Self::run`], and leads and resigns with a Raft node. `leader_term` returns the
@@ -130,7 +146,13 @@ impl TransactionCoordinator {
             let writes = self.0.driver.access(Service::take_writes);
             for write in writes {
                 let writing = self.0.ports.markers.write(write.marker, write.partitions);
-                tasks.spawn(async move { (write.id, write.serial, writing.await) });
+                tasks.spawn(async move {
+                    let missing = writing.await;
+                    if !missing.is_empty() {
+                        metrics::MARKER_RETRIES.get().increment(1);
+                    }
+                    (write.id, write.serial, missing)
+                });
             }
             tokio::select! {
                 biased;
@@ -264,6 +286,12 @@ impl TransactionCoordinator {
             .await
     }
 
+    /// Aborts the id's open transaction and fences its producer, for an operator. Returns whether one
+    /// was open. A decided transaction keeps its outcome.
+    pub async fn abort(&self, id: &TransactionalId) -> Result<bool, TransactionError> {
+        Ok(self.call(Op::Abort(id.clone())).await? == Reply::Aborted)
+    }
+
     /// Aborts all open transactions, fences all producers, and gives each id a new producer id when
     /// it is next initialized. Call it after the Raft log has lost entries, as when it is restored
     /// from a backup: the partitions may know higher epochs and numbers.
@@ -275,7 +303,9 @@ impl TransactionCoordinator {
 
     fn call(&self, op: Op) -> impl Future<Output = OpResult> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
-        let submit = |service: &mut Service, _| service.core.submit(op, sender);
+        let submit = |service: &mut Service, now| {
+            service.with_view(now, |core, view| core.request(view, op, sender));
+        };
         self.0.driver.step(submit);
         async move {
             let result = receiver.await;

@@ -11,6 +11,8 @@ mod command;
 mod coordinator;
 #[cfg(feature = "tokio")]
 mod driver;
+#[cfg(feature = "tokio")]
+mod metrics;
 mod record;
 mod snapshot;
 mod state;
@@ -23,6 +25,8 @@ mod tests;
 pub use coordinator::TransactionConfig;
 #[cfg(feature = "tokio")]
 pub use driver::{ProducerIds, TransactionCoordinator, TransactionPorts};
+#[cfg(feature = "tokio")]
+pub use metrics::METRICS;
 pub use record::{DecidedTransaction, OpenTransaction, ProducerRecord};
 pub use rivven_core_types::transaction::{
     Enlistment, Inquiry, Marker, MarkerWriter, Outcome, Participant, Producer, Protocol,

@@ -52,6 +52,11 @@ impl TransactionsState {
         self.applied
     }
 
+    /// The generation with which all producer ids were last renewed, or 0.
+    pub const fn generation(&self) -> u64 {
+        self.generation
+    }
+
     /// A hash of the state. It is 0 for a state that holds nothing.
     pub const fn hash(&self) -> u64 {
         self.hash.wrapping_add(self.generation)

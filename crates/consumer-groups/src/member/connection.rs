@@ -66,6 +66,12 @@ impl MemberRequest {
         }
     }
 
+    /// Whether the request reads committed offsets. If transactions commit offsets too, confirm the
+    /// leadership with a quorum before serving it: the member cannot tell that an answer lacks theirs.
+    pub const fn reads_offsets(&self) -> bool {
+        matches!(self.0, Call::Fetch { .. })
+    }
+
     /// Encodes the request in a versioned binary format. Fails above 4 MiB.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         wire::encode(VERSION, self, limits::MAX_COMMAND_BYTES)

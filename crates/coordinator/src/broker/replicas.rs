@@ -11,6 +11,7 @@ use rivven_core_types::{
 };
 use rivven_isr::{CleanerConfig, ReplicationManager, ReplicationPorts, TokioExecutor};
 use rivven_raft_store::RuntimeHooks;
+use rivven_transactions::TransactionAuthority;
 
 use super::logs::NodeLogs;
 use super::metadata_feed::{self, AlterPartitions, FedState, FeedProgress};
@@ -58,6 +59,7 @@ impl Replicas {
         session: &BrokerSession,
         broker: BrokerId,
         logs: NodeLogs,
+        authority: Arc<dyn TransactionAuthority>,
     ) -> (ReplicationManager, impl Future<Output = ()> + use<>) {
         // The manager's fetchers, timers and shards (the tasks that serve partitions) run on the
         // data runtime, like its callers.
@@ -89,6 +91,7 @@ impl Replicas {
         if let Err(error) = manager.set_cleaner(cleaner) {
             tracing::error!(%error, "the log cleaner keeps its default settings");
         }
+        manager.set_transaction_authority(authority);
         drop(self.manager.set(manager.clone()));
         let reconciler = Reconciler {
             logs,

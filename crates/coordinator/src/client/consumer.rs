@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_consumer_groups::{
-    GroupError, GroupMember, GroupMemberBuilder, MemberAssignment, MemberError, TopicPartition,
+    GroupError, GroupMember, GroupMemberBuilder, GroupOffsets, MemberAssignment, MemberError,
+    TopicPartition,
 };
 use rivven_core_types::Offset;
 use tokio::time::{Instant, sleep_until};
@@ -76,6 +77,8 @@ impl Client {
 /// automatically. A rebalance takes a partition away only inside [`Self::poll`] or [`Self::next`],
 /// so a commit before the next of these calls reaches the partition's next owner. During a rebalance
 /// the consumer must make that call within 5 minutes, or it loses its partitions.
+///
+/// For exactly once, commit with [`crate::TransactionalProducer::commit_with`] instead.
 ///
 /// Heartbeats are sent by a task on the runtime that created the consumer. Dropping the consumer
 /// leaves the group in the background.
@@ -149,6 +152,26 @@ impl Consumer {
         self.client.in_group(commit).await?;
         self.reader.mark_committed();
         Ok(())
+    }
+
+    /// The positions that a transaction must commit with what it made of the returned records.
+    pub(super) fn offsets_for_transaction(&self) -> Result<GroupOffsets, MemberError> {
+        if let Some(lost) = self.reader.lost_uncommitted() {
+            return Err(MemberError::NotOwned(lost.clone()));
+        }
+        let offsets = self.reader.uncommitted();
+        self.member.offsets_for_transaction(offsets)
+    }
+
+    pub(super) fn mark_committed(&mut self) {
+        self.reader.mark_committed();
+    }
+
+    /// Continues all partitions at the group's committed offsets. Call it after
+    /// [`crate::TransactionalProducer::abort`], to read the aborted transaction's input again.
+    pub fn rewind(&mut self) {
+        self.reader.retain(&[]);
+        self.reader.mark_committed();
     }
 
     /// Continues reading a partition at `offset`. The next commit stores that position.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rivven_consumer_groups::MemberError;
 use rivven_core_types::TopicName;
+use rivven_transactions::TransactionError;
 
 /// Why a call of a [`crate::Client`] failed. The client has already retried what can be retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -108,6 +109,9 @@ pub enum ClientError {
     /// The node has stopped. A write that was in flight may still take effect.
     #[error("the node has stopped")]
     Shutdown,
+    /// The transaction coordinator or a leader has refused a [`crate::TransactionalProducer`].
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
 }
 
 impl ClientError {

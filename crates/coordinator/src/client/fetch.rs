@@ -8,7 +8,9 @@ use rivven_core_types::{
 };
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::messages::{FetchFrom, FetchReply, FetchRequest, FetchedSlice, Refusal, millis};
+use super::messages::{
+    FetchFrom, FetchReply, FetchRequest, FetchedSlice, Refusal, encode_isolation, millis,
+};
 use super::record::{self, Record};
 use super::routing::{self, Deadline, Leader, NO_LEADER};
 use super::{Client, ClientError, MAX_TIMEOUT, serve, topic_name};
@@ -25,13 +27,13 @@ pub(super) const MIN_EMPTY_FETCH_INTERVAL: Duration = Duration::from_millis(50);
 #[non_exhaustive]
 pub struct FetchedRecords {
     /// The records from the requested offset on, in order. Empty if none arrived in time, or if
-    /// compaction has removed all up to `next_offset`.
+    /// all offsets up to `next_offset` are compacted, aborted or transaction markers.
     pub records: Vec<Record>,
     /// The offset to fetch next.
     pub next_offset: i64,
     /// The first offset of the log.
     pub log_start: i64,
-    /// The offset after the last committed record.
+    /// The offset after the last readable record. With `read_committed`, that is the last stable offset.
     pub high_watermark: i64,
 }
 
@@ -67,7 +69,7 @@ impl Client {
             }
             let started = Instant::now();
             let wait = wait_until.saturating_duration_since(started);
-            let attempt = timeout_at(deadline.at, fetch_one(&self.node, id, from, wait)).await;
+            let attempt = timeout_at(deadline.at, fetch_one(self, id, from, wait)).await;
             match attempt.map_err(|_| deadline.expired(operation()))? {
                 Ok((slice, bytes)) => {
                     let mut budget = MAX_DECODED_BYTES;
@@ -99,26 +101,26 @@ impl Client {
 }
 
 async fn fetch_one(
-    node: &ClusterCoordinator,
+    client: &Client,
     partition: PartitionId,
     offset: Offset,
     wait: Duration,
 ) -> PartitionData {
-    let leader = Leader::of(&node.cluster_state(), partition);
+    let leader = Leader::of(&client.node.cluster_state(), partition);
     let leader = leader.ok_or_else(|| Refusal::retry(NO_LEADER))?;
     let from = [FetchFrom {
         partition,
         offset,
         leader_epoch: leader.epoch,
     }];
-    let mut results = fetch_from(node, &leader.name, &from, wait).await;
+    let mut results = fetch_from(client, &leader.name, &from, wait).await;
     let missing = || Err(Refusal::retry("the response is empty"));
     results.pop().unwrap_or_else(missing)
 }
 
 /// Sends one fetch to `leader`. Returns one result for each partition, in the order of the request.
 pub(super) async fn fetch_from(
-    node: &ClusterCoordinator,
+    client: &Client,
     leader: &NodeName,
     partitions: &[FetchFrom],
     wait: Duration,
@@ -126,21 +128,21 @@ pub(super) async fn fetch_from(
     let Some(first) = partitions.first() else {
         return Vec::new();
     };
-    let wait = wait.min(serve::MAX_WAIT);
+    let (node, wait) = (&client.node, wait.min(serve::MAX_WAIT));
     let attempt = async {
         if *leader == node.config().node.name {
-            return Ok(serve::fetch(node, partitions, wait).await);
+            return Ok(serve::fetch(client, partitions, wait).await);
         }
         let polls = &node.client_state().polls;
         let permit = polls.try_own(leader);
         if permit.is_some() || wait.is_zero() {
-            return fetch_remote(node, leader, partitions, wait).await;
+            return fetch_remote(client, leader, partitions, wait).await;
         }
         let until = Instant::now() + wait;
-        let read = || fetch_remote(node, leader, partitions, Duration::ZERO);
+        let read = || fetch_remote(client, leader, partitions, Duration::ZERO);
         let results = read().await?;
         let is_empty = |result: &PartitionData| result.as_ref().is_ok_and(|(_, b)| b.is_empty());
-        let waited = timeout_at(until, polls.wait(node, leader, partitions));
+        let waited = timeout_at(until, polls.wait(client, leader, partitions));
         if !results.iter().all(is_empty) || waited.await.is_err() {
             return Ok(results);
         }
@@ -157,7 +159,7 @@ pub(super) async fn fetch_from(
 }
 
 async fn fetch_remote(
-    node: &ClusterCoordinator,
+    client: &Client,
     leader: &NodeName,
     partitions: &[FetchFrom],
     wait: Duration,
@@ -166,18 +168,18 @@ async fn fetch_remote(
         partitions: partitions.to_vec(),
         max_wait_ms: millis(wait),
     };
-    call(node, leader, &request, partitions, wait).await
+    call(client, leader, &request, partitions, wait).await
 }
 
 /// Sends `request`, which reads `partitions`, to another node.
 pub(super) async fn call(
-    node: &ClusterCoordinator,
+    client: &Client,
     leader: &NodeName,
     request: &FetchRequest,
     partitions: &[FetchFrom],
     wait: Duration,
 ) -> Result<Vec<PartitionData>, String> {
-    let request = (request, Bytes::new());
+    let (node, request) = (&client.node, (request, encode_isolation(client.isolation)));
     let response = routing::call(node, leader, RpcKind::CLIENT_FETCH, request, wait);
     let (reply, body) = response.await?;
     let body = with_remaining_pieces(node, leader, partitions, &reply, body).await?;

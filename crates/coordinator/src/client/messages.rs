@@ -1,6 +1,8 @@
 //! The messages of `CLIENT_PRODUCE` and `CLIENT_FETCH`. `docs/internals/formats.md` specifies them.
 
-use rivven_core_types::{LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
+use bytes::Bytes;
+use rivven_core_types::transaction::{IsolationLevel, TransactionError};
+use rivven_core_types::{LeaderEpoch, LogIndex, Offset, PartitionId, RpcError, TopicId};
 use rivven_isr::ReplicationError;
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +12,8 @@ pub(super) const MAX_FETCH_PARTITIONS: usize = 256;
 /// Maximum length of the reason in a [`Refusal`], in bytes.
 const MAX_REASON_BYTES: usize = 200;
 
-/// `CLIENT_PRODUCE`: append the record batch in the body with acks=all.
+/// `CLIENT_PRODUCE`: append the record batch in the body with acks=all. In
+/// `CLIENT_TRANSACTIONAL_PRODUCE`, the transactional id follows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProduceRequest {
     pub(crate) partition: PartitionId,
@@ -47,6 +50,22 @@ pub(crate) enum FetchRequest {
     Slice { from: FetchFrom, max_bytes: u32 },
 }
 
+/// The body of `CLIENT_FETCH`. A node that ignores it is too old to have transactions.
+pub(super) const fn encode_isolation(isolation: IsolationLevel) -> Bytes {
+    match isolation {
+        IsolationLevel::ReadUncommitted => Bytes::new(),
+        _ => Bytes::from_static(&[1]),
+    }
+}
+
+pub(super) fn decode_isolation(body: &[u8]) -> Result<IsolationLevel, RpcError> {
+    match body {
+        [] => Ok(IsolationLevel::ReadUncommitted),
+        [1] => Ok(IsolationLevel::ReadCommitted),
+        _ => Err(RpcError::Malformed("unknown isolation level".to_owned())),
+    }
+}
+
 /// One entry for each requested partition, in the order of the request.
 pub(crate) type OffsetsReply = Vec<Result<PartitionOffsets, Refusal>>;
 
@@ -80,6 +99,7 @@ pub(crate) type FetchReply = Vec<Result<FetchedSlice, Refusal>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FetchedSlice {
     pub(crate) log_start: Offset,
+    /// The last stable offset instead, with `read_committed`.
     pub(crate) high_watermark: Offset,
     /// How many bytes of the body belong to this partition.
     pub(crate) length: u32,
@@ -99,6 +119,9 @@ pub(crate) enum Refusal {
     OutOfOrderSequence,
     #[error("the offset is outside {log_start}..={log_end}")]
     OffsetOutOfRange { log_start: Offset, log_end: Offset },
+    /// Only for a transactional batch. A retry cannot help.
+    #[error(transparent)]
+    Transaction(TransactionError),
 }
 
 impl Refusal {
@@ -119,6 +142,7 @@ impl From<ReplicationError> for Refusal {
                 log_start, log_end, ..
             } => Self::OffsetOutOfRange { log_start, log_end },
             error if error.is_retriable() => Self::retry(error),
+            ReplicationError::Transaction(error) => Self::Transaction(error),
             error => Self::invalid(error),
         }
     }

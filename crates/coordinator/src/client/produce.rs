@@ -19,7 +19,8 @@ use rivven_core_types::{
     BatchBuilder, HEADER_BYTES, Offset, PartitionId, ProducerEpoch, ProducerId, RecordBatch,
     RpcKind, TopicName, Unpoisoned,
 };
-use rivven_metadata::TopicOptions;
+use rivven_metadata::{TopicOptions, TopicRecord};
+use rivven_transactions::TransactionalId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout_at;
 
@@ -33,7 +34,7 @@ use crate::node::ClusterCoordinator;
 use rivven_core_types::partition_for_key;
 
 /// Maximum size of a batch with one record, in bytes. It must fit into a frame between nodes.
-const MAX_BATCH_BYTES: usize = 15 << 20;
+pub(super) const MAX_BATCH_BYTES: usize = 15 << 20;
 /// Upper bound of what the encoding adds to a record's key and value, in bytes.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 /// Maximum size of a node's unacknowledged records, in bytes. Further callers wait.
@@ -178,9 +179,32 @@ impl Client {
         records: impl IntoIterator<Item = NewRecord>,
     ) -> Result<Vec<RecordPosition>, ClientError> {
         let records: Vec<NewRecord> = records.into_iter().collect();
-        let (name, deadline) = (topic_name(topic)?, self.deadline());
+        let deadline = self.deadline();
+        let (topic, drafts) = self.draft(topic, records, &deadline).await?;
+        let name = &topic.name;
+        let (mut queued, mut written) = (Vec::new(), Vec::new());
+        for (index, draft) in drafts {
+            let partition = PartitionId::new(topic.id, index);
+            let done = self.enqueue(name, partition, (draft.records, draft.bytes), &deadline);
+            queued.push((partition, draft.places, done.await?));
+        }
+        for (id, places, done) in queued {
+            let base = self.acknowledged(name, id, done, &deadline).await?;
+            written.push((id, places, base));
+        }
+        Ok(positions(written))
+    }
+
+    /// Checks the records against their topic, and groups them into batches.
+    pub(super) async fn draft(
+        &self,
+        topic: &str,
+        records: Vec<NewRecord>,
+        deadline: &Deadline,
+    ) -> Result<(TopicRecord, Vec<(u32, Draft)>), ClientError> {
+        let name = topic_name(topic)?;
         let highest = records.iter().filter_map(|record| record.partition).max();
-        let topic = self.topic(&name, highest.unwrap_or(0), &deadline).await?;
+        let topic = self.topic(&name, highest.unwrap_or(0), deadline).await?;
         let options = self.node.cluster_state().topic_options(&topic.id);
         let max = max_record_bytes(&options);
         if let Some(bytes) = records.iter().map(NewRecord::size).find(|size| *size > max) {
@@ -191,23 +215,8 @@ impl Client {
             let keyless = Violation::MissingKey { records: vec![] };
             return Err(ClientError::rejected(format!("produce to {name}"), keyless));
         }
-        let mut positions = Vec::with_capacity(records.len());
-        let mut queued = Vec::new();
-        for (index, draft) in self.split(records, topic.partitions, merged_payload_bytes(&options))
-        {
-            let partition = PartitionId::new(topic.id, index);
-            let done = self.enqueue(&name, partition, (draft.records, draft.bytes), &deadline);
-            queued.push((partition, draft.places, done.await?));
-        }
-        for (id, places, done) in queued {
-            let base = self.acknowledged(&name, id, done, &deadline).await?;
-            let partition = id.index.get();
-            let offsets = (0..).map(|delta| base.get().saturating_add(delta));
-            let written = offsets.map(|offset| RecordPosition { partition, offset });
-            positions.extend(places.into_iter().zip(written));
-        }
-        positions.sort_unstable_by_key(|(place, _)| *place);
-        Ok(positions.into_iter().map(|(_, at)| at).collect())
+        let drafts = self.split(records, topic.partitions, merged_payload_bytes(&options));
+        Ok((topic, drafts))
     }
 
     /// Groups records by partition, into parts that fit into a batch.
@@ -306,13 +315,28 @@ impl Client {
 
 /// Records for one partition, with their indexes in the caller's list.
 #[derive(Default)]
-struct Draft {
-    records: Vec<NewRecord>,
-    places: Vec<usize>,
+pub(super) struct Draft {
+    pub(super) records: Vec<NewRecord>,
+    pub(super) places: Vec<usize>,
     bytes: usize,
 }
 
-fn operation(topic: &TopicName, partition: PartitionId) -> String {
+/// The records' positions in the caller's order, from the places and the base offset of each draft.
+pub(super) fn positions(
+    written: impl IntoIterator<Item = (PartitionId, Vec<usize>, Offset)>,
+) -> Vec<RecordPosition> {
+    let mut positions = Vec::new();
+    for (id, places, base) in written {
+        let partition = id.index.get();
+        let offsets = (0..).map(|delta| base.get().saturating_add(delta));
+        let at = offsets.map(|offset| RecordPosition { partition, offset });
+        positions.extend(places.into_iter().zip(at));
+    }
+    positions.sort_unstable_by_key(|(place, _)| *place);
+    positions.into_iter().map(|(_, at)| at).collect()
+}
+
+pub(super) fn operation(topic: &TopicName, partition: PartitionId) -> String {
     format!("produce to {topic}-{}", partition.index.get())
 }
 
@@ -425,7 +449,7 @@ impl Drain {
                 (Some(sequence), Some(leader)) => {
                     let batch = build(chunks, sequence)?;
                     let after = sequence.after(&batch);
-                    match self.attempt(&leader, batch, &deadline).await {
+                    match attempt(&self.node, (partition, &leader), batch, None, &deadline).await {
                         Ok(base) => {
                             self.sequence = Some(after);
                             self.set_last_failure(None);
@@ -456,34 +480,39 @@ impl Drain {
         let producer = self.producer();
         producer.with_queue(self.partition, |queue| queue.last_failure = cause);
     }
+}
 
-    async fn attempt(
-        &self,
-        leader: &Leader,
-        batch: RecordBatch,
-        deadline: &Deadline,
-    ) -> ProduceReply {
-        let (node, partition) = (&self.node, self.partition);
-        let attempt = async {
-            if leader.name == node.config().node.name {
-                return Ok(serve::produce(node, partition, batch, deadline.left()).await);
-            }
-            let slots = self.producer().in_flight.of(&leader.name);
-            let _slot = slots.acquire().await;
-            let wait = deadline.left().min(serve::MAX_WAIT);
-            let timeout_ms = millis(wait);
-            let request = ProduceRequest {
-                partition,
-                timeout_ms,
-            };
-            let request = (&request, batch.bytes().clone());
-            let response =
-                routing::call(node, &leader.name, RpcKind::CLIENT_PRODUCE, request, wait);
-            Ok(response.await?.0)
+/// Sends a batch to its leader once.
+pub(super) async fn attempt(
+    node: &ClusterCoordinator,
+    (partition, leader): (PartitionId, &Leader),
+    batch: RecordBatch,
+    transaction: Option<&TransactionalId>,
+    deadline: &Deadline,
+) -> ProduceReply {
+    let attempt = async {
+        if leader.name == node.config().node.name {
+            return Ok(serve::produce(node, partition, batch, transaction, deadline.left()).await);
+        }
+        let slots = node.client_state().producer.in_flight.of(&leader.name);
+        let _slot = slots.acquire().await;
+        let wait = deadline.left().min(serve::MAX_WAIT);
+        let timeout_ms = millis(wait);
+        let request = ProduceRequest {
+            partition,
+            timeout_ms,
         };
-        let outcome = routing::while_leader(node, (partition, leader), attempt).await;
-        outcome.map_err(Refusal::Retry)?
-    }
+        let (peer, body) = (&leader.name, batch.bytes().clone());
+        let response = if let Some(id) = transaction {
+            let kind = RpcKind::CLIENT_TRANSACTIONAL_PRODUCE;
+            routing::call(node, peer, kind, (&(request, id), body), wait).await
+        } else {
+            routing::call(node, peer, RpcKind::CLIENT_PRODUCE, (&request, body), wait).await
+        };
+        Ok(response?.0)
+    };
+    let outcome = routing::while_leader(node, (partition, leader), attempt).await;
+    outcome.map_err(Refusal::Retry)?
 }
 
 fn refused(operation: String, refusal: &Refusal, may_be_written: bool) -> ClientError {

@@ -5,17 +5,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_consumer_groups::MemberRequest;
-use rivven_core_types::{
-    Compression, NodeName, PartitionId, RecordBatch, Reply, RpcError, RpcRequest, RpcResponse,
+use rivven_core_types::transaction::{
+    IsolationLevel, Protocol, TransactionError, TransactionalId, without_markers_and_aborted,
 };
-use rivven_isr::{Acks, FetchPartition, OffsetRequest, OffsetTarget, Produce, ReadRequest};
+use rivven_core_types::{
+    Compression, NodeName, PartitionId, RecordBatch, Reply, RpcError, RpcKind, RpcRequest,
+    RpcResponse,
+};
+use rivven_isr::{
+    Acks, FetchPartition, OffsetRequest, OffsetTarget, Produce, ProduceOptions, ReadRequest,
+    ReplicationError,
+};
 
 use super::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, MAX_FETCH_PARTITIONS, OffsetsReply,
-    PartitionOffsets, ProduceReply, ProduceRequest, Refusal,
+    PartitionOffsets, ProduceReply, ProduceRequest, Refusal, decode_isolation,
 };
 use super::slots::Slots;
-use super::{batch_rules, members};
+use super::{Client, batch_rules, members};
 use crate::messages;
 use crate::node::ClusterCoordinator;
 
@@ -53,9 +60,10 @@ pub(super) async fn produce(
     node: &ClusterCoordinator,
     partition: PartitionId,
     batch: RecordBatch,
+    transaction: Option<&TransactionalId>,
     timeout: Duration,
 ) -> ProduceReply {
-    let batch = stored_form(node, partition, batch).await?;
+    let batch = stored_form(node, partition, batch, transaction.is_some()).await?;
     if node.is_isolated_leader(partition) {
         return Err(Refusal::retry(ISOLATED));
     }
@@ -64,15 +72,22 @@ pub(super) async fn produce(
     // No backpressure check is needed: a client has one batch in flight per partition and waits for
     // its acknowledgement. That is stricter than `ReplicationManager::backpressure`, which paces
     // callers that pipeline.
-    let written = replication.produce(Produce {
+    let mut options = ProduceOptions::default();
+    options.transaction = transaction.map(|id| (id, Protocol::V2));
+    let produce = Produce {
         partition,
         batch,
         acks: Acks::All,
         timeout: timeout.min(MAX_WAIT),
-    });
+    };
     tokio::select! {
         biased;
-        written = written => Ok(written?.base_offset),
+        written = replication.produce_with(produce, options) => match written {
+            Err(ReplicationError::InvalidProducerEpoch { .. }) if transaction.is_some() => {
+                Err(Refusal::Transaction(TransactionError::Fenced))
+            }
+            written => Ok(written?.0.base_offset),
+        },
         () = node.wait_until_isolated_leader(partition) => Err(Refusal::retry(ISOLATED)),
     }
 }
@@ -83,9 +98,11 @@ async fn stored_form(
     node: &ClusterCoordinator,
     partition: PartitionId,
     batch: RecordBatch,
+    is_transactional: bool,
 ) -> Result<RecordBatch, Refusal> {
+    const TRANSACTIONAL: u16 = 0x10;
     let header = batch.header();
-    if header.attributes != 0 {
+    if header.attributes != TRANSACTIONAL * u16::from(is_transactional) {
         return Err(Refusal::invalid(format_args!(
             "batch attributes {:#06x} are not supported",
             header.attributes
@@ -113,20 +130,21 @@ async fn stored_form(
 /// Reads committed records, and waits up to `max_wait` if there are none. Returns one result for
 /// each partition, in the order of the request.
 pub(super) async fn fetch(
-    node: &ClusterCoordinator,
+    client: &Client,
     partitions: &[FetchFrom],
     max_wait: Duration,
 ) -> Vec<Result<(FetchedSlice, Bytes), Refusal>> {
-    fetch_within(node, partitions, MAX_PARTITION_FETCH_BYTES, max_wait).await
+    fetch_within(client, partitions, MAX_PARTITION_FETCH_BYTES, max_wait).await
 }
 
 /// Like [`fetch`], with a lower limit on the bytes of each partition.
 pub(super) async fn fetch_within(
-    node: &ClusterCoordinator,
+    client: &Client,
     partitions: &[FetchFrom],
     max_bytes: u32,
     max_wait: Duration,
 ) -> Vec<Result<(FetchedSlice, Bytes), Refusal>> {
+    let (node, isolation) = (&client.node, client.isolation);
     let Some(replication) = node.replication() else {
         return vec![Err(Refusal::retry(NOT_REGISTERED)); partitions.len()];
     };
@@ -136,8 +154,9 @@ pub(super) async fn fetch_within(
         current_leader_epoch: Some(from.leader_epoch),
         max_bytes: max_bytes.clamp(1, MAX_PARTITION_FETCH_BYTES) as usize,
     });
-    let request =
-        ReadRequest::new(wanted.collect(), MAX_FETCH_BYTES).with_wait(1, max_wait.min(MAX_WAIT));
+    let request = ReadRequest::new(wanted.collect(), MAX_FETCH_BYTES)
+        .with_wait(1, max_wait.min(MAX_WAIT))
+        .with_isolation(isolation);
     let fetched = replication.read_batches(&request, None).await;
     let results = fetched.into_iter().zip(partitions).map(|(read, from)| {
         let fetched = read?;
@@ -146,28 +165,32 @@ pub(super) async fn fetch_within(
         if fetched.bytes.is_empty() && node.is_isolated_leader(from.partition) {
             return Err(Refusal::retry(ISOLATED));
         }
+        let bytes = without_markers_and_aborted(fetched.bytes, &fetched.aborted_transactions);
         let slice = FetchedSlice {
             log_start: fetched.log_start,
-            high_watermark: fetched.high_watermark,
-            length: u32::try_from(fetched.bytes.len()).map_err(Refusal::invalid)?,
+            high_watermark: match isolation {
+                IsolationLevel::ReadUncommitted => fetched.high_watermark,
+                _ => fetched.last_stable_offset,
+            },
+            length: u32::try_from(bytes.len()).map_err(Refusal::invalid)?,
         };
-        Ok((slice, fetched.bytes))
+        Ok((slice, bytes))
     });
     results.collect()
 }
 
 /// Looks up the readable range of partitions that this node leads, and a timestamp in them.
 pub(super) async fn offsets(
-    node: &ClusterCoordinator,
+    client: &Client,
     partitions: &[FetchFrom],
     timestamp: Option<i64>,
 ) -> OffsetsReply {
     let look_up = |from: FetchFrom| async move {
-        let replication = node.replication();
+        let replication = client.node.replication();
         let replication = replication.ok_or_else(|| Refusal::retry(NOT_REGISTERED))?;
         let find = |target| {
             let request = OffsetRequest::new(target).with_leader_epoch(Some(from.leader_epoch));
-            replication.find_offset(from.partition, request)
+            replication.find_offset(from.partition, request.with_isolation(client.isolation))
         };
         let at_timestamp = match timestamp {
             Some(timestamp) => find(OffsetTarget::Timestamp(timestamp)).await?,
@@ -185,13 +208,18 @@ pub(super) async fn offsets(
     join_all(partitions.iter().copied().map(look_up)).await
 }
 
-/// Handles `CLIENT_PRODUCE`.
+/// Handles `CLIENT_PRODUCE` and `CLIENT_TRANSACTIONAL_PRODUCE`.
 pub(crate) fn handle_produce(
     node: ClusterCoordinator,
     peer: &NodeName,
     request: RpcRequest,
 ) -> Result<Reply, RpcError> {
-    let asked: ProduceRequest = messages::decode(&request.meta)?;
+    let (asked, id): (ProduceRequest, _) = match request.kind {
+        RpcKind::CLIENT_TRANSACTIONAL_PRODUCE => {
+            messages::decode(&request.meta).map(|(asked, id)| (asked, Some(id)))?
+        }
+        _ => (messages::decode(&request.meta)?, None),
+    };
     let mut body = request.body;
     let batch = RecordBatch::split_within(&mut body, usize::MAX);
     let batch = batch.map_err(|e| malformed(e.to_string()))?;
@@ -204,7 +232,7 @@ pub(crate) fn handle_produce(
     Ok(Reply::Later(Box::pin(async move {
         let _slot = slot;
         let timeout = Duration::from_millis(asked.timeout_ms.into());
-        let reply = produce(&node, asked.partition, batch, timeout).await;
+        let reply = produce(&node, asked.partition, batch, id.as_ref(), timeout).await;
         let (meta, body) = (messages::encode(&reply)?, Bytes::new());
         Ok(RpcResponse { meta, body })
     })))
@@ -227,6 +255,9 @@ pub(crate) fn handle_fetch(
             partitions.len()
         )));
     }
+    let client = node
+        .client()
+        .with_isolation(decode_isolation(&request.body)?);
     let slots = node.client_state().admission.long_polls.of(peer);
     let slot = slots.try_acquire_owned().ok();
     Ok(Reply::Later(Box::pin(async move {
@@ -239,18 +270,18 @@ pub(crate) fn handle_fetch(
             FetchRequest::Records {
                 partitions,
                 max_wait_ms,
-            } => fetch(&node, &partitions, wait(max_wait_ms)).await,
+            } => fetch(&client, &partitions, wait(max_wait_ms)).await,
             FetchRequest::Piece { from, position } => {
                 skipped = position as usize;
-                fetch(&node, &[from], Duration::ZERO).await
+                fetch(&client, &[from], Duration::ZERO).await
             }
             FetchRequest::Slice { from, max_bytes } => {
-                fetch_within(&node, &[from], max_bytes, Duration::ZERO).await
+                fetch_within(&client, &[from], max_bytes, Duration::ZERO).await
             }
             FetchRequest::Offsets {
                 partitions,
                 timestamp,
-            } => return messages::response(&offsets(&node, &partitions, timestamp).await),
+            } => return messages::response(&offsets(&client, &partitions, timestamp).await),
             FetchRequest::AwaitReplicas {
                 topic,
                 index,

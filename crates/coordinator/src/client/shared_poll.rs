@@ -8,15 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{NodeName, RpcKind};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::messages::{FetchFrom, FetchReply, FetchRequest, MAX_FETCH_PARTITIONS, millis};
-use super::routing;
+use super::messages::{
+    FetchFrom, FetchReply, FetchRequest, MAX_FETCH_PARTITIONS, encode_isolation, millis,
+};
 use super::slots::Slots;
-use crate::node::ClusterCoordinator;
+use super::{Client, routing};
 use crate::sync::lock;
 
 /// Maximum unshared long polls at one leader. The leader's other slots are for shared ones.
@@ -34,8 +35,8 @@ const GATHER: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub(super) struct Polls {
     own: Slots<MAX_OWN_POLLS>,
-    /// The latest shared poll at each leader.
-    latest: Mutex<BTreeMap<NodeName, Arc<SharedPoll>>>,
+    /// The latest shared poll at each leader, without and with `read_committed`.
+    latest: Mutex<BTreeMap<(NodeName, bool), Arc<SharedPoll>>>,
 }
 
 struct SharedPoll {
@@ -62,14 +63,15 @@ impl SharedPoll {
     }
 
     /// Sends the poll when it is due, and returns the positions that have no records and no error.
-    async fn run(&self, node: &ClusterCoordinator, leader: &NodeName) -> BTreeSet<FetchFrom> {
+    async fn run(&self, client: &Client, leader: &NodeName) -> BTreeSet<FetchFrom> {
         sleep_until(self.send_at).await;
         let positions = Vec::from_iter(lock(&self.positions).take().unwrap_or_default());
         let request = FetchRequest::Records {
             partitions: positions.clone(),
             max_wait_ms: millis(MAX_WAIT),
         };
-        let (kind, request) = (RpcKind::CLIENT_FETCH, (&request, Bytes::new()));
+        let (node, kind) = (&client.node, RpcKind::CLIENT_FETCH);
+        let request = (&request, encode_isolation(client.isolation));
         let response = routing::call::<FetchReply>(node, leader, kind, request, MAX_WAIT).await;
         let reply = response.map(|(reply, _)| reply).unwrap_or_default();
         let results = positions.into_iter().zip(reply);
@@ -89,14 +91,9 @@ impl Polls {
     }
 
     /// Waits until a fetch from `wanted` would return records or an error. The caller bounds the wait.
-    pub(super) async fn wait(
-        &self,
-        node: &ClusterCoordinator,
-        leader: &NodeName,
-        wanted: &[FetchFrom],
-    ) {
+    pub(super) async fn wait(&self, client: &Client, leader: &NodeName, wanted: &[FetchFrom]) {
         loop {
-            let mut idle = self.join(node, leader, wanted).idle.clone();
+            let mut idle = self.join(client, leader, wanted).idle.clone();
             let Ok(idle) = idle.wait_for(Option::is_some).await else {
                 return;
             };
@@ -108,15 +105,14 @@ impl Polls {
     }
 
     /// Returns a poll that will name `wanted`.
-    fn join(
-        &self,
-        node: &ClusterCoordinator,
-        leader: &NodeName,
-        wanted: &[FetchFrom],
-    ) -> Arc<SharedPoll> {
+    fn join(&self, client: &Client, leader: &NodeName, wanted: &[FetchFrom]) -> Arc<SharedPoll> {
+        let key = (
+            leader.clone(),
+            client.isolation == IsolationLevel::ReadCommitted,
+        );
         let mut latest = lock(&self.latest);
         let mut send_at = Instant::now() + GATHER;
-        if let Some(poll) = latest.get(leader) {
+        if let Some(poll) = latest.get(&key) {
             if poll.try_add(wanted) {
                 return Arc::clone(poll);
             }
@@ -129,15 +125,15 @@ impl Polls {
             positions: Mutex::new(Some(wanted.iter().copied().collect())),
             idle,
         });
-        latest.insert(leader.clone(), Arc::clone(&poll));
+        latest.insert(key, Arc::clone(&poll));
         drop(latest);
-        let (ports, node, leader) = (node.ports(), node.clone(), leader.clone());
+        let (ports, client, leader) = (client.node.ports(), client.clone(), leader.clone());
         let sent = Arc::clone(&poll);
         ports.data.spawn(ports.runtime.hold(async move {
             tokio::select! {
                 biased;
-                () = node.lifecycle().stopped() => {}
-                idle = sent.run(&node, &leader) => drop(ended.send_replace(Some(idle))),
+                () = client.node.lifecycle().stopped() => {}
+                idle = sent.run(&client, &leader) => drop(ended.send_replace(Some(idle))),
             }
         }));
         poll

@@ -10,7 +10,9 @@ use rivven_core_types::{NodeName, Offset, PartitionId, RpcKind};
 use rivven_metadata::TopicRecord;
 use tokio::time::timeout;
 
-use super::messages::{FetchFrom, FetchRequest, MAX_FETCH_PARTITIONS, OffsetsReply, Refusal};
+use super::messages::{
+    FetchFrom, FetchRequest, MAX_FETCH_PARTITIONS, OffsetsReply, Refusal, encode_isolation,
+};
 use super::routing::{self, Leader, NO_LEADER};
 use super::{Client, ClientError, PartitionOffsets, fetch, serve, topic_name};
 
@@ -20,8 +22,8 @@ use super::{Client, ClientError, PartitionOffsets, fetch, serve, topic_name};
 /// own result, so a leader that is down costs at most one [timeout](Client::with_timeout) and hides
 /// only its own partitions.
 ///
-/// Its two calls decide which records are readable: those below the high watermark. An isolation
-/// level therefore belongs in this type.
+/// It follows the client's [isolation level](Client::with_isolation). Transaction markers, and batches
+/// that the level hides, appear as batches without records.
 #[derive(Debug, Clone)]
 pub struct TopicReader {
     client: Client,
@@ -97,13 +99,13 @@ impl TopicReader {
         let (node, wait) = (&self.client.node, self.client.timeout);
         let attempt = async {
             if *leader == node.config().node.name {
-                return Ok(serve::offsets(node, partitions, timestamp).await);
+                return Ok(serve::offsets(&self.client, partitions, timestamp).await);
             }
             let request = FetchRequest::Offsets {
                 partitions: partitions.to_vec(),
                 timestamp,
             };
-            let request = (&request, Bytes::new());
+            let request = (&request, encode_isolation(self.client.isolation));
             let response = routing::call(node, leader, RpcKind::CLIENT_FETCH, request, wait);
             response.await.map(|(reply, _)| reply)
         };
@@ -118,10 +120,12 @@ impl TopicReader {
         let (leader, from) = self.locate(index, offset)?;
         let attempt = async {
             if leader == node.config().node.name {
-                return Ok(serve::fetch_within(node, &[from], max_bytes, Duration::ZERO).await);
+                return Ok(
+                    serve::fetch_within(&self.client, &[from], max_bytes, Duration::ZERO).await,
+                );
             }
             let request = FetchRequest::Slice { from, max_bytes };
-            fetch::call(node, &leader, &request, &[from], wait).await
+            fetch::call(&self.client, &leader, &request, &[from], wait).await
         };
         let results = timeout(wait, attempt).await;
         let results = results.unwrap_or_else(|_| Err(silent(&leader, wait)));

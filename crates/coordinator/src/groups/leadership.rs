@@ -26,7 +26,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(3);
 const READ_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A coordinator that serves requests only on the Raft leader.
-pub(super) trait Role: Debug + Send + Sync {
+pub(crate) trait Role: Debug + Send + Sync {
     /// Starts serving. This node's state and metadata are current.
     fn lead(&self, term: Term);
     fn resign(&self);
@@ -53,6 +53,17 @@ impl Leadership {
 
     pub(super) fn is_coordinator(&self) -> bool {
         self.roles.iter().all(|role| role.is_leading())
+    }
+
+    /// The term in which this node is the coordinator. Waits while an election is pending.
+    pub(super) async fn term(&self) -> Option<Term> {
+        let held = *self.leading.borrow();
+        if held.is_some() {
+            return held;
+        }
+        // Boxed, so that the future of every request stays small.
+        Box::pin(self.wait_until_ready()).await;
+        *self.leading.borrow()
     }
 
     /// Whether a coordinator is being elected, or this node is loading.

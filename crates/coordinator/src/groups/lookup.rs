@@ -27,7 +27,7 @@ pub(super) const LEADER_CACHE_TTL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(super) struct LeaderLookup {
     own_name: NodeName,
-    leadership: Leadership,
+    pub(super) leadership: Leadership,
     topics: StateWatch,
     cached: Arc<Mutex<Option<CachedLeader>>>,
     pub(super) ask_deadline: Duration,

@@ -317,9 +317,9 @@ section! {
         /// memory if lower.
         max_partitions: Option<usize>, Count, "Partitions of all topics",
             within 1..=MAX_PARTITIONS as usize, sets state_limits.max_partitions;
-        /// The maximum size of all consumer groups and their offsets: at least 1 MiB. Default: 256 MiB,
+        /// The maximum size of all consumer groups, offsets and transactions: at least 1 MiB. Default: 256 MiB,
         /// or a sixteenth of the memory if lower.
-        max_group_state_bytes: Option<usize>, Bytes, "Size of consumer groups and offsets",
+        max_group_state_bytes: Option<usize>, Bytes, "Size of consumer groups, offsets and transactions",
             within 1_048_576..=usize::MAX, sets state_limits.max_group_state_bytes;
         /// The worker threads for records and clients: 1 to 256. Default: one fewer than the cores that
         /// the process may use, and at least one.
@@ -353,6 +353,21 @@ section! {
         /// The interval of a broker's heartbeats to the controller: 10 to 60,000. Default: 250.
         heartbeat_interval_ms: Option<u64>, MILLIS, "A broker's heartbeat interval",
             within 10..=60_000, sets coordinator.session.heartbeat_interval, preset Wan;
+    }
+}
+
+section! {
+    /// The `transactions` section.
+    #[derive(Default)]
+    TransactionSettings "transactions" {
+        /// The longest timeout that a producer may choose (Kafka's `transaction.max.timeout.ms`): 1 to
+        /// 2,147,483,647. Default: 15 minutes.
+        max_timeout_ms: Option<u64>, MILLIS, "Longest timeout that a producer may choose",
+            within 1..=2_147_483_647, sets state_limits.max_transaction_timeout;
+        /// How long a transactional id without a transaction is kept (Kafka's
+        /// `transactional.id.expiration.ms`): 1,000 to 2,147,483,647. Default: 7 days.
+        id_expiration_ms: Option<u64>, MILLIS, "Retention of an idle transactional id",
+            within 1_000..=2_147_483_647, sets state_limits.transactional_id_expiration;
     }
 }
 

@@ -123,7 +123,10 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
             RpcKind::QUORUM_STATUS => self.handle_client(|node| quorum::handle(&node)),
             RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
-            RpcKind::CLIENT_PRODUCE => {
+            RpcKind::TRANSACTIONS => {
+                self.handle_client(|node| node.transactions().handle(&request))
+            }
+            RpcKind::CLIENT_PRODUCE | RpcKind::CLIENT_TRANSACTIONAL_PRODUCE => {
                 self.handle_client(|node| serve::handle_produce(node, &peer.name, request))
             }
             RpcKind::CLIENT_FETCH => {

@@ -87,12 +87,16 @@ rpc_kinds! {
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";
+    /// Calls to the transaction coordinator, or its markers for a partition leader.
+    TRANSACTIONS = 0x0402, "transactions";
     /// An in-process client calls the group coordinator on another node.
     CLIENT_GROUP = 0x0501, "client_group";
     /// An in-process client appends to a partition that another node leads.
     CLIENT_PRODUCE = 0x0502, "client_produce";
     /// An in-process client reads from a partition that another node leads.
     CLIENT_FETCH = 0x0503, "client_fetch";
+    /// An in-process client appends a transactional batch to a partition that another node leads.
+    CLIENT_TRANSACTIONAL_PRODUCE = 0x0504, "client_transactional_produce";
 }
 
 impl RpcKind {

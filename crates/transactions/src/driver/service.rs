@@ -116,6 +116,9 @@ impl Coordinator for Service {
             _ => TransactionError::Unavailable,
         };
         let results = outcome.unwrap_or_default();
+        for (proposal, result) in batch.iter().zip(&results) {
+            crate::metrics::observe(&proposal.op, result);
+        }
         self.with_view(now, |core, view| core.settle(view, batch, results, failure));
     }
 

@@ -81,6 +81,16 @@ impl TransactionsState {
                     // The producer is still the only one, and may recover (KIP-588).
                     record.previous = Some(previous);
                     self.update(record, step);
+                    return Ok(Reply::Aborted);
+                }
+            }
+            Op::Abort(id) => {
+                let record = self.records.get(&id).cloned();
+                let mut record = record.ok_or(TransactionError::UnknownProducer)?;
+                if record.open.is_some() {
+                    record.fence(step);
+                    self.update(record, step);
+                    return Ok(Reply::Aborted);
                 }
             }
             Op::Complete(id, key) => {
@@ -190,13 +200,7 @@ impl TransactionsState {
             Action::AddGroup(group) => {
                 self.extend(record, producer, step, |open| open.groups.insert(group))
             }
-            Action::Verify(partitions) => {
-                record.check(producer)?;
-                let open = record.open.as_ref();
-                open.filter(|open| partitions.iter().all(|p| open.partitions.contains(p)))
-                    .map(|_| Reply::Open(record.number))
-                    .ok_or(TransactionError::InvalidState)
-            }
+            Action::Verify(partitions) => record.verify(producer, &partitions).map(Reply::Open),
             Action::Stage {
                 group,
                 data,
@@ -318,7 +322,14 @@ impl TransactionsState {
             return Reply::Resolved(id, resolution);
         }
         let mut resolution = None;
-        if record.producer == inquiry.producer {
+        if record.producer.id == inquiry.producer.id && record.producer < inquiry.producer {
+            // A partition knows an epoch that this state never issued, so the state was restored
+            // from an older backup than that partition.
+            let held = record.producer;
+            record.retire(step);
+            record.previous = Some(held);
+            self.update(record, step);
+        } else if record.producer == inquiry.producer {
             if inquiry.abort {
                 record.fence(step);
                 resolution = decided(&record);

@@ -3,7 +3,7 @@
 use rivven_core_types::transaction::{
     Marker, Outcome, Participant, Producer, TransactionError, TransactionNumber,
 };
-use rivven_core_types::{ProducerEpoch, ProducerId, UnixMillis};
+use rivven_core_types::{PartitionId, ProducerEpoch, ProducerId, UnixMillis};
 
 use crate::record::{DecidedTransaction, Members, OpenTransaction, ProducerRecord};
 
@@ -27,6 +27,19 @@ impl ProducerRecord {
         } else {
             Err(TransactionError::UnknownProducer)
         }
+    }
+
+    /// Returns the number of the producer's open transaction, if that includes the partitions.
+    pub(crate) fn verify(
+        &self,
+        producer: Producer,
+        partitions: &[PartitionId],
+    ) -> Result<TransactionNumber, TransactionError> {
+        self.check(producer)?;
+        let open = self.open.as_ref();
+        open.filter(|open| partitions.iter().all(|p| open.partitions.contains(p)))
+            .map(|_| self.number)
+            .ok_or(TransactionError::InvalidState)
     }
 
     /// Returns the open transaction, and begins one if there is none.

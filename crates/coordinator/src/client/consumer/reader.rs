@@ -29,6 +29,8 @@ pub(super) struct Reader {
     /// The target offsets of seeks on assigned partitions that are not in `cursors` yet.
     early_seeks: BTreeMap<TopicPartition, Offset>,
     buffered: VecDeque<Record>,
+    /// A partition that was revoked since the last commit, after records of it had been returned.
+    lost_uncommitted: Option<TopicPartition>,
     tasks: JoinSet<(u64, Event)>,
     /// Incremented at each new assignment. Results of requests started under an earlier value are
     /// ignored.
@@ -49,6 +51,10 @@ struct Cursor {
     /// The offset after the last record returned to the caller; `None` once that offset is
     /// committed.
     uncommitted: Option<i64>,
+    /// Whether a record was returned since the last commit.
+    has_returned: bool,
+    /// The offset of the last record that was buffered.
+    last_buffered: Option<i64>,
     is_fetching: bool,
     failing_since: Option<Instant>,
 }
@@ -94,6 +100,7 @@ impl Reader {
             cursors: BTreeMap::new(),
             early_seeks: BTreeMap::new(),
             buffered: VecDeque::new(),
+            lost_uncommitted: None,
             tasks: JoinSet::new(),
             generation: 0,
             is_resolving: false,
@@ -110,7 +117,14 @@ impl Reader {
     pub(super) fn pop(&mut self) -> Option<Record> {
         let record = self.buffered.pop_front()?;
         if let Some(cursor) = self.cursors.get_mut(&partition_of(&record)) {
-            cursor.uncommitted = Some(record.offset + 1);
+            // The position also passes the markers that follow, so that the lag can reach 0.
+            let is_last = cursor.last_buffered == Some(record.offset);
+            let position = if is_last {
+                cursor.next.get()
+            } else {
+                record.offset + 1
+            };
+            (cursor.uncommitted, cursor.has_returned) = (Some(position), true);
         }
         Some(record)
     }
@@ -126,9 +140,14 @@ impl Reader {
         read.chain(sought).collect()
     }
 
+    pub(super) const fn lost_uncommitted(&self) -> Option<&TopicPartition> {
+        self.lost_uncommitted.as_ref()
+    }
+
     pub(super) fn mark_committed(&mut self) {
+        self.lost_uncommitted = None;
         for cursor in self.cursors.values_mut() {
-            cursor.uncommitted = None;
+            (cursor.uncommitted, cursor.has_returned) = (None, false);
         }
     }
 
@@ -144,7 +163,12 @@ impl Reader {
     /// Drops the state of partitions outside `assigned`, which is sorted, and cancels all requests.
     pub(super) fn retain(&mut self, assigned: &[TopicPartition]) {
         let is_kept = |partition: &TopicPartition| assigned.binary_search(partition).is_ok();
-        self.cursors.retain(|partition, _| is_kept(partition));
+        self.cursors.retain(|partition, cursor| {
+            if cursor.has_returned && !is_kept(partition) {
+                self.lost_uncommitted = Some(partition.clone());
+            }
+            is_kept(partition)
+        });
         self.early_seeks.retain(|partition, _| is_kept(partition));
         self.buffered.retain(|r| is_kept(&partition_of(r)));
         self.tasks.abort_all();
@@ -217,11 +241,11 @@ impl Reader {
                 cursor.is_fetching = true;
             }
         }
-        let node = self.client.node.clone();
+        let client = self.client.clone();
         self.spawn(async move {
             let started = Instant::now();
             let partitions: Vec<FetchFrom> = wanted.iter().map(|(_, from)| *from).collect();
-            let results = fetch::fetch_from(&node, &leader, &partitions, LONG_POLL).await;
+            let results = fetch::fetch_from(&client, &leader, &partitions, LONG_POLL).await;
             if results.iter().flatten().all(|(_, bytes)| bytes.is_empty()) {
                 sleep_until(started + MIN_EMPTY_FETCH_INTERVAL).await;
             }
@@ -283,6 +307,8 @@ impl Reader {
             // start offset.
             next: sought.or(committed).unwrap_or(Offset::ZERO),
             uncommitted: sought.map(Offset::get),
+            has_returned: false,
+            last_buffered: None,
             is_fetching: false,
             failing_since: None,
         };
@@ -310,6 +336,11 @@ impl Reader {
                 let (topic, index) = (&partition.topic, partition.partition);
                 let (records, next) = fetch::decode(topic, index, from, bytes, budget)?;
                 cursor.next = next;
+                cursor.last_buffered = records.last().map(|record| record.offset);
+                // Responses are applied only while no record is buffered.
+                if records.is_empty() && next > from {
+                    cursor.uncommitted = Some(next.get());
+                }
                 self.buffered.extend(records);
                 Ok(())
             }

@@ -200,7 +200,7 @@ async fn a_leader_refuses_invalid_requests_and_appends_nothing() {
         (old.clone(), "message.timestamp.before.max.ms"),
     ];
     for (batch, expected) in batches {
-        let reply = serve::produce(node, partition, batch, DEADLINE).await;
+        let reply = serve::produce(node, partition, batch, None, DEADLINE).await;
         let is_named = matches!(&reply, Err(Refusal::Invalid(text)) if text.contains(expected));
         assert!(is_named, "{reply:?}");
     }

@@ -1,0 +1,75 @@
+//! The messages of `TRANSACTIONS`. `docs/internals/formats.md` specifies them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_consumer_groups::{GroupError, GroupOffsets};
+use rivven_core_types::limits::MAX_RPC_FRAME_BYTES;
+use rivven_core_types::{PartitionId, RpcError, wire};
+use rivven_transactions::{
+    Enlistment, Inquiry, Marker, Outcome, Producer, Resolution, TransactionError,
+    TransactionNumber, TransactionalId,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+const VERSION: u8 = 1;
+/// The maximum number of calls in one request.
+pub(super) const MAX_CALLS: usize = 1024;
+
+/// One call of a request. Each is safe to repeat. New variants go at the end.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Call {
+    /// From the coordinator to the partitions' leader. All other calls go to the coordinator.
+    WriteMarker(Marker, Vec<PartitionId>),
+    Enlist(Enlistment),
+    Resolve(Inquiry),
+    Abort(TransactionalId),
+    /// This call and the next two are those of an in-process producer, which follows V2.
+    Init(TransactionalId, Duration),
+    Stage(TransactionalId, Producer, GroupOffsets),
+    End(TransactionalId, Producer, Outcome),
+}
+
+impl Call {
+    /// An upper bound of the encoded size, in bytes.
+    pub(super) fn size(&self) -> usize {
+        const ITEM_BYTES: usize = 48;
+        let (text, items) = match self {
+            Self::WriteMarker(_, partitions) => (0, partitions.len()),
+            Self::Enlist(asked) => (asked.id.as_str().len(), asked.partitions.len()),
+            Self::Resolve(_) => (0, 0),
+            Self::Abort(id) | Self::Init(id, _) | Self::End(id, ..) => (id.as_str().len(), 0),
+            Self::Stage(..) => return encode(self).map_or(MAX_RPC_FRAME_BYTES, |b| b.len()),
+        };
+        text + (items + 1) * ITEM_BYTES
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// The partitions in which the marker is not known to be durable.
+    Missing(Vec<PartitionId>),
+    Enlisted(TransactionNumber),
+    Resolved(Resolution),
+    /// Whether a transaction was open.
+    Aborted(bool),
+    Producer(Producer),
+    /// The first refusal of an offset, if there is one.
+    Staged(Result<(), GroupError>),
+}
+
+pub(crate) type CallResult = Result<Answer, TransactionError>;
+
+/// One entry for each call, in order. `None` means that the call has not ended yet.
+pub(crate) type Answers = Vec<Option<CallResult>>;
+
+pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, RpcError> {
+    wire::encode(VERSION, message, MAX_RPC_FRAME_BYTES)
+        .map_err(|e| RpcError::Malformed(e.to_string()))
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
+    wire::decode(VERSION, bytes, MAX_RPC_FRAME_BYTES)
+        .map_err(|e| RpcError::Malformed(e.to_string()))
+}

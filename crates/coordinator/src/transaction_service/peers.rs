@@ -1,0 +1,144 @@
+//! Sends and serves `TRANSACTIONS`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use rivven_core_types::{
+    BoxFuture, FencedState, Lane, NodeName, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
+};
+use rivven_transactions::{Protocol, TransactionAuthority as _};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::TransactionService;
+use super::messages::{self, Answer, Answers, Call, CallResult, MAX_CALLS};
+use super::outbox::{Delivery, Target};
+
+/// How long a node works on a request in which no call ends.
+const MAX_WAIT: Duration = Duration::from_secs(4);
+/// After the first call has ended, the others get as long as that one took, and at least this.
+const MIN_GRACE: Duration = Duration::from_millis(100);
+const RPC_DEADLINE: Duration = Duration::from_secs(6);
+/// How often a request in flight checks whether its receiver was replaced. A crashed host never responds.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+impl TransactionService {
+    /// Calls the coordinator, on this node or another.
+    pub(crate) fn call(&self, call: Call) -> BoxFuture<'static, CallResult> {
+        if self.is_coordinator() {
+            let this = self.clone();
+            return Box::pin(async move { this.serve(call).await });
+        }
+        Box::pin(self.0.outbox.send(Target::Coordinator, call))
+    }
+
+    /// Handles `TRANSACTIONS`.
+    pub(crate) fn handle(&self, request: &RpcRequest) -> Result<Reply, RpcError> {
+        let calls: Vec<Call> = messages::decode(&request.body)?;
+        if calls.len() > MAX_CALLS {
+            let text = format!("a request may have {MAX_CALLS} calls, not {}", calls.len());
+            return Err(RpcError::Malformed(text));
+        }
+        let this = self.clone();
+        Ok(Reply::Later(Box::pin(async move {
+            let body = messages::encode(&this.serve_all(calls).await)?;
+            let meta = Bytes::new();
+            Ok(RpcResponse { meta, body })
+        })))
+    }
+
+    async fn serve_all(&self, calls: Vec<Call>) -> Answers {
+        let (started, mut answers) = (Instant::now(), vec![None; calls.len()]);
+        let serve = |(index, call)| self.serve(call).map(move |result| (index, result));
+        let mut running: FuturesUnordered<_> = calls.into_iter().enumerate().map(serve).collect();
+        let mut finish_one = async || {
+            let (index, result): (usize, _) = running.next().await?;
+            answers[index] = Some(result);
+            Some(())
+        };
+        if timeout(MAX_WAIT, finish_one()).await.is_ok() {
+            let taken = started.elapsed();
+            let grace = taken.min(MAX_WAIT.saturating_sub(taken)).max(MIN_GRACE);
+            let others = async { while finish_one().await.is_some() {} };
+            let _late_calls_stay_unanswered = timeout(grace, others).await;
+        }
+        answers
+    }
+
+    async fn serve(&self, call: Call) -> CallResult {
+        Ok(match call {
+            Call::WriteMarker(marker, partitions) => {
+                Answer::Missing(self.0.markers.write_here(marker, partitions).await)
+            }
+            Call::Enlist(asked) => Answer::Enlisted(self.coordinator().await?.enlist(asked).await?),
+            Call::Resolve(asked) => {
+                Answer::Resolved(self.coordinator().await?.resolve(asked).await?)
+            }
+            Call::Abort(id) => Answer::Aborted(self.coordinator().await?.abort(&id).await?),
+            Call::Init(id, timeout) => {
+                Answer::Producer(self.init_producer(&id, timeout, None).await?)
+            }
+            Call::Stage(id, producer, offsets) => {
+                let staged = self.stage_offsets(&id, producer, Protocol::V2, offsets);
+                Answer::Staged(staged.await?.into_iter().collect())
+            }
+            Call::End(id, producer, outcome) => {
+                Answer::Producer(self.end(&id, producer, Protocol::V2, outcome).await?)
+            }
+        })
+    }
+
+    async fn locate(&self, target: Target) -> Option<NodeName> {
+        let inner = &self.0;
+        match target {
+            Target::Coordinator => {
+                let metadata = inner.metadata.status();
+                inner.groups.find_coordinator(&metadata, &inner.rpc).await
+            }
+            Target::Broker(id) => {
+                let cluster = inner.cluster.current();
+                let broker = cluster.broker(id)?;
+                let may_lead = [FencedState::Active, FencedState::ShuttingDown];
+                (may_lead.contains(&broker.state)).then(|| broker.info.name.clone())
+            }
+        }
+    }
+
+    async fn send(&self, peer: &NodeName, calls: &[Call]) -> Result<Answers, RpcError> {
+        let request = RpcRequest {
+            kind: RpcKind::TRANSACTIONS,
+            // This lane runs on the data runtime, like both ends of the calls.
+            lane: Lane::Bulk,
+            meta: Bytes::new(),
+            body: messages::encode(&calls)?,
+            deadline: RPC_DEADLINE,
+        };
+        messages::decode(&self.0.rpc.call(peer, request).await?.body)
+    }
+}
+
+impl Delivery for TransactionService {
+    async fn deliver(&self, target: Target, calls: &[Call]) -> Answers {
+        let Some(peer) = self.locate(target).await else {
+            return Answers::new();
+        };
+        if peer == self.0.markers.own_name {
+            return self.serve_all(calls.to_vec()).await;
+        }
+        let replaced = async {
+            sleep(RECHECK_INTERVAL).await;
+            while self.locate(target).await.as_ref() == Some(&peer) {
+                sleep(RECHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            answers = self.send(&peer, calls) => answers.unwrap_or_else(|error| {
+                tracing::debug!(%peer, %error, "a request for transactions has failed");
+                Answers::new()
+            }),
+            () = replaced => Answers::new(),
+        }
+    }
+}
