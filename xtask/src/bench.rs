@@ -28,7 +28,9 @@ pub(crate) const COMMAND: Command = Command {
         Benches are built with the profile profiling; RIVVEN_NODE names another node binary.\n\n\
         The bench kafka needs a JDK 17, Maven and Python 3.11, and takes these options:\n  \
         --loads A,B       small, bulk, consume, catch-up, steady, first, spread, hot-paced,\n                    \
-        hot-batched, hot, idle, failover (default all)\n  \
+        hot-batched, hot, idle, failover, transactions (default all). One load of\n                    \
+        transactions is txn-PRODUCERSxPARTITIONS, with 1, 16 or 256 and 1 or 16\n  \
+        --transaction-version N  The protocol of those loads, 1 or 2 (default 2)\n  \
         --systems A,B     kafka, replicated, fsync (default all)\n  \
         --drivers A,B     native, tools (default both). Only kafka and tools need Java\n  \
         --turns N         Turns of each system (default 3)\n  \

@@ -1,11 +1,11 @@
-//! Topics: their creation, their leaders and their end offsets.
+//! Topics, with their creation, their leaders and their end offsets, and coordinators.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
 
 use crate::connection::{Connection, Connector};
-use crate::wire::{CREATE_TOPICS, DELETE_TOPICS, LIST_OFFSETS, METADATA, Reader};
+use crate::wire::{CREATE_TOPICS, DELETE_TOPICS, FIND_COORDINATOR, LIST_OFFSETS, METADATA, Reader};
 use crate::{PATIENCE, Result, TIMEOUT_MS, pause};
 
 /// The time between two attempts.
@@ -87,6 +87,24 @@ impl Cluster {
             let leaders: Option<Vec<_>> = partitions.iter().map(|p| p.leader).collect();
             let leaders = leaders.filter(|leaders| !leaders.is_empty());
             Ok(leaders.ok_or_else(|| format!("{topic} lacks leaders"))?)
+        })
+    }
+
+    /// Waits until a transactional id has a coordinator.
+    pub(crate) fn transaction_coordinator(&self, id: &str) -> Result<SocketAddr> {
+        let mut connection = self.any()?;
+        retry(|| {
+            let mut response = connection.call(FIND_COORDINATOR, |out| {
+                out.string(id).i8(1);
+            })?;
+            response.i32()?;
+            let (code, why) = (response.i16()?, response.string()?);
+            if code != 0 {
+                return Err(format!("the coordinator of {id}: error code {code}: {why}").into());
+            }
+            let (_node, host, port) = (response.i32()?, response.string()?, response.i32()?);
+            let address = (host, u16::try_from(port)?).to_socket_addrs()?.next();
+            Ok(address.ok_or_else(|| format!("{host} has no address"))?)
         })
     }
 

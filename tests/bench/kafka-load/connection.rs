@@ -81,6 +81,11 @@ impl Connection {
     ) -> Result<Reader<'_>> {
         self.push(api, body);
         self.flush()?;
+        self.wait_for(api)
+    }
+
+    /// Waits on a blocking connection for the response to a request that has been sent.
+    pub(crate) fn wait_for(&mut self, api: Api) -> Result<Reader<'_>> {
         let silent = || format!("no response to API {} within {PATIENCE:?}", api.0).into();
         self.receive()?.ok_or_else(silent)
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::{Cluster, by_leader};
 use crate::connection::Connection;
 use crate::tally::Tally;
-use crate::wire::{FETCH, check_batches};
+use crate::wire::{FETCH, Reader, check_batches};
 use crate::{PATIENCE, Result};
 
 /// The defaults of Kafka's Java consumer.
@@ -61,28 +61,12 @@ fn read_once(
         if sent - progress > PATIENCE {
             return Err(format!("{topic} ends early, at {positions:?}").into());
         }
-        let mut response = connection.call(FETCH, |out| {
-            out.i32(-1).i32(MAX_WAIT_MS).size(1).size(MAX_BYTES).i8(0);
-            out.size(1).string(topic).size(positions.len());
-            for (index, offset) in &positions {
-                out.size(*index).i64(*offset).size(MAX_PARTITION_BYTES);
-            }
-        })?;
+        let mut response = fetch(connection, topic, &positions, Isolation::Uncommitted)?;
         tally.add_latency(sent.elapsed());
-        response.i32()?;
-        response.only_topic()?;
         for _ in 0..response.size()? {
-            let (index, code) = (response.size()?, response.i16()?);
-            if code != 0 {
-                return Err(format!("fetching {topic}/{index}: error code {code}").into());
-            }
-            // The high watermark, the last stable offset and the aborted transactions.
-            response.take(16)?;
-            let aborted = response.size()?;
-            response.take(16 * aborted)?;
-            let length = response.size()?;
+            let (index, batches) = next_partition(&mut response, topic)?;
             let position = positions.get_mut(&index).ok_or("an unknown partition")?;
-            let next = check_batches(response.take(length)?, *position)?;
+            let next = check_batches(batches, *position)?;
             if next > *position {
                 progress = sent;
             }
@@ -97,4 +81,49 @@ fn read_once(
         }
     }
     Ok(())
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Isolation {
+    Uncommitted = 0,
+    Committed = 1,
+}
+
+/// Waits for records at `positions`. Returns the response from its count of partitions on.
+pub(crate) fn fetch<'a>(
+    connection: &'a mut Connection,
+    topic: &str,
+    positions: &BTreeMap<usize, i64>,
+    isolation: Isolation,
+) -> Result<Reader<'a>> {
+    let mut response = connection.call(FETCH, |out| {
+        out.i32(-1).i32(MAX_WAIT_MS).size(1).size(MAX_BYTES);
+        out.i8(isolation as i8);
+        out.size(1).string(topic).size(positions.len());
+        for (index, offset) in positions {
+            out.size(*index).i64(*offset).size(MAX_PARTITION_BYTES);
+        }
+    })?;
+    response.i32()?;
+    response.only_topic()?;
+    Ok(response)
+}
+
+/// Reads one partition of a Fetch response, and returns its index and its batches.
+pub(crate) fn next_partition<'a>(
+    response: &mut Reader<'a>,
+    topic: &str,
+) -> Result<(usize, &'a [u8])> {
+    let (index, code) = (response.size()?, response.i16()?);
+    if code != 0 {
+        return Err(format!("fetching {topic}/{index}: error code {code}").into());
+    }
+    // The high watermark and the last stable offset.
+    response.take(16)?;
+    // No load aborts a transaction.
+    if response.size()? > 0 {
+        return Err(format!("{topic}/{index} has an aborted transaction").into());
+    }
+    let length = response.size()?;
+    Ok((index, response.take(length)?))
 }

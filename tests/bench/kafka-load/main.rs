@@ -10,6 +10,7 @@ mod producer;
 mod sasl;
 mod tally;
 mod tls;
+mod transactions;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use connection::Connector;
 use producer::{Pace, Plan};
 use sasl::Login;
 use tls::Tls;
+use transactions::Version;
 
 const KEYS_HELP: &str = "\
 Commands and their keys:
@@ -39,13 +41,16 @@ Commands and their keys:
   failover  As produce, until another broker leads. Prints the line `writing` first
   consume   seconds=0  Reads the whole topic, and again until the time has passed
   catch-up  Reads the whole topic once while it writes, as produce does, to the topic in `beside`
+  transact  seconds=3 producers=1 version=2|1 value_bytes=128 batch_records=1  Each producer commits
+            one transaction after the other, with a batch for each partition. A read_committed
+            consumer must get them all. Nothing else may write to the topic
   flood     kind=half-open|scram|plain connections=5000  Writes as produce does, and logs in again
             and again, while that many connections to the first partition's leader stall or fail
             to log in. Half-open ones are held for `seconds`. The leader must be on loopback
 
 Every command takes ca_file for TLS, and user and password_file for SCRAM-SHA-512.
 ";
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 18] = [
     "partitions",
     "durability",
     "seconds",
@@ -57,6 +62,8 @@ const KEYS: [&str; 16] = [
     "depth",
     "rate",
     "beside",
+    "producers",
+    "version",
     "kind",
     "connections",
     "ca_file",
@@ -149,6 +156,17 @@ impl<'a> Settings<'a> {
             failover: false,
         })
     }
+
+    fn transactions(&self, plan: &Plan<'a>) -> Result<transactions::Load<'a>> {
+        Ok(transactions::Load {
+            topic: plan.topic,
+            version: self.get("version")?.unwrap_or(Version::V2),
+            producers: self.positive("producers", 1)?,
+            value_bytes: plan.value_bytes,
+            batch_records: plan.batch_records,
+            time: plan.time,
+        })
+    }
 }
 
 fn main() -> ExitCode {
@@ -214,6 +232,7 @@ fn run(options: Options) -> Result<String> {
             };
             catch_up(&cluster, topic, &beside)
         }
+        "transact" => Ok(settings.transactions(&plan)?.run(&cluster)?.to_string()),
         "flood" => {
             let flood = flood::Flood {
                 kind: settings.get("kind")?.ok_or("flood needs `kind`")?,

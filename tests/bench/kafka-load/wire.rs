@@ -10,6 +10,7 @@ pub(crate) const PRODUCE: Api = (0, 7);
 pub(crate) const FETCH: Api = (1, 4);
 pub(crate) const LIST_OFFSETS: Api = (2, 1);
 pub(crate) const METADATA: Api = (3, 4);
+pub(crate) const FIND_COORDINATOR: Api = (10, 2);
 pub(crate) const SASL_HANDSHAKE: Api = (17, 1);
 pub(crate) const CREATE_TOPICS: Api = (19, 2);
 pub(crate) const DELETE_TOPICS: Api = (20, 1);
@@ -18,6 +19,10 @@ pub(crate) const SASL_AUTHENTICATE: Api = (36, 1);
 /// The bytes of a batch up to and including its length, and up to and including its CRC.
 const LENGTH_END: usize = 12;
 const CRC_END: usize = 21;
+const PRODUCER_ID_START: usize = 43;
+/// Attributes of a batch.
+const TRANSACTIONAL: i16 = 1 << 4;
+const CONTROL: i16 = 1 << 5;
 
 /// Appends fields to a request.
 pub(crate) struct Writer<'a>(pub(crate) &'a mut Vec<u8>);
@@ -54,8 +59,24 @@ impl Writer<'_> {
             .raw(text.as_bytes())
     }
 
+    pub(crate) fn compact_size(&mut self, value: usize) -> &mut Self {
+        self.unsigned_varint(value + 1)
+    }
+
+    pub(crate) fn compact_string(&mut self, text: &str) -> &mut Self {
+        self.compact_size(text.len()).raw(text.as_bytes())
+    }
+
+    /// Ends a header or a structure in a version that has tagged fields.
+    pub(crate) fn no_tags(&mut self) -> &mut Self {
+        self.i8(0)
+    }
+
     fn varint(&mut self, value: usize) -> &mut Self {
-        let mut rest = value << 1;
+        self.unsigned_varint(value << 1)
+    }
+
+    fn unsigned_varint(&mut self, mut rest: usize) -> &mut Self {
         while rest >= 0x80 {
             self.0.push(rest.to_le_bytes()[0] | 0x80);
             rest >>= 7;
@@ -103,6 +124,44 @@ impl<'a> Reader<'a> {
             topics => Err(format!("a response has {topics} topics, not 1").into()),
         }
     }
+
+    /// As [`Self::only_topic`], in a version that has tagged fields.
+    pub(crate) fn only_compact_topic(&mut self) -> Result<()> {
+        match self.compact_size()? {
+            1 => self.compact_string().map(drop),
+            topics => Err(format!("a response has {topics} topics, not 1").into()),
+        }
+    }
+
+    /// The length of a null is 0.
+    pub(crate) fn compact_size(&mut self) -> Result<usize> {
+        Ok(self.unsigned_varint()?.saturating_sub(1))
+    }
+
+    pub(crate) fn compact_string(&mut self) -> Result<&'a str> {
+        let length = self.compact_size()?;
+        Ok(str::from_utf8(self.take(length)?)?)
+    }
+
+    pub(crate) fn skip_tags(&mut self) -> Result<()> {
+        for _ in 0..self.unsigned_varint()? {
+            let (_tag, length) = (self.unsigned_varint()?, self.unsigned_varint()?);
+            self.take(length)?;
+        }
+        Ok(())
+    }
+
+    fn unsigned_varint(&mut self) -> Result<usize> {
+        let mut value = 0;
+        for shift in (0..32).step_by(7) {
+            let byte = self.take(1)?[0];
+            value |= usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(value);
+            }
+        }
+        Err("a varint is too long".into())
+    }
 }
 
 /// An uncompressed batch of records without keys. The values are pseudo-random.
@@ -137,26 +196,92 @@ pub(crate) fn batch(records: usize, value_bytes: usize) -> Result<Vec<u8>> {
     Ok(batch)
 }
 
-/// Checks the CRCs of fetched batches, and that their offsets go on from `next` without a gap.
-/// Returns the offset after them. A broker may cut the last batch short.
-pub(crate) fn check_batches(mut bytes: &[u8], mut next: i64) -> Result<i64> {
-    while bytes.len() >= LENGTH_END {
-        let mut header = Reader(bytes);
-        let (base, length) = (header.i64()?, header.size()?);
-        let Some(batch) = bytes.split_off(..LENGTH_END + length) else {
-            break;
-        };
-        let mut batch = Reader(batch);
-        batch.take(CRC_END - 4)?;
-        if batch.i32()?.cast_unsigned() != crc32c::crc32c(batch.0) {
-            return Err(format!("the batch at offset {base} has a wrong CRC").into());
-        }
-        if base != next {
-            return Err(format!("a batch starts at offset {base}, not at {next}").into());
-        }
-        // From the attributes to the base sequence.
-        batch.take(36)?;
-        next += i64::from(batch.i32()?);
+/// The producer's fields in a batch.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Origin {
+    pub(crate) producer_id: i64,
+    pub(crate) epoch: i16,
+    pub(crate) sequence: usize,
+}
+
+/// Names the transaction of a batch. It is the end of the last record's value.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Label {
+    pub(crate) producer: usize,
+    pub(crate) number: usize,
+}
+
+impl Label {
+    pub(crate) const BYTES: usize = 8;
+    /// The record's count of headers follows the label.
+    const FROM_END: usize = Self::BYTES + 1;
+}
+
+/// Makes the result of [`batch`] a part of a transaction. A value must have room for the label.
+pub(crate) fn make_transactional(batch: &mut Vec<u8>, origin: Origin, label: Label) {
+    batch.truncate(batch.len() - Label::FROM_END);
+    Writer(batch).size(label.producer).size(label.number).i8(0);
+    let mut fields = Vec::new();
+    Writer(&mut fields)
+        .i64(origin.producer_id)
+        .i16(origin.epoch)
+        .size(origin.sequence);
+    batch[PRODUCER_ID_START..][..fields.len()].copy_from_slice(&fields);
+    batch[CRC_END..][..2].copy_from_slice(&TRANSACTIONAL.to_be_bytes());
+    let crc = crc32c::crc32c(&batch[CRC_END..]);
+    batch[CRC_END - 4..CRC_END].copy_from_slice(&crc.to_be_bytes());
+}
+
+/// A fetched batch.
+pub(crate) struct Batch<'a> {
+    pub(crate) is_marker: bool,
+    pub(crate) records: usize,
+    body: &'a [u8],
+}
+
+impl Batch<'_> {
+    pub(crate) fn label(&self) -> Result<Label> {
+        let mut end = Reader(&self.body[self.body.len().saturating_sub(Label::FROM_END)..]);
+        Ok(Label {
+            producer: end.size()?,
+            number: end.size()?,
+        })
     }
+}
+
+/// Takes a batch from `bytes`, unless the broker has cut it short. Checks its CRC and that it starts
+/// at the offset `next`, and moves `next` past it.
+pub(crate) fn next_batch<'a>(bytes: &mut &'a [u8], next: &mut i64) -> Result<Option<Batch<'a>>> {
+    if bytes.len() < LENGTH_END {
+        return Ok(None);
+    }
+    let mut header = Reader(bytes);
+    let (base, length) = (header.i64()?, header.size()?);
+    let Some(batch) = bytes.split_off(..LENGTH_END + length) else {
+        return Ok(None);
+    };
+    let mut batch = Reader(batch);
+    batch.take(CRC_END - 4)?;
+    if batch.i32()?.cast_unsigned() != crc32c::crc32c(batch.0) {
+        return Err(format!("the batch at offset {base} has a wrong CRC").into());
+    }
+    if base != *next {
+        return Err(format!("a batch starts at offset {base}, not at {next}").into());
+    }
+    let is_marker = batch.i16()? & CONTROL != 0;
+    // From the last offset delta to the base sequence.
+    batch.take(34)?;
+    let records = batch.size()?;
+    *next += i64::try_from(records)?;
+    Ok(Some(Batch {
+        is_marker,
+        records,
+        body: batch.0,
+    }))
+}
+
+/// Checks all whole batches as [`next_batch`] does, and returns the offset after them.
+pub(crate) fn check_batches(mut bytes: &[u8], mut next: i64) -> Result<i64> {
+    while next_batch(&mut bytes, &mut next)?.is_some() {}
     Ok(next)
 }

@@ -12,15 +12,21 @@ from runner.processes import Failure
 from runner.toolchain import ROOT
 
 from .command import claim, exit_on_signals, program, some_of
-from .figures import DRIVERS, LOADS, SYSTEMS, Results, lines
+from .figures import DRIVERS, LOADS, SYSTEMS, TRANSACTIONS, Results, lines
 from .publish import publish
 from .run import Run
 
 
+def some_loads(text: str) -> list[str]:
+    return some_of(LOADS)(text.replace("transactions", ",".join(TRANSACTIONS)))
+
+
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser("cargo xtask bench kafka", allow_abbrev=False)
-    for name, known in (("--loads", LOADS), ("--systems", SYSTEMS), ("--drivers", DRIVERS)):
+    parser.add_argument("--loads", type=some_loads, default=list(LOADS), help=",".join(LOADS))
+    for name, known in (("--systems", SYSTEMS), ("--drivers", DRIVERS)):
         parser.add_argument(name, type=some_of(known), default=list(known), help=",".join(known))
+    parser.add_argument("--transaction-version", type=int, choices=(1, 2), default=2)
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2, help="of each load")
     parser.add_argument("--warm-seconds", type=float, default=120, help="bounds the warm-up")

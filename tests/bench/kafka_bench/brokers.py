@@ -106,6 +106,7 @@ class KafkaBrokers(Brokers, Kafka):
     # Otherwise the defaults. The last two remove a deleted topic's files before the next load.
     SETTINGS = """
 offsets.topic.num.partitions=3
+transaction.state.log.num.partitions=3
 group.initial.rebalance.delay.ms=0
 auto.create.topics.enable=false
 log.segment.delete.delay.ms=250

@@ -20,8 +20,20 @@ SUSTAINED = 0.95
 # JIT compiler took at most this share of the brokers' CPU time in the last round.
 STABLE_ROUNDS, STABLE_SHARE, STABLE_JIT_PERCENT = 3, 0.1, 10
 
+# The producers and the partitions of each load with transactions.
+TRANSACTIONS = {
+    f"txn-{producers}x{partitions}": (producers, partitions)
+    for partitions in (1, 16)
+    for producers in (1, 16, 256)
+}
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"
+
+
 # Each load's description, and the metrics of the published table. The first one is plotted.
-LOADS = {
+LOADS: dict[str, tuple[str, tuple[str, ...]]] = {
     "small": ("128 B records, 6 partitions", ("records_per_s", "p99_ms", "cpu_s_per_gb")),
     "bulk": ("1 KiB records, batches of 256 KiB", ("mb_per_s", "p99_ms", "cpu_s_per_gb", "rss_mb")),
     "consume": ("Consuming those", ("mb_per_s", "cpu_s_per_gb")),
@@ -34,6 +46,13 @@ LOADS = {
     "hot": ("1,000 hot partitions, a request per write", ("records_per_s", "p50_ms")),
     "idle": ("Idle", ("cpu_percent", "rss_mb")),
     "failover": ("kill -9 of a leader", ("gap_ms",)),
+    **{
+        load: (
+            f"{counted(producers, 'producer')}, {counted(partitions, 'partition')}",
+            ("transactions_per_s", "visible_p99_ms", "visible_p50_ms"),
+        )
+        for load, (producers, partitions) in TRANSACTIONS.items()
+    },
 }
 # Each metric's name and unit.
 METRICS = {
@@ -41,6 +60,13 @@ METRICS = {
     "mb_per_s": ("throughput", "MB/s"),
     "p50_ms": ("p50", "ms"),
     "p99_ms": ("p99", "ms"),
+    "transactions_per_s": ("rate", "transactions/s"),
+    "visible_p50_ms": ("p50 to visibility", "ms"),
+    "visible_p99_ms": ("p99 to visibility", "ms"),
+    "commit_p50_ms": ("p50 of the commit call", "ms"),
+    "commit_p99_ms": ("p99 of the commit call", "ms"),
+    "retries": ("client's retries", "per transaction"),
+    "cpu_ms_per_transaction": ("brokers' CPU", "ms per transaction"),
     "create_ms": ("creating the topic", "ms"),
     "gap_ms": ("pause of writes", "ms"),
     "cpu_s": ("brokers' CPU time", "s"),
@@ -50,7 +76,7 @@ METRICS = {
     "rss_mb": ("RSS", "MB"),
     "disk_read_mb": ("read from disk", "MB"),
 }
-RATES = ("records_per_s", "mb_per_s")
+RATES = ("records_per_s", "mb_per_s", "transactions_per_s")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -72,6 +98,12 @@ TARGETS = {
     **{("first", "p50_ms", system): Target(1 / 2) for system in SYSTEMS[1:]},
     **{(load, "p50_ms", "fsync"): Target(10, is_ratio=False) for load in ("hot", "hot-paced")},
     **{("idle", "cpu_percent", system): Target(1.5, is_ratio=False) for system in SYSTEMS[1:]},
+    **{
+        (load, metric, system): Target(bound)
+        for load in TRANSACTIONS
+        for metric, bound in (("transactions_per_s", 2), ("visible_p99_ms", 1 / 2))
+        for system in SYSTEMS[1:]
+    },
 }
 
 

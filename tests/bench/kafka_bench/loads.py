@@ -13,7 +13,7 @@ from runner.processes import Failure, wait_until
 from . import machine
 from .brokers import TOPIC_PREFIX, Brokers, Usage
 from .drivers import Native, Tools, Transfer, from_native
-from .figures import HOT_RATE, SPREAD_RATE, STEADY_RATE, Metrics
+from .figures import HOT_RATE, SPREAD_RATE, STEADY_RATE, TRANSACTIONS, Metrics
 
 SMALL_BYTES, BULK_BYTES = 128, 1024
 # The records that fit into Kafka's default `batch.size` of 16 KiB, and into 256 KiB.
@@ -43,6 +43,7 @@ class Stage:
     seconds: float
     wanted: set[str]
     record: Callable[[str, Metrics], None]
+    transaction_version: int = 2
 
     def create(self, partitions: int) -> tuple[str, float]:
         """A new topic's name, and the time that its creation took."""
@@ -194,6 +195,38 @@ def hot(stage: Stage) -> None:
         stage.measure("hot", lambda: stage.produce(topic, batches_per_request=1, in_flight=HOT))
 
 
+def transactions(stage: Stage) -> None:
+    for partitions in sorted({partitions for _, partitions in TRANSACTIONS.values()}):
+        wanted = {
+            load: producers
+            for load, (producers, width) in TRANSACTIONS.items()
+            if width == partitions and load in stage.wanted
+        }
+        if wanted:
+            with stage.topic(partitions) as topic:
+                for load, producers in wanted.items():
+                    stage.record(load, transact(stage, topic, producers))
+
+
+def transact(stage: Stage, topic: str, producers: int) -> Metrics:
+    """The time ends when the consumer has the last transaction."""
+    keys: dict[str, Any] = {"producers": producers, "version": stage.transaction_version}
+    before = stage.begin()
+    done = stage.native.run("transact", topic, seconds=stage.seconds, **keys)
+    cost, count = stage.cost(before), done["transactions"]
+    visible, committed = from_native(done["visible"]), from_native(done["committed"])
+    return {
+        "transactions_per_s": count / visible.seconds,
+        "records_per_s": visible.records / visible.seconds,
+        **{f"visible_{name}": value for name, value in visible.latencies_ms.items()},
+        **{f"commit_{name}": value for name, value in committed.latencies_ms.items()},
+        "retries": done["retries"] / count,
+        # The CPU time includes the first transaction of each producer, which `count` does not.
+        "cpu_ms_per_transaction": 1e3 * cost["cpu_s"] / (count + producers),
+        **cost,
+    }
+
+
 def failover(stage: Stage) -> None:
     """Leaves the leader dead, and so the topic in place."""
     topic, _ = stage.create(1)
@@ -261,5 +294,6 @@ SCENES = [
     Scene("native", ("first", "spread"), many),
     Scene("tools", ("first", "spread"), many_with_tools),
     Scene("native", ("hot-paced", "hot-batched", "hot"), hot),
+    Scene("native", tuple(TRANSACTIONS), transactions),
     FAILOVER,
 ]

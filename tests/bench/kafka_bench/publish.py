@@ -1,5 +1,7 @@
 """Turns the results of a run into the table and the plots of docs/internals/benchmarks.md."""
 
+import dataclasses
+from collections.abc import Collection
 from html import escape
 from pathlib import Path
 
@@ -11,6 +13,7 @@ from .figures import (
     METRICS,
     RATES,
     SYSTEMS,
+    TRANSACTIONS,
     Figure,
     Figures,
     Results,
@@ -20,7 +23,6 @@ from .figures import (
 )
 
 PAGE = "benchmarks.md"
-BEGIN, END = "<!-- begin: bench kafka --publish -->", "<!-- end: bench kafka --publish -->"
 CLIENTS = {"native": "native", "tools": "Kafka's tools"}
 NAMES = {"kafka": "Apache Kafka", "replicated": "Rivven, replicated", "fsync": "Rivven, fsync"}
 # These differ in colour blindness too.
@@ -28,7 +30,7 @@ COLOURS = {"kafka": "#8c8c8c", "replicated": "#0072b2", "fsync": "#e69f00"}
 # Each plot's file, title and metrics.
 PLOTS = [
     ("throughput", "Throughput (more is better)", RATES),
-    ("latency", "Latency (less is better)", ("p50_ms", "p99_ms", "gap_ms")),
+    ("latency", "Latency (less is better)", ("p50_ms", "p99_ms", "gap_ms", "visible_p99_ms")),
     ("cost", "CPU and memory (less is better)", ("cpu_s_per_gb", "cpu_percent", "rss_mb")),
 ]
 # In pixels.
@@ -36,6 +38,33 @@ WIDTH, BARS_LEFT, BARS_WIDTH, BAR, GAP, TOP = 850, 330, 370, 15, 12, 64
 
 # A driver, a load and a metric.
 Row = tuple[str, str, str]
+
+
+@dataclasses.dataclass(frozen=True)
+class Part:
+    """A marked part of the page. A run without its loads leaves it as it is."""
+
+    mark: str
+    plot_prefix: str
+    loads: Collection[str]
+
+    @property
+    def begin(self) -> str:
+        return f"<!-- begin: {self.mark} -->"
+
+    @property
+    def end(self) -> str:
+        return f"<!-- end: {self.mark} -->"
+
+    def share_of(self, results: Results) -> Results:
+        return results | {
+            "measurements": [m for m in results["measurements"] if m["load"] in self.loads],
+            "errors": [e for e in results["errors"] if set(e["loads"]) & set(self.loads)],
+        }
+
+
+PLAIN = Part("bench kafka --publish", "kafka", LOADS.keys() - TRANSACTIONS.keys())
+TRANSACTIONAL = Part("bench kafka --publish, transactions", "transactions", TRANSACTIONS)
 
 
 def rows(results: Results) -> list[Row]:
@@ -127,7 +156,7 @@ def plotted(results: Results, figures: Figures, metrics: tuple[str, ...]) -> lis
     """For each load and driver, the first of `metrics` in its rows that the plot is meant for."""
     groups: dict[tuple[str, str], list[Figure]] = {}
     for driver, load, metric in rows(results):
-        is_latency_of_a_rate = metric.endswith("_ms") and LOADS[load][1][0] in RATES
+        is_latency_of_a_rate = metric in ("p50_ms", "p99_ms") and LOADS[load][1][0] in RATES
         keys = [(driver, load, metric, system) for system in SYSTEMS]
         if metric in metrics and not is_latency_of_a_rate:
             groups.setdefault((driver, load), [figures[key] for key in keys if key in figures])
@@ -139,10 +168,13 @@ def describe(results: Results) -> list[str]:
     hardware, versions, disk = setup["hardware"], setup["versions"], setup["disk"]
     command = " ".join(["cargo xtask bench kafka", *setup["arguments"]])
     stable = "became" if warm_up["is_stable"] else "did not become"
+    has_transactions = any(load in TRANSACTIONS for _, load, _ in rows(results))
+    cpu = "CPU time in a load" if has_transactions else "CPU per GB below"
     jit = [
         figure.median
         for figure in summarise(results).values()
-        if figure.metric == "jit_percent" and "cpu_s_per_gb" in LOADS[figure.load][1]
+        if figure.metric == "jit_percent"
+        and (has_transactions or "cpu_s_per_gb" in LOADS[figure.load][1])
     ]
     return [
         f"Measured with `{command}`, against Kafka {versions['kafka']} on",
@@ -151,31 +183,33 @@ def describe(results: Results) -> list[str]:
         f"Its disk does {show(disk['synced_4_kib_appends_per_s'])} synced 4 KiB appends per "
         f"second, and {show(disk['synced_mb_per_s'])} MB/s in synced 4 MiB appends.",
         f"Kafka {stable} stable in a warm-up of {warm_up['seconds']} s."
-        + (
-            f" Up to {max(jit):.0f} % of its CPU per GB below is the JIT compiler's." if jit else ""
-        ),
+        + (f" Up to {max(jit):.0f} % of its {cpu} is the JIT compiler's." if jit else ""),
         f"A cell has the median of {setup['turns']} turns, their range, and in bold the ratio to "
         "Kafka.",
     ]
 
 
 def publish(results: Results, docs: Path) -> list[Path]:
-    """Replaces the marked part of the page, and returns the files that it wrote."""
+    """Replaces the marked parts of the page, and returns the files that it wrote."""
     if not results["is_complete"] or "warm_up" not in results:
         raise Failure("only a run that included Kafka and came to its end can be published")
-    before, begin, rest = (docs / PAGE).read_text().partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise Failure(f"{docs / PAGE} lacks the lines {BEGIN} and {END}")
-    figures = summarise(results)
-    lines = [*describe(results), "", *table(results, figures)]
-    files = {}
-    for name, title, metrics in PLOTS:
-        path = f"benchmarks/kafka-{name}.svg"
-        if groups := plotted(results, figures, metrics):
-            files[docs / path] = plot(title, groups)
-            lines += ["", f"![{title}]({path})"]
-    files[docs / PAGE] = "\n".join([before + BEGIN, "", *lines, "", END + after])
+    page, files = (docs / PAGE).read_text(), {}
+    for part in (PLAIN, TRANSACTIONAL):
+        if not rows(share := part.share_of(results)):
+            continue
+        before, begin, rest = page.partition(part.begin)
+        _, end, after = rest.partition(part.end)
+        if not begin or not end:
+            raise Failure(f"{docs / PAGE} lacks the lines {part.begin} and {part.end}")
+        figures = summarise(share)
+        lines = [*describe(share), "", *table(share, figures)]
+        for name, title, metrics in PLOTS:
+            path = f"benchmarks/{part.plot_prefix}-{name}.svg"
+            if groups := plotted(share, figures, metrics):
+                files[docs / path] = plot(title, groups)
+                lines += ["", f"![{title}]({path})"]
+        page = "\n".join([before + begin, "", *lines, "", end + after])
+    files[docs / PAGE] = page
     for file, content in files.items():
         file.parent.mkdir(exist_ok=True)
         file.write_text(content)

@@ -18,11 +18,13 @@ from runner.toolchain import ROOT, TARGET, output
 from . import loads, machine
 from .brokers import SERVER_FLAGS, Brokers, KafkaBrokers, RivvenBrokers
 from .drivers import Native, Tools
-from .figures import Metrics, Results, is_warm, show
+from .figures import TRANSACTIONS, Metrics, Results, is_warm, show
 from .loads import FAILOVER, SCENES, Scene, Stage
 
 # The length of each load of the warm-up.
 WARM_LOAD_SECONDS = 1.5
+# The loads of a round of the warm-up. The round's last load shows whether Kafka is stable.
+WARM_TRANSACTIONS, WARM_PLAIN = ["txn-256x1", "txn-16x16"], ["steady", "small"]
 # The time for the timers that expired during a suspension to fire, and for an election.
 RESUME_SECONDS = 1.5
 RESUME_ATTEMPTS = 10
@@ -113,6 +115,7 @@ class Run:
             self._options.seconds,
             set(self._options.loads),
             lambda load, metrics: None,
+            self._options.transaction_version,
         )
         for _ in range(RESUME_ATTEMPTS):
             brokers.wait_until_ready()
@@ -140,6 +143,13 @@ class Run:
             return
         stage = dataclasses.replace(self._enter(system), seconds=WARM_LOAD_SECONDS)
         started, rounds = time.monotonic(), list[Metrics]()
+        repeated = WARM_TRANSACTIONS * bool(stage.wanted & TRANSACTIONS.keys())
+        repeated += WARM_PLAIN * bool(stage.wanted - TRANSACTIONS.keys())
+
+        def one_round(stage: Stage) -> None:
+            loads.transactions(stage)
+            if "small" in stage.wanted:
+                loads.small(stage)
 
         def warm(run: Callable[[Stage], None], stage: Stage) -> bool:
             """Returns whether there was time left."""
@@ -152,7 +162,7 @@ class Run:
             return True
 
         def record(load: str, metrics: Metrics) -> None:
-            if load == "small":
+            if load == repeated[-1]:
                 rounds.append(metrics)
                 rate, jit = show(metrics["records_per_s"]), show(metrics.get("jit_percent", 0))
                 self._say(f"warm-up: {rate} records/s, JIT compiler {jit} % of the CPU time")
@@ -161,8 +171,8 @@ class Run:
         for scene in scenes:
             warm(scene.run, dataclasses.replace(stage, wanted=stage.wanted - {"idle", "catch-up"}))
         if system == "kafka":
-            stage = dataclasses.replace(stage, wanted={"steady", "small"}, record=record)
-            while not is_warm(rounds) and warm(loads.small, stage):
+            stage = dataclasses.replace(stage, wanted=set(repeated), record=record)
+            while not is_warm(rounds) and warm(one_round, stage):
                 pass
             self.results["warm_up"] = {
                 "is_stable": is_warm(rounds),

@@ -119,7 +119,7 @@ class Page(unittest.TestCase):
         run = results("small", kafka=rates(10, 20, 40), replicated=rates(40))
         with tempfile.TemporaryDirectory() as folder:
             page = Path(folder, publish.PAGE)
-            page.write_text(f"before\n{publish.BEGIN}\nstale\n{publish.END}\nafter\n")
+            page.write_text(f"before\n{publish.PLAIN.begin}\nstale\n{publish.PLAIN.end}\nafter\n")
             plot, _ = publish.publish(run, page.parent)
             text = page.read_text()
             bars = [box for box in ElementTree.parse(plot).iter() if box.get("height") == "13"]
@@ -129,6 +129,21 @@ class Page(unittest.TestCase):
         self.assertIn("| 20 (10 to 40) | 40, **2×** |  | `replicated` at least 3×, missed |", text)
         widths = [float(bar.get("width")) / publish.BARS_WIDTH for bar in bars]
         self.assertEqual(widths, [0.5, 1])
+
+    def test_transactions_are_published_alone(self) -> None:
+        kafka = [{"transactions_per_s": 100, "visible_p99_ms": 10}]
+        ours = [{"transactions_per_s": 200, "visible_p99_ms": 6}]
+        plain, part = f"{publish.PLAIN.begin}\nkept\n{publish.PLAIN.end}\n", publish.TRANSACTIONAL
+        with tempfile.TemporaryDirectory() as folder:
+            page = Path(folder, publish.PAGE)
+            page.write_text(f"{plain}{part.begin}\n{part.end}\n")
+            written = publish.publish(results("txn-16x1", kafka=kafka, fsync=ours), page.parent)
+            text = page.read_text()
+        names = ["transactions-throughput.svg", "transactions-latency.svg", publish.PAGE]
+        self.assertEqual([path.name for path in written], names)
+        self.assertTrue(text.startswith(plain))
+        self.assertIn("| 100 |  | 200, **2×** | `fsync` at least 2× |", text)
+        self.assertIn("| 10 |  | 6, **0.6×** | `fsync` at most 0.5×, missed |", text)
 
 
 class Security(unittest.TestCase):
