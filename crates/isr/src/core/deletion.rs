@@ -122,7 +122,8 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) -> bool {
         let limit = match self.role {
-            Role::Leader(_) if may_delete => self.last_stable_offset(log),
+            Role::Leader(_) if may_delete && self.has_authority => self.last_stable_offset(log),
+            Role::Leader(_) if may_delete => self.high_watermark,
             Role::Leader(_) | Role::Follower(_) => log.log_start(),
             Role::Idle | Role::Offline(_) => return false,
         };

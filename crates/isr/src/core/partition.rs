@@ -162,6 +162,9 @@ pub struct PartitionReplica {
     pub(crate) standalone: bool,
     /// Whether the topic is compacted, so that the log may have gaps that another replica made.
     pub(crate) is_compacted: bool,
+    /// Whether a transaction coordinator ends this log's transactions. Without one, transactional and
+    /// control batches are the application's own affair: they are written and deleted like any other.
+    pub(crate) has_authority: bool,
     pub(crate) delay: Delay,
     /// Whether the last flush lacked a file descriptor. The next one then waits for a pause.
     is_flush_delayed: bool,
@@ -217,6 +220,7 @@ impl PartitionReplica {
             corrupt: false,
             standalone: false,
             is_compacted: false,
+            has_authority: false,
             delay: Delay::None,
             is_flush_delayed: false,
         }

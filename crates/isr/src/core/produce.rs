@@ -21,8 +21,7 @@ struct Admitted<'a> {
 }
 
 impl PartitionReplica {
-    /// Appends client writes in order. Each result is delivered as an [`Output::Ack`]. It
-    /// refuses transactional and control batches, which only `ReplicationManager` writes.
+    /// Appends client writes in order. Each result is delivered as an [`Output::Ack`].
     pub fn produce(
         &mut self,
         now: MonoTime,
@@ -115,7 +114,7 @@ impl PartitionReplica {
                 since: now,
                 deadline: write.deadline,
             };
-            if !write.batch.header().is_transactional() {
+            if matches!(one.kind, WriteKind::Plain | WriteKind::Resuming) {
                 self.await_ack(write.acks, waiting, log, out);
             } else if let Role::Leader(leader) = &mut self.role {
                 leader.waiting.committed.insert_unsynced(waiting);

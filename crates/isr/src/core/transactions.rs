@@ -195,6 +195,10 @@ impl PartitionReplica {
                 enlisted,
             } => (may_resume, Some((protocol, enlisted))),
         };
+        let knows_all = !may_resume && log.log_start() == Offset::ZERO;
+        if transactional.is_none() && !self.has_authority {
+            return self.producers.check(header, knows_all);
+        }
         let invalid = |text| Err(ReplicationError::InvalidRequest(text));
         if header.is_control() {
             return invalid("only the transaction coordinator writes control batches");
@@ -203,7 +207,6 @@ impl PartitionReplica {
         if header.is_transactional() && (transactional.is_none() || producer.is_none()) {
             return invalid("a transactional batch needs a transactional id and a producer id");
         }
-        let knows_all = !may_resume && log.log_start() == Offset::ZERO;
         let check = self.producers.check(header, knows_all)?;
         let (Some(producer), SequenceCheck::Fresh) = (producer, check) else {
             return Ok(check);

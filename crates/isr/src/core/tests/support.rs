@@ -170,6 +170,7 @@ impl Node {
     }
 
     pub(super) fn produce_kind(&mut self, batch: &RecordBatch, kind: WriteKind) -> u64 {
+        self.core.has_authority = true;
         self.next_id += 1;
         let write = ProduceIn {
             id: self.next_id,

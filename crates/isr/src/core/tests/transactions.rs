@@ -339,6 +339,21 @@ fn retention_stops_at_the_last_stable_offset_and_a_deletion_lifts_it() {
 }
 
 #[test]
+fn without_a_coordinator_transactional_batches_are_written_and_deleted_like_any_other() {
+    let mut node = alone();
+    let config = LogConfig {
+        retention_ms: Some(1),
+        ..LogConfig::default()
+    };
+    node.log.configure(&config, Durability::Fsync).unwrap();
+    let id = node.produce(&data(P, 0), Acks::All);
+    node.flush();
+    assert!(matches!(node.result(id), Some(Ok(_))));
+    assert!(node.retain(UnixMillis(1_000)));
+    assert_eq!(node.log.log_start(), at(1));
+}
+
+#[test]
 fn with_replicated_durability_a_power_loss_erases_no_acknowledged_transactional_write() {
     let mut nodes = trio(Durability::Replicated, 0);
     for is_marker in [false, true] {

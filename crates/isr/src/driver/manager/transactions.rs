@@ -1,6 +1,7 @@
 //! The manager's calls for transactions: markers, an operator's abort, and status.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rivven_core_types::transaction::{
@@ -43,10 +44,15 @@ pub struct OpenTransactions {
 }
 
 impl ReplicationManager {
-    /// Connects the manager to the transaction coordinator. Until then it refuses transactional
-    /// batches with [`TransactionError::NotEnabled`], and aborts no orphan.
+    /// Connects the manager to the transaction coordinator. Call it before the first assignment.
+    ///
+    /// Until then the manager refuses [`ProduceOptions::transaction`], aborts no orphan, and writes
+    /// and deletes transactional and control batches like any other.
     pub fn set_transaction_authority(&self, authority: Arc<dyn TransactionAuthority>) {
         *self.inner.authority.write().unpoisoned() = Some(authority);
+        for mailbox in &self.inner.mailboxes {
+            mailbox.has_authority.store(true, Ordering::Release);
+        }
     }
 
     pub(super) fn authority(&self) -> Result<Arc<dyn TransactionAuthority>, TransactionError> {

@@ -1,7 +1,7 @@
 //! What a shard shares with the manager and its other tasks.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(crate) struct Mailbox {
     pub(crate) progress: Progress,
     pub(crate) events: EventQueue,
     pub(crate) reads: ReadPermits,
+    /// Whether the manager is connected to a transaction coordinator.
+    pub(crate) has_authority: AtomicBool,
 }
 
 /// Maximum consumer reads in a shard's queue. One commit may wake more long polls than the queue

@@ -4,6 +4,7 @@
 //! handles it.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use rivven_core_types::{
@@ -178,6 +179,7 @@ impl Replicas {
         let Some(Replica { core, log, .. }) = self.logs.get_mut(partition) else {
             return Err(self.logs.not_open_error(partition));
         };
+        core.has_authority = self.context.mailbox.has_authority.load(Ordering::Acquire);
         let mut outputs = std::mem::take(&mut self.outputs);
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
         self.perform(partition, now, &mut outputs);

@@ -189,6 +189,8 @@ async fn pipelined_batches_keep_their_order_behind_an_enlistment() {
     let next_epoch = cluster.write(1, P.next_epoch(), 0);
     // Other producers do not wait.
     let plain = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
+    // sleep-ok: lets the questions go out, on the paused clock.
+    sleep(Duration::from_millis(1)).await;
     assert_eq!((plain.base_offset, coordinator.enlistments()), (at(0), 1));
     coordinator.enlisting.send_replace(Some(Ok(1)));
     for (offset, write) in (1..).zip(writes) {
@@ -425,6 +427,8 @@ async fn the_sweep_ends_decided_transactions_and_orphans_and_no_others() {
         cluster.write(1, P, 2).await,
         Err(ReplicationError::InvalidProducerEpoch { .. })
     ));
+    // The refusal has reported the partition's epoch.
+    assert_eq!(coordinator.take_inquiries(), [false]);
     // sleep-ok: shows that nothing happens, on the paused clock.
     sleep(Duration::from_secs(10)).await;
     assert!(coordinator.take_inquiries().is_empty());
