@@ -95,21 +95,28 @@ pub struct TransactionCoordinator(Arc<Inner>);
 struct Inner {
     driver: Driver<Service>,
     ports: TransactionPorts,
-    /// Signals that markers wait to be written.
-    has_writes: Arc<Notify>,
+    signals: Arc<Signals>,
+}
+
+#[derive(Debug, Default)]
+struct Signals {
+    /// Markers wait to be written.
+    has_writes: Notify,
+    /// The state or the leadership may have changed.
+    stepped: Notify,
 }
 
 impl TransactionCoordinator {
     /// Creates a coordinator that does not lead yet. Spawn [`Self::run_on_raft`], or spawn
     /// [`Self::run`] and call [`Self::lead`] and [`Self::resign`] yourself.
     pub fn new(config: TransactionConfig, ports: TransactionPorts) -> Self {
-        let has_writes = Arc::new(Notify::new());
-        let service = Service::new(config, ports.clone(), Arc::clone(&has_writes));
+        let signals = Arc::default();
+        let service = Service::new(config, ports.clone(), Arc::clone(&signals));
         let (proposer, clock) = (Arc::clone(&ports.proposer), Arc::clone(&ports.clock));
         Self(Arc::new(Inner {
             driver: Driver::new(service, proposer, ports.raft_group, clock),
             ports,
-            has_writes,
+            signals,
         }))
     }
 
@@ -127,8 +134,12 @@ impl TransactionCoordinator {
                 Arc::default()
             };
             metrics::set_gauges(&state, self.0.ports.clock.wall());
+            let is_idle = state.active().next().is_none();
             drop(state);
             tokio::time::sleep(GAUGE_INTERVAL).await;
+            if is_idle {
+                self.0.signals.stepped.notified().await;
+            }
         }
     }
 
@@ -156,7 +167,7 @@ impl TransactionCoordinator {
             }
             tokio::select! {
                 biased;
-                () = self.0.has_writes.notified() => {}
+                () = self.0.signals.has_writes.notified() => {}
                 Some(done) = poll_fn(|cx| tasks.poll_join_next(cx)), if !tasks.is_empty() => {
                     match done {
                         Ok((id, serial, missing)) => self.0.driver.step(|service, now| {

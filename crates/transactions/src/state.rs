@@ -69,38 +69,39 @@ impl TransactionsState {
 
     /// Adds a record, or replaces the one with its id.
     pub(crate) fn put(&mut self, record: ProducerRecord) {
-        self.forget(&record.id);
-        self.hash = self.hash.wrapping_add(record.hash());
-        self.bytes += record.bytes();
-        for producer in producer_ids(&record) {
-            self.by_producer.insert_mut(producer, record.id.clone());
-        }
-        if record.is_active() {
-            self.active.insert_mut(record.id.clone());
-        }
+        self.reindex(&record.id, Some(&record));
         self.records.insert_mut(record.id.clone(), record);
     }
 
     fn remove(&mut self, id: &TransactionalId) {
-        self.forget(id);
+        self.reindex(id, None);
         self.records.remove_mut(id);
     }
 
-    /// Takes a record out of the indexes and sums.
-    fn forget(&mut self, id: &TransactionalId) {
-        let Some(record) = self.records.get(id) else {
-            return;
-        };
-        self.hash = self.hash.wrapping_sub(record.hash());
-        self.bytes -= record.bytes();
-        for producer in producer_ids(record) {
-            self.by_producer.remove_mut(&producer);
+    /// Updates the indexes and sums for the record that is about to replace that of `id`. It leaves
+    /// unchanged entries alone, because each change of a shared tree copies a path.
+    fn reindex(&mut self, id: &TransactionalId, new: Option<&ProducerRecord>) {
+        let old = self.records.get(id);
+        let [old_hash, new_hash] = [old, new].map(|r| r.map_or(0, ProducerRecord::hash));
+        self.hash = self.hash.wrapping_sub(old_hash).wrapping_add(new_hash);
+        let [old_bytes, new_bytes] = [old, new].map(|r| r.map_or(0, ProducerRecord::bytes));
+        self.bytes = self.bytes - old_bytes + new_bytes;
+        for gone in producer_ids(old).filter(|p| producer_ids(new).all(|other| other != *p)) {
+            self.by_producer.remove_mut(&gone);
         }
-        self.active.remove_mut(id);
+        for added in producer_ids(new).filter(|p| producer_ids(old).all(|other| other != *p)) {
+            self.by_producer.insert_mut(added, id.clone());
+        }
+        match [old, new].map(|r| r.is_some_and(ProducerRecord::is_active)) {
+            [false, true] => self.active.insert_mut(id.clone()),
+            [true, false] => drop(self.active.remove_mut(id)),
+            [false, false] | [true, true] => {}
+        }
     }
 }
 
-fn producer_ids(record: &ProducerRecord) -> impl Iterator<Item = ProducerId> {
-    let decided = record.decided.iter().map(|d| d.marker.producer.id);
-    decided.chain([record.producer.id])
+fn producer_ids(record: Option<&ProducerRecord>) -> impl Iterator<Item = ProducerId> {
+    let decided = record.into_iter().flat_map(|record| &record.decided);
+    let decided = decided.map(|decided| decided.marker.producer.id);
+    decided.chain(record.map(|record| record.producer.id))
 }

@@ -8,9 +8,9 @@ use rivven_core_types::coordination::{Coordinator, Event};
 use rivven_core_types::limits::MAX_COMMAND_BYTES;
 use rivven_core_types::transaction::TransactionError;
 use rivven_core_types::{LogIndex, MonoTime, ProposeError, UnixMillis, wire};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
-use super::TransactionPorts;
+use super::{Signals, TransactionPorts};
 use crate::command::{Command, OpResult, VERSION};
 use crate::coordinator::{Core, MarkerWrite, Proposal, TransactionConfig, View};
 
@@ -19,19 +19,19 @@ type Caller = oneshot::Sender<OpResult>;
 pub(super) struct Service {
     pub(super) core: Core<Caller>,
     ports: TransactionPorts,
-    has_writes: Arc<Notify>,
+    signals: Arc<Signals>,
 }
 
 impl Service {
     pub(super) const fn new(
         config: TransactionConfig,
         ports: TransactionPorts,
-        has_writes: Arc<Notify>,
+        signals: Arc<Signals>,
     ) -> Self {
         Self {
             core: Core::new(config),
             ports,
-            has_writes,
+            signals,
         }
     }
 
@@ -128,8 +128,9 @@ impl Coordinator for Service {
             drop(caller.send(result));
         }
         if !self.core.writes.is_empty() {
-            self.has_writes.notify_one();
+            self.signals.has_writes.notify_one();
         }
+        self.signals.stepped.notify_one();
     }
 
     fn observe(event: Event<'_>) {

@@ -276,7 +276,8 @@ impl TransactionsState {
             }
             return Ok(Reply::Producer(producer));
         }
-        if !is_retry {
+        // As in Kafka, a commit that comes after an abort or a timeout is fenced.
+        if !is_retry || outcome.is_commit() && !repeats {
             record.check(producer)?;
         }
         let is_valid = if is_retry {

@@ -1,7 +1,7 @@
 //! Every transaction ends, and its markers arrive in order.
 
 use super::*;
-use crate::TransactionError::{Concurrent, Fenced, InvalidState, NotCoordinator, Unavailable};
+use crate::TransactionError::{Concurrent, Fenced, NotCoordinator, Unavailable};
 
 #[tokio::test(start_paused = true)]
 async fn a_failover_does_not_extend_the_timeout() {
@@ -15,7 +15,7 @@ async fn a_failover_does_not_extend_the_timeout() {
     assert_eq!(rig.markers(0).await, []);
     sleep(Duration::from_millis(800)).await;
     assert_eq!(rig.markers(0).await, [(1, 1, Abort)]);
-    assert_eq!(rig.end(p, V2, Commit).await, Err(InvalidState));
+    assert_eq!(rig.end(p, V2, Commit).await, Err(Fenced));
     assert_eq!(rig.end(p, V2, Abort).await, Ok(p.next_epoch()));
 }
 

@@ -30,7 +30,9 @@ async fn v1_verifies_and_keeps_its_epoch() {
     };
     assert_eq!(rig.end(p, V1, Abort).await, Err(InvalidState));
     rig.add(p, 0).await.unwrap();
+    let applied = rig.coordinator.state().applied();
     assert_eq!(verify(0).await, Ok(TransactionNumber::new(1)));
+    assert_eq!(rig.coordinator.state().applied(), applied);
     assert_eq!(verify(1).await, Err(InvalidState));
     for _ in 0..2 {
         assert_eq!(rig.end(p, V1, Commit).await, Ok(p));
