@@ -9,6 +9,7 @@ mod quorum;
 mod reporting;
 mod security;
 mod topic_configs;
+mod transactions;
 
 use rivven_core_types::{BatchBuilder, PartitionId, RecordBatch, TopicName};
 use rivven_isr::{Acks, Produce, Produced, ReplicationError};

@@ -119,3 +119,38 @@ impl FrozenState for Image {
         self.1.write_to(sink)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::Term;
+
+    use super::*;
+
+    fn image(machine: &dyn StateMachine) -> Vec<u8> {
+        let mut image = Vec::new();
+        machine.freeze().write_to(&mut image).unwrap();
+        image
+    }
+
+    #[test]
+    fn the_image_is_that_of_the_groups_until_the_first_transaction_command() {
+        let older = GroupsStateMachine::new(GroupsWatch::default().publisher());
+        let empty = SharedState::default().state_machine();
+        let mut machine = empty.restore(&mut &image(&older)[..]).unwrap();
+        assert_eq!(image(&*machine), image(&older));
+        assert_eq!(machine.hash(), older.hash());
+
+        let renew_to_generation_5 = CommittedEntry {
+            index: LogIndex::new(1),
+            term: Term::default(),
+            command: Bytes::from_static(&[128, 0, 0, 1, 7, 5]),
+        };
+        machine.apply(&[renew_to_generation_5]).unwrap();
+        let (shared, bytes) = (SharedState::default(), image(&*machine));
+        let mut restored = shared.state_machine().restore(&mut &bytes[..]).unwrap();
+        restored.installed();
+        assert_eq!(shared.transactions.current().generation(), 5);
+        assert_eq!(restored.hash(), machine.hash());
+        assert!(empty.restore(&mut &bytes[..bytes.len() - 1]).is_err());
+    }
+}

@@ -86,12 +86,21 @@ impl Cluster {
         n: usize,
         store: Option<ApplicationStore>,
     ) -> Result<(), CoordinatorError> {
+        self.restart_with_limits(n, store, Default::default()).await
+    }
+
+    pub(super) async fn restart_with_limits(
+        &mut self,
+        n: usize,
+        store: Option<ApplicationStore>,
+        limits: crate::StateLimits,
+    ) -> Result<(), CoordinatorError> {
         let ports = CoordinatorPorts {
             network: Arc::new(Host(self.network.host(address(n)))),
             ..self.nodes[n].ports().clone()
         };
         let config = self.nodes[n].config().clone();
-        let node = ClusterCoordinator::start_boxed(config, ports, Default::default(), store);
+        let node = ClusterCoordinator::start_boxed(config, ports, limits, store);
         self.nodes[n] = node.await?;
         Ok(())
     }

@@ -15,7 +15,7 @@ use crate::{ClusterCoordinator, CoordinatorError, NewTopic};
 const AFTER_MAX_MS: &str = "message.timestamp.after.max.ms";
 
 /// A node, and a registered broker whose build supports no level above `level`.
-async fn node_at(level: u16) -> ClusterCoordinator {
+pub(super) async fn node_at(level: u16) -> ClusterCoordinator {
     let node = Cluster::launch(1).await.nodes.remove(0);
     let mut states = node.watch_cluster_state();
     while node.cluster_state().cluster_id().is_none() {
