@@ -60,6 +60,16 @@ macro_rules! for_all_apis {
                 InitProducerIdRequest::decode => deferred init_producer_id::start;
             OffsetForLeaderEpoch = 23, "offset_for_leader_epoch", 2..=4, 4,
                 OffsetForLeaderEpochRequest::decode => deferred offset_for_leader_epoch::start;
+            AddPartitionsToTxn = 24, "add_partitions_to_txn", 0..=5, 3,
+                AddPartitionsRequest::decode => deferred transactions::add::partitions;
+            AddOffsetsToTxn = 25, "add_offsets_to_txn", 0..=4, 3,
+                AddOffsetsRequest::decode => deferred transactions::add::offsets;
+            EndTxn = 26, "end_txn", 0..=5, 3,
+                EndTxnRequest::decode => deferred transactions::end::start;
+            WriteTxnMarkers = 27, "write_txn_markers", 1..=2, 1,
+                MarkerRequest::decode => deferred transactions::markers::write;
+            TxnOffsetCommit = 28, "txn_offset_commit", 0..=5, 3,
+                TxnOffsetCommitRequest::decode => deferred transactions::offsets::commit;
             DescribeAcls = 29, "describe_acls", 1..=3, 2,
                 AclFields::one => deferred acls::describe;
             CreateAcls = 30, "create_acls", 1..=3, 2,
@@ -117,9 +127,9 @@ macro_rules! for_all_apis {
             UnregisterBroker = 64, "unregister_broker", 0..=0, 0,
                 requests::cluster::unregister => deferred cluster::brokers::unregister;
             DescribeTransactions = 65, "describe_transactions", 0..=0, 0,
-                AbsentRequest::describe_transactions => immediate absent::start;
+                transactional_ids => deferred transactions::describe::describe;
             ListTransactions = 66, "list_transactions", 0..=2, 0,
-                AbsentRequest::list_transactions => immediate absent::start;
+                ListTransactionsRequest::decode => deferred transactions::describe::list;
             ConsumerGroupHeartbeat = 68, "consumer_group_heartbeat", 0..=1, 0,
                 ConsumerHeartbeatRequest::decode => immediate groups::consumer::heartbeat;
             ConsumerGroupDescribe = 69, "consumer_group_describe", 0..=1, 0,

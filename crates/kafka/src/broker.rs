@@ -8,6 +8,7 @@ pub(crate) mod groups;
 pub(crate) mod reader;
 mod security;
 pub(crate) mod snapshot;
+pub(crate) mod transactions;
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -31,6 +32,7 @@ use self::error::BrokerError;
 use self::groups::GroupBroker;
 use self::reader::{ListedOffset, PartitionReader};
 use self::snapshot::ClusterSnapshot;
+use self::transactions::TransactionBroker;
 
 /// The backend of a [`crate::KafkaServer`]. [`crate::CoordinatorBroker`] implements it for a Rivven
 /// cluster node.
@@ -377,6 +379,11 @@ pub trait Broker: Send + Sync + 'static {
     fn default_min_isr(&self) -> u32;
     /// The consumer group backend.
     fn groups(&self) -> Arc<dyn GroupBroker>;
+
+    /// The backend for transactions. Without one, the server refuses transactional producers.
+    fn transactions(&self) -> Option<&dyn TransactionBroker> {
+        None
+    }
 
     /// Whether a Metadata request may create the topics that it names, if the client allows that.
     fn auto_create_topics(&self) -> bool;

@@ -17,7 +17,9 @@ use rivven_coordinator::consumer_groups::{
 use rivven_coordinator::metadata::{
     ConfigChange, ConfigResource, Configs, TopicChange, TopicOption, TopicOptions,
 };
-use rivven_coordinator::replication::{ReplicationError, ReplicationManager, WriteTurn};
+use rivven_coordinator::replication::{
+    ProduceOptions, ReplicationError, ReplicationManager, WriteTurn,
+};
 use rivven_coordinator::{ClusterCoordinator, CoordinatorError, ReassignTo};
 use rivven_core_types::{
     BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
@@ -29,6 +31,7 @@ use crate::broker::error_mapping::{Operation, admin_failure, replication_error};
 use crate::broker::groups::GroupBroker;
 use crate::broker::reader::PartitionReader;
 use crate::broker::snapshot::ClusterSnapshot;
+use crate::broker::transactions::TransactionBroker;
 use crate::broker::{
     Acks, Broker, CreateTopics, CreatedTopic, MorePartitions, Produced, Reassigning, ReplicaChange,
     TopicFailure,
@@ -119,7 +122,7 @@ impl Broker for CoordinatorBroker {
         acks: Acks,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
-        self.append(partition, batch, (acks, timeout), false, None)
+        self.append(partition, batch, (acks, timeout), ProduceOptions::default())
     }
 
     fn produce_resuming(
@@ -129,7 +132,9 @@ impl Broker for CoordinatorBroker {
         acks: Acks,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
-        self.append(partition, batch, (acks, timeout), true, None)
+        let mut options = ProduceOptions::default();
+        options.may_resume = true;
+        self.append(partition, batch, (acks, timeout), options)
     }
 
     fn produce_in_turn(
@@ -139,7 +144,9 @@ impl Broker for CoordinatorBroker {
         wait: (Acks, Duration),
         turn: &WriteTurn,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
-        self.append(partition, batch, wait, false, Some(turn))
+        let mut options = ProduceOptions::default();
+        options.turn = Some(turn);
+        self.append(partition, batch, wait, options)
     }
 
     fn reader(&self) -> Option<&dyn PartitionReader> {
@@ -383,6 +390,10 @@ impl Broker for CoordinatorBroker {
 
     fn groups(&self) -> Arc<dyn GroupBroker> {
         Arc::new(CoordinatorGroups(self.coordinator.clone()))
+    }
+
+    fn transactions(&self) -> Option<&dyn TransactionBroker> {
+        Some(self)
     }
 
     fn auto_create_topics(&self) -> bool {

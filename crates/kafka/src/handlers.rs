@@ -24,6 +24,7 @@ mod quotas;
 mod sasl;
 mod security_change;
 pub(crate) mod throttle;
+mod transactions;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use std::time::Duration;
 
 use kafka_protocol::protocol::Encodable;
 use rivven_coordinator::reports::Service;
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{BoxFuture, PartitionId, TopicId};
 
 use crate::access::AccessControl;
@@ -210,6 +212,14 @@ for_all_apis!(dispatch);
 fn topic_name<'a>(cluster: &'a ClusterSnapshot, name: &'a str, id: [u8; 16]) -> &'a str {
     let by_id = cluster.topic_by_id(&TopicId::from_bytes(id));
     by_id.map_or(name, |topic| topic.name.as_str())
+}
+
+/// Converts the isolation level of a Fetch or ListOffsets request.
+const fn isolation(level: i8) -> IsolationLevel {
+    match level {
+        1 => IsolationLevel::ReadCommitted,
+        _ => IsolationLevel::ReadUncommitted,
+    }
 }
 
 /// Converts a client's timeout in milliseconds, clamped to the allowed range.

@@ -36,6 +36,7 @@ pub use broker::error::{BrokerError, CurrentLeader};
 pub use broker::groups::GroupBroker;
 pub use broker::reader::{ListedOffset, PartitionReader};
 pub use broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
+pub use broker::transactions::{TransactionBroker, TransactionalWrite};
 pub use broker::{
     Acks, Broker, CreateTopics, CreatedTopic, MorePartitions, Produced, Reassigning, ReplicaChange,
     TopicFailure,

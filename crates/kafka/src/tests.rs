@@ -35,3 +35,4 @@ mod timestamps;
 mod tls;
 mod topic_changes;
 mod topic_creation;
+mod transactions;

@@ -1,6 +1,7 @@
 //! The broker's errors, and the Kafka error code of each in every API.
 
 use kafka_protocol::ResponseError as Kafka;
+use rivven_core_types::transaction::TransactionError;
 use rivven_core_types::{BrokerId, LeaderEpoch};
 
 /// A partition's leader, as a hint for the client (KIP-951).
@@ -139,6 +140,32 @@ pub enum BrokerError {
     /// The credential to delete does not exist. Nothing changed.
     #[error("resource not found")]
     ResourceNotFound,
+    /// The transaction coordinator refused the write, or could not be asked.
+    #[error(transparent)]
+    Transaction(TransactionError),
+    /// The partition has as many open transactions as it may have producers. Nothing changed;
+    /// retriable.
+    #[error("the partition has too many open transactions")]
+    TooManyOpenTransactions,
+}
+
+/// The general Kafka error of a transaction's error.
+#[deny(clippy::wildcard_enum_match_arm)]
+const fn transaction_error(error: TransactionError) -> Kafka {
+    use TransactionError as E;
+    match error {
+        E::NotCoordinator => Kafka::NotCoordinator,
+        E::Unavailable => Kafka::CoordinatorNotAvailable,
+        E::Concurrent => Kafka::ConcurrentTransactions,
+        E::Fenced => Kafka::ProducerFenced,
+        E::UnknownProducer => Kafka::InvalidProducerIdMapping,
+        E::InvalidState => Kafka::InvalidTxnState,
+        E::InvalidTimeout { .. } => Kafka::InvalidTransactionTimeout,
+        E::InvalidId => Kafka::InvalidRequest,
+        E::OverBudget | E::TooLarge => Kafka::PolicyViolation,
+        E::NotEnabled => Kafka::UnsupportedVersion,
+        _ => Kafka::UnknownServerError,
+    }
 }
 
 impl BrokerError {
@@ -182,6 +209,8 @@ impl BrokerError {
             Self::UnacceptableCredential,
             Self::DuplicateResource,
             Self::ResourceNotFound,
+            Self::Transaction(TransactionError::InvalidState),
+            Self::TooManyOpenTransactions,
         ]
     }
 
@@ -194,7 +223,7 @@ impl BrokerError {
             Self::LeaderNotAvailable => Kafka::LeaderNotAvailable,
             Self::OffsetOutOfRange => Kafka::OffsetOutOfRange,
             Self::OffsetNotAvailable => Kafka::OffsetNotAvailable,
-            Self::NotEnoughReplicas => Kafka::NotEnoughReplicas,
+            Self::NotEnoughReplicas | Self::TooManyOpenTransactions => Kafka::NotEnoughReplicas,
             Self::NotEnoughReplicasAfterAppend => Kafka::NotEnoughReplicasAfterAppend,
             Self::TimedOut | Self::Unavailable => Kafka::RequestTimedOut,
             Self::Storage => Kafka::KafkaStorageError,
@@ -222,6 +251,7 @@ impl BrokerError {
             Self::UnacceptableCredential => Kafka::UnacceptableCredential,
             Self::DuplicateResource => Kafka::DuplicateResource,
             Self::ResourceNotFound => Kafka::ResourceNotFound,
+            Self::Transaction(error) => transaction_error(error),
         }
     }
 
@@ -232,6 +262,9 @@ impl BrokerError {
 
     /// Whether the same request may succeed later, here or at another broker.
     pub const fn is_retriable(self) -> bool {
+        if let Self::Transaction(error) = self {
+            return error.is_retriable();
+        }
         matches!(
             self,
             Self::UnknownPartition
@@ -248,6 +281,7 @@ impl BrokerError {
                 | Self::NotController
                 | Self::PreferredLeaderNotAvailable
                 | Self::EligibleLeadersNotAvailable
+                | Self::TooManyOpenTransactions
         )
     }
 
@@ -265,6 +299,16 @@ impl BrokerError {
     /// idempotent producer. It does the same on `UNKNOWN_SERVER_ERROR` (-1), although another leader
     /// may accept the batch, so an internal error becomes `KAFKA_STORAGE_ERROR` (56).
     pub(crate) const fn produce_code(self) -> i16 {
+        if let Self::Transaction(error) = self {
+            if matches!(error, TransactionError::Fenced) {
+                return Kafka::InvalidProducerEpoch.code();
+            }
+            // Producers do not retry a coordinator's codes here. A producer gets this far only once
+            // transactions are enabled, so a node that says otherwise is merely behind.
+            if error.is_retriable() || matches!(error, TransactionError::NotEnabled) {
+                return Kafka::NotEnoughReplicas.code();
+            }
+        }
         if matches!(self, Self::Internal) {
             return Kafka::KafkaStorageError.code();
         }
@@ -332,7 +376,7 @@ impl BrokerError {
         self.code()
     }
 
-    /// The code for every InitProducerId failure: `COORDINATOR_LOAD_IN_PROGRESS`, which all clients
+    /// The code for a failed idempotent InitProducerId: `COORDINATOR_LOAD_IN_PROGRESS`, which all clients
     /// retry. A request without a transactional id may go to any broker, so
     /// `COORDINATOR_NOT_AVAILABLE` (15) and `NOT_COORDINATOR` (16) are never used. kafka-python
     /// hangs on those two.

@@ -73,8 +73,8 @@ pub(crate) fn replication_error(
         E::Overloaded { .. } | E::NoDescriptor => BrokerError::Unavailable,
         E::LogUnavailable { .. } | E::OffsetsExhausted | E::DiskFull => BrokerError::Storage,
         E::InvalidConfig { .. } => internal(error),
-        // The port refuses transactional batches before they reach a partition.
-        E::Transaction(_) | E::TooManyOpenTransactions { .. } => internal(error),
+        E::Transaction(error) => BrokerError::Transaction(*error),
+        E::TooManyOpenTransactions { .. } => BrokerError::TooManyOpenTransactions,
         _ => internal(error),
     }
 }

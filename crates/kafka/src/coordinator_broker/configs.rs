@@ -175,6 +175,7 @@ pub(super) fn static_configs(coordinator: &ClusterCoordinator) -> Configs {
     let config = coordinator.config();
     let (topics, groups, replication) =
         (&config.topic_defaults, &config.groups, &config.replication);
+    let transactions = coordinator.transactions();
     let ms = |time: Duration| time.as_millis().to_string();
     let always = [
         ("advertised.listeners", advertised_listeners(coordinator)),
@@ -240,6 +241,16 @@ pub(super) fn static_configs(coordinator: &ClusterCoordinator) -> Configs {
         (
             "replica.lag.time.max.ms",
             ms(replication.replica_lag_max_time),
+        ),
+        ("transaction.max.timeout.ms", ms(transactions.max_timeout())),
+        (
+            "transaction.partition.verification.enable",
+            true.to_string(),
+        ),
+        ("transaction.two.phase.commit.enable", false.to_string()),
+        (
+            "transactional.id.expiration.ms",
+            ms(transactions.id_expiration()),
         ),
     ];
     let state = coordinator.cluster_state();

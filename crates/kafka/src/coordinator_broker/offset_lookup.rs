@@ -9,6 +9,7 @@ use rivven_coordinator::codecs::decompress;
 use rivven_coordinator::replication::{
     FetchPartition, OffsetRequest, OffsetTarget, ReadRequest, ReplicationError, ReplicationManager,
 };
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{
     BoxFuture, Compression, Offset, PartitionId, RecordBatch, TimestampedOffset,
 };
@@ -61,7 +62,7 @@ impl CoordinatorBroker {
                     _ => near.timestamp,
                 };
                 found = lookups
-                    .exact(&replication, partition, near, timestamp)
+                    .exact(&replication, partition, near, timestamp, request.isolation)
                     .await;
             }
             let found = found.map_err(|e| partition_error(&e, partition, &coordinator))?;
@@ -83,6 +84,7 @@ impl Lookups {
         partition: PartitionId,
         near: TimestampedOffset,
         timestamp: i64,
+        isolation: IsolationLevel,
     ) -> Result<Option<TimestampedOffset>, ReplicationError> {
         let (mut offset, mut max_bytes) = (near.offset, 1);
         loop {
@@ -95,7 +97,8 @@ impl Lookups {
                     max_bytes,
                 }],
                 max_bytes,
-            );
+            )
+            .with_isolation(isolation);
             let fetched = replication.read_batches(&request, None).await.pop();
             let batches = match fetched.ok_or(ReplicationError::Shutdown)? {
                 Ok(fetched) if fetched.bytes.is_empty() => return Ok(None),

@@ -3,27 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_coordinator::TransactionService;
 use rivven_coordinator::replication::{
     self, OffsetRequest, Produce, ProduceOptions, ReadBudget, ReadRequest, ReplicationError,
-    WriteTurn,
 };
 use rivven_core_types::{BoxFuture, PartitionId, RecordBatch};
 
 use super::{CoordinatorBroker, partition_error};
 use crate::broker::error::BrokerError;
 use crate::broker::reader::{ListedOffset, PartitionReader, ReadOutcome};
+use crate::broker::transactions::{TransactionBroker, TransactionalWrite};
 use crate::broker::{Acks, Produced};
 
 impl CoordinatorBroker {
-    /// With `may_resume`, a producer that the partition does not know may start at any sequence
-    /// number.
     pub(super) fn append(
         &self,
         partition: PartitionId,
         batch: RecordBatch,
         (acks, timeout): (Acks, Duration),
-        may_resume: bool,
-        turn: Option<&WriteTurn>,
+        options: ProduceOptions<'_>,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
         if self.coordinator.is_isolated_leader(partition) {
             return Box::pin(async { Err(BrokerError::NotLeader { leader: None }) });
@@ -45,8 +43,7 @@ impl CoordinatorBroker {
             acks,
             timeout,
         };
-        let mut options = ProduceOptions::default();
-        (options.may_resume, options.turn) = (may_resume, turn);
+        let may_resume = options.may_resume;
         // The manager queues the write before its future is polled, as `Broker` requires.
         let written = manager.produce_with(produce, options);
         let coordinator = self.coordinator.clone();
@@ -73,6 +70,23 @@ impl CoordinatorBroker {
                 log_start: produced.log_start,
             })
         })
+    }
+}
+
+impl TransactionBroker for CoordinatorBroker {
+    fn service(&self) -> TransactionService {
+        self.coordinator.transactions()
+    }
+
+    fn produce_transactional(
+        &self,
+        write: TransactionalWrite<'_>,
+    ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
+        let mut options = ProduceOptions::default();
+        options.may_resume = write.may_resume;
+        options.transaction = Some((write.id, write.protocol));
+        let wait = (Acks::All, write.timeout);
+        self.append(write.partition, write.batch, wait, options)
     }
 }
 

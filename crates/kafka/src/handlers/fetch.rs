@@ -12,10 +12,11 @@ use rivven_auth::{Operation, QuotaKey};
 use rivven_coordinator::metadata::TopicCompression;
 use rivven_coordinator::replication::{FetchPartition, ReadRequest};
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
 use super::throttle::{self, Verdict};
-use super::{Context, Outcome, Pending, Reply, topic_name};
+use super::{Context, Outcome, Pending, Reply, isolation, topic_name};
 use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::reader::ReadOutcome;
@@ -31,8 +32,6 @@ use crate::resources::memory::ITEM_BYTES;
 const FIRST_WITH_IDS: i16 = 13;
 /// The first version whose clients can read zstd (KIP-110).
 const FIRST_WITH_ZSTD: i16 = 10;
-/// The isolation level `read_committed`.
-const READ_COMMITTED: i8 = 1;
 const DENIED: i16 = Kafka::TopicAuthorizationFailed.code();
 
 /// The validation result of one requested partition. `Err` is the error code to respond with. `Ok`
@@ -241,7 +240,8 @@ fn plan(
     };
     let limited = |bytes| size(bytes).min(config.max_fetch_bytes);
     let fetch = ReadRequest::new(partitions, limited(request.max_bytes))
-        .with_wait(limited(request.min_bytes), max_wait);
+        .with_wait(limited(request.min_bytes), max_wait)
+        .with_isolation(isolation(request.isolation_level));
     (slots, fetch, max_batch_bytes)
 }
 
@@ -332,7 +332,7 @@ fn assemble(
         throttle_time_ms: 0,
         error: 0,
         session_id: 0,
-        read_committed: request.isolation_level == READ_COMMITTED,
+        read_committed: isolation(request.isolation_level) == IsolationLevel::ReadCommitted,
         topics,
         endpoints: leaders.into_values().collect(),
     }
@@ -344,6 +344,8 @@ fn reply(version: i16, index: i32, fetched: ReadOutcome) -> PartitionResponse {
             index,
             error: 0,
             high_watermark: read.high_watermark.get(),
+            last_stable_offset: read.last_stable_offset.get(),
+            aborted: read.aborted_transactions,
             log_start: read.log_start.get(),
             leader: None,
             preferred_read_replica: read.preferred_read_replica,

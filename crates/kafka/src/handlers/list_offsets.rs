@@ -7,9 +7,12 @@ use kafka_protocol::messages::list_offsets_response::{
 };
 use rivven_auth::Operation;
 use rivven_coordinator::replication::{OffsetRequest, OffsetTarget};
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{BoxFuture, LeaderEpoch, PartitionId};
 
-use super::{Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within, bounded_timeout};
+use super::{
+    Context, DEFAULT_TIMEOUT, Outcome, Pending, Reply, all_within, bounded_timeout, isolation,
+};
 use crate::access::Resource;
 use crate::broker::Broker;
 use crate::broker::compat::reads::AnyReader;
@@ -57,6 +60,7 @@ pub(super) fn start(context: &Context, call: Call, request: ListOffsetsRequest) 
                     call.version,
                     id,
                     partition,
+                    isolation(request.isolation_level),
                 ));
             }
         }
@@ -116,6 +120,7 @@ fn look_up(
     version: i16,
     id: Option<PartitionId>,
     partition: &ListOffsetsPartitionRequest,
+    isolation: IsolationLevel,
 ) -> BoxFuture<'static, Listed> {
     let Some(id) = id else {
         return Box::pin(async { Err(BrokerError::UnknownPartition.code()) });
@@ -129,7 +134,9 @@ fn look_up(
     };
     let epoch = partition.current_leader_epoch;
     let epoch = (epoch >= 0).then(|| LeaderEpoch::new(epoch));
-    let request = OffsetRequest::new(target).with_leader_epoch(epoch);
+    let request = OffsetRequest::new(target)
+        .with_leader_epoch(epoch)
+        .with_isolation(isolation);
     let listed = AnyReader(broker).find_offset(id, request);
     Box::pin(async move { listed.await.map_err(|e| e.list_offsets_code(version)) })
 }

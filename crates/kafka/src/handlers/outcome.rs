@@ -24,7 +24,7 @@ pub(crate) enum Outcome {
 pub(crate) struct Cause {
     pub(crate) code: i16,
     pub(crate) blame: Blame,
-    /// The topic or group. It may be empty, like `detail`.
+    /// The topic, group or transactional id. It may be empty, like `detail`.
     pub(crate) subject: String,
     pub(crate) detail: String,
 }
@@ -126,10 +126,13 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::InvalidFetchSessionEpoch
         | Kafka::MemberIdRequired
         | Kafka::NoReassignmentInProgress
+        | Kafka::OperationNotAttempted
         | Kafka::RebalanceInProgress
         | Kafka::StaleMemberEpoch
         | Kafka::TopicAlreadyExists
-        | Kafka::UnknownMemberId => return None,
+        | Kafka::TransactionalIdNotFound
+        | Kafka::UnknownMemberId
+        | Kafka::UnstableOffsetCommit => return None,
         Kafka::ClusterAuthorizationFailed
         | Kafka::CorruptMessage
         | Kafka::DuplicateResource
@@ -142,6 +145,7 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::InvalidGroupId
         | Kafka::InvalidPartitions
         | Kafka::InvalidProducerEpoch
+        | Kafka::InvalidProducerIdMapping
         | Kafka::InvalidRecord
         | Kafka::InvalidRegularExpression
         | Kafka::InvalidReplicaAssignment
@@ -151,6 +155,7 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::InvalidSessionTimeout
         | Kafka::InvalidTimestamp
         | Kafka::InvalidTopicException
+        | Kafka::InvalidTransactionTimeout
         | Kafka::InvalidTxnState
         | Kafka::MessageTooLarge
         | Kafka::NonEmptyGroup
@@ -162,6 +167,7 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::ResourceNotFound
         | Kafka::SecurityDisabled
         | Kafka::TopicAuthorizationFailed
+        | Kafka::TransactionAbortable
         | Kafka::TransactionalIdAuthorizationFailed
         | Kafka::UnacceptableCredential
         | Kafka::UnknownProducerId
@@ -172,6 +178,7 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::UnsupportedCompressionType
         | Kafka::UnsupportedForMessageFormat
         | Kafka::UnsupportedVersion => Blame::Client,
+        Kafka::ConcurrentTransactions => Blame::Transient,
         _ if error.is_retriable() => Blame::Transient,
         _ => Blame::Cluster,
     })

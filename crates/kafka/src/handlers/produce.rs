@@ -4,6 +4,7 @@ mod refusal;
 pub(crate) mod validation;
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,16 +17,18 @@ use kafka_protocol::messages::produce_response::{
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::{Operation, QuotaKey};
 use rivven_coordinator::replication::WriteTurn;
+use rivven_core_types::transaction::TransactionalId;
 use rivven_core_types::{BatchHeader, BoxFuture, BrokerId, PartitionId, RecordBatch, TopicId};
 use uuid::Uuid;
 
 use self::refusal::Refusal;
 use self::validation::Validator;
-use super::throttle;
 use super::{Context, Outcome, Pending, Reply, all_within, bounded_timeout};
+use super::{throttle, transactions};
 use crate::access::{Resource, Rights};
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, TopicInfo};
+use crate::broker::transactions::TransactionalWrite;
 use crate::broker::{Acks, Produced};
 use crate::protocol::api::Call;
 use crate::protocol::frame::{EncodeError, Frame};
@@ -65,6 +68,8 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     let turn = context.client.order.next_turn();
     let rights = context.rights(call);
     let allowed = check_transactional_id(&rights, &request);
+    let transaction = request.transactional_id.as_deref();
+    let transaction = transaction.and_then(|id| TransactionalId::new(id).ok());
     let acks = check_acks(&request);
     if !matches!(acks, Ok(Acks::All)) {
         timeout = timeout.max(MIN_LEADER_TIMEOUT);
@@ -100,6 +105,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
                 Ok((id, batch, acks, may_resume)) => {
                     let appended = append(
                         context,
+                        (call, transaction.as_ref()),
                         (id, batch, acks, timeout),
                         (sent, may_resume),
                         &turn,
@@ -263,11 +269,31 @@ fn resolve(
 
 fn append(
     context: &Context,
+    (call, transaction): (Call, Option<&TransactionalId>),
     (id, batch, acks, timeout): (PartitionId, RecordBatch, Acks, Duration),
     (sent, may_resume): (Option<Sent>, bool),
     turn: &WriteTurn,
 ) -> BoxFuture<'static, AppendResult> {
-    let appended = if may_resume {
+    let is_transactional = batch.header().is_transactional();
+    let appended = if is_transactional {
+        let refuse =
+            |kind, message: &'static str| Box::pin(ready(Err(Refusal::new(kind, message))));
+        let Some(transaction) = transaction else {
+            let message = "a transactional batch needs a transactional id";
+            return refuse(Kafka::TransactionalIdAuthorizationFailed, message);
+        };
+        let Some(broker) = context.broker.transactions() else {
+            return refuse(Kafka::InvalidTxnState, "transactions are not supported");
+        };
+        broker.produce_transactional(TransactionalWrite {
+            id: transaction,
+            protocol: transactions::protocol(call),
+            partition: id,
+            batch,
+            timeout,
+            may_resume,
+        })
+    } else if may_resume {
         context.broker.produce_resuming(id, batch, acks, timeout)
     } else if sent.is_none() && acks != Acks::None {
         context
@@ -288,24 +314,25 @@ fn append(
                 Kafka::NotLeaderOrFollower,
                 "an earlier batch of this producer may be missing; send the batches again in order",
             )),
+            (Err(BrokerError::Transaction(error)), _) if is_transactional => {
+                Err(transactions::codes::refused(call, error).into())
+            }
             (result, _) => result.map_err(Refusal::from),
         }
     })
 }
 
-/// Refuses every transactional id. The right is still checked, for the audit log.
 fn check_transactional_id(rights: &Rights, request: &ProduceRequest) -> Result<(), Refusal> {
     let Some(id) = &request.transactional_id else {
         return Ok(());
     };
-    let message = match rights.require(Operation::Write, Resource::TransactionalId(id)) {
-        Ok(()) => "transactions are not supported",
-        Err(_) => "not authorized to use the transactional id",
-    };
-    Err(Refusal::new(
-        Kafka::TransactionalIdAuthorizationFailed,
-        message,
-    ))
+    let allowed = rights.require(Operation::Write, Resource::TransactionalId(id));
+    allowed.map_err(|_| {
+        Refusal::new(
+            Kafka::TransactionalIdAuthorizationFailed,
+            "not authorized to use the transactional id",
+        )
+    })
 }
 
 fn check_acks(request: &ProduceRequest) -> Result<Acks, Refusal> {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::BrokerId;
+use rivven_core_types::transaction::AbortedTransaction;
 
 use crate::broker::error::CurrentLeader;
 use crate::broker::snapshot::BrokerInfo;
@@ -25,6 +26,9 @@ pub(crate) struct PartitionResponse {
     pub(crate) index: i32,
     pub(crate) error: i16,
     pub(crate) high_watermark: i64,
+    pub(crate) last_stable_offset: i64,
+    /// The aborted transactions that have batches in `records`.
+    pub(crate) aborted: Vec<AbortedTransaction>,
     pub(crate) log_start: i64,
     pub(crate) leader: Option<CurrentLeader>,
     /// The replica to read from instead (KIP-392).
@@ -39,6 +43,8 @@ impl PartitionResponse {
             index,
             error,
             high_watermark: NO_OFFSET,
+            last_stable_offset: NO_OFFSET,
+            aborted: Vec::new(),
             log_start: NO_OFFSET,
             leader,
             preferred_read_replica: None,
@@ -136,15 +142,20 @@ impl Writer {
         self.head.put_i32(response.index);
         self.head.put_i16(response.error);
         self.head.put_i64(response.high_watermark);
-        // Without transactions the last stable offset is the high watermark.
-        self.head.put_i64(response.high_watermark);
+        self.head.put_i64(response.last_stable_offset);
         if self.version >= 5 {
             self.head.put_i64(response.log_start);
         }
-        // Aborted transactions: an empty array for `read_committed`, and null otherwise.
+        // Aborted transactions: an array for `read_committed`, and null otherwise.
         match (committed, self.flexible) {
-            (true, true) => self.head.put_u8(1),
-            (true, false) => self.head.put_i32(0),
+            (true, _) => {
+                self.array_length(response.aborted.len())?;
+                for aborted in &response.aborted {
+                    self.head.put_i64(aborted.producer_id.get());
+                    self.head.put_i64(aborted.first_offset.get());
+                    self.no_tags();
+                }
+            }
             (false, true) => self.head.put_u8(0),
             (false, false) => self.head.put_i32(-1),
         }

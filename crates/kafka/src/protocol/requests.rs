@@ -22,6 +22,7 @@ mod produce;
 mod quotas;
 mod reassignments;
 mod sasl;
+mod transactions;
 
 pub(crate) use absent::AbsentRequest;
 pub(crate) use acls::AclFields;
@@ -58,6 +59,10 @@ pub(crate) use reassignments::{
     AlterPartitionReassignmentsRequest, ListPartitionReassignmentsRequest,
 };
 pub(crate) use sasl::SaslRequest;
+pub(crate) use transactions::{
+    AddOffsetsRequest, AddPartitionsRequest, EndTxnRequest, ListTransactionsRequest, MarkerRequest,
+    TxnOffsetCommitRequest, transactional_ids,
+};
 
 /// Maximum number of topics in one request.
 pub(crate) const MAX_TOPICS: usize = 10_000;

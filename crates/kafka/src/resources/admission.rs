@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::config::KafkaConfig;
 use crate::metrics::OpenConnection;
+use crate::resources::endings::Endings;
 use crate::resources::fetch_sessions::FetchSessions;
 use crate::resources::logins::Logins;
 use crate::resources::memory::MemoryPool;
@@ -65,6 +66,7 @@ pub(crate) struct Admission {
     pub(crate) requests: Arc<MemoryPool>,
     pub(crate) responses: Arc<MemoryPool>,
     pub(crate) fetch_sessions: FetchSessions,
+    pub(crate) endings: Endings,
     pub(crate) rates: RateTrackers,
     /// The connections that have not authenticated. `open` does not count them.
     pub(crate) logins: Arc<Logins>,
@@ -93,6 +95,7 @@ impl Admission {
             responses,
             logins: Logins::new(config.max_connections_per_source, processors),
             sessions: Arc::default(),
+            endings: Endings::default(),
             rates: RateTrackers::default(),
             too_small: LogGate::default(),
             observer: Observer::default(),

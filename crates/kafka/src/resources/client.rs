@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::identity::Identity;
 use crate::resources::admission::Admission;
+use crate::resources::endings::Serial;
 use crate::resources::memory::Account;
 use crate::resources::order::Order;
 use crate::resources::rates::Throttles;
@@ -24,6 +25,7 @@ const MIN_AGE_FOR_REDIRECT: Duration = Duration::from_secs(1);
 pub(crate) struct Client {
     /// The client's address, if the socket reported one.
     pub(crate) peer: Option<IpAddr>,
+    pub(crate) serial: Serial,
     pub(crate) requests: Arc<Account>,
     pub(crate) responses: Arc<Account>,
     pub(crate) sequences: Sequences,
@@ -54,6 +56,7 @@ impl Client {
         Arc::new(Self {
             peer: Some(identity.host()).filter(|host| !host.is_unspecified()),
             identity,
+            serial: admission.endings.next_serial(),
             muted_until: AtomicU64::new(0),
             requests: Account::new(&admission.requests),
             responses: Account::new(&admission.responses),

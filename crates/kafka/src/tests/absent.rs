@@ -33,7 +33,7 @@ async fn acls_are_refused_as_by_a_kafka_without_an_authorizer() {
 }
 
 #[tokio::test]
-async fn there_are_no_transactions() {
+async fn a_broker_without_a_backend_for_transactions_lists_none() {
     let states = vec![text("Ongoing"), text("Odd")];
     let list = kp::ListTransactionsRequest::default().with_state_filters(states);
     for response in at_every_version(list).await {

@@ -4,7 +4,7 @@ mod acls;
 mod addresses;
 mod audit;
 mod leaks;
-mod rules;
+pub(super) mod rules;
 mod table;
 
 use std::fmt::Debug;
@@ -29,7 +29,7 @@ fn allow((operation, resource): Right) -> Acl {
 }
 
 /// The commands that replace all ACLs with those of `rights`.
-fn only(rights: &[Right]) -> [SecurityCommand; 2] {
+pub(super) fn only(rights: &[Right]) -> [SecurityCommand; 2] {
     [
         SecurityCommand::DeleteAcls(vec![AclFilter::default()]),
         SecurityCommand::CreateAcls(rights.iter().copied().map(allow).collect()),
@@ -43,7 +43,7 @@ fn grant(broker: &FakeBroker, rights: &[Right]) {
 }
 
 /// Enforces the ACLs for all users but `root`.
-fn enforced() -> AccessControl {
+pub(super) fn enforced() -> AccessControl {
     AccessControl::enforced([Principal::user("root")])
 }
 
@@ -64,9 +64,9 @@ fn connection(
 }
 
 /// The error codes other than 0, from all levels of a response.
-fn errors(response: &impl Debug) -> Vec<i16> {
+pub(super) fn errors(response: &impl Debug) -> Vec<i16> {
     let text = format!("{response:?}");
-    let fields = text.split(" error_code: ").skip(1);
+    let fields = text.split("error_code: ").skip(1);
     let codes = fields.map(|rest| rest.split([',', ' ']).next().unwrap().parse().unwrap());
     codes.filter(|code| *code != 0).collect()
 }

@@ -285,9 +285,13 @@ impl Fixture {
 
     async fn check_features(&mut self) {
         let response = self.ask(4, &kp::ApiVersionsRequest::default()).await;
-        let level = response.finalized_features.last().unwrap();
+        let [.., level, transactions] = &response.finalized_features[..] else {
+            panic!("{response:?}")
+        };
+        assert_eq!(transactions.name.as_str(), "transaction.version");
+        assert_eq!(transactions.max_version_level, 2);
         assert_eq!(level.name.as_str(), "rivven.metadata.level");
-        assert_eq!(response.supported_features.len(), 3);
+        assert_eq!(response.supported_features.len(), 4);
         assert!(level.max_version_level >= 1 && response.finalized_features_epoch > 0);
         let updates = [
             ("group.version", 1, 0),

@@ -635,7 +635,7 @@ pub(crate) async fn reply<M: Request>(broker: &Arc<FakeBroker>, version: i16, m:
     reply_in(&context(broker), encode(version, 42, m)).await
 }
 
-async fn reply_in(context: &Context, request: Bytes) -> Reply {
+pub(crate) async fn reply_in(context: &Context, request: Bytes) -> Reply {
     let (call, rest) = open(&request);
     let mut reader = call.open(rest).unwrap();
     let pending = handlers::start(context, call, &mut reader).await.unwrap();

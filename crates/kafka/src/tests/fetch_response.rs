@@ -5,6 +5,7 @@ use kafka_protocol::messages as kp;
 use kafka_protocol::messages::fetch_response as kpf;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use proptest::prelude::*;
+use rivven_core_types::transaction::AbortedTransaction;
 use uuid::Uuid;
 
 use super::fake::broker_info;
@@ -15,13 +16,18 @@ use crate::protocol::frame::{Frame, put_header};
 
 fn generated(call: Call, ours: &FetchResponse) -> Bytes {
     let partition = |ours: &PartitionResponse| {
+        let aborted = ours.aborted.iter().map(|aborted| {
+            kpf::AbortedTransaction::default()
+                .with_producer_id(aborted.producer_id.get().into())
+                .with_first_offset(aborted.first_offset.get())
+        });
         let mut partition = kpf::PartitionData::default()
             .with_partition_index(ours.index)
             .with_error_code(ours.error)
             .with_high_watermark(ours.high_watermark)
-            .with_last_stable_offset(ours.high_watermark)
+            .with_last_stable_offset(ours.last_stable_offset)
             .with_log_start_offset(ours.log_start)
-            .with_aborted_transactions(ours_committed(ours, call).then(Vec::new))
+            .with_aborted_transactions(ours_committed(ours, call).then(|| aborted.collect()))
             .with_records(Some(ours.records.clone()));
         if let Some(leader) = ours.leader.filter(|_| call.version >= 12) {
             partition.current_leader = kpf::LeaderIdAndEpoch::default()
@@ -86,6 +92,8 @@ prop_compose! {
         index in any::<i32>(),
         error in any::<i16>(),
         high_watermark in any::<i64>(),
+        last_stable_offset in any::<i64>(),
+        aborted in prop::collection::vec((any::<i64>(), 0..i64::MAX), 0..3),
         log_start in any::<i64>(),
         // The generated encoder omits the default (-1, -1), which ours never contains.
         leader in prop::option::of((0i32..9, 0i32..1000)),
@@ -96,10 +104,16 @@ prop_compose! {
             broker: rivven_core_types::BrokerId::new(broker),
             epoch: rivven_core_types::LeaderEpoch::new(epoch),
         });
+        let aborted = aborted.into_iter().map(|(producer, first)| {
+            let first = crate::Offset::new(first).unwrap();
+            AbortedTransaction::new(crate::ProducerId::new(producer), first, first)
+        });
         PartitionResponse {
             index,
             error,
             high_watermark,
+            last_stable_offset,
+            aborted: aborted.collect(),
             log_start,
             leader,
             preferred_read_replica: replica.map(rivven_core_types::BrokerId::new),

@@ -180,8 +180,8 @@ async fn produce_refuses_batches_that_lie_or_that_it_does_not_serve() {
     }
     assert_eq!(
         produce_code(with_attributes(&good, 0x10)).await,
-        48,
-        "transactional"
+        87,
+        "transactional, without a producer id"
     );
     assert_eq!(
         produce_code(with_attributes(&good, 0x20)).await,
@@ -248,8 +248,12 @@ async fn produce_refuses_unknown_partitions_acks_and_transactions_for_each_parti
         assert_eq!(code(produce_to(TOPIC, 2, records.clone(), -1)).await, 3);
         assert_eq!(code(produce_to(TOPIC, -1, records, -1)).await, 3);
         assert_eq!(code(produce("v", 2)).await, 21);
-        let transactional = produce("v", -1).with_transactional_id(Some(text("tx").into()));
-        assert_eq!(code(transactional).await, 53);
+        let records = super::transactions::batch((7, 0), 0, 0).bytes().clone();
+        let without_id = produce_to(TOPIC, 0, records, -1);
+        assert_eq!(code(without_id.clone()).await, 53);
+        // This broker has no backend for transactions.
+        let transactional = without_id.with_transactional_id(Some(text("tx").into()));
+        assert_eq!(code(transactional).await, 48);
     }
 }
 

@@ -142,10 +142,8 @@ proptest! {
         frame.truncate(length);
         let (call, rest) = open(&frame.clone().into());
         let whole = call.open(rest).and_then(|mut reader| ProduceRequest::decode(&mut reader, version));
-        let whole = whole.ok().map(|request| (request.acks, request.timeout_ms, request.topics));
+        let whole = whole.ok().map(|request| (request.transactional_id, request.acks, request.timeout_ms, request.topics));
         let streamed = large_produce::decode(&frame);
-        // The streaming decoder takes any bytes as a transactional id, which is refused anyway.
-        prop_assume!(streamed.as_ref().is_none_or(|request| request.transactional_id.is_none()));
-        prop_assert_eq!(streamed.map(|request| (request.acks, request.timeout_ms, request.topics)), whole);
+        prop_assert_eq!(streamed.map(|request| (request.transactional_id, request.acks, request.timeout_ms, request.topics)), whole);
     }
 }

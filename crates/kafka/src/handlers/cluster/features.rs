@@ -13,7 +13,7 @@ use rivven_auth::Operation;
 use rivven_coordinator::metadata::{LevelRange, MetadataLevel};
 
 use super::{reply, require, signed};
-use crate::handlers::{Context, Handled};
+use crate::handlers::{Context, Handled, transactions};
 use crate::protocol::api::Call;
 use crate::protocol::writer::Writer;
 use crate::quote::Quoted;
@@ -38,7 +38,7 @@ fn features(context: &Context) -> (Vec<Feature>, i64) {
         supported: 1..=1,
         level: 1,
     };
-    let features = vec![
+    let mut features = vec![
         // KIP-966.
         always("eligible.leader.replicas.version"),
         // KIP-848.
@@ -49,6 +49,14 @@ fn features(context: &Context) -> (Vec<Feature>, i64) {
             level: number(state.level()),
         },
     ];
+    if transactions::service(context).is_ok() {
+        // KIP-890.
+        features.push(Feature {
+            name: "transaction.version",
+            supported: 2..=2,
+            level: 2,
+        });
+    }
     (features, signed(state.applied().get()))
 }
 

@@ -3,7 +3,7 @@
 use kafka_protocol::ResponseError;
 use rivven_auth::Operation;
 use rivven_coordinator::replication::ActiveProducer;
-use rivven_core_types::{PartitionId, TopicName};
+use rivven_core_types::{Offset, PartitionId, TopicName};
 use tokio::time::{Instant, timeout_at};
 
 use super::{node, reply};
@@ -86,6 +86,7 @@ fn write_producer(out: &mut Writer, producer: ActiveProducer) {
     out.i64(producer.id.get()).i32(producer.epoch.get().into());
     out.i32(producer.last_sequence);
     out.i64(producer.last_timestamp.unwrap_or(-1));
-    // There is no transaction coordinator epoch, and no open transaction.
-    out.i32(-1).i64(-1);
+    // A marker has the transaction's number in place of Kafka's coordinator epoch.
+    out.i32(producer.last_marker.map_or(-1, |number| number.get()));
+    out.i64(producer.transaction_start.map_or(-1, Offset::get));
 }

@@ -7,7 +7,7 @@ use rivven_core_types::BrokerId;
 
 use super::text;
 use crate::access::{Denied, Resource, Rights};
-use crate::handlers::{Context, Handled, Outcome, Reply};
+use crate::handlers::{Context, Handled, Outcome, Reply, transactions};
 use crate::protocol::api::Call;
 use crate::protocol::requests::FindCoordinatorRequest;
 
@@ -26,8 +26,8 @@ pub(in crate::handlers) async fn start(
     let allowed: Vec<_> = keys
         .map(|key| authorize(&rights, request.key_type, key))
         .collect();
-    let refusal = refusal(request.key_type, call.version);
-    // One node coordinates all groups.
+    let refusal = refusal(&context, request.key_type, call.version);
+    // One node coordinates all groups and transactions.
     let found = match refusal {
         None if allowed.iter().any(Result::is_ok) => context.broker.groups().coordinator().await,
         _ => None,
@@ -59,7 +59,8 @@ pub(in crate::handlers) async fn start(
     let mut coordinators: Vec<_> = request.keys.into_iter().zip(allowed).map(one).collect();
     let mut outcome = Outcome::Ok;
     for found in &coordinators {
-        outcome.add(found.error_code, &found.key, &"");
+        let message = found.error_message.as_deref().unwrap_or_default();
+        outcome.add(found.error_code, &found.key, &message);
     }
     let response = FindCoordinatorResponse::default();
     let response = match coordinators.pop_if(|_| call.version < 4) {
@@ -85,9 +86,13 @@ fn authorize(rights: &Rights, key_type: i8, key: &str) -> Result<(), Denied> {
 
 /// Returns the error for a kind of coordinator that does not exist here. Each version gets the answer
 /// on which the clients that send it stop at once and show the reason.
-fn refusal(key_type: i8, version: i16) -> Option<(ResponseError, String)> {
-    let transactions = "transactions are not supported by this broker; remove transactional.id";
+fn refusal(context: &Context, key_type: i8, version: i16) -> Option<(ResponseError, String)> {
+    let transactions = match context.broker.transactions() {
+        Some(_) => "transactions are not enabled until all nodes are upgraded to metadata level 8",
+        None => "transactions are not supported by this broker; remove transactional.id",
+    };
     let (error, message) = match (key_type, version) {
+        (TRANSACTION, _) if transactions::service(context).is_ok() => return None,
         // sarama retries every error here, but fails at once on the refusal of InitProducerId.
         (GROUP, _) | (TRANSACTION, 3) => return None,
         // librdkafka retries every other code until its timeout.

@@ -70,7 +70,7 @@ impl OffsetTopic {
     }
 
     /// The name and id for a response. Each version encodes only one of them.
-    fn into_fields(self) -> (StrBytes, Uuid) {
+    pub(in crate::handlers) fn into_fields(self) -> (StrBytes, Uuid) {
         match self {
             Self::Name(name) => (name, Uuid::nil()),
             Self::Id(id) => (StrBytes::default(), Uuid::from_bytes(id)),
@@ -78,14 +78,18 @@ impl OffsetTopic {
     }
 }
 
-pub(in crate::handlers) fn commit(
+/// The partitions of a commit by topic, each with its error code, which is 0 if it is valid.
+type Checked = Vec<(OffsetTopic, Vec<(i32, i16)>)>;
+
+/// Validates each partition of a commit, and also returns the valid offsets in order.
+pub(in crate::handlers) fn check_commit(
     context: &Context,
-    call: Call,
-    request: OffsetCommitRequest,
-) -> Pending {
+    rights: &Rights,
+    in_group: Result<(), Denied>,
+    request: &OffsetCommitRequest,
+) -> (Vec<OffsetToCommit>, Checked) {
     // Older metadata could store the offset of a re-created topic under the deleted topic's id.
     let cluster = context.broker.latest_cluster();
-    // Validate each partition here. The valid offsets go to the coordinator in one request.
     let mut offsets = Vec::new();
     let check = |topic: &OffsetTopic, partition: &CommitPartition| -> Result<OffsetToCommit, i16> {
         let id = topic.partition(&cluster, partition.index)?;
@@ -100,12 +104,10 @@ pub(in crate::handlers) fn commit(
             metadata: metadata.into(),
         })
     };
-    let mut checked: Vec<(OffsetTopic, Vec<(i32, i16)>)> = Vec::new();
-    let rights = context.rights(call);
-    let in_group = rights.require(Operation::Read, Resource::Group(&request.group));
+    let mut checked = Vec::new();
     for (topic, partitions) in &request.topics {
         let allowed = in_group.map_err(Denied::code);
-        let allowed = allowed.and_then(|()| topic.require(&cluster, &rights, Operation::Read));
+        let allowed = allowed.and_then(|()| topic.require(&cluster, rights, Operation::Read));
         let mut codes = Vec::with_capacity(partitions.len());
         for partition in partitions {
             match allowed.and_then(|()| check(topic, partition)) {
@@ -118,15 +120,33 @@ pub(in crate::handlers) fn commit(
         }
         checked.push((topic.clone(), codes));
     }
+    (offsets, checked)
+}
+
+/// The group of a commit, and who makes it.
+pub(in crate::handlers) fn committer(
+    request: &OffsetCommitRequest,
+) -> Result<(GroupId, Committer), GroupError> {
+    let by = Committer {
+        member: member_id(&request.member)?,
+        instance: instance_id(request.instance.as_ref())?,
+        epoch: Epoch::new(request.generation),
+    };
+    Ok((group_id(&request.group)?, by))
+}
+
+pub(in crate::handlers) fn commit(
+    context: &Context,
+    call: Call,
+    request: OffsetCommitRequest,
+) -> Pending {
+    let rights = context.rights(call);
+    let in_group = rights.require(Operation::Read, Resource::Group(&request.group));
+    let (offsets, checked) = check_commit(context, &rights, in_group, &request);
     // If no partition is valid, nothing is written and no group is created.
     let is_empty = offsets.is_empty();
     let asked = || {
-        let by = Committer {
-            member: member_id(&request.member)?,
-            instance: instance_id(request.instance.as_ref())?,
-            epoch: Epoch::new(request.generation),
-        };
-        let group = group_id(&request.group)?;
+        let (group, by) = committer(&request)?;
         Ok(Request::Propose(Op::Commit { group, by, offsets }))
     };
     let call_group = |request| (!is_empty).then(|| context.broker.groups().call(request));
@@ -161,10 +181,7 @@ pub(in crate::handlers) fn commit(
 }
 
 /// `code` is the result of the partitions that have no error code of their own.
-fn commit_response(
-    checked: Vec<(OffsetTopic, Vec<(i32, i16)>)>,
-    code: i16,
-) -> OffsetCommitResponse {
+fn commit_response(checked: Checked, code: i16) -> OffsetCommitResponse {
     let topics = checked.into_iter().map(|(topic, codes)| {
         let (name, id) = topic.into_fields();
         let partitions = codes.into_iter().map(|(index, own)| {
@@ -184,8 +201,10 @@ fn commit_response(
 /// The first version of OffsetFetch with a top-level error code.
 const FIRST_WITH_ERROR: i16 = 2;
 
-/// Each topic's error code, and its partitions with their committed offsets if they have any.
-type Found = Vec<(OffsetTopic, i16, Vec<(i32, Option<CommittedOffset>)>)>;
+/// A partition's committed offset if it has one, or an error code.
+type Fetched = Result<Option<CommittedOffset>, i16>;
+/// The partitions of each topic.
+type Found = Vec<(OffsetTopic, Vec<(i32, Fetched)>)>;
 
 pub(in crate::handlers) fn fetch(
     context: &Context,
@@ -230,7 +249,14 @@ pub(in crate::handlers) fn fetch(
                     (Err(denied), _) => (denied.code(), unknown(call.version, asked)),
                     (_, Ok(state)) => (
                         0,
-                        find(call.version, state, (&cluster, &rights), &group, asked),
+                        find(
+                            call.version,
+                            state,
+                            (&cluster, &rights),
+                            &group,
+                            asked,
+                            request.require_stable,
+                        ),
                     ),
                     (_, Err(_)) => (code, unknown(call.version, asked)),
                 };
@@ -250,10 +276,8 @@ pub(in crate::handlers) fn fetch(
 fn unknown(version: i16, asked: Option<NamedPartitions>) -> Found {
     let asked = asked.filter(|_| version < FIRST_WITH_ERROR);
     let topics = asked.into_iter().flatten();
-    let topics = topics.map(|(name, indexes)| (name, indexes.into_iter().map(|i| (i, None))));
-    topics
-        .map(|(name, none)| (name, 0, none.collect()))
-        .collect()
+    let topics = topics.map(|(name, indexes)| (name, indexes.into_iter().map(|i| (i, Ok(None)))));
+    topics.map(|(name, none)| (name, none.collect())).collect()
 }
 
 fn find(
@@ -262,37 +286,35 @@ fn find(
     (cluster, rights): (&ClusterSnapshot, &Rights),
     group: &str,
     asked: Option<NamedPartitions>,
+    require_stable: bool,
 ) -> Found {
     let group = group_id(group).ok().and_then(|id| state.group(&id));
+    let offset = |id: &PartitionId| match group {
+        Some(group) if require_stable && group.has_staged_offset(id) => {
+            Err(GroupError::UnstableOffset.code())
+        }
+        _ => Ok(group.and_then(|group| group.offset(id)).cloned()),
+    };
     if let Some(asked) = asked {
-        let offset = |topic: &OffsetTopic, index: i32| {
-            let id = topic.partition(cluster, index).ok()?;
-            group?.offset(&id).cloned()
-        };
         let topics = asked.into_iter().map(|(topic, indexes)| {
-            if let Err(code) = topic.require(cluster, rights, Operation::Describe) {
-                return (
-                    topic,
-                    code,
-                    indexes.into_iter().map(|i| (i, None)).collect(),
-                );
-            }
+            let allowed = topic.require(cluster, rights, Operation::Describe);
+            let fetch = |index| match topic.partition(cluster, index) {
+                Ok(id) => offset(&id),
+                Err(code) if code == ResponseError::UnknownTopicId.code() => Err(code),
+                // An unknown name or partition merely has no offset.
+                Err(_) => Ok(None),
+            };
             let offsets = indexes
                 .into_iter()
-                .map(|i| (i, offset(&topic, i)))
-                .collect();
-            // An unknown name merely has no offsets.
-            let code = match (&topic, topic.find(cluster)) {
-                (OffsetTopic::Id(_), None) => ResponseError::UnknownTopicId.code(),
-                _ => 0,
-            };
-            (topic, code, offsets)
+                .map(|index| (index, allowed.and_then(|()| fetch(index))));
+            let offsets = offsets.collect();
+            (topic, offsets)
         });
         return topics.collect();
     }
     let mut found: Found = Vec::new();
     let mut last: Option<TopicId> = None;
-    for (partition, offset) in group.into_iter().flat_map(|g| g.offsets()) {
+    for (partition, _) in group.into_iter().flat_map(|g| g.offsets()) {
         let topic = cluster.topic_by_id(&partition.topic);
         let Some(topic) = topic.filter(|topic| rights.sees_topic(topic.name.as_str())) else {
             continue;
@@ -304,14 +326,21 @@ fn find(
             } else {
                 OffsetTopic::Name(text(topic.name.as_str()))
             };
-            found.push((topic, 0, Vec::new()));
+            found.push((topic, Vec::new()));
         }
         if let Some((.., offsets)) = found.last_mut() {
             let index = i32::try_from(partition.index.get()).unwrap_or(i32::MAX);
-            offsets.push((index, Some(offset.clone())));
+            offsets.push((index, offset(partition)));
         }
     }
     found
+}
+
+const fn split(fetched: &Fetched) -> (i16, Option<&CommittedOffset>) {
+    match fetched {
+        Ok(offset) => (0, offset.as_ref()),
+        Err(code) => (*code, None),
+    }
 }
 
 /// `found` has each group with its error code. Before version 8 there is one group.
@@ -319,12 +348,12 @@ fn fetch_response(version: i16, found: Vec<(StrBytes, i16, Found)>) -> OffsetFet
     let response = OffsetFetchResponse::default();
     if version >= 8 {
         let groups = found.into_iter().map(|(group, code, topics)| {
-            let topics = topics.into_iter().map(|(topic, own, partitions)| {
+            let topics = topics.into_iter().map(|(topic, partitions)| {
                 let (name, id) = topic.into_fields();
                 let partitions = partitions.into_iter().map(|(index, offset)| {
                     let partition =
                         OffsetFetchResponsePartitions::default().with_partition_index(index);
-                    let offset = offset.as_ref();
+                    let (own, offset) = split(&offset);
                     partition
                         .with_error_code(own)
                         .with_committed_offset(offset.map_or(-1, |o| o.offset))
@@ -345,11 +374,11 @@ fn fetch_response(version: i16, found: Vec<(StrBytes, i16, Found)>) -> OffsetFet
     }
     let code = found.first().map_or(0, |(_, code, _)| *code);
     let topics = found.into_iter().flat_map(|(.., topics)| topics);
-    let topics = topics.map(|(topic, own, partitions)| {
+    let topics = topics.map(|(topic, partitions)| {
         let (name, _) = topic.into_fields();
         let partitions = partitions.into_iter().map(|(index, offset)| {
             let partition = OffsetFetchResponsePartition::default().with_partition_index(index);
-            let offset = offset.as_ref();
+            let (own, offset) = split(&offset);
             let partition = partition
                 .with_error_code(own)
                 .with_committed_offset(offset.map_or(-1, |o| o.offset))

@@ -7,6 +7,7 @@ use rivven_coordinator::codecs::CompressionError;
 use rivven_core_types::BatchError;
 
 use crate::broker::error::{BrokerError, CurrentLeader};
+use crate::handlers::authorized::Refused;
 
 /// Why one partition's records were rejected.
 #[derive(Debug, Clone)]
@@ -52,6 +53,17 @@ impl From<BrokerError> for Refusal {
             code: error.produce_code(),
             message: StrBytes::from_string(error.to_string()),
             leader: error.current_leader(),
+            records: Vec::new(),
+        }
+    }
+}
+
+impl From<Refused> for Refusal {
+    fn from(refused: Refused) -> Self {
+        Self {
+            code: refused.code,
+            message: refused.message.into(),
+            leader: None,
             records: Vec::new(),
         }
     }

@@ -182,11 +182,8 @@ fn check_batch(mut records: Bytes, version: i16, max_bytes: usize) -> Result<Rec
     if header.is_control() {
         return Err(invalid("clients must not write control batches"));
     }
-    if header.is_transactional() {
-        return Err(Refusal::new(
-            Kafka::InvalidTxnState,
-            "transactions are not supported",
-        ));
+    if header.is_transactional() && header.producer_id < 0 {
+        return Err(invalid("a transactional batch without a producer id"));
     }
     if header.append_time().is_some() {
         return Err(Refusal::new(

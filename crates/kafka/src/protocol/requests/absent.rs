@@ -1,9 +1,6 @@
-//! The requests about features that this broker lacks: delegation tokens and the listing of
-//! transactions. Only what the response repeats is kept.
+//! The requests about delegation tokens, which this broker lacks. No field is kept.
 
-use kafka_protocol::protocol::StrBytes;
-
-use super::{MAX_CONFIGS, MAX_TOPICS as MAX_ENTRIES};
+use super::MAX_TOPICS as MAX_ENTRIES;
 use crate::protocol::reader::{DecodeError, Reader};
 
 type Result<T> = std::result::Result<T, DecodeError>;
@@ -11,10 +8,6 @@ type Result<T> = std::result::Result<T, DecodeError>;
 /// A request about a feature that this broker lacks.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AbsentRequest {
-    /// The states to list.
-    ListTransactions(Vec<StrBytes>),
-    /// The transactional ids.
-    DescribeTransactions(Vec<StrBytes>),
     CreateToken,
     /// RenewDelegationToken or ExpireDelegationToken.
     ChangeToken,
@@ -22,23 +15,6 @@ pub(crate) enum AbsentRequest {
 }
 
 impl AbsentRequest {
-    pub(crate) fn list_transactions(reader: &mut Reader, version: i16) -> Result<Self> {
-        let states = reader.array("states", MAX_CONFIGS, 1, |r| r.string("state"))?;
-        reader.array("producer ids", MAX_ENTRIES, 8, |r| r.i64("producer id"))?;
-        if version >= 1 {
-            reader.i64("duration")?;
-        }
-        if version >= 2 {
-            reader.nullable_string("transactional id pattern")?;
-        }
-        reader.end(Self::ListTransactions(states))
-    }
-
-    pub(crate) fn describe_transactions(reader: &mut Reader, _version: i16) -> Result<Self> {
-        let ids = reader.array("transactional ids", MAX_ENTRIES, 1, |r| r.string("id"))?;
-        reader.end(Self::DescribeTransactions(ids))
-    }
-
     pub(crate) fn create_token(reader: &mut Reader, version: i16) -> Result<Self> {
         if version >= 3 {
             principal(reader)?;

@@ -91,7 +91,7 @@ fn nullable_topics(reader: &mut Reader) -> Result<Option<TopicPartitions>> {
     })
 }
 
-fn topics(reader: &mut Reader) -> Result<TopicPartitions> {
+pub(super) fn topics(reader: &mut Reader) -> Result<TopicPartitions> {
     nullable_topics(reader)?.ok_or(DecodeError::Null { what: "topics" })
 }
 

@@ -212,6 +212,22 @@ pub(crate) struct CommitPartition {
     pub(crate) metadata: Option<StrBytes>,
 }
 
+impl CommitPartition {
+    pub(super) fn decode(reader: &mut Reader, has_epoch: bool) -> Decoded<Self> {
+        let partition = Self {
+            index: reader.i32("partition")?,
+            offset: reader.i64("offset")?,
+            leader_epoch: if has_epoch {
+                reader.i32("leader epoch")?
+            } else {
+                -1
+            },
+            metadata: reader.nullable_string("metadata")?,
+        };
+        reader.end(partition)
+    }
+}
+
 /// OffsetCommit.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct OffsetCommitRequest {
@@ -234,18 +250,7 @@ impl OffsetCommitRequest {
         let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {
             let topic = OffsetTopic::decode(reader, version)?;
             let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
-                let partition = CommitPartition {
-                    index: reader.i32("partition")?,
-                    offset: reader.i64("offset")?,
-                    leader_epoch: if version >= 6 {
-                        reader.i32("leader epoch")?
-                    } else {
-                        -1
-                    },
-                    metadata: reader.nullable_string("metadata")?,
-                };
-                reader.skip_tags()?;
-                Ok(partition)
+                CommitPartition::decode(reader, version >= 6)
             })?;
             reader.skip_tags()?;
             Ok((topic, partitions))
@@ -277,6 +282,8 @@ fn named_partitions(reader: &mut Reader, version: i16) -> Decoded<Option<NamedPa
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct OffsetFetchRequest {
     pub(crate) groups: Vec<(StrBytes, Option<NamedPartitions>)>,
+    /// Whether to refuse offsets that an open transaction may still change (KIP-447).
+    pub(crate) require_stable: bool,
 }
 
 impl OffsetFetchRequest {
@@ -296,9 +303,7 @@ impl OffsetFetchRequest {
                 Ok((group, topics))
             })?
         };
-        if version >= 7 {
-            reader.bool("require stable")?;
-        }
+        let require_stable = version >= 7 && reader.bool("require stable")?;
         reader.skip_tags()?;
         // Remove repeated groups and partitions. A few request bytes can expand to kilobytes of
         // offset metadata in the response, or to all offsets of a group.
@@ -310,7 +315,10 @@ impl OffsetFetchRequest {
                 partitions.retain(|partition| asked.insert(*partition));
             }
         }
-        Ok(Self { groups })
+        Ok(Self {
+            groups,
+            require_stable,
+        })
     }
 }
 

@@ -28,8 +28,9 @@ struct Cached {
     name: StrBytes,
     id: [u8; 16],
     asked: FetchPartitionRequest,
-    /// The high watermark and the log start in the last response, unless that had an error.
-    sent: Option<(i64, i64)>,
+    /// The high watermark, the last stable offset and the log start in the last response, unless
+    /// that had an error.
+    sent: Option<[i64; 3]>,
 }
 
 impl Session {
@@ -119,7 +120,12 @@ impl Session {
             let Some(mut cached) = partitions.next() else {
                 return true;
             };
-            let state = (reply.error == 0).then_some((reply.high_watermark, reply.log_start));
+            let offsets = [
+                reply.high_watermark,
+                reply.last_stable_offset,
+                reply.log_start,
+            ];
+            let state = (reply.error == 0).then_some(offsets);
             let is_changed = state.is_none() || state != cached.sent;
             cached.sent = state;
             if reply.records.is_empty() {

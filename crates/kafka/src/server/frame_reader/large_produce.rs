@@ -116,7 +116,7 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
         let client_id = self.lossy_string("client id").await?.unwrap_or_default();
         self.flexible = api.is_flexible(version);
         self.skip_tags().await?;
-        let transactional_id = self.lossy_string("transactional id").await?;
+        let transactional_id = self.string("transactional id", MAX_ID_BYTES).await?;
         let mut request = ProduceRequest {
             client_id,
             transactional_id,
@@ -155,14 +155,8 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
             return Ok(topic);
         }
         let what = "topic name";
-        let count = self.length(what, false).await?;
-        let count = count.ok_or(DecodeError::Null { what })?;
-        if count > MAX_TOPIC_NAME_BYTES {
-            let max = MAX_TOPIC_NAME_BYTES;
-            return Err(DecodeError::TooMany { what, count, max }.into());
-        }
-        let name = StrBytes::from_utf8(self.take(what, count).await?);
-        topic.name = name.map_err(|_| DecodeError::NotUtf8 { what })?;
+        let name = self.string(what, MAX_TOPIC_NAME_BYTES).await?;
+        topic.name = name.ok_or(DecodeError::Null { what })?;
         Ok(topic)
     }
 
@@ -274,6 +268,22 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
         let left = max.checked_sub(count);
         self.items_left = left.ok_or(DecodeError::TooMany { what, count, max })?;
         Ok(count)
+    }
+
+    /// Reads a nullable string of at most `max` bytes.
+    async fn string(
+        &mut self,
+        what: &'static str,
+        max: usize,
+    ) -> Result<Option<StrBytes>, ReadError> {
+        let Some(count) = self.length(what, false).await? else {
+            return Ok(None);
+        };
+        if count > max {
+            return Err(DecodeError::TooMany { what, count, max }.into());
+        }
+        let text = StrBytes::from_utf8(self.take(what, count).await?);
+        Ok(Some(text.map_err(|_| DecodeError::NotUtf8 { what })?))
     }
 
     /// Reads a nullable string up to [`MAX_ID_BYTES`]. Bytes that are not UTF-8 become U+FFFD.

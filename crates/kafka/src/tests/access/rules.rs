@@ -66,6 +66,10 @@ where
 /// `kafka-protocol` lacks version 10 of the offset requests, which has the topic's id for its name.
 fn frame(api: ApiKey, version: i16, request: &impl Request) -> Bytes {
     let frame = encode(version, 1, request);
+    if api == ApiKey::WriteTxnMarkers && version >= 2 {
+        // It lacks this version too. The transaction version and the tags after it are all zero.
+        return [&frame[..], &[0]].concat().into();
+    }
     if version < 10 || !matches!(api, ApiKey::OffsetCommit | ApiKey::OffsetFetch) {
         return frame;
     }
@@ -107,7 +111,7 @@ macro_rules! m {
         message
     }};
 }
-pub(super) use m;
+pub(in crate::tests) use m;
 
 fn topic() -> TopicName {
     text(fake::TOPIC).into()
@@ -124,7 +128,10 @@ pub(super) fn rules(api: ApiKey) -> Vec<Rule> {
     // The resource type and name of a config request, with the resource that protects it.
     let configs = [(2, fake::TOPIC, TOPIC), (32, "g", GROUP), (4, "", Cluster), (4, "1", Cluster), (8, "1", Cluster)];
     let rule = match api {
-        ApiKey::Produce => all(produce("x", 1)).needs((Write, TOPIC)),
+        ApiKey::Produce => return vec![
+            all(produce("x", 1)).needs((Write, TOPIC)),
+            all(produce("x", 1).with_transactional_id(Some(text("t").into()))).needs((Write, TRANSACTION)).needs((Write, TOPIC)),
+        ],
         ApiKey::Fetch => at(.., |v| fetch(v, 0, 0)).needs((Read, TOPIC)),
         ApiKey::ListOffsets => {
             let asked = m!(list_offsets_request::ListOffsetsTopic, name: topic(), partitions: vec![Default::default()]);
@@ -188,6 +195,28 @@ pub(super) fn rules(api: ApiKey) -> Vec<Rule> {
         ApiKey::OffsetForLeaderEpoch => {
             let asked = m!(offset_for_leader_epoch_request::OffsetForLeaderTopic, topic: topic(), partitions: vec![Default::default()]);
             all(m!(OffsetForLeaderEpochRequest, topics: vec![asked])).needs((Describe, TOPIC)).or((ClusterAction, Cluster))
+        }
+        ApiKey::AddPartitionsToTxn => {
+            let asked = m!(add_partitions_to_txn_request::AddPartitionsToTxnTopic, name: topic(), partitions: vec![0]);
+            let add = m!(AddPartitionsToTxnRequest, v3_and_below_transactional_id: text("t").into(), v3_and_below_topics: vec![asked]);
+            return vec![
+                at(..4, |_| add.clone()).needs((Write, TRANSACTION)).needs((Write, TOPIC)),
+                at(4.., |_| m!(AddPartitionsToTxnRequest)).needs((ClusterAction, Cluster)),
+            ];
+        }
+        ApiKey::AddOffsetsToTxn => {
+            all(m!(AddOffsetsToTxnRequest, transactional_id: text("t").into(), group_id: group())).needs((Write, TRANSACTION)).needs((Read, GROUP))
+        }
+        ApiKey::EndTxn => all(m!(EndTxnRequest, transactional_id: text("t").into())).needs((Write, TRANSACTION)),
+        ApiKey::WriteTxnMarkers => {
+            let asked = m!(write_txn_markers_request::WritableTxnMarkerTopic, name: topic(), partition_indexes: vec![0]);
+            let marker = m!(write_txn_markers_request::WritableTxnMarker, topics: vec![asked]);
+            all(m!(WriteTxnMarkersRequest, markers: vec![marker])).needs((Alter, Cluster)).or((ClusterAction, Cluster))
+        }
+        ApiKey::TxnOffsetCommit => {
+            let asked = m!(txn_offset_commit_request::TxnOffsetCommitRequestTopic, name: topic(), partitions: vec![Default::default()]);
+            let commit = m!(TxnOffsetCommitRequest, transactional_id: text("t").into(), group_id: group(), topics: vec![asked]);
+            all(commit).needs((Write, TRANSACTION)).needs((Read, GROUP)).needs((Read, TOPIC))
         }
         ApiKey::DescribeAcls => all(m!(DescribeAclsRequest)).needs((Describe, Cluster)),
         ApiKey::CreateAcls => all(super::acls::create(&[(2, "new", 3)])).needs((Alter, Cluster)),
@@ -271,7 +300,7 @@ pub(super) fn rules(api: ApiKey) -> Vec<Rule> {
     vec![rule]
 }
 
-fn offset_fetch(version: i16) -> OffsetFetchRequest {
+pub(in crate::tests) fn offset_fetch(version: i16) -> OffsetFetchRequest {
     use offset_fetch_request::*;
     if version < 8 {
         let asked = m!(OffsetFetchRequestTopic, name: topic(), partition_indexes: vec![0]);

@@ -1,0 +1,91 @@
+//! TxnOffsetCommit (KIP-447).
+
+use kafka_protocol::ResponseError as Kafka;
+use rivven_auth::Operation;
+use rivven_coordinator::consumer_groups::{GroupError, GroupOffsets, OffsetToCommit};
+
+use super::{ask, protocol, require_write};
+use crate::access::Resource;
+use crate::handlers::groups::offsets::{check_commit, committer};
+use crate::handlers::{Context, Handled, Outcome, Reply, Service};
+use crate::protocol::api::Call;
+use crate::protocol::requests::TxnOffsetCommitRequest;
+use crate::protocol::writer::Writer;
+
+const LOADING: i16 = Kafka::CoordinatorLoadInProgress.code();
+const NOT_AVAILABLE: i16 = Kafka::CoordinatorNotAvailable.code();
+
+pub(in crate::handlers) async fn commit(
+    context: Context,
+    call: Call,
+    request: TxnOffsetCommitRequest,
+) -> Handled {
+    let (rights, group) = (context.rights(call), &request.commit.group);
+    let allowed = require_write(&rights, &request.id)
+        .and_then(|()| rights.require(Operation::Read, Resource::Group(group)));
+    let (offsets, checked) = check_commit(&context, &rights, allowed, &request.commit);
+    let mut outcome = Outcome::Ok;
+    let staged = stage(&context, call, &request, offsets, &mut outcome).await;
+    let (mut staged, mut out) = (staged.into_iter(), Writer::new(call));
+    out.not_throttled().structs(checked, |out, (topic, codes)| {
+        let (name, _) = topic.into_fields();
+        out.string(&name).structs(codes, |out, (index, own)| {
+            outcome.add(own, group, &"");
+            let code = match own {
+                0 => staged.next().unwrap_or(NOT_AVAILABLE),
+                _ => own,
+            };
+            // The clients of these versions do not retry that code (KAFKA-7296).
+            let is_fatal = code == LOADING && call.version < 2;
+            out.i32(index)
+                .i16(if is_fatal { NOT_AVAILABLE } else { code });
+        });
+    });
+    if outcome == Outcome::Ok && context.client.takes_sample() {
+        context.served(Service::Other, group);
+    }
+    Ok(Reply::write(out.finish()?, outcome))
+}
+
+/// Stages the offsets, and returns a code for each.
+async fn stage(
+    context: &Context,
+    call: Call,
+    request: &TxnOffsetCommitRequest,
+    offsets: Vec<OffsetToCommit>,
+    outcome: &mut Outcome,
+) -> Vec<i16> {
+    let count = offsets.len();
+    if count == 0 {
+        return Vec::new();
+    }
+    let mut report = |error: GroupError| {
+        let code = match error {
+            GroupError::GroupNotFound(_) => Kafka::IllegalGeneration.code(),
+            // As for OffsetCommit.
+            GroupError::StateFull(_) => Kafka::InvalidCommitOffsetSize.code(),
+            _ => error.code(),
+        };
+        outcome.add(code, &request.commit.group, &error);
+        code
+    };
+    let offsets = match committer(&request.commit) {
+        Ok((group, by)) => GroupOffsets::new(group, by, offsets),
+        Err(error) => return vec![report(error); count],
+    };
+    let asked = ask(context, call, &request.id, |service, id| async move {
+        service
+            .stage_offsets(&id, request.producer, protocol(call), offsets)
+            .await
+    });
+    match asked.await {
+        Ok(results) => {
+            let errors = results.into_iter().map(Result::err);
+            errors.map(|error| error.map_or(0, &mut report)).collect()
+        }
+        Err(refused) => {
+            outcome.add(refused.code, &request.id, &refused.message);
+            vec![refused.code; count]
+        }
+    }
+}
