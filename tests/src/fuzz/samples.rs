@@ -2,6 +2,7 @@
 
 mod quotas;
 pub(super) mod security;
+pub(super) mod transactions;
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -385,6 +386,7 @@ pub(super) fn requests() -> Samples {
     samples.extend(group_requests()?);
     samples.extend(quotas::requests()?);
     samples.extend(security::requests()?);
+    samples.extend(transactions::requests()?);
     Ok(samples)
 }
 

@@ -41,7 +41,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const fn targets() -> [Target; 19] {
+pub const fn targets() -> [Target; 21] {
     const fn no_repair(_: &mut Rng, _: &mut [u8]) {}
     [
         Target {
@@ -139,6 +139,20 @@ pub const fn targets() -> [Target; 19] {
             decoder: || Ok(image(GroupsStateMachine::new(Arc::new(|_| ())))),
         },
         Target {
+            name: "transaction-command",
+            about: "operations on transactions, applied to a state machine",
+            samples: samples::transactions::commands,
+            repair: no_repair,
+            decoder: transaction_command,
+        },
+        Target {
+            name: "transaction-image",
+            about: "images of the transactions, restored",
+            samples: samples::transactions::images,
+            repair: no_repair,
+            decoder: || Ok(image(samples::transactions::machine())),
+        },
+        Target {
             name: "batch",
             about: "record batches and their records",
             samples: samples::batches,
@@ -223,6 +237,24 @@ fn group_command() -> Result<Decode, Failure> {
             let mut state = before.clone();
             let applied = state.apply(&entry(*index, input));
             applied.map(|_| assert_restorable(&state)).is_ok()
+        })
+    }))
+}
+
+/// Applies each command to every state of the samples' history.
+fn transaction_command() -> Result<Decode, Failure> {
+    let (images, prototype) = (
+        samples::transactions::images()?,
+        samples::transactions::machine(),
+    );
+    Ok(Box::new(move |input| {
+        (2..).zip(&images).all(|(index, image)| {
+            prototype
+                .restore(&mut image.as_slice())
+                .is_ok_and(|mut state| {
+                    let applied = state.apply(&entry(index, input));
+                    applied.map(|_| assert_restorable(&*state)).is_ok()
+                })
         })
     }))
 }

@@ -27,7 +27,7 @@ const PROTOCOLS: [&[&str]; 3] = [
     &["classic", "cooperative-sticky"],
 ];
 
-fn has_confluent() -> bool {
+pub(super) fn has_confluent() -> bool {
     let found = works(Command::new(python()).args(["-c", "import confluent_kafka"]));
     is_installed("confluent", "confluent-kafka", found)
 }

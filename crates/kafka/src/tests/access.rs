@@ -65,8 +65,8 @@ fn connection(
 
 /// The error codes other than 0, from all levels of a response.
 pub(super) fn errors(response: &impl Debug) -> Vec<i16> {
-    let text = format!("{response:?}");
-    let fields = text.split("error_code: ").skip(1);
+    let text = format!("{response:?}").replace(" partition_error_code", " error_code");
+    let fields = text.split(" error_code: ").skip(1);
     let codes = fields.map(|rest| rest.split([',', ' ']).next().unwrap().parse().unwrap());
     codes.filter(|code| *code != 0).collect()
 }
