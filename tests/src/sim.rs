@@ -15,7 +15,7 @@
 //! | `world` | the simulated machines: clocks, disks, network, and the trace of their events |
 //! | `state` | what the tasks of a run share: history, counters, coverage marks |
 //! | `checks` | the invariants that are checked during a run and at its end |
-//! | `clients` | producers, consumers, group members, an administrator and an operator |
+//! | `clients` | producers, consumers, group members, transactions, an administrator and an operator |
 //! | `faults` | the fault schedule and each kind of fault |
 
 mod checks;
@@ -26,6 +26,7 @@ mod state;
 mod swarm;
 mod world;
 
+pub use checks::isolation::CommittedRead;
 pub use faults::conditions::fault_names;
 pub use faults::operational::timestamps::Timestamps;
 pub use shrink::{Shrunk, shrink};

@@ -6,5 +6,7 @@ pub(crate) mod durability;
 pub(crate) mod final_logs;
 pub(crate) mod groups;
 pub(crate) mod health;
+pub(crate) mod isolation;
 pub(crate) mod observer;
 pub(crate) mod panics;
+pub(crate) mod transactions;

@@ -4,3 +4,4 @@ pub(crate) mod context;
 pub(crate) mod group_history;
 pub(crate) mod history;
 pub(crate) mod marks;
+pub(crate) mod transaction_history;

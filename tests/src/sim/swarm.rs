@@ -1,5 +1,7 @@
 //! One run of a seed: a workload with faults, then recovery without faults, then the final checks.
 
+mod options;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,13 +17,14 @@ use super::checks::groups::settled;
 use super::checks::health::{are_logs_equal, diagnose, is_healthy, replicated};
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
-use super::checks::{compaction, convergence};
+use super::checks::{compaction, convergence, transactions};
 use super::clients::administrator::{Administrator, create_topic_with, move_replicas};
 use super::clients::classic_member::ClassicConsumer;
 use super::clients::consumer_member::Member;
 use super::clients::offset_committer::OffsetCommitter;
 use super::clients::operator::Operator;
 use super::clients::produce_fetch::{Consumer, Producer};
+use super::clients::transactions::{INPUT_PARTITIONS, start as start_transactions};
 use super::faults::conditions::Conditions;
 use super::faults::membership::{MembershipChanger, is_membership_settled};
 use super::faults::nemesis::{ENOUGH_CRASHES, Nemesis};
@@ -38,6 +41,7 @@ use super::world::cleaner::{CleanerMetrics, CompactionPlan, prompt_cleaner};
 use super::world::cluster::SimCluster;
 use super::world::distance::Distance;
 use super::world::network::Weather;
+pub use options::SwarmOptions;
 
 /// Nodes of a simulated cluster.
 const NODES: u16 = 3;
@@ -46,65 +50,11 @@ const MAX_TOPICS: u64 = 3;
 /// Members of each group.
 const MEMBERS: u64 = 3;
 
-/// The options of a run.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SwarmOptions {
-    /// Simulated seconds with faults. If too little has happened by then, the run continues with no
-    /// faults except the crashes that it still needs.
-    pub seconds: u64,
-    /// Whether faults occur at all.
-    pub faults: bool,
-    /// Whether to keep the story, the run's readable event log.
-    pub story: bool,
-    /// The steps of the nemesis to inject; all of them if `None`.
-    pub only: Option<Vec<u64>>,
-    /// Replaces the seed's faults with one power loss after this many syncs of one node's disk,
-    /// even while the cluster forms. An odd number affects only that node, an even number all
-    /// nodes.
-    pub power_lost_after_syncs: Option<u64>,
-    /// Whether nodes join and leave permanently in a third of the seeds.
-    pub members: bool,
-    /// Whether the partitions that clients write are reassigned too.
-    pub moves: bool,
-    /// Whether clients write one compacted topic instead. Such a run has no group members, and is
-    /// not extended for too little activity.
-    pub compaction: bool,
-    /// Whether the round trip exceeds the Raft heartbeat interval. Such a run is not extended for
-    /// too little activity.
-    pub distance: bool,
-    /// Replaces the kinds of faults that the seed draws with these of [`super::fault_names`]. Such a
-    /// run is not extended for too little activity.
-    pub kinds: Option<Vec<String>>,
-}
-
 /// The minimum activity for a run to be meaningful.
 const ENOUGH_ACKED: usize = 500;
 const ENOUGH_COMMANDS: u64 = 100;
 /// The limit on the extra time for reaching that minimum, as a multiple of the planned time.
 const MAX_OVERTIME_FACTOR: u64 = 3;
-
-impl Default for SwarmOptions {
-    fn default() -> Self {
-        Self {
-            seconds: 30,
-            faults: true,
-            story: false,
-            only: None,
-            power_lost_after_syncs: None,
-            members: false,
-            moves: false,
-            compaction: false,
-            distance: false,
-            kinds: None,
-        }
-    }
-}
-
-impl SwarmOptions {
-    const fn has_faults(&self) -> bool {
-        self.faults && self.power_lost_after_syncs.is_none()
-    }
-}
 
 /// The result of a run.
 #[derive(Debug, Clone)]
@@ -181,10 +131,10 @@ pub fn run_swarm(seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmRepo
     let panics = Collector::start();
     let cleaner = CleanerMetrics::default();
     let run = || runtime.block_on(play(seed, options));
-    let mut report = if options.compaction {
-        metrics::with_local_recorder(&cleaner, run)
-    } else {
+    let mut report = if options.has_usual_clients() {
         run()
+    } else {
+        metrics::with_local_recorder(&cleaner, run)
     };
     report.counters.extend(compaction::counters(&cleaner));
     let (unexpected, count) = panics.read();
@@ -238,7 +188,7 @@ fn prepare(seed: u64, options: &SwarmOptions) -> (Arc<RunContext>, Drawn) {
         node.scope.set_clock_rate_ppm(*ppm);
     }
     let has_retention = operational.contains(&OperationalFault::WrongTimestamps);
-    if options.compaction || has_retention || conditions.cleans_up() {
+    if !options.has_usual_clients() || has_retention || conditions.cleans_up() {
         cluster.synchronise_wall_clocks();
     }
     let ctx = RunContext::new(cluster, seed, options.story, plan.durability);
@@ -272,10 +222,10 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         actors.spawn(enlarge_disks(Arc::clone(&ctx)));
     }
     let mut recovery_millis = 0;
-    if let Some(partitions) = form(&ctx, &drawn.plan, compacted.as_ref()).await {
+    if let Some(partitions) = form(&ctx, &drawn.plan, options, compacted.as_ref()).await {
         if let Some(compacted) = compacted {
             compaction::start(&ctx, compacted, &partitions, &mut actors);
-        } else if drawn.conditions.cleans_up() {
+        } else if drawn.conditions.cleans_up() && !options.transactions {
             let cleaner = prompt_cleaner();
             actors.spawn(compaction::configure_cleaners(Arc::clone(&ctx), cleaner));
         }
@@ -309,13 +259,18 @@ async fn exercise(
     } else {
         None
     };
-    let mut producers = JoinSet::new();
-    start_clients(ctx, partitions, options, &mut producers, actors);
+    let mut written = partitions.to_vec();
+    if options.transactions {
+        let outputs = start_transactions(ctx, seed, partitions, actors).await;
+        written.extend(outputs.unwrap_or_default());
+    } else {
+        start_clients(ctx, partitions, options, &mut JoinSet::new(), actors);
+    }
     if plan.members_change {
         actors.spawn(MembershipChanger::new(Arc::clone(ctx)).run());
     }
     if options.moves {
-        actors.spawn(move_replicas(Arc::clone(ctx), partitions.to_vec()));
+        actors.spawn(move_replicas(Arc::clone(ctx), written.clone()));
     }
     actors.spawn(Administrator::new(Arc::clone(ctx)).run());
     let may_drain = !plan.members_change;
@@ -327,13 +282,13 @@ async fn exercise(
         let only = options.only.as_deref();
         nemeses.spawn(Nemesis::new(Arc::clone(ctx), plan, only).run());
         nemeses.spawn(OperationalNemesis::new(ctx, seed, operational, partitions, only).run());
-        if options.compaction && options.kinds.is_none() {
+        let has_absences = options.compaction || options.transactions && seed.is_multiple_of(3);
+        if has_absences && options.kinds.is_none() {
             nemeses.spawn(absences::run(Arc::clone(ctx), seed, options.only.clone()));
         }
         if !conditions.faults.is_empty() {
-            let (ctx, partitions, only) =
-                (Arc::clone(ctx), partitions.to_vec(), options.only.clone());
-            storage_nemesis.spawn(storage::run(ctx, seed, conditions.faults, partitions, only));
+            let (ctx, only) = (Arc::clone(ctx), options.only.clone());
+            storage_nemesis.spawn(storage::run(ctx, seed, conditions.faults, written, only));
         }
     }
     wait_out_faults(ctx, partitions, options).await;
@@ -355,6 +310,9 @@ async fn exercise(
             check_logs(ctx, partitions);
         }
     }
+    if options.transactions {
+        transactions::check_at_end(ctx, partitions).await;
+    }
     if let Some(operator) = operator {
         operator.check_at_end().await;
     }
@@ -366,8 +324,10 @@ async fn exercise(
 async fn wait_out_faults(ctx: &RunContext, partitions: &[PartitionId], options: &SwarmOptions) {
     let over = |ctx: &RunContext| options.power_lost_after_syncs.is_some() && has_lost_power(ctx);
     ctx.wait(Duration::from_secs(options.seconds), over).await;
-    let is_extensible =
-        options.has_faults() && !options.compaction && !options.distance && options.kinds.is_none();
+    let is_extensible = options.has_faults()
+        && options.has_usual_clients()
+        && !options.distance
+        && options.kinds.is_none();
     let enough = |ctx: &RunContext| !is_extensible || has_enough(ctx);
     if !enough(ctx) {
         ctx.overtime.store(true, Ordering::Relaxed);
@@ -410,6 +370,7 @@ fn has_lost_power(ctx: &RunContext) -> bool {
 async fn form(
     ctx: &Arc<RunContext>,
     plan: &Plan,
+    options: &SwarmOptions,
     compacted: Option<&CompactionPlan>,
 ) -> Option<Vec<PartitionId>> {
     if !ctx.wait(RECOVERY_LIMIT, is_healthy).await {
@@ -420,8 +381,17 @@ async fn form(
     let mut partitions = Vec::new();
     let configs = compacted.map(CompactionPlan::topic_configs);
     let topics = MAX_TOPICS - rng.below(2);
-    for n in 0..if compacted.is_some() { 1 } else { topics } {
+    for n in 0..if options.has_usual_clients() {
+        topics
+    } else {
+        1
+    } {
         let count = 1 + u32::try_from(rng.below(2)).unwrap_or(0);
+        let count = if options.transactions {
+            INPUT_PARTITIONS
+        } else {
+            count
+        };
         let mut topic = SimCluster::topic(&format!("topic-{n}"), count).ok()?;
         topic.durability = plan.durability;
         topic.log.segment_ms = plan.segment_ms;
@@ -551,7 +521,7 @@ async fn recover(
     if !ctx.wait(RECOVERY_LIMIT, read).await {
         ctx.violate("consumers reach the end", diagnose(ctx));
     }
-    if !options.compaction && !ctx.wait(RECOVERY_LIMIT, |s| settled(s, partitions)).await {
+    if options.has_usual_clients() && !ctx.wait(RECOVERY_LIMIT, |s| settled(s, partitions)).await {
         let groups = format!("{:?}", ctx.history().groups);
         ctx.violate("groups come to rest", groups);
     }

@@ -21,15 +21,20 @@ pub(super) struct Part {
     pub(super) run: fn(Options) -> Result<Report, Failure>,
 }
 
-pub(super) const PARTS: [Part; 18] = [
+pub(super) const PARTS: [Part; 19] = [
     Part {
         name: "seeds",
         about: "500 fresh seeds of the simulated cluster, and 500 with a compacted topic",
         run: fresh_seeds,
     },
     Part {
+        name: "transactions",
+        about: "300 fresh seeds of the simulated cluster with transactions, and a power loss at 30 syncs",
+        run: transactions,
+    },
+    Part {
         name: "coverage",
-        about: "50 fixed seeds, which must reach every mark and repeat their traces; 6 with reassignments, 20 with compaction",
+        about: "50 fixed seeds, which must reach every mark and repeat their traces; 6 with reassignments, 20 with compaction, 20 with transactions",
         run: coverage,
     },
     Part {
@@ -116,6 +121,8 @@ pub(super) const PARTS: [Part; 18] = [
 
 /// Seeds in one step of the simulator.
 const BLOCK: u64 = 10;
+/// The simulator's arguments for the transactional workload.
+const TRANSACTIONS: &str = "--secs 30 --transactions";
 
 /// Runs `count` seeds from `first` and adds those that fail to the gate's regression seeds.
 fn play(
@@ -145,10 +152,41 @@ fn fresh_seeds(options: Options) -> Result<Report, Failure> {
     })
 }
 
+fn transactions(options: Options) -> Result<Report, Failure> {
+    /// The syncs of one node from its start until some seconds into the workload.
+    const SYNCS: u64 = 1_000;
+    let sim = Simulator::build()?;
+    Budget::start(options.minutes).repeat(300 / BLOCK, |round, report| {
+        let mode = match round % 6 {
+            1 => " --moves",
+            3 => " --members",
+            5 => " --distance",
+            _ => "",
+        };
+        let seeds = (options.seed + round * BLOCK, BLOCK);
+        play(&sim, seeds, &format!("{TRANSACTIONS}{mode}"), report)?;
+        // The step is odd, so that one node and all nodes take turns.
+        let sync = 1 + (options.seed + round * 33) % SYNCS;
+        play(
+            &sim,
+            (sync, 1),
+            &format!("{TRANSACTIONS} --boundaries"),
+            report,
+        )
+    })
+}
+
 fn coverage(options: Options) -> Result<Report, Failure> {
     type Step = fn(&Simulator, &mut Report) -> Result<(), Failure>;
-    let steps: [Step; 3] = [
+    let steps: [Step; 4] = [
         |sim, report| play(sim, (1, 6), "--secs 60 --moves", report),
+        |sim, report| {
+            let output = sim.play_twice(
+                &format!("--seed 1 --seeds 20 {TRANSACTIONS} --marks"),
+                report,
+            )?;
+            regressions::record(&root()?, TRANSACTIONS, &output)
+        },
         |sim, report| {
             let mode = "--secs 60 --compaction";
             let output = sim.play_twice(&format!("--seed 1 --seeds 20 {mode} --marks"), report)?;

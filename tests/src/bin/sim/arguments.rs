@@ -58,6 +58,9 @@ pub(crate) struct Arguments {
     /// Clients write a compacted topic; --marks then asks for the marks of compaction
     #[arg(long)]
     compaction: bool,
+    /// Clients consume, transform and produce in transactions; --marks then asks for their marks
+    #[arg(long, conflicts_with = "compaction")]
+    transactions: bool,
     /// The nodes, or one of them, are 80 ms of round trip apart, or 300 ms with the wan preset
     #[arg(long)]
     distance: bool,
@@ -113,6 +116,7 @@ impl Arguments {
             (self.options.members, " --members"),
             (self.options.moves, " --moves"),
             (self.options.compaction, " --compaction"),
+            (self.options.transactions, " --transactions"),
             (self.options.distance, " --distance"),
             (!self.options.faults, " --calm"),
         ];
@@ -139,6 +143,7 @@ impl Arguments {
             members: this.members,
             moves: this.moves,
             compaction: this.compaction,
+            transactions: this.transactions,
             distance: this.distance,
             kinds: this.faults.take(),
             ..this.options

@@ -5,6 +5,7 @@ use rivven_core_types::{LogError, PartitionId, Vfs};
 use rivven_segment_log::dump_bytes_from;
 
 use super::durability::is_damaged;
+use crate::compacted::Broken;
 use crate::sim::state::context::RunContext;
 use crate::sim::state::history::{check_log, records};
 use crate::sim::world::cluster::LOGS;
@@ -28,7 +29,8 @@ fn disks_of(ctx: &RunContext, partition: PartitionId) -> Vec<(usize, MemVfs)> {
     numbers.map(|n| (n, cluster.nodes[n].disk.copy())).collect()
 }
 
-fn check_partition(ctx: &RunContext, partition: PartitionId) -> Result<(), (&'static str, String)> {
+/// The bytes below the high watermark, which all replicas must share.
+pub(super) fn equal_bytes(ctx: &RunContext, partition: PartitionId) -> Result<Vec<u8>, Broken> {
     let statuses = ctx.running().into_iter().filter_map(|node| {
         let status = node.coordinator.replication()?.status(partition)?;
         Some(status.high_watermark)
@@ -57,7 +59,11 @@ fn check_partition(ctx: &RunContext, partition: PartitionId) -> Result<(), (&'st
             }
         }
     }
-    let bytes = bytes::Bytes::from(first.unwrap_or_default());
+    Ok(first.unwrap_or_default())
+}
+
+fn check_partition(ctx: &RunContext, partition: PartitionId) -> Result<(), Broken> {
+    let bytes = bytes::Bytes::from(equal_bytes(ctx, partition)?);
     let log = records(bytes).map_err(|e| ("a log holds whole batches", e))?;
     check_log(partition, ctx.history().seen(partition), &log)
 }

@@ -68,6 +68,10 @@ impl Route {
         self.leader = record.leader.and_then(|id| node_of(&running, id));
     }
 
+    pub(crate) const fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
     pub(crate) fn target(&self) -> Option<(Node, ReplicationManager)> {
         let leader = self.leader.clone()?;
         let replication = leader.coordinator.replication()?;
@@ -486,7 +490,7 @@ impl Consumer {
     }
 }
 
-fn name_of(error: &ReplicationError) -> String {
+pub(super) fn name_of(error: &ReplicationError) -> String {
     let text = format!("{error:?}");
     let end = text.find([' ', '(', '{']).unwrap_or(text.len());
     text.get(..end).unwrap_or_default().to_owned()

@@ -11,6 +11,7 @@ use rivven_isr::{PartitionStatus, ReplicaRole};
 
 use super::group_history::GroupHistory;
 use super::marks::Mark;
+use super::transaction_history::TransactionHistory;
 use crate::compacted::CompactedLog;
 
 /// Producers with ids from this value upwards use acks=0 or acks=1. Their records may be lost, or
@@ -93,6 +94,7 @@ pub(crate) struct History {
     /// The end of the records that each replica has reported as both committed and durable, with
     /// the process instance that reported it.
     pub(crate) promised: BTreeMap<(usize, PartitionId), (u64, Offset)>,
+    pub(crate) transactions: TransactionHistory,
     pub(crate) groups: BTreeMap<GroupId, GroupHistory>,
     /// The hash of all groups at each index, and the last observation of each node: process
     /// instance, index and hash.

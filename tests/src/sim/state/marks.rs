@@ -121,6 +121,32 @@ pub enum Mark {
     TombstoneDropped,
     /// A replica that had missed a tombstone discarded its log.
     MissedTombstones,
+    /// A producer committed a transaction with protocol V1.
+    CommittedWithV1,
+    /// A producer committed a transaction with protocol V2 (KIP-890).
+    CommittedWithV2,
+    /// A producer learned that its transaction was aborted.
+    Aborted,
+    /// The commit of a stalled producer was refused.
+    TransactionTimedOut,
+    /// A commit was refused after an operator's abort.
+    AbortedByOperator,
+    /// A producer that had a successor could not finish its transaction.
+    ZombieFenced,
+    /// A processor waited for a staged offset (KIP-447).
+    UnstableOffset,
+    /// A copy of a batch arrived during a later transaction.
+    DelayedProduce,
+    /// A copy of an EndTxn arrived during a later transaction, and was refused.
+    DelayedEndRefused,
+    /// A fetch listed an aborted transaction.
+    AbortedRecordsSkipped,
+    /// DeleteRecords passed the last stable offset.
+    OpenRecordsDeleted,
+    /// Retention deleted transactional records.
+    TransactionExpired,
+    /// A topic was deleted while it was part of an open transaction.
+    EnlistedTopicDeleted,
 }
 
 impl Mark {
@@ -187,6 +213,25 @@ impl Mark {
         Self::KeyMapFull,
         Self::TombstoneDropped,
         Self::MissedTombstones,
+    ];
+
+    /// The marks that a campaign with transactions must hit, instead of [`Self::ALL`].
+    pub const OF_TRANSACTIONS: [Self; 15] = [
+        Self::CommittedWithV1,
+        Self::CommittedWithV2,
+        Self::Aborted,
+        Self::TransactionTimedOut,
+        Self::AbortedByOperator,
+        Self::ZombieFenced,
+        Self::UnstableOffset,
+        Self::DelayedProduce,
+        Self::DelayedEndRefused,
+        Self::AbortedRecordsSkipped,
+        Self::OpenRecordsDeleted,
+        Self::TransactionExpired,
+        Self::EnlistedTopicDeleted,
+        Self::FollowerRead,
+        Self::LogCleaned,
     ];
 
     /// Its name among the counters of a run.

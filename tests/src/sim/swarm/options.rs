@@ -1,0 +1,64 @@
+//! What a run does, apart from what its seed draws.
+
+/// The options of a run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SwarmOptions {
+    /// Simulated seconds with faults. If too little has happened by then, the run continues with no
+    /// faults except the crashes that it still needs.
+    pub seconds: u64,
+    /// Whether faults occur at all.
+    pub faults: bool,
+    /// Whether to keep the story, the run's readable event log.
+    pub story: bool,
+    /// The steps of the nemesis to inject; all of them if `None`.
+    pub only: Option<Vec<u64>>,
+    /// Replaces the seed's faults with one power loss after this many syncs of one node's disk,
+    /// even while the cluster forms. An odd number affects only that node, an even number all
+    /// nodes.
+    pub power_lost_after_syncs: Option<u64>,
+    /// Whether nodes join and leave permanently in a third of the seeds.
+    pub members: bool,
+    /// Whether the partitions that clients write are reassigned too.
+    pub moves: bool,
+    /// Whether clients write one compacted topic instead. Such a run has no group members, and is
+    /// not extended for too little activity.
+    pub compaction: bool,
+    /// Whether clients consume, transform and produce in transactions instead. Such a run has no
+    /// group members, and is not extended for too little activity. It excludes `compaction`.
+    pub transactions: bool,
+    /// Whether the round trip exceeds the Raft heartbeat interval. Such a run is not extended for
+    /// too little activity.
+    pub distance: bool,
+    /// Replaces the kinds of faults that the seed draws with these of [`super::fault_names`]. Such a
+    /// run is not extended for too little activity.
+    pub kinds: Option<Vec<String>>,
+}
+
+impl Default for SwarmOptions {
+    fn default() -> Self {
+        Self {
+            seconds: 30,
+            faults: true,
+            story: false,
+            only: None,
+            power_lost_after_syncs: None,
+            members: false,
+            moves: false,
+            compaction: false,
+            transactions: false,
+            distance: false,
+            kinds: None,
+        }
+    }
+}
+
+impl SwarmOptions {
+    /// Whether the clients are the usual ones, which include group members and compact nothing.
+    pub(super) const fn has_usual_clients(&self) -> bool {
+        !self.compaction && !self.transactions
+    }
+
+    pub(super) const fn has_faults(&self) -> bool {
+        self.faults && self.power_lost_after_syncs.is_none()
+    }
+}
