@@ -19,7 +19,7 @@ fn name(n: usize) -> NodeName {
 }
 
 impl Fixture {
-    fn node(&self, n: usize) -> &ClusterCoordinator {
+    pub(super) fn node(&self, n: usize) -> &ClusterCoordinator {
         self.cluster.nodes[n].coordinator.as_ref().unwrap()
     }
 
@@ -27,11 +27,11 @@ impl Fixture {
         Arc::new(self.cluster.nodes[n].disk.clone())
     }
 
-    fn kill_all(&mut self) {
+    pub(super) fn kill_all(&mut self) {
         (0..self.cluster.nodes.len()).for_each(|n| self.cluster.kill(n));
     }
 
-    fn plan(&self, n: usize, survivors: &[usize]) -> RecoveryPlan {
+    pub(super) fn plan(&self, n: usize, survivors: &[usize]) -> RecoveryPlan {
         let names: Vec<NodeName> = survivors.iter().copied().map(name).collect();
         RecoveryPlan::new(&self.disk(n), Path::new(DATA), &names).unwrap()
     }
@@ -56,7 +56,7 @@ impl Fixture {
         self.write(2).await;
     }
 
-    async fn wait_led(&self, n: usize) {
+    pub(super) async fn wait_led(&self, n: usize) {
         let is_led = |_: &SimCluster| {
             let state = self.node(n).cluster_state();
             self.node(n).session().is_active() && state.leaderless().next().is_none()
@@ -64,7 +64,7 @@ impl Fixture {
         assert!(self.cluster.wait(LIMIT, is_led).await);
     }
 
-    async fn replace(&mut self, survivor: usize, lost: &[usize]) {
+    pub(super) async fn replace(&mut self, survivor: usize, lost: &[usize]) {
         for n in lost {
             let removed = self.node(survivor).remove_node(name(*n), false, LIMIT);
             removed.await.unwrap();
@@ -74,7 +74,7 @@ impl Fixture {
         }
     }
 
-    async fn assert_three_voters(&self, n: usize) {
+    pub(super) async fn assert_three_voters(&self, n: usize) {
         let node = self.node(n);
         let groups = || [node.raft_status(), node.groups().raft_status()];
         let has_three = |_: &SimCluster| groups().iter().all(|group| group.voters.len() == 3);

@@ -13,6 +13,7 @@ mod lost_quorum;
 mod slow_links;
 mod timestamps;
 mod topics;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

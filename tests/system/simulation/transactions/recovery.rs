@@ -1,0 +1,107 @@
+//! The whole cluster loses power, is restored from backups, or loses its quorum.
+
+use rivven_core_types::Durability;
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn a_power_loss_of_all_nodes_keeps_output_and_offsets_together_on_a_replicated_topic() {
+    for (seed, protocol) in (7..).zip(PROTOCOLS) {
+        let mut fixture = Fixture::empty(seed, &[("durability", "replicated")]).await;
+        let state = fixture.node(0).cluster_state();
+        assert!(
+            state
+                .partitions()
+                .all(|p| p.durability == Durability::Replicated)
+        );
+        let mut writer = Writer::init(&fixture, "writer", protocol, NEVER).await;
+        let mut open = Writer::init(&fixture, "open", protocol, NEVER).await;
+        writer.transact(&fixture, "aborted", Outcome::Abort).await;
+        open.write(&fixture, "open").await;
+        writer
+            .transact(&fixture, "committed", Outcome::Commit)
+            .await;
+        (0..3).for_each(|n| fixture.cluster.lose_power(n));
+        for n in 0..3 {
+            fixture.cluster.boot(n).await.unwrap();
+        }
+        fixture.wait_healthy().await;
+        open.end(&fixture, Outcome::Commit).await.unwrap();
+        fixture.assert_committed(&["open", "committed"]).await;
+        assert_eq!(fixture.committed_offset().await.unwrap(), "committed");
+    }
+}
+
+/// Asserts that the id `writer` commits again, after the first transaction and whatever survived.
+async fn assert_works_again(fixture: &Fixture, protocol: Protocol) {
+    let mut writer = Writer::init(fixture, "writer", protocol, NEVER).await;
+    writer.transact(fixture, "aborted", Outcome::Abort).await;
+    writer.transact(fixture, "after", Outcome::Commit).await;
+    for partition in &fixture.partitions {
+        let mut values = fixture.committed(*partition).await;
+        values.retain(|value| value != "may be lost");
+        assert_eq!(values, ["before", "after"]);
+    }
+    assert_eq!(fixture.committed_offset().await.unwrap(), "after");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_hangs_after_all_nodes_are_restored_from_backups_of_different_ages() {
+    for (protocol, order) in PROTOCOLS.into_iter().zip([[0, 1, 2], [2, 1, 0]]) {
+        let mut fixture = Fixture::empty(9, &[]).await;
+        let mut writer = Writer::init(&fixture, "writer", protocol, NEVER).await;
+        writer.transact(&fixture, "before", Outcome::Commit).await;
+        let mut backups = Vec::new();
+        for n in order {
+            let id = format!("gone-{n}");
+            let mut gone = Writer::init(&fixture, &id, protocol, Duration::from_secs(8)).await;
+            gone.write(&fixture, "abandoned").await;
+            writer.write(&fixture, "may be lost").await;
+            backups.push((n, fixture.back_up(n)));
+            writer.end(&fixture, Outcome::Commit).await.unwrap();
+            writer.transact(&fixture, "aborted", Outcome::Abort).await;
+            fixture.pass(3).await;
+        }
+        fixture.kill_all();
+        for (n, backup) in backups {
+            fixture.restore(n, backup).await;
+        }
+        fixture.wait_healthy().await;
+        assert_works_again(&fixture, protocol).await;
+    }
+}
+
+/// The survivor's Raft log is older than its partitions, as a lagging voter's is. They hold higher
+/// epochs than the coordinator knows, and a transaction that it has never heard of.
+#[tokio::test(start_paused = true)]
+async fn nothing_hangs_after_a_quorum_is_recovered_from_a_node_that_missed_decisions() {
+    for protocol in PROTOCOLS {
+        let mut fixture = Fixture::empty(10, &[]).await;
+        let mut writer = Writer::init(&fixture, "writer", protocol, NEVER).await;
+        writer.transact(&fixture, "before", Outcome::Commit).await;
+        writer.write(&fixture, "may be lost").await;
+        let older = fixture.back_up(0);
+        writer.end(&fixture, Outcome::Commit).await.unwrap();
+        for _ in 0..4 {
+            writer = Writer::init(&fixture, "writer", protocol, NEVER).await;
+            writer
+                .transact(&fixture, "may be lost", Outcome::Commit)
+                .await;
+        }
+        writer.write(&fixture, "open").await;
+        let mut orphan = Writer::init(&fixture, "orphan", protocol, NEVER).await;
+        orphan.write(&fixture, "orphan").await;
+        fixture.kill_all();
+        let disk = &fixture.cluster.nodes[0].disk;
+        disk.restore_directory("/data/raft".as_ref(), &older);
+        fixture.plan(0, &[]).apply(false).unwrap();
+        fixture.cluster.boot(0).await.unwrap();
+        fixture.wait_led(0).await;
+        fixture.replace(0, &[1, 2]).await;
+        fixture.wait_healthy().await;
+        let forgotten = orphan.end(&fixture, Outcome::Commit).await;
+        assert_eq!(forgotten, Err(TransactionError::UnknownProducer));
+        writer.end(&fixture, Outcome::Commit).await.unwrap_err();
+        assert_works_again(&fixture, protocol).await;
+    }
+}
