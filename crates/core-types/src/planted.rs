@@ -275,6 +275,54 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "swim.tells-for-ever",
         "SWIM section 4.1: a gossip update is retransmitted without limit",
     ),
+    bug(
+        "transactions.abort-publishes-offsets",
+        "an aborted transaction commits its staged offsets",
+    ),
+    bug(
+        "transactions.aborted-record-supersedes",
+        "compaction maps the keys of aborted records, which then erase committed values",
+    ),
+    bug(
+        "transactions.checkpoint-forgets-open-ones",
+        "a replica that starts from a checkpoint takes its open transactions for ended",
+    ),
+    bug(
+        "transactions.compacted-marker-is-missed",
+        "a replica that was away while compaction dropped a marker continues its log",
+    ),
+    bug(
+        "transactions.delayed-end-is-accepted",
+        "KAFKA-17754: a V2 EndTxn of the previous epoch ends the next transaction",
+    ),
+    bug(
+        "transactions.failed-marker-is-forgotten",
+        "the coordinator completes a transaction although a partition lacks its marker",
+    ),
+    bug(
+        "transactions.follower-serves-open-records",
+        "a follower serves committed reads up to its high watermark",
+    ),
+    bug(
+        "transactions.later-abort-is-not-listed",
+        "a fetch lists only the aborted transactions whose markers it returns",
+    ),
+    bug(
+        "transactions.never-times-out",
+        "the transaction of a dead producer stays open",
+    ),
+    bug(
+        "transactions.partition-is-not-verified",
+        "KIP-890: a V1 producer writes to a partition that is not in its transaction",
+    ),
+    bug(
+        "transactions.retention-passes-open-records",
+        "retention deletes records above the last stable offset",
+    ),
+    bug(
+        "transactions.zombie-is-not-fenced",
+        "KIP-98: the coordinator accepts requests of an older epoch",
+    ),
 ];
 
 #[cfg(not(feature = "planted"))]

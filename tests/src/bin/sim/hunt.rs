@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::median;
 use rivven_core_types::{PLANTED_BUGS, PlantedBug, plant};
-use rivven_tests::sim::{SwarmOptions, run_swarm};
+use rivven_tests::sim::run_swarm;
 
 use crate::arguments::Arguments;
 use crate::suites::suite_of;
@@ -160,10 +160,12 @@ fn play(bug: PlantedBug, seed: u64, arguments: &Arguments) -> Result<Option<Stri
     if is_swim(bug) {
         return Ok(rivven_swim::sim::swarm(seed).broken);
     }
-    let options = SwarmOptions {
-        compaction: arguments.options.compaction || COMPACTION_BUGS.contains(&bug.name),
-        ..arguments.options.clone()
-    };
+    let mut options = arguments.options.clone();
+    if bug.name.starts_with("transactions.") {
+        (options.transactions, options.compaction) = (true, false);
+    } else if COMPACTION_BUGS.contains(&bug.name) {
+        (options.transactions, options.compaction) = (false, true);
+    }
     let report = run_swarm(seed, &options).map_err(|e| e.to_string())?;
     Ok(report.violation.map(|v| v.invariant.to_owned()))
 }
