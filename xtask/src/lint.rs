@@ -38,6 +38,9 @@ const EXEMPT: [&str; 9] = [
     "tests/system/clients/static_members.py",
 ];
 
+/// Halves the CPU time of a JVM that lives for seconds.
+const QUICK_JVM: &str = "-XX:TieredStopAtLevel=1";
+
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
     let root = root()?;
@@ -148,6 +151,7 @@ fn lint_java(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), 
         }
         let classes = root.join("target/java").join(folder);
         let mut javac = Process::new("javac");
+        javac.arg(format!("-J{QUICK_JVM}"));
         // The `path` lint complains about the manifests of dependencies, not about this code.
         javac.args(["-Xlint:all,-path", "-Werror", "-proc:none", "-d"]);
         javac.arg(&classes).current_dir(root);
@@ -168,6 +172,8 @@ fn lint_java(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), 
 fn class_path(folder: &Path, list: &Path) -> Result<String, Failure> {
     const GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath";
     let mut maven = Process::new("mvn");
+    let options = std::env::var("MAVEN_OPTS").unwrap_or_default();
+    maven.env("MAVEN_OPTS", format!("{QUICK_JVM} {options}"));
     maven.args(["--batch-mode", "--quiet", GOAL]);
     maven.arg(format!("-Dmdep.outputFile={}", list.display()));
     if !run_process(maven.current_dir(folder))? {
