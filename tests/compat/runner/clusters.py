@@ -37,15 +37,20 @@ def free_port() -> int:
     raise Failure(f"found no free port from {PORTS.start} to {PORTS.stop}")
 
 
+def ask(port: int, request: bytes) -> bytes:
+    """The response to one request, after its correlation id."""
+    with socket.create_connection((HOST, port), timeout=5) as connection:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        with connection.makefile("rb") as response:
+            return response.read(struct.unpack(">i", response.read(4))[0])[4:]
+
+
 def count_brokers(port: int) -> int:
     """The number of brokers in the Metadata of the broker at `port`; 0 if it does not answer."""
     # Version 1, with a null client id and no topics.
     request = struct.pack(">hhihi", 3, 1, 0, -1, 0)
     try:
-        with socket.create_connection((HOST, port), timeout=5) as connection:
-            connection.sendall(struct.pack(">i", len(request)) + request)
-            with connection.makefile("rb") as response:
-                return int(struct.unpack(">iii", response.read(12))[2])
+        return int(struct.unpack_from(">i", ask(port, request))[0])
     except (OSError, struct.error):
         return 0
 
@@ -108,6 +113,22 @@ class Cluster(abc.ABC):
 
         wait_until(f"the brokers in {self.folder} are ready", is_ready, START_SECONDS)
 
+    def transaction_coordinator(self) -> int:
+        """The node that all running nodes name. In both clusters, one serves every id."""
+        # FindCoordinator of version 1. Its response ends with the port.
+        request = struct.pack(">hhihh2sb", 10, 1, 0, -1, 2, b"id", 1)
+        nodes = {port: node for node, port in self._client_ports.items()}
+        named: set[int] = set()
+
+        def agree() -> bool:
+            named.clear()
+            for node in self._running:
+                named.add(int.from_bytes(ask(self._client_ports[node], request)[-4:]))
+            return len(named) == 1 and named <= nodes.keys()
+
+        wait_until("the brokers name one coordinator", agree)
+        return nodes[named.pop()]
+
     def __enter__(self) -> Self:
         shutil.rmtree(self.folder, ignore_errors=True)
         self.folder.mkdir(parents=True)
@@ -137,6 +158,7 @@ default.replication.factor=3
 min.insync.replicas=2
 offsets.topic.num.partitions=3
 transaction.state.log.num.partitions=1
+transaction.abort.timed.out.transaction.cleanup.interval.ms=1000
 share.coordinator.state.topic.num.partitions=1
 group.initial.rebalance.delay.ms=300
 group.consumer.heartbeat.interval.ms=1000

@@ -74,21 +74,33 @@ def built(name: str, inputs: list[Path], build: Callable[[Path], object]) -> Pat
     return folder
 
 
+def _compiled(prefix: str, pom: Path, sources: list[Path]) -> str:
+    """The class path of the sources' classes and the jars that `pom` lists."""
+    maven: Command = ["mvn", "--batch-mode", "--quiet", "--file", pom, COPY_JARS]
+    jars = built(f"{prefix}jars", [pom], lambda to: output([*maven, f"-DoutputDirectory={to}"]))
+    javac = ["javac", *(f"-J{flag}" for flag in JVM_FLAGS), "-proc:none", "-cp", f"{jars}/*"]
+    inputs = [*sources, pom]
+    classes = built(f"{prefix}classes", inputs, lambda to: output([*javac, "-d", to, *sources]))
+    return f"{classes}{os.pathsep}{jars}/*"
+
+
 @functools.cache
 def class_path() -> str:
     """Kafka's jars, and the classes of every source below tests/compat/java."""
     require("Apache Kafka", "java", "javac", "mvn")
-    maven = ["mvn", "--batch-mode", "--quiet", COPY_JARS]
-    jars = built("jars", files("pom.xml"), lambda to: output([*maven, f"-DoutputDirectory={to}"]))
-    sources = files("java/**/*.java")
-    javac = ["javac", *(f"-J{flag}" for flag in JVM_FLAGS), "-proc:none", "-cp", f"{jars}/*"]
-    inputs = sources + files("pom.xml")
-    classes = built("classes", inputs, lambda to: output([*javac, "-d", to, *sources]))
-    return f"{classes}{os.pathsep}{jars}/*"
+    return _compiled("", SOURCES / "pom.xml", files("java/**/*.java"))
 
 
-def java(main_class: str, *arguments: str | Path, log_level: str = "warn") -> list[str | Path]:
-    """The command that runs a class. It logs to its standard error."""
+@functools.cache
+def flink_class_path() -> str:
+    require("Apache Flink", "java", "javac", "mvn")
+    return _compiled("flink-", SOURCES / "flink/pom.xml", files("flink/*.java"))
+
+
+def java(
+    main_class: str, *arguments: str | Path, log_level: str = "warn", path: str = ""
+) -> list[str | Path]:
+    """The command that runs a class, by default of Kafka's class path. It logs to stderr."""
     logging = [
         f"-Dorg.slf4j.simpleLogger.{setting}"
         for setting in (
@@ -97,7 +109,7 @@ def java(main_class: str, *arguments: str | Path, log_level: str = "warn") -> li
             "cacheOutputStream=true",
         )
     ]
-    return ["java", *JVM_FLAGS, *logging, "-cp", class_path(), main_class, *arguments]
+    return ["java", *JVM_FLAGS, *logging, "-cp", path or class_path(), main_class, *arguments]
 
 
 @functools.cache

@@ -11,6 +11,7 @@ from confluent_kafka import (
     OFFSET_BEGINNING,
     Consumer,
     ConsumerGroupTopicPartitions,
+    IsolationLevel,
     KafkaError,
     KafkaException,
     Producer,
@@ -82,6 +83,10 @@ class Client:
         known = self.admin.list_topics(timeout=REQUEST_SECONDS).topics
         return [(t, p) for t in topics if t in known for p in sorted(known[t].partitions)]
 
+    def is_in_sync(self) -> bool:
+        topics = self.admin.list_topics(timeout=REQUEST_SECONDS).topics.values()
+        return all(len(p.isrs) == len(p.replicas) for t in topics for p in t.partitions.values())
+
     def overrides(self, topic: str) -> dict[str, str]:
         resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
         entries = self.admin.describe_configs([resource])[resource].result().values()
@@ -94,10 +99,18 @@ class Client:
     def end_offsets(self, *topics: str) -> Offsets:
         return self._list_offsets(topics, earliest=False)
 
-    def _list_offsets(self, topics: Iterable[str], earliest: bool) -> Offsets:
+    def stable_offsets(self, *topics: str) -> Offsets:
+        return self._list_offsets(topics, earliest=False, level=IsolationLevel.READ_COMMITTED)
+
+    def _list_offsets(
+        self,
+        topics: Iterable[str],
+        earliest: bool,
+        level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+    ) -> Offsets:
         spec = OffsetSpec.earliest() if earliest else OffsetSpec.latest()  # type: ignore[no-untyped-call]
         request = {TopicPartition(*partition): spec for partition in self.partitions(*topics)}
-        results = self.admin.list_offsets(request).items() if request else ()
+        results = self.admin.list_offsets(request, isolation_level=level).items() if request else ()
         return {(p.topic, p.partition): result.result().offset for p, result in results}
 
     def _group_admin(self) -> AdminClient:
@@ -159,22 +172,23 @@ class Client:
             producer.abort_transaction(REQUEST_SECONDS)
 
     @contextmanager
-    def _consumer(self, group: str, reset: str) -> Iterator[Consumer]:
+    def _consumer(self, group: str, reset: str, committed: bool = True) -> Iterator[Consumer]:
         settings = {
             "group.id": group,
             "auto.offset.reset": reset,
             "enable.auto.commit": False,
             "enable.partition.eof": True,
+            "isolation.level": "read_committed" if committed else "read_uncommitted",
             "check.crcs": True,
             "fetch.wait.max.ms": 100,
         }
         with closing(Consumer(self._settings | settings)) as consumer:
             yield consumer
 
-    def read(self, *topics: str) -> list[Record]:
-        """All committed records, ordered by topic, partition and offset."""
+    def read(self, *topics: str, committed: bool = True) -> list[Record]:
+        """The committed records or all, ordered by topic, partition and offset."""
         partitions = self.partitions(*topics)
-        with self._consumer("reader", "earliest") as consumer:
+        with self._consumer("reader", "earliest", committed) as consumer:
             consumer.assign([TopicPartition(*p, OFFSET_BEGINNING) for p in partitions])
             return _read_to_end(consumer, set(partitions))
 

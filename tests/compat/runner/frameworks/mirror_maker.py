@@ -7,13 +7,14 @@ import urllib.error
 import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewPartitions
 
-from ..clusters import HOST, free_port
+from ..clusters import HOST, Cluster, free_port
 from ..processes import Failure, tail
 from ..suites import Stage
 from ..toolchain import ROOT, java
@@ -50,27 +51,27 @@ UNCOMPACTED = [topic for topic in TOPICS if topic != "prices"]
 class Worker:
     """A Connect worker in distributed mode."""
 
-    def __init__(self, stage: Stage) -> None:
-        self._stage = stage
+    def __init__(self, stage: Stage, source: Cluster, properties: Path) -> None:
+        self._stage, self._source, self._properties = stage, source, properties
         self._port = free_port()
-        self._log = stage.folder / "worker.log"
+        self.log = stage.folder / "worker.log"
         # Without the proxies of the environment.
         self._http = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         self.start()
 
     def start(self) -> None:
         variables = [
-            f"MIGRATION_SOURCE={self._stage.kafka.bootstrap}",
+            f"MIGRATION_SOURCE={self._source.bootstrap}",
             f"MIGRATION_TARGET={self._stage.rivven.bootstrap}",
             f"MIGRATION_PORT={self._port}",
         ]
         main = "org.apache.kafka.connect.cli.ConnectDistributed"
-        command = java(main, FILES / "worker.properties", log_level="info")
-        self._process = self._stage.processes.start(["env", *variables, *command], self._log)
+        command = java(main, self._properties, log_level="info")
+        self.process = self._stage.processes.start(["env", *variables, *command], self.log)
 
     def kill(self) -> None:
-        self._process.kill()
-        self._process.wait()
+        self.process.kill()
+        self.process.wait()
 
     def request(self, method: str, path: str, body: bytes | None = None) -> Any:
         """Repeats the request while the worker starts or rebalances."""
@@ -78,7 +79,7 @@ class Worker:
         request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
         request.method = method
         deadline = time.monotonic() + STEP_SECONDS
-        while self._process.poll() is None:
+        while self.process.poll() is None:
             try:
                 with self._http.open(request, timeout=2 * REQUEST_SECONDS) as response:
                     return json.loads(response.read() or "null")
@@ -89,9 +90,9 @@ class Worker:
             except OSError as error:
                 problem = str(error)
             if time.monotonic() > deadline:
-                raise Failure(f"{method} {path}: {problem}; {tail(self._log)}")
+                raise Failure(f"{method} {path}: {problem}; {tail(self.log)}")
             time.sleep(1)
-        raise Failure(f"the worker exited; {tail(self._log)}")
+        raise Failure(f"the worker exited; {tail(self.log)}")
 
     def check_tasks(self) -> None:
         for name, connector in self.request("GET", "/connectors?expand=status").items():
@@ -160,7 +161,7 @@ def by_position(log: list[Record]) -> dict[tuple[str, int, int], Record]:
 class Migration:
     def __init__(self, stage: Stage) -> None:
         self.kafka, self.ours = Client(stage.kafka), Client(stage.rivven)
-        self.worker = Worker(stage)
+        self.worker = Worker(stage, stage.kafka, FILES / "worker.properties")
 
     def wait_until(self, what: str, condition: Callable[[], object]) -> None:
         def holds() -> object:

@@ -76,11 +76,13 @@ class Workload:
         start = int(time.time() * 1000) - 600_000
         self._times = iter(self._random.sample(range(start, start + 300_000), 10_000))
         self._events: dict[str, list[Record]] = {"views": [], "clicks": []}
+        # The user and the value of each joined view and click.
+        self._pairs: list[tuple[bytes, bytes]] = []
         self._counts: Counter[bytes | None] = Counter()
         for topic in (*INPUTS, *COUNTS, "pairs"):
             client.create(topic, PARTITIONS)
 
-    def _records(self) -> Iterator[Record]:
+    def event(self) -> Iterator[Record]:
         # The word that occurs once shows a lost line, even if duplicates inflate the other counts.
         words = [b"word-%d" % self._random.randrange(40) for _ in range(5)]
         words.append(b"once-%d" % len(self._events["views"]))
@@ -91,6 +93,10 @@ class Workload:
             events.append(Record(topic, user, f"{topic}-{len(events)}".encode(), at))
             if topic == "views":
                 self._counts[b"%s@%d" % (user, at - at % WINDOW_MS)] += 1
+            for other in self._events["clicks" if topic == "views" else "views"]:
+                if other.key == user and abs(other.timestamp - at) <= WINDOW_MS:
+                    view, click = (events[-1], other) if topic == "views" else (other, events[-1])
+                    self._pairs.append((user, b"%s+%s" % (view.value, click.value)))
             yield events[-1]
 
     def write_round(self, halfway: Callable[[], None] | None = None) -> None:
@@ -98,7 +104,7 @@ class Workload:
 
         def records() -> Iterator[Record]:
             for event in range(EVENTS_PER_ROUND):
-                yield from self._records()
+                yield from self.event()
                 if halfway:
                     time.sleep(0.02)
                     if event == EVENTS_PER_ROUND // 2:
@@ -106,13 +112,12 @@ class Workload:
 
         self._client.write(records())
 
-    def _pairs(self) -> Counter[bytes | None]:
-        return Counter(
-            b"%s+%s" % (view.value, click.value)
-            for view in self._events["views"]
-            for click in self._events["clicks"]
-            if view.key == click.key and abs(view.timestamp - click.timestamp) <= WINDOW_MS
-        )
+    def updates(self) -> Iterator[tuple[str, bytes | None, bytes | None]]:
+        """The topic, key and value of each result. Without a cache, every count is written."""
+        for key, total in self._counts.items():
+            topic = "view-counts" if b"@" in (key or b"") else "word-counts"
+            yield from ((topic, key, b"%d" % count) for count in range(1, total + 1))
+        yield from (("pairs", user, pair) for user, pair in self._pairs)
 
     def surplus(self, app: Application) -> Counter[bytes | None]:
         """Waits for the results. Returns by how much counts and joined pairs exceed the true ones.
@@ -133,7 +138,7 @@ class Workload:
         )
         found = Counter(record.value for record in self._client.read("pairs"))
         found.update({k: int(r.value or 0) for k, r in latest(self._client.read(*COUNTS)).items()})
-        true = self._counts + self._pairs()
+        true = self._counts + Counter(pair for _, pair in self._pairs)
         capped = {key: min(count, true.get(key, count)) for key, count in found.items()}
         expect_equal("results are lost or invented", capped, true)
         return found - true
@@ -210,23 +215,20 @@ def survives_kills(stage: Stage) -> None:
     )
 
 
-def refuses_unsupported_modes(stage: Stage) -> None:
+def refuses_its_own_protocol(stage: Stage) -> None:
     client = Client(stage.rivven)
     Workload(client).write_round()
-    for name, setting, reason in (
-        ("exactly-once", "processing.guarantee=exactly_once_v2", "transactions"),
-        ("streams-protocol", "group.protocol=streams", "STREAMS group protocol"),
-    ):
-        app = Application(stage, name, setting)
-        try:
-            app.process.wait(STEP_SECONDS)
-        except subprocess.TimeoutExpired:
-            raise Failure(f"{setting} was not refused; {tail(app.log)}") from None
-        if "TimeoutException" in app.log.read_text(errors="replace"):
-            raise Failure(f"{setting} was retried until a timeout; {tail(app.log)}")
-        cause = "".join(app.reports("fatal")[-1:])
-        if not re.search(rf"(?i)(?=.*not support).*{reason}", cause):
-            raise Failure(f"{setting} failed without a clear reason; {tail(app.log)}")
-        if client.read(*COUNTS, "pairs"):
-            raise Failure(f"{setting} wrote results before it failed")
-        print(f"  {setting}: {cause}")
+    setting = "group.protocol=streams"
+    app = Application(stage, "streams-protocol", setting)
+    try:
+        app.process.wait(STEP_SECONDS)
+    except subprocess.TimeoutExpired:
+        raise Failure(f"{setting} was not refused; {tail(app.log)}") from None
+    if "TimeoutException" in app.log.read_text(errors="replace"):
+        raise Failure(f"{setting} was retried until a timeout; {tail(app.log)}")
+    cause = "".join(app.reports("fatal")[-1:])
+    if not re.search(r"(?i)(?=.*not support).*STREAMS group protocol", cause):
+        raise Failure(f"{setting} failed without a clear reason; {tail(app.log)}")
+    if client.read(*COUNTS, "pairs"):
+        raise Failure(f"{setting} wrote results before it failed")
+    print(f"  {setting}: {cause}")

@@ -1,4 +1,4 @@
-"""Kafka Streams, Kafka Connect and MirrorMaker 2 on rivven-node. See the package `frameworks`."""
+"""Kafka Streams, Kafka Connect, MirrorMaker 2 and Flink. See the package `frameworks`."""
 
 import importlib
 import importlib.util
@@ -30,6 +30,9 @@ def scenario(module: str, function: str) -> Callable[[Stage], None]:
 
 SCENARIOS = {
     "streams": scenario("streams", "survives_kills"),
-    "streams-refusals": scenario("streams", "refuses_unsupported_modes"),
+    "streams-refusals": scenario("streams", "refuses_its_own_protocol"),
     "mirror-maker": scenario("mirror_maker", "migrates"),
+    "streams-exactly-once": scenario("exactly_once", "streams"),
+    "flink-exactly-once": scenario("exactly_once", "flink"),
+    "connect-exactly-once": scenario("exactly_once", "connect"),
 }
