@@ -19,6 +19,8 @@ type franz struct {
 	admin *kgo.Client
 	// The options with which each client reaches a secured listener.
 	login []kgo.Opt
+	// 1 stands for read_committed, as in the protocol.
+	isolation int8
 }
 
 func newFranz(r run) client {
@@ -146,7 +148,8 @@ func (p franzProducer) send(topic string, records ...record) (int64, error) {
 func (p franzProducer) close() { p.Close() }
 
 func (f franz) read(topic string, last int64, fetchBytes int32) (records []record, err error) {
-	consumer := f.open(kgo.ConsumeTopics(topic), kgo.FetchMaxPartitionBytes(fetchBytes))
+	level := []kgo.IsolationLevel{kgo.ReadUncommitted(), kgo.ReadCommitted()}[f.isolation]
+	consumer := f.open(kgo.ConsumeTopics(topic), kgo.FetchMaxPartitionBytes(fetchBytes), kgo.FetchIsolationLevel(level))
 	defer consumer.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -166,6 +169,7 @@ func (f franz) offsetAt(topic string, at time.Time) (any, error) {
 	partition := kmsg.NewListOffsetsRequestTopicPartition()
 	partition.Timestamp = at.UnixMilli()
 	request := kmsg.NewPtrListOffsetsRequest()
+	request.IsolationLevel = f.isolation
 	request.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{partition}}}
 	found := must(ask[*kmsg.ListOffsetsResponse](f, request)).Topics[0].Partitions[0]
 	return found.Offset, kerr.ErrorForCode(found.ErrorCode)
@@ -230,18 +234,4 @@ func (f franz) groupState(group string) (any, error) {
 func (f franz) deleteGroup(group string) error {
 	response := must(ask[*kmsg.DeleteGroupsResponse](f, &kmsg.DeleteGroupsRequest{Groups: []string{group}}))
 	return kerr.ErrorForCode(response.Groups[0].ErrorCode)
-}
-
-func (f franz) transaction(topic string) error {
-	p := franzProducer{f.open(kgo.TransactionalID(f.name("id")))}
-	defer p.close()
-	if err := p.BeginTransaction(); err != nil {
-		return err
-	}
-	if _, err := p.send(topic, numbered(1, 1)...); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	return p.EndTransaction(ctx, kgo.TryCommit)
 }

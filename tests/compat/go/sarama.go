@@ -13,8 +13,9 @@ import (
 // saramaClient uses sarama with the newest protocol version that it knows.
 type saramaClient struct {
 	run
-	client sarama.Client
-	admin  sarama.ClusterAdmin
+	client    sarama.Client
+	admin     sarama.ClusterAdmin
+	isolation sarama.IsolationLevel
 }
 
 func saramaConfig() *sarama.Config {
@@ -39,7 +40,7 @@ func saramaConfig() *sarama.Config {
 
 func newSarama(r run) client {
 	client := must(sarama.NewClient(r.brokers, saramaConfig()))
-	return saramaClient{r, client, must(sarama.NewClusterAdminFromClient(client))}
+	return saramaClient{r, client, must(sarama.NewClusterAdminFromClient(client)), sarama.ReadUncommitted}
 }
 
 func (s saramaClient) createTopic(topic string, partitions int32, configs map[string]string) error {
@@ -144,6 +145,7 @@ func (p saramaProducer) close() { check(p.Close()) }
 func (s saramaClient) read(topic string, last int64, fetchBytes int32) (records []record, err error) {
 	config := saramaConfig()
 	config.Consumer.Fetch.Default = fetchBytes
+	config.Consumer.IsolationLevel = s.isolation
 	config.Consumer.MaxWaitTime = 100 * time.Millisecond
 	config.Consumer.Return.Errors = true
 	consumer := must(sarama.NewConsumer(s.brokers, config))
@@ -168,6 +170,9 @@ func (s saramaClient) read(topic string, last int64, fetchBytes int32) (records 
 }
 
 func (s saramaClient) offsetAt(topic string, at time.Time) (any, error) {
+	if s.isolation == sarama.ReadCommitted {
+		return s.committedOffsetAt(topic, at)
+	}
 	return s.client.GetOffset(topic, 0, at.UnixMilli())
 }
 
@@ -240,21 +245,3 @@ func (s saramaClient) groupState(group string) (any, error) {
 }
 
 func (s saramaClient) deleteGroup(group string) error { return s.admin.DeleteConsumerGroup(group) }
-
-func (s saramaClient) transaction(topic string) error {
-	config := saramaConfig()
-	config.Producer.Transaction.ID = s.name("id")
-	config.Producer.Transaction.Retry.Max = 200
-	producer, err := sarama.NewSyncProducer(s.brokers, config)
-	if err != nil {
-		return err
-	}
-	defer producer.Close()
-	if err := producer.BeginTxn(); err != nil {
-		return err
-	}
-	if _, err := (saramaProducer{producer}).send(topic, numbered(1, 1)...); err != nil {
-		return err
-	}
-	return producer.CommitTxn()
-}

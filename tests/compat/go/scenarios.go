@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -38,7 +37,12 @@ type client interface {
 	committed(group, topic string) (any, error)
 	groupState(group string) (any, error)
 	deleteGroup(group string) error
-	transaction(topic string) error
+	// readCommitted returns a client whose read and offsetAt see only committed records.
+	readCommitted() client
+	// newTransactor fences the id's earlier producer. The broker aborts a transaction after the limit.
+	newTransactor(id string, limit time.Duration) (transactor, error)
+	// offsetSteps reports transactions with offsets. The group has the name of the input, which holds three records.
+	offsetSteps(protocol, input, output string)
 }
 
 type producer interface {
@@ -97,7 +101,7 @@ func scenarios(open func(run) client) map[string]func(run) {
 	all := map[string]func(run){}
 	for name, scenario := range map[string]func(run, client){
 		"admin": admin, "compaction": compaction, "groups": groups, "one-down": oneDown,
-		"producer": producing, "refusals": refusals,
+		"producer": producing, "transaction-offsets": transactionOffsets, "transactions": transactions,
 	} {
 		all[name] = func(r run) { scenario(r, open(r)) }
 	}
@@ -228,18 +232,6 @@ func admin(r run, c client) {
 	c.adminSteps(name)
 	r.step("delete", func() (any, error) { return "ok", c.deleteTopic(name) })
 	r.refused("delete again", func() (any, error) { return "ok", c.deleteTopic(name) })
-}
-
-func refusals(r run, c client) {
-	name := topic(r, c, "t", 1)
-	r.step("transaction", func() (any, error) {
-		began := time.Now()
-		err := c.transaction(name)
-		if err != nil && time.Since(began) > timeout/2 {
-			return nil, errors.New("slow: " + err.Error())
-		}
-		return "ok", err
-	})
 }
 
 func oneDown(r run, c client) {

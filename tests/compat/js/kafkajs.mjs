@@ -115,8 +115,8 @@ class Run {
   }
 
   /** A group member that commits what it reads. */
-  async join(groupId, topic) {
-    const consumer = this.kafka.consumer({ groupId, heartbeatInterval: 500, maxWaitTimeInMs: 250, allowAutoTopicCreation: false });
+  async join(groupId, topic, options = {}) {
+    const consumer = this.kafka.consumer({ groupId, heartbeatInterval: 500, maxWaitTimeInMs: 250, allowAutoTopicCreation: false, ...options });
     const member = { owned: 0, read: new Map(), leave: () => consumer.disconnect() };
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
       member.owned = payload.memberAssignment[topic]?.length ?? 0;
@@ -130,8 +130,8 @@ class Run {
   }
 
   /** Reads partition 0 up to the offset `last`. */
-  async read(topic, last) {
-    const member = await this.join(this.name(`reader${this.#readers++}`), topic);
+  async read(topic, last, options) {
+    const member = await this.join(this.name(`reader${this.#readers++}`), topic, options);
     await eventually(true, () => member.read.has(`0:${last}`)).finally(member.leave);
     return [...member.read.values()];
   }
@@ -242,14 +242,75 @@ async function admin(run) {
   await run.step("delete", () => run.admin.deleteTopics({ topics: [topic], timeout: TIMEOUT_MS }));
 }
 
-async function refusals(run) {
-  const topic = await run.topic("t", 1);
-  const transact = async () => {
-    const transaction = await (await run.producer({ transactionalId: run.name("id"), maxInFlightRequests: 1 })).transaction();
-    await transaction.send({ topic, messages: numbered(1, 1) });
-    await transaction.commit();
+/** A transactional producer, which has fenced the id's earlier one. Sending begins a transaction. */
+async function transactor(run, transactionalId, transactionTimeout = 600_000) {
+  const sender = await run.producer({ transactionalId, transactionTimeout, maxInFlightRequests: 1 });
+  let open = await sender.transaction();
+  const current = async () => (open.isActive() ? open : (open = await sender.transaction()));
+  return {
+    async send(topic, value, second = 0) {
+      const messages = [{ ...numbered(1, second + 1)[second], value }];
+      return (await (await current()).send({ topic, messages }))[0].baseOffset;
+    },
+    async sendOffset(consumerGroupId, topic, offset) {
+      await (await current()).sendOffsets({ consumerGroupId, topics: [{ topic, partitions: [{ partition: 0, offset }] }] });
+    },
+    commit: () => open.commit(),
+    abort: () => open.abort(),
   };
-  await run.step("transaction", () => within(TIMEOUT_MS, transact()));
+}
+
+async function transactions(run) {
+  const [left, right, timed] = [await run.topic("left", 1), await run.topic("right", 1), await run.topic("timed", 1)];
+  // The admin client asks with read_committed.
+  const end = async (topic) => (await run.admin.fetchTopicOffsets(topic))[0].high;
+  const writer = await transactor(run, left);
+  for (const [value, outcome] of [["a", "commit"], ["b", "abort"], ["c", "commit"]]) {
+    await run.step(`${outcome} ${value}`, async () => [await writer.send(left, value), await writer.send(right, value), await writer[outcome]()]);
+  }
+  await run.step("read_committed", async () => show(await run.read(right, 4)));
+
+  await run.send(timed, numbered(1, 2));
+  await writer.send(timed, "open", 2);
+  await writer.send(timed, "open", 5);
+  await writer.send(left, "open");
+  await run.send(left, numbered(1, 1));
+  await run.step("read_committed while open", async () => show(await run.read(left, 4)));
+  await run.step("read_uncommitted while open", async () => show(await run.read(left, 7, { readUncommitted: true })));
+  await run.step("end while open", () => end(left));
+  await run.step("offset by time while open", () => run.admin.fetchTopicOffsetsByTimestamp(timed, EPOCH + 4000));
+
+  const successor = await transactor(run, left);
+  await run.refused("fenced send", () => writer.send(left, "late"));
+  await run.refused("fenced commit", writer.commit);
+  await run.step("the successor commits", async () => [await successor.send(left, "d"), await successor.commit()]);
+  await run.step("records after fencing", async () => show(await run.read(left, 9)));
+
+  await run.refused("a timeout above 15 minutes", () => transactor(run, right, 900_001));
+  const expired = await run.topic("expired", 1);
+  const slow = await transactor(run, expired, 5000);
+  await slow.send(expired, "late");
+  await run.step("the broker aborts after the timeout", () => eventually("2", () => end(expired)));
+  await run.refused("commit after the timeout", slow.commit);
+}
+
+/** kafkajs names no member in a transaction, and has no require_stable. */
+async function transactionOffsets(run) {
+  const [topic, groupId] = [await run.topic("t", 1), run.name("g")];
+  const committed = () => run.committed(groupId, topic);
+  const member = await run.join(groupId, topic);
+  await eventually(1, () => member.owned);
+  const writer = await transactor(run, topic);
+  await run.step("send offsets", () => writer.sendOffset(groupId, topic, "1"));
+  await run.step("while open", committed);
+  await run.step("commit", () => writer.commit().then(() => eventually([1], committed)));
+  await member.leave();
+  await run.step("send offsets to an empty group", () => writer.sendOffset(groupId, topic, "2"));
+  await run.step("abort", () => writer.abort().then(committed));
+  await run.send(topic, numbered(1, 3));
+  const heir = await run.join(groupId, topic);
+  await run.step("the next member continues", () => eventually(["0:1", "0:2"], () => [...heir.read.keys()]));
+  await heir.leave();
 }
 
 async function oneDown(run) {
@@ -320,7 +381,10 @@ async function logins(run) {
   });
 }
 
-const SCENARIOS = { admin, compaction, groups, "one-down": oneDown, producer, refusals, "security-logins": logins };
+const SCENARIOS = {
+  admin, compaction, groups, "one-down": oneDown, producer, "security-logins": logins,
+  "transaction-offsets": transactionOffsets, transactions,
+};
 
 async function play(bootstrap, name) {
   const run = new Run(bootstrap, name);

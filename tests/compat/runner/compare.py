@@ -9,8 +9,8 @@ from .processes import Failure
 
 PAGE = "docs/use/kafka-compatibility.md"
 HEADING = "## Intended differences"
-# A call that ran out of time was not refused.
-TIMED_OUT = re.compile(r"time(d.)?out|deadline", re.IGNORECASE)
+# A call that ran out of time was not refused. INVALID_TRANSACTION_TIMEOUT is a refusal.
+TIMED_OUT = re.compile(r"(?<!invalid_transaction_)time(d.)?out|deadline", re.IGNORECASE)
 
 
 @dataclass(frozen=True)

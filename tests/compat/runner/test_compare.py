@@ -21,6 +21,10 @@ class Comparison(unittest.TestCase):
         self.check(outcome(a="1", b1="2"), outcome(a="1", b1="3"), [("b*", "3")], "")
         self.check(outcome(True, a="error X"), outcome(True, a="error X"), [], "")
 
+    def test_an_invalid_timeout_is_a_refusal(self):
+        refused = outcome(True, a="error INVALID_TRANSACTION_TIMEOUT")
+        self.check(refused, refused, [], "")
+
     def test_a_difference_must_be_listed_with_its_result(self):
         self.check(outcome(a="1"), outcome(a="2"), [], "differs")
         self.check(outcome(a="1"), outcome(a="2"), [("a", "3")], "lists the result 3")

@@ -235,8 +235,8 @@ final class AdminMethods {
         String id = run.name("transaction");
         run.step("listTransactions", () -> admin.listTransactions().all().get().stream().filter(t -> t.transactionalId().equals(id)).toList());
         run.refused("describeTransactions", () -> admin.describeTransactions(List.of(id)).all());
-        run.step("fenceProducers", () -> Refusals.naming("transaction", () -> admin.fenceProducers(List.of(id)).all().get()));
-        run.step("forceTerminateTransaction", () -> Refusals.naming("transaction", () -> admin.forceTerminateTransaction(id).result().get()));
+        run.step("fenceProducers", () -> admin.fenceProducers(List.of(id)).all());
+        run.step("forceTerminateTransaction", () -> admin.forceTerminateTransaction(id).result());
         run.step("abortTransaction", () -> admin.abortTransaction(new AbortTransactionSpec(first, 999_999, (short) 0, 0)).all());
     }
 

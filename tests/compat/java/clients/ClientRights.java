@@ -33,7 +33,8 @@ final class ClientRights {
         Secure.createUsers(run, List.of(user));
         Secure.grant(run, user, """
             allow read topic $t-...; allow write topic $t-...; deny all topic $t-hidden; allow describe topic $visible;
-            allow write topic $auto; allow create topic $auto; allow read group $g-...; allow describe group $watched""".replace("$", run.name("")));
+            allow write topic $auto; allow create topic $auto; allow read group $g-...; allow describe group $watched;
+            allow write transactional_id $id""".replace("$", run.name("")));
         run.fill(visible, 1, 1);
         run.fill(hidden, 1, 1);
         run.settle();
@@ -41,6 +42,7 @@ final class ClientRights {
         consuming("classic");
         consuming("consumer");
         administering();
+        transacting();
         revoking();
     }
 
@@ -106,6 +108,17 @@ final class ClientRights {
             run.refused("describe a group that reads a hidden topic", () -> admin.describeConsumerGroups(List.of(watched)).all());
             Run.await("the member commits", () -> !run.admin.listConsumerGroupOffsets(watched).partitionsToOffsetAndMetadata().get().isEmpty());
             run.step("offsets of a hidden topic", () -> admin.listConsumerGroupOffsets(watched).partitionsToOffsetAndMetadata());
+        }
+    }
+
+    private void transacting() {
+        run.refused("transaction without the id", () -> new Transactions.Writer(run, run.name("other"), as(user)));
+        try (var writer = new Transactions.Writer(run, run.name("id"), as(user)); var stranger = run.consumer("group.id=" + run.name("watched"))) {
+            run.refused("transaction without Write", () -> writer.send(visible, "v"));
+            run.step("abort after a denied record", writer::abort);
+            run.refused("transaction without the group", () -> writer.sendOffset(open, 1, stranger.groupMetadata()));
+            run.step("abort after denied offsets", writer::abort);
+            run.step("transaction", () -> List.of(writer.send(open, "v"), writer.commit()));
         }
     }
 

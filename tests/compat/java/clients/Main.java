@@ -35,10 +35,16 @@ public final class Main {
         Map.entry("security-users", run -> new Users(run).all()),
         Map.entry("tools", run -> new Tools(run).all()),
         Map.entry("topic-configs", Configs::topics),
-        Map.entry("topics", Topics::run)));
+        Map.entry("topics", Topics::run),
+        Map.entry("transaction-admin", run -> new TransactionAdmin(run).calls()),
+        Map.entry("transaction-offsets", run -> new Transactions(run).offsets()),
+        Map.entry("transaction-tool", run -> new TransactionAdmin(run).tool()),
+        Map.entry("transaction-v1", run -> new TransactionRequests(run, false).all()),
+        Map.entry("transaction-v2", run -> new TransactionRequests(run, true).all()),
+        Map.entry("transactions", run -> new Transactions(run).all())));
 
     /** These change settings of the whole cluster or capture the output, so each runs alone after the others. */
-    private static final List<String> EXCLUSIVE = List.of("broker-configs", "tools", "security-tools");
+    private static final List<String> EXCLUSIVE = List.of("broker-configs", "tools", "transaction-tool", "security-tools");
 
     public static void main(String[] args) throws InterruptedException {
         if (args[0].equals("--list")) {

@@ -34,15 +34,28 @@ final class OneDown {
         String single = run.create(new NewTopic(run.name("single"), Map.of(0, ids.subList(0, 1), 1, ids.subList(1, 2), 2, ids.subList(2, 3))));
         String strict = run.topic("strict", 1, "min.insync.replicas=3");
         run.fill(topic, 3, 2);
+        // One of the three has its leader on the broker that dies.
+        List<String> enlisted = new ArrayList<>();
+        for (int i = 0; i < 3; i++) {
+            enlisted.add(run.create(new NewTopic(run.name("enlisted" + i), Map.of(0, List.of(ids.get(i), ids.get((i + 1) % 3), ids.get((i + 2) % 3))))));
+        }
         try (var producer = run.producer();
+             var committer = new Transactions.Writer(run, run.name("committer"));
+             var aborter = new Transactions.Writer(run, run.name("aborter"));
              Member classic = new Member(run, run.name("classic"), "classic", topic);
              Member modern = new Member(run, run.name("consumer"), "consumer", topic)) {
             for (int partition = 0; partition < 3; partition++) {
                 producer.send(new ProducerRecord<>(topic, partition, "k", "before")).get();
             }
             Run.await("the members have read", () -> classic.read.size() == 9 && modern.read.size() == 9);
+            for (String name : enlisted) {
+                aborter.send(name, "aborted");
+                committer.send(name, "committed");
+            }
             String dead = run.killBroker();
             run.step("Metadata drops the broker", () -> awaitFencing(run, brokers, dead));
+            run.step("open transactions end", () -> List.of(committer.commit(), aborter.abort()));
+            enlisted.forEach(name -> run.step("records of " + name, () -> Transactions.settled(run, name)));
             for (int partition = 0; partition < 3; partition++) {
                 var record = new ProducerRecord<>(topic, partition, "k", "after");
                 run.step("produce to partition " + partition, () -> producer.send(record).get().offset());

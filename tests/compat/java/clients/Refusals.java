@@ -9,12 +9,12 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.errors.RetriableException;
 
-/** Transactions and share groups. Kafka serves them, and rivven-node must refuse them at once and say why. */
+/** Share groups. Kafka serves them, and rivven-node must refuse them at once and say why. */
 final class Refusals {
     private Refusals() {}
 
     /** Reduces a failure to whether it is final, and whether its message names the subject. */
-    static Object naming(String subject, Callable<?> call) throws Exception {
+    private static Object naming(String subject, Callable<?> call) throws Exception {
         try {
             return call.call();
         } catch (KafkaException | ExecutionException e) {
@@ -28,17 +28,6 @@ final class Refusals {
 
     static void run(Run run) throws Exception {
         String topic = run.topic("t", 1);
-        run.fill(topic, 1, 2);
-        run.step("read_committed", () -> Run.show(run.read(topic, "isolation.level=read_committed")));
-        run.step("transaction", () -> naming("transaction", () -> {
-            try (var producer = run.producer("transactional.id=" + run.name("id"))) {
-                producer.initTransactions();
-                producer.beginTransaction();
-                producer.send(new ProducerRecord<>(topic, "v"));
-                producer.commitTransaction();
-                return null;
-            }
-        }));
         run.step("share consumer", () -> naming("share", () -> {
             try (var consumer = new KafkaShareConsumer<String, String>(run.consumerConfig("group.id=" + run.name("share")));
                  var producer = run.producer()) {

@@ -11,6 +11,7 @@ import org.apache.kafka.common.Uuid;
 /**
  * Sends each request under each set of ACLs. A set has its own user, whose name {@code $} also starts those of its topics
  * and groups. {@code $t}, {@code $doomed} and the group {@code $g} exist; {@code $absent} and the others do not.
+ * The transactional id {@code $open} has a transaction with a record in {@code $doomed}.
  */
 final class Rights {
     private static final String EVERYTHING = "everything";
@@ -18,6 +19,7 @@ final class Rights {
     private static final String ANONYMOUS = "anonymous";
     private static final String TOPICS = "allow all topic $...;";
     private static final String GROUPS = "allow all group $...;";
+    private static final String IDS = "allow all transactional_id $...;";
 
     /** Those that read come first, because Kafka shows a change only some time after its response. */
     private static final String REQUESTS = """
@@ -52,10 +54,19 @@ final class Rights {
         OffsetFetch of all topics: OffsetFetch v9 {groups:[{groupId:'$g', topics:null},{groupId:'FOREIGN', topics:null}]}
         OffsetFetch v1: OffsetFetch v1 {groupId:'$g', topics:[{name:'$t', partitionIndexes:[0]}]}
         OffsetFetch v7: OffsetFetch v7 {groupId:'$g', topics:[{name:'$t', partitionIndexes:[0]}]}
-        ListTransactions: ListTransactions {}
+        all transactions: ListTransactions {}
+        DescribeTransactions: DescribeTransactions {transactionalIds:['$open','$absent']}
         InitProducerId: InitProducerId {transactionalId:null, transactionTimeoutMs:1000}
         InitProducerId with a transactional id: InitProducerId {transactionalId:'$', transactionTimeoutMs:1000}
         FindCoordinator of a transaction: FindCoordinator {keyType:1, coordinatorKeys:['$']}
+        AddPartitionsToTxn: AddPartitionsToTxn v3 {v3AndBelowTransactionalId:'$open', v3AndBelowProducerId:PRODUCER, v3AndBelowTopics:[{name:'$t', partitions:[0]}]}
+        AddPartitionsToTxn with an absent topic: AddPartitionsToTxn v3 {v3AndBelowTransactionalId:'$open', v3AndBelowProducerId:PRODUCER,\
+            v3AndBelowTopics:[{name:'$t', partitions:[0]},{name:'$absent', partitions:[0]}]}
+        AddPartitionsToTxn of a broker: AddPartitionsToTxn {transactions:[{transactionalId:'$open', producerId:PRODUCER, verifyOnly:true, topics:[{name:'$doomed', partitions:[0]}]}]}
+        AddOffsetsToTxn: AddOffsetsToTxn {transactionalId:'$open', producerId:PRODUCER, groupId:'$staged'}
+        TxnOffsetCommit: TxnOffsetCommit v5 {transactionalId:'$open', producerId:PRODUCER, groupId:'$staged', topics:[{name:'$t', partitions:[{}]},{name:'$absent', partitions:[{}]}]}
+        Produce in a transaction: Produce v11 {transactionalId:'$open', acks:-1, timeoutMs:30000, topicData:[{name:'$t', partitionData:[{}]}]}
+        WriteTxnMarkers: WriteTxnMarkers v1 {markers:[{producerId:999999, topics:[{name:'$doomed', partitionIndexes:[0]},{name:'$absent', partitionIndexes:[0]}]}]}
         Produce: Produce v11 {acks:-1, timeoutMs:30000, topicData:[{name:'$t', partitionData:[{},{index:7}]},{name:'$absent', partitionData:[{}]}]}
         Produce by id: Produce {acks:-1, timeoutMs:30000, topicData:[{topicId:'ID', partitionData:[{}]},{topicId:'UNKNOWN', partitionData:[{}]}]}
         OffsetCommit: OffsetCommit v9 {groupId:'$g', topics:[{name:'$t', partitions:[{committedOffset:1}]},{name:'$absent', partitions:[{}]}]}
@@ -88,6 +99,7 @@ final class Rights {
         DeleteAcls: DeleteAcls {filters:[{resourceTypeFilter:2, resourceNameFilter:'$x', patternTypeFilter:3, principalFilter:null, hostFilter:null, operation:1, permissionType:1}]}
         AlterUserScramCredentials: AlterUserScramCredentials {deletions:[{name:'$absent', mechanism:1}]}
         AlterClientQuotas: AlterClientQuotas {validateOnly:true, entries:[{entity:[{entityType:'user', entityName:'$'}], ops:[{key:'producer_byte_rate', value:1e9}]}]}
+        EndTxn: EndTxn {transactionalId:'$open', producerId:PRODUCER}
         DeleteTopics by id: DeleteTopics {timeoutMs:30000, topics:[{topicId:'ID'},{topicId:'UNKNOWN'}]}
         """;
 
@@ -100,16 +112,21 @@ final class Rights {
         this.run = run;
         foreign = run.name("foreign");
         sets.put(NOTHING, "");
-        sets.put(EVERYTHING, "allow all topic *; allow all group *; allow all cluster kafka-cluster");
+        sets.put(EVERYTHING, "allow all topic *; allow all group *; allow all transactional_id *; allow all cluster kafka-cluster");
         for (String operation : "read write create delete alter describe describe_configs alter_configs".split(" ")) {
-            sets.put("topic " + operation, GROUPS + "allow " + operation + " topic $...");
+            sets.put("topic " + operation, GROUPS + IDS + "allow " + operation + " topic $...");
         }
         for (String operation : "read delete describe describe_configs alter_configs".split(" ")) {
-            sets.put("group " + operation, TOPICS + "allow " + operation + " group $...");
+            sets.put("group " + operation, TOPICS + IDS + "allow " + operation + " group $...");
         }
         for (String operation : "create alter describe cluster_action describe_configs alter_configs idempotent_write".split(" ")) {
             sets.put("cluster " + operation, "allow " + operation + " cluster kafka-cluster");
         }
+        for (String operation : List.of("write", "describe")) {
+            sets.put("id " + operation, TOPICS + GROUPS + "allow " + operation + " transactional_id $...");
+        }
+        sets.put("only ids", IDS);
+        sets.put("denied id", TOPICS + GROUPS + IDS + "deny write transactional_id $open");
         sets.put("only groups", GROUPS);
         sets.put("only topics", TOPICS);
         sets.put("literal", "allow all topic $t; allow all group $g; allow all topic $");
@@ -157,17 +174,26 @@ final class Rights {
         }
     }
 
-    private void ask(Connection connection, String set, Uuid id) {
+    /** Leaves a transaction open, and returns its producer id. */
+    private long begin(String id, String topic) throws Exception {
+        try (var writer = new Transactions.Writer(run, id, "security.protocol=SASL_PLAINTEXT", "bootstrap.servers=" + Secure.address("SASL_PLAINTEXT"))) {
+            writer.send(topic, "v");
+        }
+        return run.admin.describeTransactions(List.of(id)).description(id).get().producerId();
+    }
+
+    private void ask(Connection connection, String set, Uuid id) throws Exception {
         String user = user(set);
+        long producer = begin(user + "open", user + "doomed");
         for (String line : REQUESTS.lines().toList()) {
             String[] parts = line.split(": ", 2);
-            String request = parts[1].replace("$", user).replace("FOREIGN", foreign).replace("'UNKNOWN'", "'" + Uuid.randomUuid() + "'")
+            String request = parts[1].replace("PRODUCER", "" + producer).replace("$", user).replace("FOREIGN", foreign).replace("'UNKNOWN'", "'" + Uuid.randomUuid() + "'")
                 .replace("'ID'", "'" + id + "'");
             // A list also holds what belongs to the other sets and scenarios.
             Predicate<String> isShown = name -> !parts[0].startsWith("all ") || name.startsWith(user) || name.equals(foreign);
             run.step(parts[0] + " with " + set, () -> {
                 String answer = Wire.ask(connection, request, isShown).replace(user, "$").replace(foreign, "foreign");
-                if (set.equals(EVERYTHING) && answer.matches(".*(TOPIC|GROUP|CLUSTER)_AUTHORIZATION_FAILED.*")) {
+                if (set.equals(EVERYTHING) && answer.matches(".*(TOPIC|GROUP|TRANSACTIONAL_ID|CLUSTER)_AUTHORIZATION_FAILED.*")) {
                     throw new Run.Refusal("denied", answer);
                 }
                 // Kafka creates the topic after its response, and rivven-node before.

@@ -17,11 +17,13 @@ import org.apache.kafka.common.record.internal.*;
 final class Wire {
     private Wire() {}
 
+    /** The producer id of the record in a Produce with a transactional id. */
+    private static final long UNKNOWN_PRODUCER = 999_999;
     private static final JsonMapper JSON =
         JsonMapper.builder().enable(JsonReadFeature.ALLOW_SINGLE_QUOTES, JsonReadFeature.ALLOW_UNQUOTED_FIELD_NAMES).build();
-    private static final List<String> NAMES = List.of("name", "topic", "topicName", "groupId", "resourceName", "user");
+    private static final List<String> NAMES = List.of("name", "topic", "topicName", "groupId", "resourceName", "user", "transactionalId");
     private static final Pattern VALUES = Pattern.compile(
-        ".*[aA]uthorizedOperations|(committed|base|end)Offset|offset|lowWatermark|numPartitions|groupState|nodeId|principal|iterations");
+        ".*[aA]uthorizedOperations|(committed|base|end)Offset|offset|lowWatermark|numPartitions|groupState|transactionState|nodeId|principal|iterations");
     /** Lists of which it matters only whether they have entries. */
     private static final Set<String> OPAQUE = Set.of("configs", "activeProducers", "currentVoters", "nodes");
 
@@ -32,8 +34,10 @@ final class Wire {
         short version = head.length > 1 ? Short.parseShort(head[1]) : key.latestVersion(false);
         ApiMessage request = JSON.readValue(text.substring(text.indexOf('{')), key.messageType.newRequest().getClass());
         if (request instanceof ProduceRequestData produce) {
-            produce.topicData().forEach(topic -> topic.partitionData().forEach(
-                partition -> partition.setRecords(MemoryRecords.withRecords(Compression.NONE, new SimpleRecord(Run.EPOCH, new byte[1])))));
+            SimpleRecord record = new SimpleRecord(Run.EPOCH, new byte[1]);
+            produce.topicData().forEach(topic -> topic.partitionData().forEach(partition -> partition.setRecords(produce.transactionalId() == null
+                ? MemoryRecords.withRecords(Compression.NONE, record)
+                : MemoryRecords.withTransactionalRecords(Compression.NONE, UNKNOWN_PRODUCER, (short) 0, 0, record))));
         }
         ApiMessage response = connection.call(request, version);
         Class<?> type = response.getClass();
