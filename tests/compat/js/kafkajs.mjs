@@ -92,7 +92,8 @@ class Run {
   /** Creates a topic, and waits until its leaders answer. */
   async topic(suffix, partitions, configs) {
     const topic = this.name(suffix);
-    await this.create(topic, partitions, configs);
+    // Creating refreshes the metadata, which fails on a broker that does not know the previous topic yet.
+    await eventually(true, () => this.create(topic, partitions, configs).then(() => true));
     await eventually(partitions, async () => (await this.admin.fetchTopicOffsets(topic)).length);
     return topic;
   }

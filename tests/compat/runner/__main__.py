@@ -82,6 +82,9 @@ def run_on(
     for kind, folder in ((plain, side), (secured, f"{side}-secured")):
         if names := [name for name in selected if is_secured(name) == (kind is secured)]:
             with kind(RUN / folder) as cluster:
+                # On a busy machine, sarama and librdkafka give up on a Kafka that is still cold.
+                if kind is Kafka:
+                    cluster.warm_up()
                 outcomes |= clients.run(cluster, names)
     return outcomes
 

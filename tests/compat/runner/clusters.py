@@ -122,12 +122,35 @@ class Cluster(abc.ABC):
 
         def agree() -> bool:
             named.clear()
-            for node in self._running:
-                named.add(int.from_bytes(ask(self._client_ports[node], request)[-4:]))
+            try:
+                for node in self._running:
+                    named.add(int.from_bytes(ask(self._client_ports[node], request)[-4:]))
+            except TimeoutError:
+                return False
             return len(named) == 1 and named <= nodes.keys()
 
         wait_until("the brokers name one coordinator", agree)
         return nodes[named.pop()]
+
+    def warm_up(self) -> None:
+        """Waits for the coordinators and producer ids, which Kafka sets up on their first use."""
+        # Each request, and where its response has the error code.
+        find_group_coordinator = struct.pack(">hhihh1s", 10, 0, 0, -1, 1, b"g"), 0
+        init_producer_id = struct.pack(">hhihhi", 22, 0, 0, -1, -1, 1000), 4
+        list_groups = struct.pack(">hhih", 16, 0, 0, -1), 0
+
+        def all_succeed() -> bool:
+            try:
+                return {
+                    ask(self._client_ports[node], request)[at : at + 2]
+                    for request, at in (find_group_coordinator, init_producer_id, list_groups)
+                    for node in self._running
+                } == {b"\0\0"}
+            except TimeoutError:
+                return False
+
+        wait_until("the brokers serve groups and producers", all_succeed, START_SECONDS)
+        self.transaction_coordinator()
 
     def __enter__(self) -> Self:
         shutil.rmtree(self.folder, ignore_errors=True)
