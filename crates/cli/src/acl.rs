@@ -61,6 +61,7 @@ struct ListArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node acl add --principal shop --producer --topic orders
+  rivven-node acl add --principal shop --producer --topic orders --transactional-id shop-1
   rivven-node acl add --principal eu --operation read,describe-configs --topic eu- --prefixed
   rivven-node acl add --principal '*' --deny --host 192.0.2.7 --operation all --topic '*'")]
 struct AddArgs {

@@ -5,7 +5,7 @@ mod change;
 mod config;
 mod describe;
 mod list;
-mod output;
+pub(crate) mod output;
 mod positions;
 mod reset;
 

@@ -33,6 +33,7 @@ mod spelling;
 mod status;
 mod time;
 mod topic;
+mod transaction;
 mod tree;
 mod user;
 
@@ -65,6 +66,7 @@ Use and watch a running cluster:
   topic            Create, inspect and change topics; produce, consume and delete records
   defaults         List and change the defaults of all topics, such as their retention
   group            List, describe, reset and delete consumer groups
+  transaction      List, describe and abort transactions
   cluster          List the nodes, remove one, or move the controller
 
 Control access:

@@ -1,7 +1,7 @@
 //! `rivven-node topic`: manages topics, and writes and reads records, over the Kafka protocol.
 
 mod change;
-mod cluster;
+pub(crate) mod cluster;
 mod codecs;
 mod consume;
 mod delete;

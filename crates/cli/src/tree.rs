@@ -7,7 +7,7 @@ use super::console::Console;
 use super::failure::Failure;
 use super::{
     HELP, acl, backup, cluster, config, defaults, dev, group, placement, quota, raft, recover,
-    set_replicas, setup, status, topic, user,
+    set_replicas, setup, status, topic, transaction, user,
 };
 use crate::{certs, logs};
 
@@ -43,6 +43,8 @@ pub(super) enum Command {
     /// List, describe, reset and delete consumer groups
     #[command(subcommand, override_help = group::HELP, arg_required_else_help = false)]
     Group(group::GroupArgs),
+    #[command(arg_required_else_help = false)]
+    Transaction(transaction::TransactionArgs),
     #[command(arg_required_else_help = false)]
     User(user::UserArgs),
     #[command(arg_required_else_help = false)]
@@ -90,6 +92,7 @@ impl Cli {
             Command::Backup(args) => backup::run(args, console),
             Command::Cluster(args) => cluster::execute(&args, console),
             Command::Group(args) => group::execute(args, console),
+            Command::Transaction(args) => transaction::run(args, console),
             Command::User(args) => user::run(args, console),
             Command::Acl(args) => acl::run(args, console),
             Command::Quota(args) => quota::run(args, console),

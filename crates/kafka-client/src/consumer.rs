@@ -1,5 +1,6 @@
 //! Reads committed records from the partition leaders.
 
+mod aborted;
 mod group;
 mod member;
 
@@ -13,7 +14,9 @@ use kafka_protocol::messages::fetch_request::FetchTopic;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use rivven_auth::Operation;
 use rivven_core_types::Address;
+use rivven_core_types::transaction::IsolationLevel;
 
+use self::aborted::Aborted;
 use crate::client::Client;
 use crate::error::{ClientError, Result, is_retriable, reason};
 use crate::position::{Decompress, Position, next_batch};
@@ -128,6 +131,7 @@ pub struct Consumer {
     timeout: Duration,
     cursors: BTreeMap<Key, Cursor>,
     until: Option<i64>,
+    isolation: IsolationLevel,
     refreshed: Option<Instant>,
     /// Whether the last round brought no record.
     is_idle: bool,
@@ -149,10 +153,20 @@ impl Consumer {
             timeout,
             cursors: BTreeMap::new(),
             until: None,
+            isolation: IsolationLevel::ReadUncommitted,
             refreshed: None,
             is_idle: false,
             rounds: 0,
         }
+    }
+
+    /// Sets which records of transactions it reads. The default is `read_uncommitted`.
+    pub const fn set_isolation(&mut self, isolation: IsolationLevel) {
+        self.isolation = isolation;
+    }
+
+    fn reads_committed(&self) -> bool {
+        self.isolation == IsolationLevel::ReadCommitted
     }
 
     /// Adds a topic. [`Self::assign`] and [`Self::bounds`] refer to the topic that was added last.
@@ -187,7 +201,8 @@ impl Consumer {
         partitions: &[i32],
         since: Option<i64>,
     ) -> Result<BTreeMap<i32, Bounds>> {
-        let found = self.routes[topic].bounds(&mut self.client, partitions, since, self.timeout)?;
+        let (route, client) = (&mut self.routes[topic], &mut self.client);
+        let found = route.bounds_at(self.isolation, client, partitions, since, self.timeout)?;
         let known = |(index, bounds): (i32, Result<Bounds, String>)| {
             Ok((
                 index,
@@ -245,7 +260,7 @@ impl Consumer {
         let open: Vec<Key> = open.map(|(key, _)| *key).collect();
         for (key, bounds) in self.bounds_of(&open)? {
             if let Some(cursor) = self.cursors.get_mut(&key) {
-                cursor.at.stop = bounds.end;
+                cursor.at.stop = bounds.readable_end;
             }
         }
         Ok(())
@@ -322,7 +337,8 @@ impl Consumer {
             all.topics.extend(next.topics);
             all
         };
-        requests.reduce(join).unwrap_or_default()
+        let request = requests.reduce(join).unwrap_or_default();
+        request.with_isolation_level(self.reads_committed().into())
     }
 
     /// Fetches from one leader into `sink`. Returns whether a cursor advanced.
@@ -378,6 +394,12 @@ impl Consumer {
         sink: &mut dyn Sink,
     ) -> Result<bool> {
         let (topic, index, code) = (self.routes[key.0].name(), key.1, result.error_code);
+        let (end, aborted) = match self.reads_committed() {
+            true => (result.last_stable_offset, result.aborted_transactions),
+            false => (result.high_watermark, None),
+        };
+        let aborted = aborted.iter().flatten();
+        let mut aborted = Aborted::new(aborted.map(|a| (a.first_offset, a.producer_id.0)));
         let Some(cursor) = self.cursors.get_mut(&key) else {
             return Ok(false);
         };
@@ -394,6 +416,10 @@ impl Consumer {
                 let Some(batch) = next_batch(&mut records).map_err(failed)? else {
                     break;
                 };
+                if aborted.includes(batch.header()) {
+                    cursor.at.skip(&batch);
+                    continue;
+                }
                 let mut read = cursor.at.read(&batch, self.decompress).map_err(failed)?;
                 let wanted = usize::try_from(sink.wanted()).unwrap_or(usize::MAX);
                 if let Some((unread, _)) = read.get(wanted) {
@@ -404,7 +430,7 @@ impl Consumer {
             }
             sink.flush()?;
             cursor.flushed = cursor.at.next;
-            let is_due = before < result.high_watermark && had_its_turn && !cursor.at.is_at_stop();
+            let is_due = before < end && had_its_turn && !cursor.at.is_at_stop();
             if cursor.at.next > before || !is_due || sink.is_done() {
                 cursor.failing_since = None;
                 return Ok(cursor.at.next > before);

@@ -45,7 +45,7 @@ impl Position {
     }
 
     /// Returns the wanted records of `batch` with their offsets, and advances past them. After compaction
-    /// its offsets have gaps, and it may have no records.
+    /// its offsets have gaps, and it may have no records. A transaction marker yields none.
     pub fn read(
         &mut self,
         batch: &RecordBatch,
@@ -74,11 +74,17 @@ impl Position {
                 }
             }
         }
+        self.skip(batch);
+        Ok(records)
+    }
+
+    /// Advances past `batch`.
+    pub(crate) fn skip(&mut self, batch: &RecordBatch) {
+        let header = batch.header();
         let span = i64::from(header.last_offset_delta) + 1;
         self.next = self
             .next
             .max(header.base_offset.saturating_add(span).min(self.stop));
-        Ok(records)
     }
 }
 

@@ -20,6 +20,8 @@ pub enum Resource<'a> {
     Topic(&'a str),
     /// The group of this name.
     Group(&'a str),
+    /// This transactional id.
+    TransactionalId(&'a str),
 }
 
 impl fmt::Display for Resource<'_> {
@@ -28,6 +30,7 @@ impl fmt::Display for Resource<'_> {
             Self::Cluster => f.write_str("the cluster"),
             Self::Topic(name) => write!(f, "topic {name}"),
             Self::Group(name) => write!(f, "group {name}"),
+            Self::TransactionalId(id) => write!(f, "transactional id {id:?}"),
         }
     }
 }
@@ -40,6 +43,7 @@ pub fn is_denial(code: i16) -> bool {
             ResponseError::TopicAuthorizationFailed
                 | ResponseError::GroupAuthorizationFailed
                 | ResponseError::ClusterAuthorizationFailed
+                | ResponseError::TransactionalIdAuthorizationFailed
         )
     )
 }
@@ -89,7 +93,9 @@ impl Client {
     pub fn require(&self, code: i16, operation: Operation, resource: Resource<'_>) -> Result<()> {
         let is_missing = match resource {
             Resource::Group(_) => code == ResponseError::GroupAuthorizationFailed.code(),
-            Resource::Cluster | Resource::Topic(_) => is_denial(code),
+            Resource::Cluster | Resource::Topic(_) | Resource::TransactionalId(_) => {
+                is_denial(code)
+            }
         };
         match is_missing {
             true => Err(ClientError::Denied(self.lacks(operation, resource))),

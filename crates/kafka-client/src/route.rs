@@ -7,6 +7,7 @@ use kafka_protocol::messages::MetadataResponse;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use rivven_auth::Operation;
 use rivven_core_types::Address;
+use rivven_core_types::transaction::IsolationLevel;
 
 use crate::client::{Client, address};
 use crate::error::{ClientError, Result, reason};
@@ -48,6 +49,8 @@ pub struct Bounds {
     pub start: i64,
     /// The high watermark.
     pub end: i64,
+    /// Where a consumer stops: the last stable offset with `read_committed`, and otherwise `end`.
+    pub readable_end: i64,
 }
 
 /// Where the partitions of one topic are.
@@ -155,19 +158,49 @@ impl Route {
         since: Option<i64>,
         patience: Duration,
     ) -> Result<BTreeMap<i32, Result<Bounds, String>>> {
+        self.bounds_at(
+            IsolationLevel::ReadUncommitted,
+            client,
+            partitions,
+            since,
+            patience,
+        )
+    }
+
+    /// Like [`Self::bounds`], with the [`Bounds::readable_end`] of this isolation level.
+    pub fn bounds_at(
+        &mut self,
+        isolation: IsolationLevel,
+        client: &mut Client,
+        partitions: &[i32],
+        since: Option<i64>,
+        patience: Duration,
+    ) -> Result<BTreeMap<i32, Result<Bounds, String>>> {
+        const ALL: IsolationLevel = IsolationLevel::ReadUncommitted;
         let started = Instant::now();
         let mut found = BTreeMap::new();
         let mut pending = partitions.to_vec();
         loop {
             client.probe_all(pending.iter().filter_map(|p| self.leader(*p)));
             for (leader, led) in self.by_leader(pending.iter().copied()) {
-                let mut ask = |timestamp| self.offsets(client, leader.as_ref(), &led, timestamp);
-                let (ends, starts) = (ask(LATEST)?, ask(since.unwrap_or(EARLIEST))?);
-                for ((partition, start), end) in led.iter().zip(starts).zip(ends) {
+                let mut ask =
+                    |time, level| self.offsets(client, leader.as_ref(), &led, time, level);
+                let readable = ask(LATEST, isolation)?;
+                let ends = match isolation {
+                    ALL => readable.clone(),
+                    _ => ask(LATEST, ALL)?,
+                };
+                let starts = ask(since.unwrap_or(EARLIEST), ALL)?;
+                let ends = ends.into_iter().zip(readable);
+                for ((partition, start), (end, readable)) in led.iter().zip(starts).zip(ends) {
                     let bounds = end.and_then(|end| {
                         // A negative offset means that no record is recent enough.
                         let start = start.map(|start| if start < 0 { end } else { start })?;
-                        Ok(Bounds { start, end })
+                        Ok(Bounds {
+                            start,
+                            end,
+                            readable_end: readable?,
+                        })
                     });
                     found.insert(*partition, bounds);
                 }
@@ -188,8 +221,10 @@ impl Route {
         leader: Option<&Address>,
         partitions: &[i32],
         timestamp: i64,
+        isolation: IsolationLevel,
     ) -> Result<Vec<Result<i64, String>>> {
-        let request = requests::list_offsets(self.name(), partitions, timestamp);
+        let request = requests::list_offsets(self.name(), partitions, timestamp)
+            .with_isolation_level((isolation == IsolationLevel::ReadCommitted).into());
         let response = match leader.map(|to| client.call(to, LIST_OFFSETS_VERSION, &request)) {
             Some(Ok(response)) => response,
             Some(Err(error @ ClientError::Denied(_))) => return Err(error),

@@ -26,7 +26,8 @@ pub(super) struct Selection {
     #[arg(verbatim_doc_comment)]
     #[arg(long = "operation", value_name = "NAME", help_heading = WHAT, value_delimiter = ',')]
     operations: Vec<Operation>,
-    /// What a producer needs: Write, Describe and Create on the topics
+    /// What a producer needs: Write, Describe and Create on the topics, and Write and Describe on the
+    /// transactional ids
     #[arg(long, help_heading = WHAT, conflicts_with = "operations")]
     producer: bool,
     /// What a consumer needs: Read and Describe on the topics, and Read on the groups
@@ -50,10 +51,13 @@ pub(super) struct Selection {
     /// A consumer group; '*' is every group. May be repeated
     #[arg(long = "group", value_name = "NAME", help_heading = WHERE)]
     groups: Vec<String>,
+    /// A transactional id; '*' is every id. May be repeated
+    #[arg(long = "transactional-id", value_name = "ID", help_heading = WHERE)]
+    transactional_ids: Vec<String>,
     /// The cluster
     #[arg(long, help_heading = WHERE)]
     cluster: bool,
-    /// The names of the topics and groups are prefixes
+    /// The names of the topics, groups and transactional ids are prefixes
     #[arg(long, help_heading = WHERE)]
     prefixed: bool,
 }
@@ -96,6 +100,7 @@ fn operations_on(resource_type: ResourceType) -> &'static [Operation] {
             All,
         ],
         ResourceType::Group => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs, All],
+        ResourceType::TransactionalId => &[Write, Describe, All],
         _ => &[
             Create,
             Alter,
@@ -125,11 +130,15 @@ const CLUSTER: Pattern<'static> = Pattern {
 impl Pattern<'_> {
     /// Refuses an ACL that could never apply.
     fn check(self, operation: Operation) -> Result<(), String> {
-        let (kind, name) = (self.resource_type.name().to_lowercase(), self.name);
+        let kind = match self.resource_type {
+            ResourceType::TransactionalId => "transactional id".to_owned(),
+            other => other.name().to_lowercase(),
+        };
+        let (flag, name) = (kind.replace(' ', "-"), self.name);
         let is_wildcard = name == WILDCARD && self.pattern_type == PatternType::Literal;
         if name.ends_with('*') && !is_wildcard {
             return Err(format!(
-                "--{kind} {name:?}: * stands only alone, for every {kind}. For a prefix, leave it out \
+                "--{flag} {name:?}: * stands only alone, for every {kind}. For a prefix, leave it out \
                  and add --prefixed"
             ));
         }
@@ -178,14 +187,15 @@ impl Selection {
         use Operation::{Alter, Create, Describe, Read, Write};
         let topics = self.patterns(ResourceType::Topic, &self.topics);
         let groups = self.patterns(ResourceType::Group, &self.groups);
+        let ids = self.patterns(ResourceType::TransactionalId, &self.transactional_ids);
         let is_role = self.producer || self.consumer;
         let mistakes = [
             (
-                self.prefixed && topics.is_empty() && groups.is_empty(),
-                "--prefixed needs --topic or --group",
+                self.prefixed && topics.is_empty() && groups.is_empty() && ids.is_empty(),
+                "--prefixed needs --topic, --group or --transactional-id",
             ),
             (
-                is_role && topics.is_empty(),
+                is_role && topics.is_empty() && (self.consumer || ids.is_empty()),
                 "--producer and --consumer need --topic",
             ),
             (
@@ -196,12 +206,17 @@ impl Selection {
                 is_role && !self.consumer && !groups.is_empty(),
                 "--producer has no use for --group",
             ),
+            (
+                is_role && !self.producer && !ids.is_empty(),
+                "--consumer has no use for --transactional-id",
+            ),
         ];
         if let Some((_, mistake)) = mistakes.into_iter().find(|(is_made, _)| *is_made) {
             return Err(mistake.to_owned());
         }
-        let shorthands: [(bool, &[Pattern<'_>], &[Operation]); 5] = [
+        let shorthands: [(bool, &[Pattern<'_>], &[Operation]); 6] = [
             (self.producer, &topics, &[Write, Describe, Create]),
+            (self.producer, &ids, &[Write, Describe]),
             (self.consumer, &topics, &[Read, Describe]),
             (self.consumer, &groups, &[Read]),
             (self.admin_read, &[CLUSTER], &[Describe]),
@@ -210,7 +225,7 @@ impl Selection {
         let chosen = shorthands.into_iter().filter(|(is_chosen, ..)| *is_chosen);
         let mut rights: Vec<Right<'_>> =
             chosen.flat_map(|(_, on, what)| product(on, what)).collect();
-        let mut all = [topics, groups].concat();
+        let mut all = [topics, groups, ids].concat();
         all.extend(self.cluster.then_some(CLUSTER));
         let is_named = !all.is_empty() || !self.operations.is_empty();
         if is_named && !is_role {
@@ -234,7 +249,9 @@ impl Selection {
         }
         let mut acls = BTreeSet::new();
         for (pattern, operation) in rights {
-            let pattern = pattern.ok_or("name the resource with --topic, --group or --cluster")?;
+            let pattern = pattern.ok_or(
+                "name the resource with --topic, --group, --transactional-id or --cluster",
+            )?;
             let operation = operation.ok_or(what)?;
             pattern.check(operation)?;
             for principal in &self.principals {
@@ -393,6 +410,13 @@ mod tests {
             all(&["--admin-change"]),
             all(&["--operation alter --cluster"])
         );
+        assert_eq!(
+            all(&["--producer --topic t --transactional-id x"]),
+            all(&[
+                "--producer --topic t",
+                "--operation write,describe --transactional-id x"
+            ])
+        );
         let flags = "--principal a --principal User:b --host ::ffff:10.0.0.1 --deny --operation all --group *";
         let shown: Vec<String> = acls(flags).unwrap().iter().map(Acl::to_string).collect();
         let expected =
@@ -406,6 +430,18 @@ mod tests {
             ("--producer --topic t", "--principal"),
             ("--principal user:a --producer --topic t", "User:NAME"),
             ("--principal a", "--operation"),
+            (
+                "--principal a --operation read --transactional-id x",
+                "no operation on a transactional id",
+            ),
+            (
+                "--principal a --producer --transactional-id x-*",
+                "--transactional-id \"x-*\"",
+            ),
+            (
+                "--principal a --consumer --topic t --transactional-id x",
+                "no use for --transactional-id",
+            ),
             ("--principal a --topic t", "--operation"),
             ("--principal a --admin-read --topic t", "--operation"),
             ("--principal a --operation read", "--topic"),

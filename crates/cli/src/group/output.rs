@@ -26,7 +26,7 @@ pub(super) fn json<T: Serialize>(value: &T) -> Result<String> {
     Ok(text + "\n")
 }
 
-pub(super) fn number<N: ToString>(number: Option<N>) -> String {
+pub(crate) fn number<N: ToString>(number: Option<N>) -> String {
     number.map_or_else(|| "-".to_owned(), |n| n.to_string())
 }
 
@@ -39,7 +39,7 @@ pub(super) fn lag(lag: String, skipped: i64) -> String {
 }
 
 /// Formats milliseconds in a readable unit.
-pub(super) fn duration(millis: Option<i64>) -> String {
+pub(crate) fn duration(millis: Option<i64>) -> String {
     let Some(millis) = millis else {
         return "-".to_owned();
     };

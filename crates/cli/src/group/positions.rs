@@ -206,7 +206,8 @@ impl Leaders {
                     }
                     for partition in topic.partitions {
                         let at = (topic.topic.to_string(), partition.partition_index);
-                        let time = partition.records.and_then(first_time);
+                        let end = partition.high_watermark;
+                        let time = partition.records.and_then(|bytes| first_time(bytes, end));
                         times.extend(time.map(|time| (at, time)));
                     }
                 }
@@ -217,12 +218,22 @@ impl Leaders {
     }
 }
 
-/// The base timestamp of the first batch that has a record. Compaction may have emptied others.
-fn first_time(mut bytes: Bytes) -> Option<i64> {
-    std::iter::from_fn(|| RecordBatch::split_stored(&mut bytes).ok())
-        .find(|batch| batch.record_count() > 0)
-        .map(|batch| *batch.header())
-        .map(|header| header.append_time().unwrap_or(header.base_timestamp))
+/// The base timestamp of the first batch that has a record. Compaction may have emptied others. If
+/// only transaction markers lie before `end`, nothing is unread, and the time is `i64::MAX`.
+fn first_time(mut bytes: Bytes, end: i64) -> Option<i64> {
+    let mut time = None;
+    while let Ok(batch) = RecordBatch::split_stored(&mut bytes) {
+        let header = batch.header();
+        let own = header.append_time().unwrap_or(header.base_timestamp);
+        if header.is_control() {
+            // A marker's time stands in for a following batch that the response has no room for.
+            let is_last = header.base_offset.saturating_add(1) >= end;
+            time = Some(if is_last { i64::MAX } else { own });
+        } else if batch.record_count() > 0 {
+            return Some(own);
+        }
+    }
+    time
 }
 
 /// Builds a fetch of up to `SHORT_BATCH_BYTES` from each partition, at its offset in `offsets`.
@@ -283,6 +294,6 @@ mod tests {
                 .all(|batch| cleaning.filter(batch, &mut kept))
         );
         let bytes = kept.iter().flat_map(|batch| batch.bytes().to_vec());
-        assert_eq!(first_time(bytes.collect()), Some(20));
+        assert_eq!(first_time(bytes.collect(), 3), Some(20));
     }
 }

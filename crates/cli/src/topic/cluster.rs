@@ -19,7 +19,7 @@ pub(super) const OFFSETS_PATIENCE: Duration = Duration::from_secs(2);
 pub(super) const TIMEOUT_MS: i32 = 20_000;
 
 /// Parses a topic name on the command line.
-pub(super) fn topic_name(name: &str) -> Result<String, String> {
+pub(crate) fn topic_name(name: &str) -> Result<String, String> {
     let checked = TopicName::new(name).map_err(|error| error.to_string());
     checked.map(|_| name.to_owned())
 }
@@ -29,7 +29,7 @@ pub(super) fn ids(brokers: &[BrokerId]) -> Vec<i32> {
 }
 
 /// The metadata of topics that must all exist.
-pub(super) fn existing(client: &mut Client, names: &[String]) -> Result<MetadataResponse, Failure> {
+pub(crate) fn existing(client: &mut Client, names: &[String]) -> Result<MetadataResponse, Failure> {
     let started = Instant::now();
     loop {
         let metadata = client.metadata(names)?;
@@ -65,12 +65,12 @@ pub(super) fn may(client: &mut Client, operation: Operation, name: &str) -> Resu
 }
 
 /// The route of a topic that must exist.
-pub(super) fn route(client: &mut Client, name: &str) -> Result<Route, Failure> {
+pub(crate) fn route(client: &mut Client, name: &str) -> Result<Route, Failure> {
     Ok(Route::new(&existing(client, &[name.to_owned()])?, name)?)
 }
 
 /// The partitions that are `named`, or else all, in order.
-pub(super) fn chosen_partitions(route: &Route, named: &[i32]) -> Result<Vec<i32>, Failure> {
+pub(crate) fn chosen_partitions(route: &Route, named: &[i32]) -> Result<Vec<i32>, Failure> {
     let count = route.partition_count();
     let check = |index: &i32| check_partition(route.name(), count, *index);
     named

@@ -1,4 +1,4 @@
-//! `topic consume`: prints committed records, alone or as a member of a consumer group.
+//! `topic consume`: prints records, alone or as a member of a consumer group.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rivven_cluster::types::transaction::IsolationLevel;
 use rivven_kafka_client::{ClientError, Consumer, Position, Record, Route, Sink};
 
 use super::cluster::{self, topic_name};
 use super::codecs;
 use super::output::{self, Consumed, Format, Template};
-use crate::console::{Console, quoted};
+use crate::console::{Console, quoted, some_of};
 use crate::failure::Failure;
 use crate::kafka_client::KafkaArgs;
 use crate::time::{self, Moment};
@@ -25,6 +26,7 @@ use crate::time::{self, Moment};
   rivven-node topic consume orders
   rivven-node topic consume orders --offset -10 --until-end --json
   rivven-node topic consume orders refunds --since 2h --until 1h
+  rivven-node topic consume orders --isolation-level read_committed
   rivven-node topic consume orders --group billing")]
 pub(super) struct ConsumeArgs {
     /// The names of the topics
@@ -70,6 +72,14 @@ pub(super) struct ConsumeArgs {
     /// Stop at the offsets where the partitions end now
     #[arg(short = 'e', long)]
     until_end: bool,
+    /// Which records of transactions to print
+    #[arg(
+        long,
+        value_name = "LEVEL",
+        ignore_case = true,
+        default_value = "read_uncommitted"
+    )]
+    isolation_level: Isolation,
     /// Print each record by a template, such as '%p %o %k %v\n': %t topic, %p partition, %o offset,
     /// %d timestamp, %k key, %v value, %h headers
     #[arg(short, long, value_name = "TEMPLATE", value_parser = Template::parse)]
@@ -80,6 +90,17 @@ pub(super) struct ConsumeArgs {
     timeout: Duration,
     #[command(flatten)]
     kafka: KafkaArgs,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum Isolation {
+    /// All records, also those of open and aborted transactions
+    #[value(alias = "read-uncommitted")]
+    ReadUncommitted,
+    /// No aborted record, and nothing from the start of an open transaction on
+    #[value(alias = "read-committed")]
+    ReadCommitted,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -237,6 +258,10 @@ fn consumer(args: &ConsumeArgs, console: Console) -> Result<Consumer, Failure> {
     let first = routes.next().ok_or_else(ClientError::no_result)??;
     let mut count = first.partition_count();
     let mut consumer = Consumer::new(client, first, codecs::decompress, args.timeout);
+    consumer.set_isolation(match args.isolation_level {
+        Isolation::ReadUncommitted => IsolationLevel::ReadUncommitted,
+        Isolation::ReadCommitted => IsolationLevel::ReadCommitted,
+    });
     for name in &names {
         assign(&mut consumer, (name, count), args, console)?;
         if let Some(next) = routes.next().transpose()? {
@@ -279,12 +304,26 @@ fn assign(
             console.note(&note);
         }
     }
+    let held = bounds.iter().filter(|(_, b)| b.readable_end < b.end);
+    let held: Vec<_> = held.map(|(index, _)| format!("{topic}-{index}")).collect();
+    if args.until_end && !held.is_empty() {
+        console.note(&format!(
+            "note: reading stops at the last stable offset of {}; `rivven-node transaction describe \
+             --topic {topic}` shows the open transactions",
+            some_of(&held)
+        ));
+    }
     for (index, bounds) in bounds {
-        let stop = if args.until_end { bounds.end } else { i64::MAX };
-        consumer.assign(
-            index,
-            Position::new(start.within(bounds.start, bounds.end), stop),
-        );
+        let stop = if args.until_end {
+            bounds.readable_end
+        } else {
+            i64::MAX
+        };
+        let end = match start {
+            Start::Offset(_) => bounds.end,
+            Start::Last(_) => bounds.readable_end,
+        };
+        consumer.assign(index, Position::new(start.within(bounds.start, end), stop));
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ impl Consumer {
     /// Whether `group` has an offset in one of the assigned partitions.
     pub fn has_offsets_in(&mut self, group: &str) -> Result<bool> {
         let keys: Vec<Key> = self.cursors.keys().copied().collect();
-        Ok(!Member::new(group).committed(self, &keys)?.is_empty())
+        Ok(!Member::new(group).committed(self, &keys, false)?.is_empty())
     }
 }
 
@@ -183,7 +183,8 @@ impl Reader<'_> {
         if keys.iter().any(|key| !self.planned.contains_key(key)) {
             self.consumer.refresh()?;
         }
-        let offsets = self.member.committed(self.consumer, keys)?;
+        let must_be_stable = self.consumer.reads_committed();
+        let offsets = self.member.committed(self.consumer, keys, must_be_stable)?;
         let has_stops = self.planned.values().all(|at| at.stop < i64::MAX);
         let of_added = Position::new(0, if has_stops { 0 } else { i64::MAX });
         for key in keys {

@@ -139,11 +139,13 @@ impl<'a> Member<'a> {
         )
     }
 
-    /// The group's offsets in those of `keys` that have one.
+    /// The group's offsets in those of `keys` that have one. With `must_be_stable`, it fails with a
+    /// retriable error while a transaction holds one of them (KIP-447).
     pub(super) fn committed(
         &self,
         consumer: &mut Consumer,
         keys: &[Key],
+        must_be_stable: bool,
     ) -> Result<BTreeMap<Key, i64>> {
         let (routes, client) = (&consumer.routes, &mut consumer.client);
         let topics = by_topic(keys).map(|(topic, partitions)| {
@@ -154,7 +156,9 @@ impl<'a> Member<'a> {
         let group = OffsetFetchRequestGroup::default()
             .with_group_id(text(self.group).into())
             .with_topics(Some(topics.collect()));
-        let request = OffsetFetchRequest::default().with_groups(vec![group]);
+        let request = OffsetFetchRequest::default()
+            .with_groups(vec![group])
+            .with_require_stable(must_be_stable);
         let code = |r: &OffsetFetchResponse| r.groups.first().map_or(0, |g| g.error_code);
         let found = client.at_coordinator(self.group, OFFSET_FETCH_VERSION, &request, code)?;
         self.check(code(&found))?;
