@@ -77,11 +77,17 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="client_errors",node="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="transaction_blocking",transaction="t"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="transaction_markers_stuck",transaction="t"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="orphan_aborted",node="c"}'
+        values: 1x70
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 0m
         exp_samples: []
-      - expr: count by (alertname, cause, node, instance, partition, group) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, cause, node, instance, partition, group, transaction) (ALERTS{alertstate="firing"})
         eval_time: 65m
         exp_samples:
           - { labels: '{alertname="RivvenNodeDown", cause="node_down", node="c"}', value: 1 }
@@ -115,6 +121,9 @@ tests:
           - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenMoveStuck", cause="move_stuck", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenOffsetOutOfRange", cause="offset_out_of_range", group="c"}', value: 1 }
+          - { labels: '{alertname="RivvenTransactionBlocking", cause="transaction_blocking", transaction="t"}', value: 1 }
+          - { labels: '{alertname="RivvenTransactionMarkersStuck", cause="transaction_markers_stuck", transaction="t"}', value: 1 }
+          - { labels: '{alertname="RivvenOrphanAborted", cause="orphan_aborted", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenSettingsDiffer", cause="settings_differ", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenListenerMismatch", cause="listener_mismatch", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenAddressUnreachable", cause="address_unreachable", node="c"}', value: 1 }
@@ -158,6 +167,8 @@ tests:
         values: 0x50 1x10
       - series: 'rivven_raft_snapshot_fallbacks_total{job="rivven",instance="a:9094"}'
         values: 1x60
+      - series: 'rivven_transactions_over_budget_total{job="rivven",instance="b:9094"}'
+        values: 0x50 1x10
       - series: 'rivven_groups_state_full_total{job="rivven",instance="a:9094"}'
         values: 0x50 1x10
       - series: 'rivven_secret_reloads_total{job="rivven",instance="a:9094",outcome="failed"}'
@@ -182,6 +193,7 @@ tests:
           - { labels: '{alertname="RivvenRaftRestarted", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenRaftSnapshotFailing", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenRaftSnapshotCorrupt", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenGroupStateFull", instance="b:9094"}', value: 1 }
           - { labels: '{alertname="RivvenGroupStateFull", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenReloadFailed", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenEarlyDataRefused", instance="a:9094"}', value: 1 }

@@ -281,6 +281,39 @@ groups:
           description: "A committed offset lies outside the log. Reset the offsets, or delete the group."
           runbook: docs/operate/troubleshooting.md#offset-out-of-range
 
+      - alert: RivvenTransactionBlocking
+        expr: max by (job, cause, transaction) (rivven_health_finding{cause="transaction_blocking"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Transaction {{ $labels.transaction }} blocks read_committed consumers"
+          description: >-
+            Check its application. `rivven-node status` names its partitions and the command that aborts it.
+          runbook: docs/operate/troubleshooting.md#transaction-blocking
+
+      - alert: RivvenTransactionMarkersStuck
+        expr: max by (job, cause, transaction) (rivven_health_finding{cause="transaction_markers_stuck"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The markers of transaction {{ $labels.transaction }} cannot be written"
+          description: >-
+            Its producer and read_committed consumers wait. Give its partitions a leader and enough in-sync replicas.
+          runbook: docs/operate/troubleshooting.md#transaction-markers-stuck
+
+      - alert: RivvenOrphanAborted
+        expr: |
+          max by (job, cause, node) (
+            rivven_health_finding{cause="orphan_aborted"} or rivven_health_notice{cause="orphan_aborted"}
+          )
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} has aborted a transaction that the coordinator does not know"
+          description: >-
+            It may be committed in other partitions. `rivven-node status` names the partition and the offset.
+          runbook: docs/operate/troubleshooting.md#orphan-aborted
+
       - alert: RivvenSettingsDiffer
         expr: max by (job, cause, node) (rivven_health_finding{cause="settings_differ"})
         for: 1h
@@ -461,12 +494,14 @@ groups:
           runbook: docs/operate/monitoring.md#alerts
 
       - alert: RivvenGroupStateFull
-        expr: increase(rivven_groups_state_full_total[15m]) > 0
+        expr: |
+          increase(rivven_groups_state_full_total[15m]) > 0
+          or increase(rivven_transactions_over_budget_total[15m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} refuses consumer group requests for lack of memory"
+          summary: "{{ $labels.instance }} refuses consumer groups or transactions for lack of memory"
           description: >-
-            Delete unused groups, or raise `limits.max_group_state_bytes`.
+            Delete unused groups, use fewer transactional ids, or raise `limits.max_group_state_bytes`.
           runbook: docs/operate/monitoring.md#alerts
 
       - alert: RivvenReloadFailed

@@ -10,6 +10,7 @@ mod led_logs;
 pub(crate) mod messages;
 mod remarks;
 mod server;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use collector::ReportCollector;
 pub use evidence::{Blame, ClientEvent, Evidence, FaultReport, ListenerReport, Service};
 pub(crate) use server::handle;
+pub use transactions::{HeldPartition, TransactionReport, TransactionsReport};
 
 /// What a node says about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -207,4 +209,6 @@ pub struct ClusterReport {
     pub new_records: BTreeMap<TopicId, u64>,
     /// The consumer groups. It is the same `Arc` as before if they have not changed.
     pub groups: Arc<GroupsReport>,
+    /// The transactions that the nodes have reported in this call.
+    pub transactions: TransactionsReport,
 }

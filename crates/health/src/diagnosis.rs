@@ -12,6 +12,7 @@ mod progress;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use rivven_cluster::types::text::quoted;
 use rivven_cluster::types::{FencedState, NodeName, TopicName};
 
 use super::contact::Contact;
-use super::model::{Cause, Finding, Group, PartitionHealth, Severity, Verdict};
+use super::model::{Cause, Finding, Group, PartitionHealth, Severity, Transaction, Verdict};
 use super::moves::Stuck;
 use super::natural_order;
 use super::offsets::Stray;
@@ -47,6 +48,7 @@ pub(super) struct Facts<'a> {
     pub(super) groups: &'a [Group],
     pub(super) strays: &'a [Stray],
     pub(super) stuck: &'a [Stuck],
+    pub(super) transactions: &'a [Transaction],
 }
 
 impl<'a> Facts<'a> {
@@ -131,6 +133,7 @@ pub(super) fn diagnose(facts: &Facts<'_>) -> Vec<Finding> {
     findings.extend(listeners::findings(facts));
     findings.extend(settings::differences(facts));
     findings.sort_by_key(|finding| (finding.severity, finding.cause));
+    transactions::add(facts.transactions, &mut findings);
     add_faults(facts, &mut findings);
     for finding in &mut findings {
         finding.consequences.sort_by_key(|f| (f.severity, f.cause));

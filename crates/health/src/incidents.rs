@@ -3,6 +3,7 @@
 //! The Kafka port reports every refusal, and the log every warning. No rule here names a limit or a
 //! job. How an incident recurs decides whether it is a fault, and the fault ends when it stops.
 
+mod orphans;
 mod streak;
 
 use std::collections::{BTreeMap, HashMap};
@@ -11,10 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rivven_cluster::coordinator::reports::{Blame, ClientEvent, FaultReport, Service};
-use rivven_cluster::types::Unpoisoned as _;
+use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::types::text::quoted;
+use rivven_cluster::types::{PartitionId, Unpoisoned as _};
 
 use crate::model::{Cause, Severity};
+use orphans::Orphans;
 use streak::{Pattern, Streak};
 
 /// Maximum number of streaks of each pattern. Clients choose names, and must not crowd out the rest.
@@ -61,6 +64,7 @@ struct Log {
     usage: BTreeMap<String, Usage>,
     /// The jobs that fail until they say otherwise, with the cause and the reason.
     failing: BTreeMap<String, (Cause, String)>,
+    orphans: Option<Orphans>,
 }
 
 /// A fault of this node. `severity` is `None` for a notice.
@@ -112,6 +116,22 @@ impl Incidents {
     pub fn set_restart_fault(&self, reason: Option<&str>) {
         let what = "a restart would fail".to_owned();
         self.set(Cause::RestartWouldFail, what, reason);
+    }
+
+    /// Says that this node has aborted a transaction that the coordinator does not know. `detail`
+    /// names its producer and its first offset.
+    pub fn orphan_aborted(&self, partition: PartitionId, detail: &str) {
+        let orphans = &mut self.log().orphans;
+        *orphans = Some(Orphans {
+            at: Instant::now(),
+            partition,
+            detail: cut(detail),
+            count: orphans.as_ref().map_or(0, |earlier| earlier.count) + 1,
+        });
+    }
+
+    pub(crate) fn orphan_fault(&self, state: &ClusterState) -> Option<FaultReport> {
+        self.log().orphans.as_ref()?.fault(state, Instant::now())
     }
 
     fn set(&self, cause: Cause, what: String, reason: Option<&str>) {

@@ -18,6 +18,7 @@ mod order;
 pub mod probe;
 mod snapshot;
 mod tables;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -153,6 +154,10 @@ impl Monitor {
             }
             let mut faults = previous.own_faults.clone();
             faults.extend(self.login_fault(&mut without_users, origin.elapsed()));
+            faults.extend(
+                self.incidents
+                    .orphan_fault(&self.coordinator.cluster_state()),
+            );
             self.publish(checks, faults);
             let asked = Instant::now();
             let report = collector.collect(REPORT_DEADLINE).await;

@@ -38,6 +38,8 @@ pub struct Overview {
     /// Sorted by name. Removed nodes are left out.
     pub nodes: Vec<Node>,
     pub moves: Moves,
+    /// The transaction that has been in progress for longest.
+    pub oldest_transaction: Option<Transaction>,
 }
 
 /// What to do about an address that only its own node cannot reach.
@@ -254,6 +256,12 @@ causes! {
     AddressUnreachable = "address_unreachable",
     /// A notice: a client keeps sending requests that are wrong or not allowed.
     ClientErrors = "client_errors",
+    /// The markers of a decided transaction cannot be written.
+    TransactionMarkersStuck = "transaction_markers_stuck",
+    /// A transaction stays open for minutes or past its timeout, and consumers wait for it.
+    TransactionBlocking = "transaction_blocking",
+    /// A leader has aborted a transaction that the coordinator does not know. Later it is a notice.
+    OrphanAborted = "orphan_aborted",
 }
 
 /// What the subjects of a finding are.
@@ -264,6 +272,8 @@ pub enum SubjectKind {
     /// Written as the topic, `-` and the index.
     Partition,
     Group,
+    /// Written as [`Transaction::name`].
+    Transaction,
 }
 
 impl Cause {
@@ -273,6 +283,7 @@ impl Cause {
                 SubjectKind::Partition
             }
             Self::ConsumerLagGrowing | Self::OffsetOutOfRange => SubjectKind::Group,
+            Self::TransactionMarkersStuck | Self::TransactionBlocking => SubjectKind::Transaction,
             _ => SubjectKind::Node,
         }
     }
@@ -284,7 +295,7 @@ impl Cause {
 pub struct Finding {
     pub cause: Cause,
     pub severity: Severity,
-    /// Where: the first few nodes, partitions (`orders-3`) or groups, as the cause implies.
+    /// Where: the first few nodes, partitions (`orders-3`), groups or transactions, by the cause.
     pub subjects: Vec<String>,
     /// The number of subjects, including those left out.
     pub count: usize,
@@ -310,6 +321,8 @@ pub struct Totals {
     pub under_min_isr_partitions: usize,
     pub under_replicated_partitions: usize,
     pub groups: usize,
+    /// The transactions in progress that the coordinator knows.
+    pub transactions: usize,
     /// The size of the leaders' logs, which counts each record once.
     pub size_bytes: u64,
     /// The latest sample of the history.
@@ -473,4 +486,65 @@ pub struct PartitionLag {
     pub log_start: Option<u64>,
     pub high_watermark: Option<u64>,
     pub lag: Option<u64>,
+}
+
+/// How far a transaction has got, by Kafka's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TransactionState {
+    Ongoing,
+    /// It is committed, and its markers are being written.
+    PrepareCommit,
+    /// It is aborted, and its markers are being written.
+    PrepareAbort,
+    /// Only the leaders of its partitions report it.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// A transaction in progress. In the state `Unknown` it has no id, start or timeout.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Transaction {
+    pub transactional_id: Option<String>,
+    pub producer_id: i64,
+    pub producer_epoch: i16,
+    pub state: TransactionState,
+    pub started_ms: Option<u64>,
+    pub age_ms: u64,
+    pub timeout_ms: Option<u64>,
+    /// The first few of its partitions, beginning with those that wait.
+    pub partitions: Vec<TransactionPartition>,
+    pub partition_count: usize,
+    pub waiting_partitions: usize,
+    /// The first few groups whose offsets it may hold.
+    pub groups: Vec<String>,
+    /// The offsets above the last stable offset, in the partitions whose oldest transaction it is.
+    pub held_offsets: u64,
+    /// Whether a finding reports it.
+    pub is_stuck: bool,
+}
+
+impl Transaction {
+    /// The transactional id, or else the producer id in words.
+    pub fn name(&self) -> String {
+        let id = self.transactional_id.clone();
+        id.unwrap_or_else(|| format!("producer {}", self.producer_id))
+    }
+
+    /// Whether the cluster should have ended it by now.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.timeout_ms.is_none_or(|timeout| self.age_ms > timeout)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TransactionPartition {
+    pub topic: String,
+    pub partition: u32,
+    /// Whether the transaction holds its last stable offset, or it cannot take a marker.
+    pub is_waiting: bool,
 }

@@ -23,6 +23,7 @@ use super::moves::Progress;
 use super::offsets::{Stray, Strays};
 use super::snapshot::{Snapshot, Sources};
 use super::tables::{self, sum};
+use super::transactions::{self, StableOffsets, Suspects};
 
 /// Maximum number of root causes in the overview.
 const MAX_FINDINGS: usize = 20;
@@ -42,6 +43,7 @@ pub(super) struct Observer {
     outside: Strays,
     strays: Vec<Stray>,
     progress: Progress,
+    suspects: Suspects,
     unseen: Lasting<String>,
     /// When the view was last current.
     current_at_ms: Option<u64>,
@@ -61,6 +63,7 @@ impl Observer {
             outside: Strays::default(),
             strays: Vec::new(),
             progress: Progress::default(),
+            suspects: Suspects::default(),
             unseen: Lasting::default(),
             current_at_ms: None,
         }
@@ -98,6 +101,8 @@ impl Observer {
         let rows: Vec<_> = nodes.iter().map(|node| self.row(node, &raft)).collect();
         let has_swim = self.coordinator.membership().is_some() && stale.is_none();
         let gossip = gossip_fault(&mut self.unseen, now, if has_swim { &rows } else { &[] });
+        let mut transactions = transactions::rows(state, &report.transactions, time_ms);
+        self.suspects.judge(now, &mut transactions, stale.is_some());
         let own = self.coordinator.config().node.name.as_str();
         let facts = Facts {
             own,
@@ -108,11 +113,13 @@ impl Observer {
             groups: &self.groups,
             strays: &self.strays,
             stuck: &stuck,
+            transactions: &transactions,
         };
         let findings = diagnosis::diagnose(&facts);
         let history = self.history.samples();
         let mut totals = self.totals();
         totals.rates = history.last().map(|s| s.rates).unwrap_or_default();
+        totals.transactions = report.transactions.count;
         let overview = Overview {
             node: own.to_owned(),
             cluster: state.cluster_id().map(|id| id.to_string()),
@@ -127,6 +134,7 @@ impl Observer {
             totals,
             nodes: rows,
             moves: tables::moves(&self.sources),
+            oldest_transaction: transactions.first().cloned(),
         };
         Snapshot {
             overview,
@@ -134,6 +142,7 @@ impl Observer {
             history,
             topics: Arc::clone(&self.topics),
             groups: Arc::clone(&self.groups),
+            transactions,
             sources: self.sources.clone(),
             own_faults: copying.into_iter().chain(gossip).collect(),
         }
@@ -162,7 +171,7 @@ impl Observer {
         if has_new_groups || !self.outside.is_empty() {
             self.find_strays(peers);
         }
-        self.follow_lag();
+        self.follow_lag(&StableOffsets::of(&report.transactions));
 
         self.history.add_records(&report.new_records);
         for peer in peers {
@@ -201,16 +210,21 @@ impl Observer {
         }
     }
 
-    fn follow_lag(&mut self) {
+    /// A group that waits for a transaction does not count as falling behind.
+    fn follow_lag(&mut self, stable: &StableOffsets) {
         let now = self.origin.elapsed();
         let mut changed = Vec::new();
-        for (index, group) in self.groups.iter().enumerate() {
+        let groups = self.groups.iter().zip(&self.sources.groups.groups);
+        for (index, (group, report)) in groups.enumerate() {
+            let lag = group
+                .lag
+                .saturating_sub(stable.lag_behind(&self.sources, report));
             let Some(trend) = self.trends.get_mut(&group.name) else {
-                let trend = LagTrend::new(now, group.lag);
+                let trend = LagTrend::new(now, lag);
                 self.trends.insert(group.name.clone(), trend);
                 continue;
             };
-            trend.record(now, group.lag);
+            trend.record(now, lag);
             if trend.is_growing() != group.is_lag_growing {
                 changed.push(index);
             }

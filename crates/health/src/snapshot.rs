@@ -8,7 +8,8 @@ use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::types::{PartitionId, TopicName};
 
 use super::model::{
-    Finding, Group, Overview, Partition, PartitionLag, Sample, Staleness, Topic, Verdict,
+    Finding, Group, Overview, Partition, PartitionLag, Sample, Staleness, Topic, Transaction,
+    Verdict,
 };
 use super::tables;
 
@@ -29,6 +30,7 @@ pub struct Snapshot {
     pub(super) history: Vec<Sample>,
     pub(super) topics: Arc<[Topic]>,
     pub(super) groups: Arc<[Group]>,
+    pub(super) transactions: Vec<Transaction>,
     pub(super) sources: Sources,
     /// What this node has found out about itself in this round.
     pub(super) own_faults: Vec<FaultReport>,
@@ -106,6 +108,11 @@ impl Snapshot {
     /// All consumer groups, sorted by name.
     pub fn groups(&self) -> &[Group] {
         &self.groups
+    }
+
+    /// The transactions in progress, oldest first. If there are thousands, the youngest are left out.
+    pub fn transactions(&self) -> &[Transaction] {
+        &self.transactions
     }
 
     /// The positions of `group`, sorted by topic and partition; `None` if there is no such group.

@@ -46,5 +46,7 @@ mod telemetry;
 mod tools;
 #[path = "operator/topics.rs"]
 mod topics;
+#[path = "operator/transactions.rs"]
+mod transactions;
 #[path = "operator/users.rs"]
 mod users;

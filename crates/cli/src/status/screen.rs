@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use rivven_cluster::types::text::quoted;
 use rivven_health::model::{Finding, Node, Overview, Severity, Verdict};
 
 use super::{OlderStatus, Probe};
@@ -246,6 +247,14 @@ fn totals(overview: &Overview) -> String {
         bytes(totals.rates.bytes_in_per_second),
         bytes(totals.rates.bytes_out_per_second),
     );
+    if let Some(oldest) = &overview.oldest_transaction {
+        text += &format!(
+            "{} in progress; the oldest is {} ({})\n",
+            counted(totals.transactions.max(1), "transaction"),
+            quoted(&oldest.name()),
+            humantime::format_duration(Duration::from_secs(oldest.age_ms / 1_000))
+        );
+    }
     if overview.moves.count > 0 || overview.moves.rebalancing {
         let moving = counted(overview.moves.count, "partition");
         text += &format!("Moving {moving}; see `rivven-node placement status`\n");

@@ -13,8 +13,10 @@ use rivven_core_types::{
 use rivven_metadata::ClusterState;
 use tokio::time::{Instant, timeout};
 
-use super::messages::{Changes, Cursor, ReportReply, ReportRequest, WANTS_ALL};
-use super::{ClusterReport, GroupsReport, LogReport, NodeReport, PeerReport, server};
+use super::messages::{Changes, Cursor, ReportReply, ReportRequest, wants_all};
+use super::{
+    ClusterReport, GroupsReport, LogReport, NodeReport, PeerReport, TransactionsReport, server,
+};
 use crate::messages;
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
@@ -40,6 +42,8 @@ struct Received {
     pruned_at: Option<LogIndex>,
     groups: Arc<GroupsReport>,
     groups_hash: u64,
+    /// The transactions of the current collection.
+    transactions: TransactionsReport,
     /// The number of partitions of each topic when the metadata was first current. Any other
     /// partition has been created since, so all records in its first report are new.
     first_topics: Option<BTreeMap<TopicId, u32>>,
@@ -119,7 +123,7 @@ impl ReportCollector {
             received.merge(sent, &state)
         });
         let new_records = merged.await.unwrap_or_default();
-        let received = lock(&self.received);
+        let mut received = lock(&self.received);
         ClusterReport {
             is_current: is_confirmed || self.is_in_session_with_majority(&nodes),
             joining,
@@ -127,6 +131,7 @@ impl ReportCollector {
             logs: Arc::clone(&received.logs),
             new_records,
             groups: Arc::clone(&received.groups),
+            transactions: std::mem::take(&mut received.transactions),
         }
     }
 
@@ -167,7 +172,7 @@ impl ReportCollector {
         members.chain(seeds).collect()
     }
 
-    /// The node to ask for the groups. Only voters replicate them.
+    /// The node to ask for the groups and the transactions. Only voters replicate them.
     fn groups_source(&self) -> Option<NodeName> {
         let own = self.node.context().name();
         let voters = self.node.raft_status().voters;
@@ -212,10 +217,10 @@ impl ReportCollector {
         let context = self.node.context();
         let mut encoded = messages::request(RpcKind::NODE_REPORT, &request, deadline)?;
         let settings = self.node.report_server().settings_hash();
-        encoded.body = [WANTS_ALL, &settings].concat().into();
+        encoded.body = wants_all(settings);
         let RpcResponse { meta, body } = match target.name.as_ref().filter(|_| target.is_member) {
             Some(name) if name == context.name() => {
-                server::respond(self.node.clone(), request, Bytes::from_static(WANTS_ALL)).await?
+                server::respond(self.node.clone(), request, wants_all([0; 8])).await?
             }
             Some(name) => context.network.rpc.call(name, encoded).await?,
             None => {
@@ -245,6 +250,7 @@ impl Received {
         state: &ClusterState,
     ) -> BTreeMap<TopicId, u64> {
         let mut new_records = BTreeMap::new();
+        self.transactions = TransactionsReport::default();
         for (name, seen, bodies) in sent {
             let decoded = bodies.iter().map(|body| Changes::decode(body));
             let Ok(decoded) = decoded.collect::<Result<Vec<_>, _>>() else {
@@ -252,7 +258,10 @@ impl Received {
                 continue;
             };
             let mut is_complete = true;
-            for changes in decoded {
+            for (page, (changes, transactions)) in decoded.into_iter().enumerate() {
+                if page == 0 {
+                    self.transactions.add(transactions);
+                }
                 if let Some((hash, groups)) = changes.groups {
                     (self.groups_hash, self.groups) = (hash, Arc::new(groups));
                 }

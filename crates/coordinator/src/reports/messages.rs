@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rivven_core_types::{PartitionId, RpcError, wire};
 use serde::{Deserialize, Serialize};
 
-use super::{AccessReport, Evidence, GroupsReport, LogReport, NodeReport};
+use super::{AccessReport, Evidence, GroupsReport, LogReport, NodeReport, TransactionsReport};
 use crate::messages;
 
 /// Maximum number of logs in one response.
@@ -14,13 +14,24 @@ pub(super) const MAX_GROUP_BYTES: usize = 4 << 20;
 /// Maximum size of a response's body, in bytes.
 const MAX_BODY_BYTES: usize = MAX_GROUP_BYTES + (1 << 20);
 const BODY_VERSION: u8 = 1;
+/// The version of a body in which a [`TransactionsReport`] follows the changes.
+const WITH_TRANSACTIONS: u8 = 2;
 /// The body of a request says which later parts of a report its sender can read: the first byte
 /// stands for the [`AccessReport`], the second for the [`LogRemarks`](super::LogRemarks), the
-/// third for the [`Evidence`]. The hash of the sender's settings may follow. A build ignores the
-/// bytes that it does not know.
-pub(super) const WANTS_ALL: &[u8] = &[1, 1, 1];
+/// third for the [`Evidence`]. The hash of the sender's settings may follow, and then a byte for the
+/// [`TransactionsReport`]. A build ignores the bytes that it does not know.
+const WANTS_ALL: &[u8] = &[1, 1, 1];
 /// No access report starts with this byte, which would be its number of open listeners.
 const REMARKS_FOLLOW: u8 = 127;
+
+/// The body of a request for all parts. The response leaves out settings that have this hash.
+pub(super) fn wants_all(settings: [u8; 8]) -> Bytes {
+    [WANTS_ALL, &settings, &[1]].concat().into()
+}
+
+pub(super) fn wants_transactions(wants: &[u8]) -> bool {
+    wants.get(WANTS_ALL.len() + size_of::<u64>()) == Some(&1)
+}
 
 /// How much of a node's sequence of log changes the caller has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -107,18 +118,36 @@ impl Changes {
             .map_err(|e| RpcError::Malformed(e.to_string()))
     }
 
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, RpcError> {
-        if body.is_empty() {
-            return Ok(Self::default());
+    /// Without transactions, the body is the one that older builds read.
+    pub(super) fn encode_with(&self, transactions: &TransactionsReport) -> Result<Bytes, RpcError> {
+        if *transactions == TransactionsReport::default() {
+            return self.encode();
         }
-        wire::decode(BODY_VERSION, body, MAX_BODY_BYTES)
+        wire::encode(WITH_TRANSACTIONS, &(self, transactions), MAX_BODY_BYTES)
             .map_err(|e| RpcError::Malformed(e.to_string()))
+    }
+
+    pub(crate) fn decode(body: &[u8]) -> Result<(Self, TransactionsReport), RpcError> {
+        let alone = |changes| (changes, TransactionsReport::default());
+        let decoded = match body.first() {
+            None => Ok(alone(Self::default())),
+            Some(&WITH_TRANSACTIONS) => wire::decode(WITH_TRANSACTIONS, body, MAX_BODY_BYTES),
+            Some(_) => wire::decode(BODY_VERSION, body, MAX_BODY_BYTES).map(alone),
+        };
+        decoded.map_err(|e| RpcError::Malformed(e.to_string()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_request_of_an_older_build_asks_for_transactions() {
+        let wants = wants_all([1; 8]);
+        assert!(wants_transactions(&wants));
+        assert!((0..wants.len()).all(|length| !wants_transactions(&wants[..length])));
+    }
 
     #[test]
     fn the_later_parts_of_a_report_reach_only_callers_that_ask_for_them() {
@@ -159,7 +188,7 @@ mod tests {
         reply.node.evidence = Some(evidence.clone());
         assert_eq!(reply.encode(&[1, 1]).unwrap(), older);
         let received = |hash: [u8; 8]| {
-            let encoded = reply.encode(&[WANTS_ALL, &hash].concat()).unwrap();
+            let encoded = reply.encode(&wants_all(hash)).unwrap();
             ReportReply::decode(&encoded).unwrap().node.evidence
         };
         assert_eq!(

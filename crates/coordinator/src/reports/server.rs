@@ -12,9 +12,12 @@ use rivven_isr::{ReplicaRole, ReplicationManager};
 use rivven_raft_store::RaftState;
 
 use super::led_logs::LedLogs;
-use super::messages::{Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest};
+use super::messages::{
+    Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest, wants_transactions,
+};
 use super::{
     AccessReport, ClientPortReport, Evidence, GroupReport, GroupsReport, LogReport, NodeReport,
+    TransactionsReport,
 };
 use crate::broker::storage_fault::StorageFault;
 use crate::messages;
@@ -122,9 +125,13 @@ pub(super) async fn respond(
             has_more: logs.len() == MAX_LOGS,
         };
         let groups = is_wanted.then(|| (state.hash(), groups_report(&state)));
+        let transactions = match wants_transactions(&wants) {
+            true => TransactionsReport::of(&node, request.groups_unless.is_some()),
+            false => TransactionsReport::default(),
+        };
         Ok(RpcResponse {
             meta: reply.encode(&wants)?,
-            body: Changes { logs, groups }.encode()?,
+            body: Changes { logs, groups }.encode_with(&transactions)?,
         })
     });
     work.await.unwrap_or(Err(RpcError::Shutdown))

@@ -64,6 +64,10 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
             "Raise the replication throttle or free disk space, or cancel the move with \
              `rivven-node reassign --cancel`."
         }
+        Cause::OrphanAborted => {
+            "Consumers no longer wait for it. After a restore, a lost quorum or an unclean election, \
+             it may be committed in other partitions: check the application's output."
+        }
         _ => "Remove the cause. The node's log has more.",
     };
     (

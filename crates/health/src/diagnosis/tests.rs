@@ -3,6 +3,7 @@
 mod evidence;
 mod findings;
 mod notices;
+mod transactions;
 
 use rivven_cluster::coordinator::reports::NodeReport;
 
@@ -17,6 +18,7 @@ struct Scene {
     groups: Vec<Group>,
     strays: Vec<Stray>,
     stuck: Vec<Stuck>,
+    transactions: Vec<Transaction>,
 }
 
 impl Scene {
@@ -41,6 +43,7 @@ impl Scene {
             groups: Vec::new(),
             strays: Vec::new(),
             stuck: Vec::new(),
+            transactions: Vec::new(),
         }
     }
 
@@ -81,6 +84,7 @@ impl Scene {
             groups: &self.groups,
             strays: &self.strays,
             stuck: &self.stuck,
+            transactions: &self.transactions,
         }
     }
 

@@ -193,6 +193,7 @@ fn every_view_fits_a_phone(browser: &Browser) {
         ("topics", "1–1 of 1"),
         ("groups", "1–3 of 3"),
         ("partitions", "big-49"),
+        ("transactions", "and 98 more"),
         ("members?group=first", "big 0–2, 7"),
         ("records?topic=big", "partitions 1–2 are missing: no leader"),
     ] {

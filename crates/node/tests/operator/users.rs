@@ -201,6 +201,7 @@ async fn a_user_does_only_what_acls_allow(cluster: &Cluster) {
     cluster
         .text("acl add --principal alice --producer --consumer --topic eu- --group eu- --prefixed");
     cluster.text("acl add --principal alice --deny --operation read,write --topic eu-secret");
+    cluster.text("acl add --principal alice --producer --transactional-id eu- --prefixed");
     cluster.text("acl add --principal alice --admin-read");
     cluster.everywhere("acl list --cluster", "User:alice").await;
     let listed = cluster.json("acl list --topic eu-secret --operation write --deny");
@@ -241,6 +242,15 @@ async fn a_user_does_only_what_acls_allow(cluster: &Cluster) {
     lacks("topic create us-new", "Create on topic us-new");
     lacks("topic delete eu-orders --yes", "Delete on topic eu-orders");
     lacks("group describe us-billing", "Describe on group us-billing");
+    lacks(
+        "transaction abort us-1 --yes",
+        "Describe on transactional id \"us-1\"",
+    );
+    cluster.fails(
+        &alice("transaction describe eu-1"),
+        2,
+        "there is no transactional id",
+    );
     lacks("group delete eu-billing", "Delete on group eu-billing");
     lacks(
         "acl add --principal alice --admin-change",

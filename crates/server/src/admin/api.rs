@@ -5,7 +5,9 @@ use axum::http::Uri;
 use axum::routing::get;
 use rivven_core_types::text::quoted;
 use rivven_health::Monitor;
-use rivven_health::model::{Group, Partition, PartitionHealth, PartitionLag, Sample, Topic};
+use rivven_health::model::{
+    Group, Partition, PartitionHealth, PartitionLag, Sample, Topic, Transaction,
+};
 use serde::Serialize;
 
 use super::listing::{Column, Key, Row, Selection, natural};
@@ -13,7 +15,7 @@ use super::reply::{Refusal, Reply, json, render};
 use super::routes::Route;
 use super::{Admin, details, records};
 
-pub(super) fn routes() -> [Route; 9] {
+pub(super) fn routes() -> [Route; 10] {
     [
         ("/api/overview", get(overview)),
         ("/api/history", get(history)),
@@ -21,6 +23,7 @@ pub(super) fn routes() -> [Route; 9] {
         ("/api/partitions", get(partitions)),
         ("/api/groups", get(groups)),
         ("/api/lag", get(lag)),
+        ("/api/transactions", get(transactions)),
         ("/api/members", get(details::members)),
         ("/api/configs", get(details::configs)),
         (records::PATH, get(records::show)),
@@ -117,6 +120,17 @@ async fn lag(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     .await
 }
 
+async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+    let (selection, _) = Selection::parse(&uri, &[])?;
+    let snapshot = monitor.snapshot();
+    render(move || {
+        let mut rows: Vec<_> = snapshot.transactions().iter().collect();
+        rows.sort_by_cached_key(|row| natural(&row.name()));
+        json(&selection.page(|| rows.iter().copied().cloned()))
+    })
+    .await
+}
+
 fn in_natural_order<T>(rows: &[T], name: fn(&T) -> &String) -> Vec<&T> {
     let mut rows: Vec<_> = rows.iter().collect();
     rows.sort_by_cached_key(|row| natural(name(row)));
@@ -190,6 +204,22 @@ impl Row for Group {
 
     fn has_problem(&self) -> bool {
         self.is_lag_growing
+    }
+}
+
+impl Row for Transaction {
+    const COLUMNS: &[Column<Self>] = &[
+        ("state", |t| Key::Count(t.state as usize)),
+        ("age", |t| Key::Number(Some(t.age_ms))),
+        ("held", |t| Key::Number(Some(t.held_offsets))),
+    ];
+
+    fn name(&self) -> String {
+        Self::name(self)
+    }
+
+    fn has_problem(&self) -> bool {
+        self.is_stuck
     }
 }
 

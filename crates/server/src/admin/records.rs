@@ -62,6 +62,7 @@ async fn read(node: &ClusterCoordinator, query: Query) -> Reply {
     static DECODER: Semaphore = Semaphore::const_new(1);
     let unknown = Refusal::not_found(format!("there is no topic {:?}", query.topic));
     let client = node.client().with_timeout(LEADER_TIMEOUT);
+    let client = client.with_isolation(query.isolation);
     let Ok(reader) = client.topic_reader(&query.topic) else {
         return Err(unknown);
     };

@@ -9,7 +9,7 @@ use super::effective::{Effective, lookup};
 use super::keys::{Key, Kind};
 
 /// Every key of these sections must be equal, except for paths. So a new key needs no entry.
-const SECTIONS: [&str; 8] = [
+const SECTIONS: [&str; 9] = [
     "access",
     "groups",
     "placement",
@@ -18,6 +18,7 @@ const SECTIONS: [&str; 8] = [
     "session",
     "swim",
     "topic_defaults",
+    "transactions",
 ];
 const KEYS: [&str; 1] = ["replication.min_isr"];
 /// The defaults of these keys depend on the machine's memory.

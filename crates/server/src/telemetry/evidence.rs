@@ -6,6 +6,7 @@
 use std::fmt::{self, Write as _};
 use std::sync::LazyLock;
 
+use rivven_cluster::types::PartitionId;
 use rivven_health::{Gravity, Incidents};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -23,6 +24,8 @@ pub(crate) static INCIDENTS: LazyLock<Incidents> = LazyLock::new(Incidents::defa
 
 const FAILING: &str = "failing_job";
 const RECOVERED: &str = "recovered_job";
+/// A warning of the replication with this field says that a leader has aborted an orphan.
+const ORPHAN_START: &str = "first_offset";
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
 const KNOWN: [&str; 4] = [
@@ -52,6 +55,14 @@ impl Tap {
     fn record(&self, event: &Event<'_>) {
         let (metadata, mut line) = (event.metadata(), Line::default());
         event.record(&mut line);
+        if metadata.target().starts_with("rivven_isr")
+            && let (Some(partition), Some(producer), Some(offset)) =
+                (line.partition, &line.producer, &line.first_offset)
+        {
+            return self
+                .incidents
+                .orphan_aborted(partition, &format!("{producer}, from offset {offset}"));
+        }
         let text = match line.fields.trim_start() {
             "" => line.message,
             fields => format!("{} ({fields})", line.message),
@@ -141,6 +152,14 @@ struct Line {
     subject: String,
     /// The job, and whether it fails.
     job: Option<(String, bool)>,
+    partition: Option<PartitionId>,
+    producer: Option<String>,
+    first_offset: Option<String>,
+}
+
+fn partition_of(text: &str) -> Option<PartitionId> {
+    let (topic, index) = text.rsplit_once('-')?;
+    Some(PartitionId::new(topic.parse().ok()?, index.parse().ok()?))
 }
 
 impl Visit for Line {
@@ -159,6 +178,12 @@ impl Visit for Line {
                 // The reason may differ from one attempt to the next.
                 if name != "reason" && SUBJECT_FIELDS.contains(&name) {
                     self.subject += &value;
+                }
+                match name {
+                    "partition" => self.partition = partition_of(&value),
+                    "producer" => self.producer = Some(value),
+                    ORPHAN_START => self.first_offset = Some(value),
+                    _ => {}
                 }
             }
         }

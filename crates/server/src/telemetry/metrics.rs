@@ -8,7 +8,7 @@ declare_metrics! {
         "Always 1; the label is the version of the binary";
     HEALTH_FINDING: Gauge = "rivven_health_finding",
         [Label::open("cause"), Label::open("severity"), Label::open("node"), Label::open("topic"),
-            Label::open("partition"), Label::open("group")],
+            Label::open("partition"), Label::open("group"), Label::open("transaction")],
         "1 for each problem that this node's diagnosis finds";
     HEALTH_NOTICE: Gauge = "rivven_health_notice",
         [Label::open("cause"), Label::open("severity"), Label::open("node")],

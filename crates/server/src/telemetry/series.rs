@@ -127,6 +127,7 @@ pub(super) fn findings<'a>(
 fn place(kind: SubjectKind, subject: &str) -> Labels<'_> {
     match kind {
         SubjectKind::Group => vec![("group", subject)],
+        SubjectKind::Transaction => vec![("transaction", subject)],
         SubjectKind::Partition => {
             let (topic, _) = subject.rsplit_once('-').unwrap_or((subject, ""));
             vec![("topic", topic), ("partition", subject)]

@@ -57,6 +57,19 @@ globalThis.madeUp = {
     is_lag_growing: true,
     topics: name === "first" ? [{ topic: "orders-of-today", lag: 5 }] : [],
   })),
+  transactions: [markup("id").padEnd(200, "x"), null].map((id, producer) => ({
+    transactional_id: id,
+    producer_id: producer,
+    producer_epoch: 0,
+    state: id ? "Ongoing" : "Unknown",
+    age_ms: 240_000,
+    timeout_ms: id && 900_000,
+    partitions: [0, 1].map((partition) => ({ topic: "big", partition })),
+    partition_count: 100,
+    groups: [markup("group")],
+    held_offsets: 12,
+    is_stuck: true,
+  })),
   members: [
     {
       id: "m".repeat(200),

@@ -57,6 +57,22 @@
  */
 
 /**
+ * @typedef {object} Transaction
+ * @property {string | null} transactional_id
+ * @property {number} producer_id
+ * @property {number} producer_epoch
+ * @property {string} state
+ * @property {number | null} started_ms
+ * @property {number} age_ms
+ * @property {number | null} timeout_ms
+ * @property {{topic: string, partition: number}[]} partitions
+ * @property {number} partition_count
+ * @property {string[]} groups
+ * @property {number} held_offsets
+ * @property {boolean} is_stuck
+ */
+
+/**
  * @typedef {{offline_partitions: number, under_min_isr_partitions: number,
  *   under_replicated_partitions: number}} Problems
  * @typedef {{records_per_second: number, bytes_in_per_second: number, bytes_out_per_second: number}} Rates

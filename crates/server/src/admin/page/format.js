@@ -38,6 +38,14 @@ export function counted(value, noun) {
   return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
+/** @param {number | null} milliseconds */
+export function duration(milliseconds) {
+  if (milliseconds === null) return UNKNOWN;
+  if (milliseconds < 1000) return `${milliseconds} ms`;
+  const seconds = Math.floor(milliseconds / 1000);
+  return seconds < 120 ? `${seconds} s` : `${count(Math.floor(seconds / 60))} min`;
+}
+
 /**
  * The local time of day.
  * @param {number} milliseconds since 1970

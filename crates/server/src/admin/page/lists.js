@@ -1,19 +1,20 @@
-// The lists of topics, partitions, configs, groups, positions and members. The node filters, sorts and pages them.
+// The lists of topics, partitions, configs, groups, positions, members and transactions.
+// The node filters, sorts and pages them.
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
-import { bytes, compact, count, UNKNOWN } from "./format.js";
+import { bytes, compact, count, duration, UNKNOWN } from "./format.js";
 import { heading, nameLink, natural, nodeName, nodeNames, ranges } from "./parts.js";
 import { changed, href } from "./route.js";
 import { empty, table } from "./table.js";
 
-/** @import { Config, Group, Member, Overview, Page, Partition, Position, Topic } from "./api.js" */
+/** @import { Config, Group, Member, Overview, Page, Partition, Position, Topic, Transaction } from "./api.js" */
 /** @import { View } from "./main.js" */
 /** @import { Route } from "./route.js" */
 /** @import { Layout } from "./table.js" */
 
 const PAGE_ROWS = 50;
-/** How many of its topics a group's row names. */
+/** How many of its topics the row of a group or a transaction names. */
 const MAX_TOPICS_SHOWN = 3;
 
 /** @param {{topic: string, partition: number}} row */
@@ -162,6 +163,36 @@ const MEMBERS = {
   ],
 };
 
+/** @param {Transaction} transaction */
+function enlisted({ partitions, partition_count: total, groups }) {
+  const topics = [...new Set(partitions.map(({ topic }) => topic))].slice(0, MAX_TOPICS_SHOWN);
+  const lines = topics.map((topic) => {
+    const indexes = partitions.filter((p) => p.topic === topic).map((p) => p.partition);
+    return [h("a", { href: href("partitions", { topic }) }, topic), ` ${ranges(indexes.sort((a, b) => a - b))}`];
+  });
+  const more = total - partitions.filter(({ topic }) => topics.includes(topic)).length;
+  if (more > 0) lines.push([`and ${count(more)} more`]);
+  lines.push(...groups.map((group) => ["offsets of ", h("a", { href: href("lag", { group }) }, h("bdi", {}, group))]));
+  return lines.map((line) => h("div", { class: "assigned" }, line));
+}
+
+/** @type {Layout<Transaction>} */
+const TRANSACTIONS = {
+  label: "Transactions",
+  key: (t) => `${t.producer_id} ${t.producer_epoch} ${t.started_ms} ${t.state}`,
+  columns: [
+    { title: "Transactional id", sort: "name", cell: (t) => clientText(t.transactional_id ?? "") },
+    { title: "State", sort: "state", cell: (t) => [badge("plain", t.state), " ", t.is_stuck && badge("warning", "stuck")] },
+    { title: "Producer", cell: (t) => `${t.producer_id}, epoch ${t.producer_epoch}` },
+    { title: "Writes to", cell: enlisted },
+    { title: "Age", sort: "age", isNumber: true, cell: (t) => duration(t.age_ms) },
+    { title: "Timeout", isNumber: true, cell: (t) => duration(t.timeout_ms) },
+    { title: "Offsets held back", sort: "held", isNumber: true, cell: (t) => count(t.held_offsets) },
+  ],
+};
+
+const noTransactions = () =>
+  empty("No transaction is in progress. ", h("code", {}, "rivven-node transaction list"), " also shows idle transactional ids.");
 export const noTopics = () => empty("No topics yet. Create one with ", h("code", {}, "rivven-node topic create NAME"), ".");
 export const noGroups = () => empty("No consumer groups yet. A group appears when a consumer joins it or commits an offset.");
 
@@ -250,5 +281,6 @@ export const LISTS = new Map([
     }),
   ],
   ["lag", list(() => POSITIONS, { title: "Lag", problems: "Only with lag", none: () => empty("This group has not committed an offset.") })],
+  ["transactions", list(() => TRANSACTIONS, { title: "Transactions in progress", problems: "Only problems", none: noTransactions })],
   ["members", list(() => MEMBERS, { title: "Members", problems: "Only without partitions", none: () => empty("This group has no members.") })],
 ]);

@@ -26,7 +26,7 @@ const TYPING_MS = 150;
 /** If the node repeats one overview for this long, its monitor is stuck. */
 const MAX_AGE_MS = 30_000;
 const VIEWS = new Map([["", overviewView], ["records", records], ...LISTS]);
-const TABS = [["", "Overview"], ["topics", "Topics"], ["partitions", "Partitions"], ["groups", "Groups"]];
+const TABS = [["", "Overview"], ["topics", "Topics"], ["partitions", "Partitions"], ["groups", "Groups"], ["transactions", "Transactions"]];
 const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["warning", "Degraded"], unhealthy: ["critical", "Unhealthy"] };
 /** The headline and the advice for each status code of a denial. */
 const DENIALS = new Map([

@@ -98,6 +98,9 @@ function subjectsLink({ cause }) {
   if (PARTITION_CAUSES.includes(cause)) {
     return h("a", { href: href("partitions", { problems: "true", sort: "health", order: "desc" }) }, "Show partitions");
   }
+  if (cause.startsWith("transaction_")) {
+    return h("a", { href: href("transactions", { problems: "true", sort: "age", order: "desc" }) }, "Show transactions");
+  }
   if (cause === "offset_out_of_range") return h("a", { href: href("groups") }, "Show groups");
   return cause === "consumer_lag_growing" && h("a", { href: href("groups", { problems: "true" }) }, "Show groups");
 }

@@ -51,7 +51,7 @@ let queue = Promise.resolve();
  */
 function requestOf(query) {
   const request = new URLSearchParams();
-  for (const name of ["topic", "partition", "filter", "before", "after"]) {
+  for (const name of ["topic", "partition", "filter", "isolation", "before", "after"]) {
     if (query.get(name)) request.set(name, query.get(name) ?? "");
   }
   const from = query.get("from");
@@ -208,6 +208,12 @@ function toolbar({ query }) {
     from === "offset" && h("input", { ...text("at"), type: "text", inputmode: "numeric", placeholder: "0", "aria-label": "Offset", "data-key": from }),
     from === "time" && h("input", { ...text("at"), ...time, "aria-label": "Local time", "data-key": from }),
     h("label", { "data-key": "partition" }, "Partition", h("input", { ...text("partition"), type: "text", placeholder: "All" })),
+    h(
+      "label",
+      { "data-key": "isolation", title: "Hide aborted records, and stop at the first open transaction" },
+      h("input", { type: "checkbox", name: "isolation", checked: query.get("isolation") === "read_committed" }),
+      "Read committed",
+    ),
     h("label", { "data-key": "live" }, h("input", { type: "checkbox", name: "live", checked: isLive(query) }), "Live"),
     h("button", { type: "button", name: "reload" }, "Reload"),
   );
@@ -222,6 +228,7 @@ function toolbar({ query }) {
  */
 export function recordChanges(name, value, type) {
   if (name === "live") return { ...FIRST_PAGE, live: value || null, from: null, at: null };
+  if (name === "isolation") return { ...FIRST_PAGE, isolation: value ? "read_committed" : null };
   if (name === "from") {
     const lastHour = Math.floor(Date.now() / 60_000) * 60_000 - 3_600_000;
     return { ...FIRST_PAGE, live: null, from: value || null, at: value === "time" ? String(lastHour) : null };

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use axum::http::{StatusCode, Uri};
 use rivven_cluster::types::TopicId;
+use rivven_cluster::types::transaction::IsolationLevel;
 
 use super::cursor::Cursor;
 use crate::admin::parameters::Parameters;
@@ -52,11 +53,13 @@ pub(super) struct Query {
     pub(super) filter: String,
     pub(super) limit: usize,
     pub(super) bytes: usize,
+    pub(super) isolation: IsolationLevel,
 }
 
 impl Query {
     pub(super) fn parse(uri: &Uri) -> Result<Self, Refusal> {
-        let known = "topic partition from offset time before after since filter limit bytes";
+        let known =
+            "topic partition from offset time before after since filter limit bytes isolation";
         let parameters = Parameters::strict(uri, &known.split(' ').collect::<Vec<_>>())?;
         for names in [["from", "offset", "time"], ["before", "after", "since"]] {
             if names.iter().filter_map(|n| parameters.get(n)).count() > 1 {
@@ -87,6 +90,12 @@ impl Query {
             filter: filter.to_lowercase(),
             limit,
             bytes: size(&parameters, "bytes", max_bytes)?.unwrap_or(DEFAULT_BYTES),
+            isolation: match parameters
+                .one_of("isolation", &["read_uncommitted", "read_committed"])?
+            {
+                Some("read_committed") => IsolationLevel::ReadCommitted,
+                _ => IsolationLevel::ReadUncommitted,
+            },
         })
     }
 
