@@ -153,16 +153,17 @@ impl Severity {
 }
 
 macro_rules! causes {
-    ($($(#[$doc:meta])* $variant:ident = $code:literal,)*) => {
+    ($($(#[$doc:meta])* $variant:ident $(($number:literal))? = $code:literal,)*) => {
         /// The kind of a finding. The codes are stable. Among findings of one severity, an earlier
         /// variant is listed first, because it can explain a later one.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[non_exhaustive]
         pub enum Cause {
-            $($(#[$doc])* #[serde(rename = $code)] $variant,)*
+            $($(#[$doc])* #[serde(rename = $code)] $variant $(= $number)?,)*
             /// A cause that only a newer build knows.
             #[serde(other, rename = "other")]
-            Other,
+            // A release has this number, so the later causes skip it.
+            Other = 35,
         }
 
         impl Cause {
@@ -257,7 +258,7 @@ causes! {
     /// A notice: a client keeps sending requests that are wrong or not allowed.
     ClientErrors = "client_errors",
     /// The markers of a decided transaction cannot be written.
-    TransactionMarkersStuck = "transaction_markers_stuck",
+    TransactionMarkersStuck(36) = "transaction_markers_stuck",
     /// A transaction stays open for minutes or past its timeout, and consumers wait for it.
     TransactionBlocking = "transaction_blocking",
     /// A leader has aborted a transaction that the coordinator does not know. Later it is a notice.

@@ -62,7 +62,12 @@ impl<'a> Member<'a> {
     }
 
     fn check(&self, code: i16) -> Result<()> {
-        check(code, || format!("group {}", self.group))
+        check(code, || {
+            match code == ResponseError::UnstableOffsetCommit.code() {
+                true => format!("an open transaction holds offsets of group {}", self.group),
+                false => format!("group {}", self.group),
+            }
+        })
     }
 
     fn request(&self, epoch: i32) -> ConsumerGroupHeartbeatRequest {

@@ -318,3 +318,39 @@ async fn every_node_names_a_commit_whose_markers_wait_for_the_killed_coordinator
         "PrepareCommit",
     );
 }
+
+#[tokio::test]
+async fn an_orphan_that_its_leader_has_aborted_is_reported() {
+    let mut cluster = standalone_with("").await;
+    create_topic(&cluster).await;
+    cluster.kill(0).unwrap();
+    // Restoring these files makes the coordinator forget the transaction.
+    let backup = ["raft/log-1.redb", "raft/log-1.journal"].map(|name| {
+        let path = cluster.node(0).data_dir().join(name);
+        (std::fs::read(&path).unwrap(), path)
+    });
+    cluster.spawn(0).unwrap();
+    let mut billing = Producer::start(&cluster, "billing").await;
+    billing.write("orphaned").await;
+    cluster.kill(0).unwrap();
+    for (bytes, path) in backup {
+        std::fs::write(path, bytes).unwrap();
+    }
+    cluster.spawn(0).unwrap();
+    let overview = served(
+        cluster.node(0).ports.admin,
+        "/api/overview",
+        "orphan_aborted",
+    )
+    .await;
+    let place = format!(
+        "in orders-0 (producer {} in epoch {}, from offset 0)",
+        billing.id, billing.epoch
+    );
+    assert!(overview.contains(&place), "{overview}");
+    assert_eq!(
+        json(&cluster, "transaction describe --topic orders"),
+        json!([])
+    );
+    assert_eq!(success(command(&cluster, COMMITTED)), "");
+}
