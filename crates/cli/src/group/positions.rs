@@ -25,6 +25,8 @@ const FETCHED_AT_ONCE: usize = 128;
 /// The byte limit per partition of a fetch that reads batch timestamps. Producers with default
 /// settings send no larger batch.
 const SHORT_BATCH_BYTES: i32 = 32 << 10;
+/// The search for a batch timestamp ends after so many offsets without a record.
+const MAX_PASSED: i64 = 1_000;
 
 /// A topic's name and a partition's index.
 pub(super) type TopicPartition = (String, i32);
@@ -181,19 +183,20 @@ impl Leaders {
 
     /// Returns the base timestamp, in Unix milliseconds, of the first batch at each offset. Omits
     /// partitions that have no such batch or whose leader does not respond.
+    /// The time is `i64::MAX` if only transaction markers are left.
     pub(super) fn times_at(
         &self,
         client: &mut Client,
         offsets: &BTreeMap<TopicPartition, i64>,
     ) -> Result<BTreeMap<TopicPartition, i64>> {
-        let mut times = BTreeMap::new();
+        let (mut times, mut next) = (BTreeMap::new(), offsets.clone());
         for (leader, mut waiting) in self.by_leader(offsets.keys()) {
             // The first partition returns its batch whatever the size (KIP-74), and the others only
             // batches up to `SHORT_BATCH_BYTES`. Each response therefore completes at least one
-            // partition.
+            // partition, or passes markers in it.
             while let Some(first) = waiting.first().copied() {
                 let asked = &waiting[..waiting.len().min(FETCHED_AT_ONCE)];
-                let request = first_batches(asked, offsets);
+                let (request, before) = (first_batches(asked, &next), next[first]);
                 let found = match client.call(&leader, FETCH_VERSION, &request) {
                     Err(ClientError::Unreachable { .. }) => break,
                     found => found?,
@@ -206,34 +209,37 @@ impl Leaders {
                     }
                     for partition in topic.partitions {
                         let at = (topic.topic.to_string(), partition.partition_index);
-                        let end = partition.high_watermark;
-                        let time = partition.records.and_then(|bytes| first_time(bytes, end));
+                        let Some(offset) = next.get_mut(&at) else {
+                            continue;
+                        };
+                        let time = partition
+                            .records
+                            .and_then(|bytes| first_time(bytes, offset));
+                        let is_read =
+                            partition.error_code == 0 && *offset >= partition.high_watermark;
+                        let time = time.or_else(|| is_read.then_some(i64::MAX));
                         times.extend(time.map(|time| (at, time)));
                     }
                 }
-                waiting.retain(|at| *at != first && !times.contains_key(*at));
+                let goes_on = next[first] > before && next[first] - offsets[first] < MAX_PASSED;
+                waiting.retain(|at| (*at != first || goes_on) && !times.contains_key(*at));
             }
         }
         Ok(times)
     }
 }
 
-/// The base timestamp of the first batch that has a record. Compaction may have emptied others. If
-/// only transaction markers lie before `end`, nothing is unread, and the time is `i64::MAX`.
-fn first_time(mut bytes: Bytes, end: i64) -> Option<i64> {
-    let mut time = None;
+/// The base timestamp of the first batch that has a record and is no marker. Compaction may have
+/// emptied others. Advances `offset` past the batches before it.
+fn first_time(mut bytes: Bytes, offset: &mut i64) -> Option<i64> {
     while let Ok(batch) = RecordBatch::split_stored(&mut bytes) {
         let header = batch.header();
-        let own = header.append_time().unwrap_or(header.base_timestamp);
-        if header.is_control() {
-            // A marker's time stands in for a following batch that the response has no room for.
-            let is_last = header.base_offset.saturating_add(1) >= end;
-            time = Some(if is_last { i64::MAX } else { own });
-        } else if batch.record_count() > 0 {
-            return Some(own);
+        if batch.record_count() > 0 && !header.is_control() {
+            return Some(header.append_time().unwrap_or(header.base_timestamp));
         }
+        *offset = header.end_offset().map_or(i64::MAX, |end| end.get());
     }
-    time
+    None
 }
 
 /// Builds a fetch of up to `SHORT_BATCH_BYTES` from each partition, at its offset in `offsets`.
@@ -294,6 +300,6 @@ mod tests {
                 .all(|batch| cleaning.filter(batch, &mut kept))
         );
         let bytes = kept.iter().flat_map(|batch| batch.bytes().to_vec());
-        assert_eq!(first_time(bytes.collect(), 3), Some(20));
+        assert_eq!(first_time(bytes.collect(), &mut 0), Some(20));
     }
 }
