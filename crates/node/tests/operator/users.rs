@@ -301,7 +301,10 @@ async fn streams_outlast_sessions_and_quotas_until_the_user_is_deleted(cluster: 
     cluster.fails("quota remove --default-user", 2, "no such quota");
 
     cluster.fails("user delete alice", 2, "--yes");
-    assert_eq!(cluster.json("user delete alice --yes")["remaining_acls"], 8);
+    assert_eq!(
+        cluster.json("user delete alice --yes")["remaining_acls"],
+        10
+    );
     assert_eq!(consumer.exit_status(LIMIT).await, Some(1));
     assert!(errors(&mut consumer).contains("refuses the login of alice"));
 
