@@ -3,6 +3,7 @@
 //! response that breaks the protocol.
 
 mod client;
+mod committed;
 mod connection;
 mod consumer;
 mod deletions;
@@ -11,12 +12,15 @@ mod offsets;
 mod producer;
 mod replicas;
 mod tail;
+mod transactions;
 mod writer;
 
 pub use client::{KafkaClient, PartitionInfo, TOPIC_ALREADY_EXISTS, TopicInfo};
+pub use committed::read_committed;
 pub use consumer::{ReadPartition, read_all};
 pub use error::{ClientError, describe};
 pub use producer::{Producer, ProducerOptions};
 pub use replicas::Reassigning;
 pub use tail::{Polled, ReadRecord, Tail};
+pub use transactions::TransactionalProducer;
 pub use writer::{Ack, Progress};

@@ -43,7 +43,8 @@ impl KafkaClient {
         .await
     }
 
-    /// All committed offsets of a group with their metadata, by `<topic>-<partition>`.
+    /// All committed offsets of a group with their metadata, by `<topic>-<partition>`. Waits while
+    /// an open transaction has some.
     pub async fn committed_offsets(
         &self,
         group: &str,
@@ -51,6 +52,7 @@ impl KafkaClient {
     ) -> Result<BTreeMap<String, (i64, String)>, Failure> {
         let request = OffsetFetchRequest::default()
             .with_group_id(group_id(group))
+            .with_require_stable(true)
             .with_topics(None);
         let what = format!("fetching the offsets of {group}");
         self.retry(&what, limit, &request, OFFSET_FETCH_VERSION, |response| {

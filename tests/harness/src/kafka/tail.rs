@@ -1,16 +1,16 @@
 //! A consumer of one partition that follows its leader.
 
 use kafka_protocol::messages::fetch_request::FetchTopic;
-use rivven_core_types::RecordBatch;
+use rivven_core_types::{Record, RecordBatch};
 use rivven_kafka_client::{Connection, next_batch, requests};
 
 use super::client::{KafkaClient, topic_name};
 use super::connection::connect;
 use super::error::ClientError;
 
-const FETCH_VERSION: i16 = 12;
+pub(super) const FETCH_VERSION: i16 = 12;
 const MAX_BYTES: i32 = 4 << 20;
-const MAX_WAIT_MS: i32 = 200;
+pub(super) const MAX_WAIT_MS: i32 = 200;
 
 /// A record as it was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,17 @@ pub struct ReadRecord {
     pub key: Option<String>,
     /// Its value.
     pub value: String,
+}
+
+impl From<Record<'_>> for ReadRecord {
+    fn from(record: Record<'_>) -> Self {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Self {
+            offset: record.offset,
+            key: record.key.map(text),
+            value: record.value.map(text).unwrap_or_default(),
+        }
+    }
 }
 
 /// The result of one fetch.
@@ -133,13 +144,8 @@ impl Tail {
                 if record.offset < self.next {
                     continue;
                 }
-                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
                 self.next = record.offset.saturating_add(1);
-                records.push(ReadRecord {
-                    offset: record.offset,
-                    key: record.key.map(text),
-                    value: record.value.map(text).unwrap_or_default(),
-                });
+                records.push(record.into());
             }
         }
         Ok(records)

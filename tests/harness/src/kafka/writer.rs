@@ -22,7 +22,7 @@ use crate::wait;
 /// Requests in flight per partition: as many as a broker remembers of a producer.
 const MAX_IN_FLIGHT: usize = 5;
 /// Time-out in produce requests.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff after the first failure. It doubles up to the maximum, which is short because it
 /// adds to the measured failover times.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -348,7 +348,7 @@ impl KafkaClient {
     }
 }
 
-fn base_offset(response: ProduceResponse) -> Result<i64, ClientError> {
+pub(super) fn base_offset(response: ProduceResponse) -> Result<i64, ClientError> {
     let response = only_partition(response)?;
     ClientError::check(response.error_code, || "produce".to_owned())?;
     Ok(response.base_offset)
