@@ -8,6 +8,7 @@ mod limits;
 mod membership;
 mod offline;
 mod released_data;
+mod restored_transactions;
 mod rotation;
 mod upgrade;
 

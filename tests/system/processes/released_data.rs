@@ -65,7 +65,7 @@ async fn unpack(release: &str, sites: Vec<Site>, members: &[&str]) -> (ProcessCl
 }
 
 /// Runs an offline command in a directory. It must succeed.
-async fn offline(words: &str, dir: &Path) -> String {
+pub(super) async fn offline(words: &str, dir: &Path) -> String {
     let mut command = Command::new(node_binary().await.unwrap());
     command.current_dir(dir);
     let output = command.args(words.split(' ')).output();

@@ -1,5 +1,7 @@
 //! A rolling upgrade from a released node to this build, while clients write.
 
+mod transactions;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -253,6 +255,9 @@ async fn upgrade(cluster: &mut ProcessCluster, writers: &[Writer], committed: &A
         serves(cluster, writers, committed).await;
         if node < 2 {
             keeps_level(cluster, released).await;
+            if released < MetadataLevel::EIGHTH {
+                pass(cluster, transactions::are_refused(cluster, node + 1).await);
+            }
         }
         // While the versions are mixed, a new node must also be able to lead old ones.
         let controller = cluster.controller(LIMIT).await.unwrap();
@@ -298,6 +303,8 @@ async fn rolling_upgrade_under_load_loses_nothing() {
         assert!(verdict.is_clean(), "{topic}: {verdict:?}");
         partitions.extend(read);
     }
+    let partitions = transactions::work(&mut cluster, &partitions).await;
+    let partitions = pass(&cluster, partitions);
     cluster.stop_and_compare(&partitions, LIMIT).await.unwrap();
     cluster.check_no_panic().unwrap();
 }
