@@ -13,6 +13,7 @@ mod proxy;
 mod report;
 mod run;
 mod testbed;
+mod transactions;
 mod workload;
 
 pub use nemesis::Nemesis;

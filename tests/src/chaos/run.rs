@@ -11,6 +11,7 @@ use super::nemesis::{Episode, Nemesis, Schedule};
 use super::options::ChaosOptions;
 use super::report::{ChaosReport, Figure};
 use super::testbed::{LIMIT, NODES, Testbed, obstacle};
+use super::transactions::Pipeline;
 use super::workload::Workload;
 use crate::Failure;
 use crate::check::{LogReport, compare_replicas};
@@ -32,6 +33,8 @@ const MIN_ISR: i32 = 2;
 const DISK_MEBIBYTES: u64 = 96;
 const BYTES_PER_RECORD: u64 = 200;
 const MAX_DISK_MEBIBYTES: u64 = 2_048;
+/// What the transactions add to the small disk.
+const TRANSACTION_BYTES_PER_SEC: u64 = 32 << 10;
 /// What an episode takes on average, with its recovery.
 const SECS_PER_EPISODE: u64 = 10;
 
@@ -106,6 +109,7 @@ struct Clients {
     compacted: CompactedTopic,
     creators: Creators,
     librdkafka: Option<Librdkafka>,
+    pipeline: Option<Pipeline>,
 }
 
 impl Run {
@@ -159,18 +163,19 @@ impl Run {
                 .create_topic(topic, partitions, REPLICAS, MIN_ISR, LIMIT)
         };
         let topic: TopicInfo = create(TOPIC, PARTITIONS).await?;
-        let librdkafka = match python_with_librdkafka().await {
+        let (librdkafka, pipeline) = match python_with_librdkafka().await {
             None => {
                 let reason = "confluent-kafka is not installed";
                 self.report.skip(&self.console, "librdkafka", reason);
-                None
+                (None, None)
             }
             Some(python) => {
                 let partitions = i32::try_from(OTHER_PARTITIONS).unwrap_or(1);
                 create(OTHER_TOPIC, partitions).await?;
                 let brokers = self.testbed.cluster.bootstrap();
                 let client = Librdkafka::start(&python, &brokers, OTHER_TOPIC, OTHER_PARTITIONS)?;
-                Some(client)
+                let pipeline = Pipeline::start(&python, &self.testbed.cluster, self.report.seed);
+                (Some(client), Some(pipeline.await?))
             }
         };
         let own = Workload::start(&self.client, &topic, self.options.rate).await?;
@@ -181,6 +186,7 @@ impl Run {
             compacted,
             creators,
             librdkafka,
+            pipeline,
         })
     }
 
@@ -223,6 +229,13 @@ impl Run {
             took.as_secs_f64(),
             wait.as_secs_f64()
         ));
+        if let Some(pipeline) = &mut clients.pipeline {
+            let waited = pipeline.wait_for_commit().await.map_err(during)?;
+            text.push_str(&format!(
+                ", next commit {:.1} s later",
+                waited.as_secs_f64()
+            ));
+        }
         self.console.event(&text);
         self.report.episode(episode.nemesis, took, wait);
         Ok(())
@@ -250,9 +263,36 @@ impl Run {
             read.extend(others);
         }
         let compacted = clients.compacted.stop().await;
+        if let Some(pipeline) = clients.pipeline {
+            read.extend(self.check_transactions(pipeline).await);
+        }
         self.compare(&read).await?;
         self.check_compacted(compacted?);
         Ok(())
+    }
+
+    /// Returns the partitions of the output, if they could be read.
+    async fn check_transactions(&mut self, pipeline: Pipeline) -> Vec<ReadPartition> {
+        const WHO: &str = "transactions";
+        let (verdict, read) = match pipeline.finish().await {
+            Ok(finished) => finished,
+            Err(failure) => {
+                self.report
+                    .violation(&self.console, WHO, &failure.to_string());
+                return Vec::new();
+            }
+        };
+        let mut summary = Vec::new();
+        for (metric, count) in verdict.counts {
+            summary.push(format!("{count} {metric}"));
+            self.report.figures.push(Figure::count(WHO, metric, count));
+        }
+        self.console.line(&format!("{WHO}: {}", summary.join(", ")));
+        for (anomaly, (count, first)) in verdict.anomalies {
+            let text = format!("{anomaly:?} {count} times, first: {first}");
+            self.report.violation(&self.console, WHO, &text);
+        }
+        read
     }
 
     /// Checks the compacted topic on the disks of the stopped nodes.
@@ -326,7 +366,7 @@ fn disk_mebibytes(options: &ChaosOptions) -> u64 {
         most(episodes).saturating_mul(SECS_PER_EPISODE)
     });
     let secs = secs.min(options.time().as_secs());
-    let records = (secs * options.rate * BYTES_PER_RECORD) >> 20;
+    let records = (secs * (options.rate * BYTES_PER_RECORD + TRANSACTION_BYTES_PER_SEC)) >> 20;
     (DISK_MEBIBYTES + records).min(MAX_DISK_MEBIBYTES)
 }
 
