@@ -235,7 +235,9 @@ impl PartitionReplica {
             return Err(CONCURRENT);
         }
         let found = header.base_sequence;
-        if protocol == Protocol::V2 && found != 0 && !self.producers.has_sequence(producer) {
+        // An earlier batch may have failed to enlist, and this one would overtake its retry.
+        let starts_at_zero = protocol == Protocol::V2 || !may_resume;
+        if starts_at_zero && found != 0 && !self.producers.has_sequence(producer) {
             return Err(ReplicationError::OutOfOrderSequence { expected: 0, found });
         }
         let max = self.settings.max_producers;

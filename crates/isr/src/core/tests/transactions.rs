@@ -339,6 +339,23 @@ fn retention_stops_at_the_last_stable_offset_and_a_deletion_lifts_it() {
 }
 
 #[test]
+fn a_second_v1_batch_does_not_overtake_a_first_that_failed_to_enlist() {
+    let mut node = alone();
+    node.produce(&plain("deleted"), Acks::All);
+    node.flush();
+    node.delete(Some(at(1)));
+    let second = data(P, 1);
+    let mut kind = node.enlist(&second, Protocol::V1, 1);
+    if let WriteKind::Transactional { may_resume, .. } = &mut kind {
+        *may_resume = false;
+    }
+    let id = node.produce_kind(&second, kind);
+    let (expected, found) = (0, 1);
+    let gap = ReplicationError::OutOfOrderSequence { expected, found };
+    assert_eq!(node.result(id), Some(Err(gap)));
+}
+
+#[test]
 fn without_a_coordinator_transactional_batches_are_written_and_deleted_like_any_other() {
     let mut node = alone();
     let config = LogConfig {
