@@ -17,6 +17,7 @@ from .client import Client, Record, expect_equal
 STEP_SECONDS = 240
 EVENT_SECONDS = 0.2
 MAX_EVENTS = 5000
+MAX_ATTEMPTS = 5
 # The brokers that each round kills, and whether it kills the application with them.
 ROUNDS = (
     ("no broker", True),
@@ -122,7 +123,7 @@ class Trial:
         is_open = False
         try:
             # A commit that is on its way still arrives.
-            time.sleep(0.3)
+            time.sleep(1)
             is_open = self._has_open_transaction()
         finally:
             if not is_open:
@@ -153,6 +154,20 @@ class Trial:
         if victims != NODES:
             self._restart(victims)
 
+    def _count_aborted(self) -> int:
+        """The results that the application had to write again."""
+        written = tally(self._client.read(*self._job.outputs, committed=False))
+        return (written - self._expected()).total()
+
+    def _interrupt_transaction(self, brokers: str, writing: Future[None]) -> None:
+        """Kills the application again if its transaction was already certain to commit."""
+        before = self._count_aborted()
+        for _ in range(MAX_ATTEMPTS):
+            self._round(brokers, application=True, writing=writing)
+            if self._count_aborted() > before:
+                return
+        raise Failure(f"none of {MAX_ATTEMPTS} kills left an aborted record")
+
     def _restart(self, nodes: tuple[int, ...]) -> None:
         for node in nodes:
             self._cluster.start(node)
@@ -166,7 +181,10 @@ class Trial:
             try:
                 self._catch_up(writing)
                 for brokers, application in ROUNDS:
-                    self._round(brokers, application, writing)
+                    if application:
+                        self._interrupt_transaction(brokers, writing)
+                    else:
+                        self._round(brokers, application, writing)
             finally:
                 self._ending.set()
         self._catch_up(writing)
@@ -175,7 +193,6 @@ class Trial:
         )
         results = self._client.read(*self._job.outputs)
         expect_equal("the results", tally(results), self._expected())
-        aborted = len(self._client.read(*self._job.outputs, committed=False)) - len(results)
-        if aborted <= 0:
-            raise Failure("no kill left an aborted record, so the run proves nothing")
-        print(f"  {len(results)} results are exact; {aborted} more records were aborted")
+        print(
+            f"  {len(results)} results are exact; {self._count_aborted()} more records were aborted"
+        )
