@@ -137,7 +137,8 @@ def process(common: Config, name: str, *arguments: str) -> None:
     try:
         processor = Processor(common, *arguments)
         for number in itertools.count(1):
-            processor.transact(f"{name}.{number}", commits=number % ABORT_EVERY != 0)
+            # The second one aborts, so that a short life has both outcomes.
+            processor.transact(f"{name}.{number}", commits=number % ABORT_EVERY != 2)
     except KafkaException as error:
         say("fenced" if error.args[0].code() in FENCED else error)
 
