@@ -186,6 +186,9 @@ impl SegmentLogStore {
         initial: &InitialState,
     ) -> Result<(SegmentLog, u64), LogError> {
         let _stale = self.recovered().remove(&partition);
+        if self.0.removals.is_delayed(partition) {
+            let _existed = self.0.removals.mark_removed(self.context(), partition)?;
+        }
         self.0.removals.finish(self.context(), partition)?;
         // Complete a removal that failed before it was added to `removals`.
         removal::delete_if_removed(self.vfs(), &self.context().trash, self.dir(), partition)?;
@@ -260,7 +263,7 @@ impl LogStore for SegmentLogStore {
                 cut_bytes,
             });
         }
-        if !self.is_stored(partition)? {
+        if self.0.removals.is_delayed(partition) || !self.is_stored(partition)? {
             return Ok(OpenedLog {
                 log: Box::new(LogOnDemand::unwritten(self.clone(), partition)),
                 cut_bytes: 0,

@@ -48,6 +48,7 @@ impl SegmentLogStore {
     pub(super) fn prepare_logs(&self, logs: &[NewLog]) {
         let is_new = |log: &&NewLog| {
             !self.0.removals.contains(log.partition)
+                && !self.0.removals.is_delayed(log.partition)
                 && matches!(self.is_stored(log.partition), Ok(false))
         };
         let logs: BTreeMap<_, _> = logs.iter().filter(is_new).map(initial_state).collect();

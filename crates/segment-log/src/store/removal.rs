@@ -1,7 +1,7 @@
 //! Log removal. [`rivven_core_types::LogStore::remove`] marks the log as removed in one small file
 //! before it returns. The segments may be many and large, so a background job deletes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use rivven_core_types::{LogError, Offset, PartitionId, RemovalJob, Unpoisoned, Vfs};
 
+use crate::disk::errors::is_shortage;
 use crate::disk::layout::partition_dir;
 use crate::log::directory::LogContext;
 use crate::segment::Segment;
@@ -23,6 +24,8 @@ pub(crate) struct Removals(Arc<Shared>);
 struct Shared {
     /// The value says whether a thread is deleting the log's files right now.
     logs: Mutex<BTreeMap<PartitionId, bool>>,
+    /// The logs that a shortage has kept from being marked as removed.
+    delayed: Mutex<BTreeSet<PartitionId>>,
     /// Notified whenever a deletion ends.
     ended: Condvar,
     /// Whether a removal job exists.
@@ -45,6 +48,12 @@ impl Removals {
 
     pub(crate) fn contains(&self, partition: PartitionId) -> bool {
         self.logs().contains_key(&partition)
+    }
+
+    /// Whether a shortage has made the log's last removal fail. It must be repeated before the
+    /// partition gets a new log.
+    pub(crate) fn is_delayed(&self, partition: PartitionId) -> bool {
+        self.0.delayed.lock().unpoisoned().contains(&partition)
     }
 
     /// Claims the deletion of a log, after waiting for any deletion in progress. Returns `false` if
@@ -75,6 +84,17 @@ impl Removals {
         context: &LogContext,
         partition: PartitionId,
     ) -> Result<bool, LogError> {
+        let marked = self.write_mark(context, partition);
+        let mut delayed = self.0.delayed.lock().unpoisoned();
+        let _has_changed = match &marked {
+            Ok(_) => delayed.remove(&partition),
+            Err(LogError::Io(error)) => is_shortage(error) && delayed.insert(partition),
+            Err(error) => error.is_shortage() && delayed.insert(partition),
+        };
+        marked
+    }
+
+    fn write_mark(&self, context: &LogContext, partition: PartitionId) -> Result<bool, LogError> {
         let dir = partition_dir(&context.dir, partition);
         if self.contains(partition) || !context.vfs().exists(&dir)? {
             return Ok(false);

@@ -92,6 +92,28 @@ fn a_first_write_that_finds_no_descriptor_is_made_later() {
     );
 }
 
+/// A replica is moved away and back while no descriptor is free.
+#[test]
+fn a_log_whose_removal_found_no_descriptor_reopens_unwritten() {
+    let vfs = MemVfs::new();
+    let store = store(&vfs);
+    let mut log = store.open(partition()).unwrap().log;
+    log.assign_epoch(e(1), Offset::ZERO).unwrap();
+    log.append_as_leader(e(1), &batch(3, b"old", 0)).unwrap();
+    drop(log);
+    vfs.limit_descriptors(Some(0));
+    store.remove(partition()).unwrap_err();
+    let mut log = store.open(partition()).unwrap().log;
+    log.assign_epoch(e(4), Offset::ZERO).unwrap();
+    let refused = log.append_as_leader(e(4), &batch(1, b"new", 0));
+    assert!(matches!(refused, Err(LogError::NoDescriptor(_))));
+    vfs.limit_descriptors(None);
+    log.append_as_leader(e(4), &batch(1, b"new", 0)).unwrap();
+    drop(log);
+    let log = store.open(partition()).unwrap().log;
+    assert_eq!((log.log_end(), log.last_epoch()), (o(1), Some(e(4))));
+}
+
 #[test]
 fn a_follower_can_begin_anywhere() {
     let vfs = MemVfs::new();
