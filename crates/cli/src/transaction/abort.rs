@@ -28,7 +28,8 @@ const MAX_PARTITIONS_TRIED: usize = 16;
   rivven-node transaction abort --topic orders --partition 3 --producer-id 4007")]
 pub(super) struct AbortArgs {
     /// The transactional id
-    #[arg(value_parser = NonEmptyStringValueParser::new(), required_unless_present = "producer_id")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    #[arg(required_unless_present_any = ["producer_id", "topic", "partition"])]
     #[arg(conflicts_with_all = ["producer_id", "topic", "partition"])]
     id: Option<String>,
     /// The producer id, in place of the transactional id
