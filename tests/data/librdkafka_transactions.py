@@ -64,6 +64,8 @@ class Processor:
         self._batch: list[tuple[int, int]] = []
         self._membership: object = None
         transactional = {"transactional.id": identity, "transaction.timeout.ms": timeout_ms}
+        # After a rebootstrap, librdkafka 2.16 sends offsets through a handle that it has closed.
+        transactional["metadata.recovery.strategy"] = "none"
         self._producer = Producer(common | transactional)
         insist(self._producer.init_transactions)
         member = {
