@@ -29,7 +29,7 @@ pub struct SwarmOptions {
     /// Whether the round trip exceeds the Raft heartbeat interval. Such a run is not extended for
     /// too little activity.
     pub distance: bool,
-    /// Replaces the kinds of faults that the seed draws with these of [`super::fault_names`]. Such a
+    /// Replaces the kinds of faults that the seed draws with these of `fault_names`. Such a
     /// run is not extended for too little activity.
     pub kinds: Option<Vec<String>>,
 }
