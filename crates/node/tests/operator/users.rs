@@ -309,7 +309,7 @@ async fn streams_outlast_sessions_and_quotas_until_the_user_is_deleted(cluster: 
     assert!(errors(&mut consumer).contains("refuses the login of alice"));
 
     cluster.fails("acl remove --yes", 2, "name a principal");
-    cluster.fails("acl remove --principal alice", 2, "removes 6 ACLs");
+    cluster.fails("acl remove --principal alice", 2, "removes 8 ACLs");
     cluster.text("acl remove --principal alice --yes");
     cluster.everywhere("acl list --allow --json", "[]").await;
     assert_eq!(

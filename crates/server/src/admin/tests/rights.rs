@@ -10,8 +10,8 @@ use super::{Security, all_routes, basic, enforced, send};
 const OPEN: &str = "/livez /readyz";
 const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan \
     /placement/replicas /api/whoami \
-    /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag /api/members \
-    /api/transactions \
+    /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag \
+    /api/transactions /api/members \
     /api/configs /api/records / /page/style.css /page/icon.svg /page/api.js /page/dom.js \
     /page/format.js /page/lists.js /page/main.js /page/overview.js /page/parts.js /page/plot.js \
     /page/record.js /page/records.js /page/route.js /page/table.js";
