@@ -12,6 +12,16 @@ use crate::{PATIENCE, Result, TIMEOUT_MS, pause};
 pub(crate) const BACKOFF: Duration = Duration::from_millis(20);
 const REPLICAS: i16 = 3;
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
+/// The timestamps that ask ListOffsets for the two ends of a log.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+
+/// What a coordinator is responsible for.
+#[derive(Clone, Copy)]
+pub(crate) enum KeyType {
+    Group = 0,
+    Transaction = 1,
+}
 
 pub(crate) struct Cluster {
     pub(crate) connector: Connector,
@@ -90,12 +100,12 @@ impl Cluster {
         })
     }
 
-    /// Waits until a transactional id has a coordinator.
-    pub(crate) fn transaction_coordinator(&self, id: &str) -> Result<SocketAddr> {
+    /// Waits until a group or a transactional id has a coordinator.
+    pub(crate) fn coordinator(&self, key_type: KeyType, id: &str) -> Result<SocketAddr> {
         let mut connection = self.any()?;
         retry(|| {
             let mut response = connection.call(FIND_COORDINATOR, |out| {
-                out.string(id).i8(1);
+                out.string(id).i8(key_type as i8);
             })?;
             response.i32()?;
             let (code, why) = (response.i16()?, response.string()?);
@@ -120,9 +130,18 @@ impl Cluster {
 
     /// The high watermarks by partition. Waits until all leaders answer.
     pub(crate) fn end_offsets(&self, topic: &str) -> Result<Vec<i64>> {
+        self.offsets(topic, LATEST)
+    }
+
+    /// The records that retention has deleted from all partitions.
+    pub(crate) fn deleted_records(&self, topic: &str) -> Result<i64> {
+        Ok(self.offsets(topic, EARLIEST)?.iter().sum())
+    }
+
+    fn offsets(&self, topic: &str, timestamp: i64) -> Result<Vec<i64>> {
         let mut leaders = self.leaders(topic)?;
         retry(|| {
-            let ends = self.list_offsets(topic, &leaders);
+            let ends = self.list_offsets(topic, timestamp, &leaders);
             if ends.is_err() {
                 leaders = self.leaders(topic)?;
             }
@@ -130,14 +149,19 @@ impl Cluster {
         })
     }
 
-    fn list_offsets(&self, topic: &str, leaders: &[SocketAddr]) -> Result<Vec<i64>> {
+    fn list_offsets(
+        &self,
+        topic: &str,
+        timestamp: i64,
+        leaders: &[SocketAddr],
+    ) -> Result<Vec<i64>> {
         let mut ends = vec![0; leaders.len()];
         for (broker, partitions) in by_leader(leaders) {
             let mut connection = self.connector.open(broker)?;
             let mut response = connection.call(LIST_OFFSETS, |out| {
                 out.i32(-1).size(1).string(topic).size(partitions.len());
                 for partition in &partitions {
-                    out.size(*partition).i64(-1);
+                    out.size(*partition).i64(timestamp);
                 }
             })?;
             response.only_topic()?;
@@ -191,7 +215,7 @@ fn placements(mut response: Reader<'_>) -> Result<Vec<Placement>> {
 }
 
 /// Repeats `attempt` until it succeeds, for at most [`PATIENCE`].
-fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+pub(crate) fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {
         match attempt() {

@@ -9,16 +9,16 @@ use mio::{Interest, Registry, Token};
 
 use crate::sasl::Login;
 use crate::tls::Tls;
-use crate::wire::{Api, Reader, Writer};
+use crate::wire::{API_VERSIONS, Api, Reader, Writer};
 use crate::{PATIENCE, Result};
 
 const READ_BYTES: usize = 64 << 10;
 const MAX_RESPONSE_BYTES: usize = 128 << 20;
 
 /// What carries the bytes. `flush` must send whatever `write` has buffered.
-trait Stream: Read + Write {}
+trait Stream: Read + Write + Send {}
 
-impl<T: Read + Write> Stream for T {}
+impl<T: Read + Write + Send> Stream for T {}
 
 /// Opens connections. This is the one place that knows the security protocol.
 pub(crate) struct Connector {
@@ -32,6 +32,9 @@ impl Connector {
         let mut connection = self.connect(broker)?;
         if let Some(login) = &self.login {
             login.perform(&mut connection)?;
+        } else if self.tls.is_some() {
+            // Completes the handshake, before which TLS takes only a bufferful of bytes.
+            connection.call(API_VERSIONS, |_| ())?;
         }
         Ok(connection)
     }

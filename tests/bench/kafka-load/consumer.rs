@@ -1,4 +1,6 @@
 //! A consumer without a group: one thread and one fetch in flight per leader.
+//!
+//! The kernel copies a response into the connection's one buffer, where the CRCs are checked.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, by_leader};
 use crate::connection::Connection;
-use crate::tally::Tally;
+use crate::tally::{Progress, Tally};
 use crate::wire::{FETCH, Reader, check_batches};
-use crate::{PATIENCE, Result};
+use crate::{PATIENCE, Result, join};
 
 /// The defaults of Kafka's Java consumer.
 const MAX_WAIT_MS: i32 = 500;
@@ -22,11 +24,19 @@ pub(crate) fn consume(cluster: &Cluster, topic: &str, time: Duration) -> Result<
         return Err(format!("{topic} is empty").into());
     }
     let led = by_leader(&cluster.leaders(topic)?);
+    let answers = Progress::default();
     let read = |broker: SocketAddr, partitions: &[usize]| -> Result<Tally> {
         let mut connection = cluster.connector.open(broker)?;
         let (started, mut tally) = (Instant::now(), Tally::default());
         loop {
-            read_once(&mut connection, topic, partitions, &ends, &mut tally)?;
+            read_once(
+                &mut connection,
+                topic,
+                partitions,
+                &ends,
+                &answers,
+                &mut tally,
+            )?;
             tally.elapsed = started.elapsed();
             if tally.elapsed >= time || tally.records == 0 {
                 return Ok(tally);
@@ -38,11 +48,7 @@ pub(crate) fn consume(cluster: &Cluster, topic: &str, time: Duration) -> Result<
         for (broker, partitions) in &led {
             threads.push(scope.spawn(|| read(*broker, partitions)));
         }
-        let mut total = Tally::default();
-        for thread in threads {
-            total.merge(thread.join().map_err(|_| "a consumer panicked")??);
-        }
-        Ok(total)
+        Ok(Tally::from_iter(join(threads)?))
     })
 }
 
@@ -51,6 +57,7 @@ fn read_once(
     topic: &str,
     partitions: &[usize],
     ends: &[i64],
+    answers: &Progress,
     tally: &mut Tally,
 ) -> Result<()> {
     let written = partitions.iter().filter(|index| ends[**index] > 0);
@@ -63,6 +70,7 @@ fn read_once(
         }
         let mut response = fetch(connection, topic, &positions, Isolation::Uncommitted)?;
         tally.add_latency(sent.elapsed());
+        tally.add_answer(answers, Instant::now());
         for _ in 0..response.size()? {
             let (index, batches) = next_partition(&mut response, topic)?;
             let position = positions.get_mut(&index).ok_or("an unknown partition")?;

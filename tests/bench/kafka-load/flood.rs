@@ -66,7 +66,7 @@ impl Flood {
         let (stop, (tell, connected)) = (&AtomicBool::new(false), mpsc::channel::<()>());
         std::thread::scope(|scope| {
             // The sender is dropped when the producer has connected or failed.
-            let producer = scope.spawn(|| produce_and_tell(cluster, plan, stop, || drop(tell)));
+            let producer = scope.spawn(|| produce_and_tell(cluster, plan, stop, |_| drop(tell)));
             connected.iter().for_each(drop);
             let visitor = scope.spawn(|| log_in_until(connector, broker, stop));
             let started = Instant::now();

@@ -7,7 +7,9 @@ mod connection;
 mod consumer;
 mod flood;
 mod producer;
+mod retention;
 mod sasl;
+mod tail;
 mod tally;
 mod tls;
 mod transactions;
@@ -19,6 +21,7 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use cluster::Cluster;
@@ -31,12 +34,17 @@ use transactions::Version;
 const KEYS_HELP: &str = "\
 Commands and their keys:
 
-  create    partitions=1, and durability if set. The topic has three replicas and min ISR 2
+  create    partitions=1, and durability, retention.bytes and segment.bytes if set. The topic has
+            three replicas and min ISR 2
   ready     Waits until all replicas are in sync and all leaders answer
+  deleted   Counts the records before the log starts
   delete
   produce   seconds=3 value_bytes=128 batch_records=1 in_flight=5 batches_per_request max_records
             depth=1  A closed loop with this many batches in flight per partition
             rate     Records per second, instead of the closed loop
+            producers=1  Each has its own connections, and the whole depth or rate
+            retained_records  A topic with more is written beyond `seconds`, until its start moves
+  tail      groups=3  As produce with a rate, while that many groups read and commit every record
   first     As produce, but writes one batch to each partition of a new topic
   failover  As produce, until another broker leads. Prints the line `writing` first
   consume   seconds=0  Reads the whole topic, and again until the time has passed
@@ -50,9 +58,11 @@ Commands and their keys:
 
 Every command takes ca_file for TLS, and user and password_file for SCRAM-SHA-512.
 ";
-const KEYS: [&str; 18] = [
+const TOPIC_CONFIGS: [&str; 3] = ["durability", "retention.bytes", "segment.bytes"];
+const KEYS: [&str; 19] = [
     "partitions",
-    "durability",
+    "retained_records",
+    "groups",
     "seconds",
     "value_bytes",
     "batch_records",
@@ -85,6 +95,13 @@ fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
+fn join<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>) -> Result<Vec<T>> {
+    let joined = threads.into_iter().map(ScopedJoinHandle::join);
+    joined
+        .map(|end| end.map_err(|_| "a thread panicked")?)
+        .collect()
+}
+
 /// Puts a load on a Kafka cluster, and prints one JSON object
 #[derive(clap::Parser)]
 #[command(after_help = KEYS_HELP)]
@@ -105,7 +122,9 @@ struct Options {
 
 fn setting(word: &str) -> Result<(String, String)> {
     match word.split_once('=') {
-        Some((key, value)) if KEYS.contains(&key) => Ok((key.to_owned(), value.to_owned())),
+        Some((key, value)) if KEYS.contains(&key) || TOPIC_CONFIGS.contains(&key) => {
+            Ok((key.to_owned(), value.to_owned()))
+        }
         _ => Err("unknown setting".into()),
     }
 }
@@ -194,10 +213,15 @@ fn run(options: Options) -> Result<String> {
         producer::produce(&cluster, &plan, &AtomicBool::new(false)).map(|tally| tally.to_string())
     };
     let plan = settings.plan(topic)?;
+    let retained = settings.get("retained_records")?;
     match options.command.as_str() {
         "create" => {
             let mut configs = vec![("min.insync.replicas", "2")];
-            configs.extend(settings.0.get("durability").map(|d| ("durability", *d)));
+            configs.extend(
+                TOPIC_CONFIGS
+                    .iter()
+                    .filter_map(|key| Some((*key, *settings.0.get(key)?))),
+            );
             let started = Instant::now();
             cluster.create(topic, settings.positive("partitions", 1)?, &configs)?;
             Ok(format!(
@@ -213,7 +237,21 @@ fn run(options: Options) -> Result<String> {
             Ok(format!(r#"{{"records":{records},"leaders":{leaders:?}}}"#))
         }
         "delete" => cluster.delete(topic).map(|()| "{}".to_owned()),
-        "produce" => produce(plan),
+        "deleted" => Ok(format!(
+            r#"{{"records":{}}}"#,
+            cluster.deleted_records(topic)?
+        )),
+        "produce" => retention::until_deleted(&cluster, &plan, retained, |plan, stop| {
+            let producers = settings.positive("producers", 1)?;
+            Ok(producer::produce_together(&cluster, plan, producers, stop)?.to_string())
+        }),
+        "tail" => {
+            let groups = settings.positive("groups", 3)?;
+            let (produced, consumed) = tail::run(&cluster, &plan, groups, retained)?;
+            Ok(format!(
+                r#"{{"consumed":{consumed},"produced":{produced}}}"#
+            ))
+        }
         "first" => produce(Plan {
             pace: Pace::First,
             ..plan

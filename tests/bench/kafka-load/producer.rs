@@ -8,6 +8,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -15,9 +16,9 @@ use mio::{Events, Poll, Token, Waker};
 
 use crate::cluster::{BACKOFF, Cluster};
 use crate::connection::Connection;
-use crate::tally::Tally;
+use crate::tally::{Progress, Tally};
 use crate::wire::{self, PRODUCE};
-use crate::{PATIENCE, Result, TIMEOUT_MS, pause};
+use crate::{PATIENCE, Result, TIMEOUT_MS, join, pause};
 
 /// Paced records become due in steps of this length.
 const TICK: Duration = Duration::from_millis(1);
@@ -39,6 +40,12 @@ pub(crate) enum Pace {
     First,
 }
 
+/// When a record is due, counted from the start of a load with [`Pace::Rate`].
+pub(crate) fn due_after(record: u64, rate: u64) -> Result<Duration> {
+    Ok(TICK * u32::try_from(record * 1000 / rate)?)
+}
+
+#[derive(Clone, Copy)]
 pub(crate) struct Plan<'a> {
     pub(crate) topic: &'a str,
     pub(crate) pace: Pace,
@@ -56,15 +63,15 @@ pub(crate) struct Plan<'a> {
 
 /// Writes until the plan ends or `stop` is set, and checks the result against the end offsets.
 pub(crate) fn produce(cluster: &Cluster, plan: &Plan<'_>, stop: &AtomicBool) -> Result<Tally> {
-    produce_and_tell(cluster, plan, stop, || ())
+    produce_and_tell(cluster, plan, stop, |_| ())
 }
 
-/// As [`produce`], and calls `connected` just before the first write.
+/// As [`produce`], and calls `connected` with the time at which the first write is due.
 pub(crate) fn produce_and_tell(
     cluster: &Cluster,
     plan: &Plan<'_>,
     stop: &AtomicBool,
-    connected: impl FnOnce(),
+    connected: impl FnOnce(Instant),
 ) -> Result<Tally> {
     let called = Instant::now();
     let leaders = cluster.leaders(plan.topic)?;
@@ -72,31 +79,70 @@ pub(crate) fn produce_and_tell(
         Pace::First => vec![0; leaders.len()],
         Pace::Closed(_) | Pace::Rate(_) => cluster.end_offsets(plan.topic)?,
     };
-    let mut producer = Producer::new(cluster, plan, &leaders)?;
-    connected();
+    let progress = Progress::default();
+    let producer = Producer::new(cluster, plan, &leaders, &progress)?;
     let started = match plan.pace {
         Pace::First => called,
         Pace::Closed(_) | Pace::Rate(_) => Instant::now(),
     };
-    // The timeout of a poll is too coarse for pacing.
-    let waker = Waker::new(producer.poll.registry(), Token(usize::MAX))?;
-    let has_ended = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        if matches!(plan.pace, Pace::Rate(_)) {
-            scope.spawn(|| {
-                let mut next = started;
-                while !has_ended.load(Ordering::Relaxed) && waker.wake().is_ok() {
-                    next += TICK;
-                    pause(next.saturating_duration_since(Instant::now()));
-                }
-            });
+    connected(started);
+    verify(
+        cluster,
+        plan.topic,
+        &before,
+        vec![producer.write(started, stop)?],
+    )
+}
+
+/// As [`produce`], with several producers that each follow the plan on their own connections.
+pub(crate) fn produce_together(
+    cluster: &Cluster,
+    plan: &Plan<'_>,
+    producers: usize,
+    stop: &AtomicBool,
+) -> Result<Tally> {
+    let leaders = cluster.leaders(plan.topic)?;
+    let before = cluster.end_offsets(plan.topic)?;
+    let (progress, started) = (Progress::default(), OnceLock::new());
+    let write = || {
+        let producer = Producer::new(cluster, plan, &leaders, &progress)?;
+        producer.write(*started.get_or_init(Instant::now), stop)
+    };
+    let written =
+        std::thread::scope(|scope| join((0..producers).map(|_| scope.spawn(write)).collect()))?;
+    verify(cluster, plan.topic, &before, written)
+}
+
+/// What one producer has written.
+struct Written {
+    partitions: Vec<Partition>,
+    has_retried: bool,
+    tally: Tally,
+}
+
+/// Checks that each partition grew by its acknowledged records. Retries may have added more.
+fn verify(cluster: &Cluster, topic: &str, before: &[i64], written: Vec<Written>) -> Result<Tally> {
+    let ends = cluster.end_offsets(topic)?;
+    if written
+        .iter()
+        .any(|each| each.partitions.len() != ends.len())
+    {
+        return Err(format!("{topic} now has {} partitions", ends.len()).into());
+    }
+    let has_retried = written.iter().any(|each| each.has_retried);
+    for (index, end) in ends.into_iter().enumerate() {
+        let shares = || written.iter().map(|each| &each.partitions[index]);
+        let acknowledged: i64 = shares().map(|share| share.acknowledged).sum();
+        let grown = end - before[index];
+        let is_right = grown == acknowledged || (has_retried && grown > acknowledged);
+        if !is_right || shares().any(|share| end < share.acknowledged_end) {
+            return Err(format!(
+                "{topic}/{index} grew by {grown} records, but {acknowledged} were acknowledged"
+            )
+            .into());
         }
-        let outcome = producer.run(started, stop);
-        has_ended.store(true, Ordering::Relaxed);
-        outcome
-    })?;
-    producer.verify(&before)?;
-    Ok(producer.tally)
+    }
+    Ok(written.into_iter().map(|each| each.tally).collect())
 }
 
 struct Partition {
@@ -124,6 +170,7 @@ struct Broker {
 struct Producer<'a> {
     cluster: &'a Cluster,
     plan: &'a Plan<'a>,
+    progress: &'a Progress,
     poll: Poll,
     partitions: Vec<Partition>,
     brokers: Vec<Broker>,
@@ -142,10 +189,16 @@ struct Producer<'a> {
 }
 
 impl<'a> Producer<'a> {
-    fn new(cluster: &'a Cluster, plan: &'a Plan<'a>, leaders: &[SocketAddr]) -> Result<Self> {
+    fn new(
+        cluster: &'a Cluster,
+        plan: &'a Plan<'a>,
+        leaders: &[SocketAddr],
+        progress: &'a Progress,
+    ) -> Result<Self> {
         let mut producer = Self {
             cluster,
             plan,
+            progress,
             poll: Poll::new()?,
             partitions: Vec::new(),
             brokers: Vec::new(),
@@ -196,6 +249,34 @@ impl<'a> Producer<'a> {
         Ok(index)
     }
 
+    fn write(mut self, started: Instant, stop: &AtomicBool) -> Result<Written> {
+        // The timeout of a poll is too coarse for pacing.
+        let waker = Waker::new(self.poll.registry(), Token(usize::MAX))?;
+        let has_ended = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            if matches!(self.plan.pace, Pace::Rate(_)) {
+                scope.spawn(|| {
+                    let mut next = started;
+                    while !has_ended.load(Ordering::Relaxed) && waker.wake().is_ok() {
+                        next += TICK;
+                        pause(next.saturating_duration_since(Instant::now()));
+                    }
+                });
+            }
+            let outcome = self.run(started, stop);
+            has_ended.store(true, Ordering::Relaxed);
+            outcome
+        })?;
+        if self.plan.failover && self.acknowledgers.len() < 2 {
+            return Err(format!("the leader of {} did not change", self.plan.topic).into());
+        }
+        Ok(Written {
+            partitions: self.partitions,
+            has_retried: self.has_retried,
+            tally: self.tally,
+        })
+    }
+
     fn run(&mut self, started: Instant, stop: &AtomicBool) -> Result<()> {
         let depth = match self.plan.pace {
             Pace::Closed(depth) => depth,
@@ -242,7 +323,7 @@ impl<'a> Producer<'a> {
             return Ok(());
         };
         loop {
-            let due = TICK * u32::try_from(self.writes * 1000 / rate)?;
+            let due = due_after(self.writes, rate)?;
             if started + due > now || due >= self.plan.time {
                 return Ok(());
             }
@@ -377,10 +458,9 @@ impl<'a> Producer<'a> {
         for due in writes {
             self.tally.add_latency(now - *due);
         }
-        match self.last_acknowledgement.replace(now) {
-            Some(last) => self.tally.longest_gap = self.tally.longest_gap.max(now - last),
-            None if self.plan.failover => println!("writing"),
-            None => (),
+        self.tally.add_answer(self.progress, now);
+        if self.last_acknowledgement.replace(now).is_none() && self.plan.failover {
+            println!("writing");
         }
         if self.is_open && matches!(self.plan.pace, Pace::Closed(_)) {
             self.add_write(index, now);
@@ -436,28 +516,5 @@ impl<'a> Producer<'a> {
         if self.partitions.iter().any(|p| p.leader.is_none()) {
             self.refresh_at = Some(Instant::now() + BACKOFF);
         }
-    }
-
-    /// Checks that each partition grew by its acknowledged records. Retries may have added more.
-    fn verify(&self, before: &[i64]) -> Result<()> {
-        let topic = self.plan.topic;
-        if self.plan.failover && self.acknowledgers.len() < 2 {
-            return Err(format!("the leader of {topic} did not change").into());
-        }
-        let ends = self.cluster.end_offsets(topic)?;
-        if ends.len() != self.partitions.len() {
-            return Err(format!("{topic} now has {} partitions", ends.len()).into());
-        }
-        for (index, partition) in self.partitions.iter().enumerate() {
-            let (grown, acknowledged) = (ends[index] - before[index], partition.acknowledged);
-            let is_right = grown == acknowledged || (self.has_retried && grown > acknowledged);
-            if !is_right || ends[index] < partition.acknowledged_end {
-                return Err(format!(
-                    "{topic}/{index} grew by {grown} records, but {acknowledged} were acknowledged"
-                )
-                .into());
-            }
-        }
-        Ok(())
     }
 }

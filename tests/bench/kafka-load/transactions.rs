@@ -9,12 +9,11 @@ mod producer;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Barrier, OnceLock};
-use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::Result;
 use crate::cluster::{Cluster, by_leader};
 use crate::tally::Tally;
+use crate::{Result, join};
 use consumer::{Arrivals, Consumer};
 use producer::Producer;
 pub(crate) use producer::Version;
@@ -123,13 +122,6 @@ impl Load<'_> {
         }
         Ok(figures)
     }
-}
-
-fn join<T>(threads: Vec<ScopedJoinHandle<'_, Result<T>>>) -> Result<Vec<T>> {
-    let joined = threads.into_iter().map(ScopedJoinHandle::join);
-    joined
-        .map(|end| end.map_err(|_| "a thread panicked")?)
-        .collect()
 }
 
 /// A JSON object.

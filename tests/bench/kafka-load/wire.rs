@@ -12,6 +12,7 @@ pub(crate) const LIST_OFFSETS: Api = (2, 1);
 pub(crate) const METADATA: Api = (3, 4);
 pub(crate) const FIND_COORDINATOR: Api = (10, 2);
 pub(crate) const SASL_HANDSHAKE: Api = (17, 1);
+pub(crate) const API_VERSIONS: Api = (18, 0);
 pub(crate) const CREATE_TOPICS: Api = (19, 2);
 pub(crate) const DELETE_TOPICS: Api = (20, 1);
 pub(crate) const SASL_AUTHENTICATE: Api = (36, 1);

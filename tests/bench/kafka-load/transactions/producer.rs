@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use super::{Commit, Load};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, KeyType};
 use crate::connection::{Connection, Connector};
 use crate::wire::{self, Api, Label, Origin, Reader, Writer};
 use crate::{PATIENCE, Result, TIMEOUT_MS, pause};
@@ -99,7 +99,7 @@ impl<'a> Producer<'a> {
             load,
             led,
             index,
-            coordinator: cluster.transaction_coordinator(&transactional_id)?,
+            coordinator: cluster.coordinator(KeyType::Transaction, &transactional_id)?,
             transactional_id,
             connections: Connections::default(),
             origin: Origin::default(),
@@ -259,7 +259,7 @@ impl<'a> Producer<'a> {
         self.retries += 1;
         pause(RETRY_BACKOFF);
         if COORDINATOR_MOVED.contains(&code) {
-            self.coordinator = self.cluster.transaction_coordinator(id)?;
+            self.coordinator = self.cluster.coordinator(KeyType::Transaction, id)?;
         }
         Ok(())
     }
