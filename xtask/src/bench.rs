@@ -26,22 +26,26 @@ pub(crate) const COMMAND: Command = Command {
         A figure that misses its target makes the exit code 1. Figures of a busy machine are noisy:\n\
         compare ratios within one run, and medians of several.\n\
         Benches are built with the profile profiling; RIVVEN_NODE names another node binary.\n\n\
-        The bench kafka needs a JDK 17, Maven and Python 3.11, and takes these options:\n  \
-        --loads A,B       small, bulk, consume, catch-up, steady, first, spread, hot-paced,\n                    \
-        hot-batched, hot, idle, failover, transactions (default all). One load of\n                    \
+        The bench kafka needs a JDK 17, Maven, OpenSSL 3 and Python 3.11, and takes these options:\n  \
+        --loads A,B       headline (small, bulk, tls, links, links-1, consume, steady, tail,\n                    \
+        hot-paced), catch-up, first, spread, hot-batched, hot, idle, failover,\n                    \
+        transactions (default all). links and links-1 need root. One load of\n                    \
         transactions is txn-PRODUCERSxPARTITIONS, with 1, 16 or 256 and 1 or 16\n  \
         --transaction-version N  The protocol of those loads, 1 or 2 (default 2)\n  \
         --systems A,B     kafka, replicated, fsync (default all)\n  \
         --drivers A,B     native, tools (default both). Only kafka and tools need Java\n  \
-        --turns N         Turns of each system (default 3)\n  \
-        --seconds S       Length of each load (default 2)\n  \
-        --warm-seconds S  Bound of Kafka's warm-up (default 120)\n  \
+        --turns N         Turns of each system (default 1)\n  \
+        --transaction-turns N  The same for transactions (default 3)\n  \
+        --seconds S       Length of each headline load with the native client (default 30)\n  \
+        --short-seconds S  Length of each other load (default 2)\n  \
+        --warm-seconds S  Bound of Kafka's warm-up (default 300)\n  \
         --dir DIR         For data, logs and results.json (default target/bench-kafka)\n  \
         --publish         Runs nothing, and writes DIR's results into docs/internals/benchmarks.md\n\n\
-        The bench security needs Python 3.11. It takes --turns, --seconds and --dir, and:\n  \
+        The bench security needs Python 3.11. It takes --turns (3), --seconds (2) and --dir, and:\n  \
         --loads A,B       bulk, small, half-open, scram, plain (default all)\n  \
         --connections N   Connections of each flood (default 5000)\n\
-        For both, KAFKA_LOAD names another binary of the native client.",
+        \nThe bench scale needs Python 3.11; docs/operate/scaling.md describes it.\n\
+        For all three, KAFKA_LOAD names another binary of the native client.",
     passes_on: false,
     run,
 };
@@ -82,7 +86,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 12] = [
+const BENCHES: [Bench; 13] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -169,6 +173,13 @@ const BENCHES: [Bench; 12] = [
         about: "produce with TLS, SCRAM and ACLs against plaintext, and latency in floods of logins",
         subject: "rivven-bench",
         target: Target::Module("kafka_bench.security"),
+        peer: Peer::None,
+    },
+    Bench {
+        name: "scale",
+        about: "a hundred node processes: forming, idle cost, many partitions, and the loss of a rack",
+        subject: "rivven-bench",
+        target: Target::Module("scale_bench"),
         peer: Peer::None,
     },
 ];

@@ -12,12 +12,13 @@ from runner.processes import Failure
 from runner.toolchain import ROOT
 
 from .command import claim, exit_on_signals, program, some_of
-from .figures import DRIVERS, LOADS, SYSTEMS, TRANSACTIONS, Results, lines
+from .figures import DRIVERS, HEADLINE, LOADS, SYSTEMS, TRANSACTIONS, Results, lines
 from .publish import publish
 from .run import Run
 
 
 def some_loads(text: str) -> list[str]:
+    text = text.replace("headline", ",".join(HEADLINE))
     return some_of(LOADS)(text.replace("transactions", ",".join(TRANSACTIONS)))
 
 
@@ -27,13 +28,21 @@ def parse_options() -> argparse.Namespace:
     for name, known in (("--systems", SYSTEMS), ("--drivers", DRIVERS)):
         parser.add_argument(name, type=some_of(known), default=list(known), help=",".join(known))
     parser.add_argument("--transaction-version", type=int, choices=(1, 2), default=2)
-    parser.add_argument("--turns", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=2, help="of each load")
-    parser.add_argument("--warm-seconds", type=float, default=120, help="bounds the warm-up")
+    parser.add_argument("--turns", type=int, default=1)
+    parser.add_argument("--transaction-turns", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=30, help="of each headline load")
+    parser.add_argument("--short-seconds", type=float, default=2, help="of each other load")
+    parser.add_argument("--warm-seconds", type=float, default=300, help="bounds the warm-up")
     parser.add_argument("--dir", type=Path, default=ROOT / "target/bench-kafka")
     parser.add_argument("--publish", action="store_true", help="the results in --dir")
     options = parser.parse_args()
-    for name, least in (("turns", 1), ("seconds", 0.1), ("warm_seconds", 0)):
+    for name, least in (
+        ("turns", 1),
+        ("transaction_turns", 1),
+        ("seconds", 0.1),
+        ("short_seconds", 0.1),
+        ("warm_seconds", 0),
+    ):
         if not least <= (value := getattr(options, name)) < math.inf:
             parser.error(f"--{name.replace('_', '-')} is {value}; the least is {least}")
     options.dir = options.dir.resolve()

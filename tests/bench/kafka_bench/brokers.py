@@ -1,12 +1,14 @@
 """The clusters of `cargo xtask compat`, set up as for production, and what they consume."""
 
 import dataclasses
+import functools
 import signal
 import time
 from pathlib import Path
 
-from runner.clusters import NODES, Cluster, Kafka, Rivven
+from runner.clusters import HOST, NODES, Cluster, Kafka, Rivven, free_port
 from runner.processes import Command
+from runner.secured import certificates
 from runner.toolchain import JVM_FLAGS, java
 
 from . import machine
@@ -58,14 +60,23 @@ class Brokers(Cluster):
     def data_folders(self) -> list[Path]:
         return [self.folder / f"data-{node}" for node in NODES]
 
+    @functools.cached_property
+    def tls_addresses(self) -> dict[int, str]:
+        """For the clusters that have a listener with TLS."""
+        return {node: f"{HOST}:{free_port()}" for node in NODES}
+
+    @property
+    def inter_broker_ports(self) -> list[int]:
+        return list(self._peer_ports.values())
+
     def suspend(self) -> None:
         for process in self._running.values():
             process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Continues the suspended nodes, and starts those that were killed."""
+        """Continues the suspended nodes, and starts those that have ended."""
         for node in NODES:
-            if node in self._running:
+            if node in self._running and self._running[node].poll() is None:
                 self._running[node].send_signal(signal.SIGCONT)
             else:
                 self.start(node)
@@ -109,9 +120,30 @@ offsets.topic.num.partitions=3
 transaction.state.log.num.partitions=3
 group.initial.rebalance.delay.ms=0
 auto.create.topics.enable=false
+log.retention.check.interval.ms=5000
 log.segment.delete.delay.ms=250
 log.initial.task.delay.ms=1000
 """
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self._replication_ports = {node: free_port() for node in NODES}
+
+    @property
+    def inter_broker_ports(self) -> list[int]:
+        return [*super().inter_broker_ports, *self._replication_ports.values()]
+
+    def _configure(self) -> None:
+        """Adds a listener with TLS, and one for replication, which can then be delayed alone."""
+        super()._configure()
+        for node, port in self._replication_ports.items():
+            added = f"SSL://{self.tls_addresses[node]},REPLICATION://{HOST}:{port}"
+            text = self._file(node).read_text().replace(",CONTROLLER:", f",{added},CONTROLLER:")
+            self._file(node).write_text(f"""{text}inter.broker.listener.name=REPLICATION
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SSL:SSL,REPLICATION:PLAINTEXT,CONTROLLER:PLAINTEXT
+ssl.keystore.type=PEM
+ssl.keystore.location={certificates()}/server.both
+""")
 
     def _command(self, node: int) -> Command:
         return production_java(SERVER_FLAGS, "kafka.Kafka", self._file(node))
@@ -123,3 +155,18 @@ class RivvenBrokers(Brokers, Rivven):
   security: { mode: shared_secret, secret_file: secret }
   groups: { initial_rebalance_delay_ms: 0 }
 """
+
+
+class RivvenBrokersWithTls(RivvenBrokers):
+    def _configure(self) -> None:
+        super()._configure()
+        for node in NODES:
+            listeners = f"""listeners:
+    - {{ name: default, protocol: plaintext, addr: "{self.address(node)}" }}
+    - {{ name: tls, protocol: ssl, addr: "{self.tls_addresses[node]}" }}
+  tls:
+    certificate_file: {certificates()}/server.pem
+    key_file: {certificates()}/server.key"""
+            text = self._file(node).read_text()
+            text = text.replace(f"client_addr: {self.address(node)}", listeners)
+            self._file(node).write_text(text)

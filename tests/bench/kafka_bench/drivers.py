@@ -12,10 +12,13 @@ from typing import Any
 
 from runner.processes import Failure, Process, Processes, tail
 
+from . import machine
 from .brokers import production_java
 from .figures import percentile
 
+# The time that a client may take beyond the length of its load.
 CLIENT_SECONDS = 300
+PERCENTILES = {"p50_ms": 50, "p99_ms": 99, "p999_ms": 99.9}
 TOOL_FLAGS = ["-Xms1g", "-Xmx1g", "-XX:+UseParallelGC"]
 
 
@@ -29,7 +32,9 @@ class Transfer:
 
 
 def from_native(tally: dict[str, Any]) -> Transfer:
-    latencies = {f"p{p}_ms": percentile(tally["latencies_us"], p) / 1e3 for p in (50, 99)}
+    latencies = {key: percentile(tally["latencies_us"], p) / 1e3 for key, p in PERCENTILES.items()}
+    if gap := tally["longest_gap_seconds"]:
+        latencies["gap_ms"] = gap * 1e3
     return Transfer(tally["records"], tally["seconds"], latencies)
 
 
@@ -54,26 +59,28 @@ def from_consumer_tool(output: str) -> Transfer:
 class Native:
     def __init__(self, program: Path, bootstrap: str, **keys: object) -> None:
         """Every command gets `keys`."""
+        self.program = program
         self._prefix = [str(program), bootstrap]
         self._keys = keys
 
     def run(
         self, command: str, topic: str, meanwhile: Callable[[], None] | None = None, **keys: object
     ) -> dict[str, Any]:
-        """Calls `meanwhile` when the client has printed its first line."""
+        """Calls `meanwhile` when the client has printed its first line. Adds `cpu_seconds`."""
         keys |= self._keys
         words = [*self._prefix, command, topic, *(f"{key}={value}" for key, value in keys.items())]
-        pipe = subprocess.PIPE
+        pipe, cpu = subprocess.PIPE, machine.children_cpu_seconds()
+        timeout = CLIENT_SECONDS + float(str(keys.get("seconds", 0)))
         with subprocess.Popen(words, stdout=pipe, stderr=pipe, text=True) as client:
             try:
                 if meanwhile and client.stdout and client.stdout.readline():
                     meanwhile()
-                output, errors = client.communicate(timeout=CLIENT_SECONDS)
+                output, errors = client.communicate(timeout=timeout)
             finally:
                 client.kill()
         if client.returncode != 0:
             raise Failure(f"kafka-load {command}: {errors.strip()}")
-        return dict(json.loads(output))
+        return dict(json.loads(output), cpu_seconds=machine.children_cpu_seconds() - cpu)
 
 
 class Tools:

@@ -13,9 +13,17 @@ Results = dict[str, Any]
 SYSTEMS = ("kafka", "replicated", "fsync")
 DRIVERS = ("native", "tools")
 # Records per second of the paced loads.
-STEADY_RATE, SPREAD_RATE, HOT_RATE = 20_000, 5_000, 10_000
+STEADY_RATE, SPREAD_RATE, HOT_RATE, TAIL_RATE = 20_000, 5_000, 10_000, 10_000
+OFFERED = {"steady": STEADY_RATE, "hot-paced": HOT_RATE, "tail": TAIL_RATE}
 # A paced load is sustained if this share of its rate is reached.
 SUSTAINED = 0.95
+# A load is at the disk's limit if its three replicas write this share of what the disk sustains.
+DISK_LIMIT = 0.9
+ROUND_TRIP_MS = 20
+# The partitions of each load over slow links.
+LINKS = {"links": 6, "links-1": 1}
+# With the native client, these loads last for `--seconds`.
+HEADLINE = ("small", "bulk", "tls", *LINKS, "consume", "steady", "tail", "hot-paced")
 # Kafka is warm when the rates of this many rounds are within this share of their median, and the
 # JIT compiler took at most this share of the brokers' CPU time in the last round.
 STABLE_ROUNDS, STABLE_SHARE, STABLE_JIT_PERCENT = 3, 0.1, 10
@@ -32,16 +40,35 @@ def counted(count: int, noun: str) -> str:
     return f"{count} {noun}{'s' * (count != 1)}"
 
 
+WORST = ("p999_ms", "gap_ms")
 # Each load's description, and the metrics of the published table. The first one is plotted.
 LOADS: dict[str, tuple[str, tuple[str, ...]]] = {
-    "small": ("128 B records, 6 partitions", ("records_per_s", "p99_ms", "cpu_s_per_gb")),
-    "bulk": ("1 KiB records, batches of 256 KiB", ("mb_per_s", "p99_ms", "cpu_s_per_gb", "rss_mb")),
-    "consume": ("Consuming those", ("mb_per_s", "cpu_s_per_gb")),
+    "small": ("128 B records, 6 partitions", ("records_per_s", "p99_ms", *WORST, "cpu_s_per_gb")),
+    "bulk": (
+        "1 KiB records, batches of 256 KiB",
+        ("mb_per_s", "p99_ms", *WORST, "cpu_s_per_gb", "rss_mb"),
+    ),
+    "tls": ("1 KiB records with TLS", ("mb_per_s", *WORST, "cpu_s_per_gb")),
+    **{
+        load: (
+            f"Links of {ROUND_TRIP_MS} ms, {counted(partitions, 'partition')}",
+            ("mb_per_s", *WORST, "round_trip_ms"),
+        )
+        for load, partitions in LINKS.items()
+    },
+    "consume": (
+        "Consuming from the page cache",
+        ("mb_per_s", *WORST, "cpu_s_per_gb", "client_cpu_s_per_gb"),
+    ),
+    "steady": (f"{STEADY_RATE:,}/s over 6 partitions", ("p99_ms", "p50_ms", *WORST, "cpu_percent")),
+    "tail": (
+        f"{TAIL_RATE:,}/s of 1 KiB, three tailing groups",
+        ("visible_p99_ms", "visible_p50_ms", "visible_p999_ms", "gap_ms", "cpu_percent"),
+    ),
+    "hot-paced": (f"{HOT_RATE:,}/s over 1,000 partitions", ("p99_ms", "p50_ms", *WORST, "rss_mb")),
     "catch-up": ("Catching up from disk beside a producer", ("mb_per_s", "p99_ms")),
-    "steady": (f"{STEADY_RATE:,}/s over 6 partitions", ("p99_ms", "p50_ms")),
     "first": ("First writes to 300 new partitions", ("p50_ms", "p99_ms", "create_ms")),
     "spread": (f"{SPREAD_RATE:,}/s over 300 partitions", ("p99_ms", "p50_ms")),
-    "hot-paced": (f"{HOT_RATE:,}/s over 1,000 partitions", ("p99_ms", "p50_ms", "rss_mb")),
     "hot-batched": ("1,000 hot partitions, shared requests", ("records_per_s", "p50_ms")),
     "hot": ("1,000 hot partitions, a request per write", ("records_per_s", "p50_ms")),
     "idle": ("Idle", ("cpu_percent", "rss_mb")),
@@ -60,15 +87,25 @@ METRICS = {
     "mb_per_s": ("throughput", "MB/s"),
     "p50_ms": ("p50", "ms"),
     "p99_ms": ("p99", "ms"),
+    "p999_ms": ("p99.9", "ms"),
     "transactions_per_s": ("rate", "transactions/s"),
     "visible_p50_ms": ("p50 to visibility", "ms"),
     "visible_p99_ms": ("p99 to visibility", "ms"),
+    "visible_p999_ms": ("p99.9 to visibility", "ms"),
+    "visible_gap_ms": ("longest pause of a group", "ms"),
     "commit_p50_ms": ("p50 of the commit call", "ms"),
     "commit_p99_ms": ("p99 of the commit call", "ms"),
+    "commit_p999_ms": ("p99.9 of the commit call", "ms"),
     "retries": ("client's retries", "per transaction"),
     "cpu_ms_per_transaction": ("brokers' CPU", "ms per transaction"),
     "create_ms": ("creating the topic", "ms"),
-    "gap_ms": ("pause of writes", "ms"),
+    "gap_ms": ("longest pause", "ms"),
+    "seconds": ("length", "s"),
+    "deleted_percent": ("deleted by retention", "% of the records"),
+    "round_trip_ms": ("measured round trip", "ms"),
+    "link_cpu_percent": ("delay line's CPU", "% of a core"),
+    "client_cpu_s_per_gb": ("client's CPU", "s/GB"),
+    "client_cpu_percent": ("client's CPU", "% of a core"),
     "cpu_s": ("brokers' CPU time", "s"),
     "cpu_s_per_gb": ("brokers' CPU", "s/GB"),
     "cpu_percent": ("CPU per node", "% of a core"),
@@ -85,19 +122,29 @@ class Target:
 
     bound: float
     is_ratio: bool = True
+    # Whether a load at the disk's limit meets the target too.
+    or_disk: bool = False
 
 
-# By load, metric and system.
+# Of the native client, by load, metric and system.
 TARGETS = {
-    ("small", "records_per_s", "replicated"): Target(3),
-    ("bulk", "cpu_s_per_gb", "replicated"): Target(1 / 2),
-    ("consume", "cpu_s_per_gb", "replicated"): Target(1 / 2),
-    ("steady", "p99_ms", "replicated"): Target(1 / 3),
-    **{(load, "records_per_s", "fsync"): Target(1) for load in ("small", "hot", "hot-batched")},
-    **{(load, "mb_per_s", "fsync"): Target(1) for load in ("bulk", "consume", "catch-up")},
-    **{("first", "p50_ms", system): Target(1 / 2) for system in SYSTEMS[1:]},
-    **{(load, "p50_ms", "fsync"): Target(10, is_ratio=False) for load in ("hot", "hot-paced")},
-    **{("idle", "cpu_percent", system): Target(1.5, is_ratio=False) for system in SYSTEMS[1:]},
+    ("small", "records_per_s", "replicated"): Target(4, or_disk=True),
+    ("small", "records_per_s", "fsync"): Target(1.5),
+    ("bulk", "mb_per_s", "replicated"): Target(2, or_disk=True),
+    ("steady", "p99_ms", "fsync"): Target(1),
+    ("hot-paced", "p50_ms", "fsync"): Target(10, is_ratio=False),
+    **{
+        (load, metric, system): target
+        for loads, metric, target in (
+            (HEADLINE, "gap_ms", Target(250, is_ratio=False)),
+            (["consume"], "mb_per_s", Target(1.2)),
+            (["consume"], "cpu_s_per_gb", Target(1 / 2)),
+            (["steady"], "cpu_percent", Target(1 / 2)),
+            (list(LINKS), "mb_per_s", Target(2)),
+        )
+        for load in loads
+        for system in SYSTEMS[1:]
+    },
     **{
         (load, metric, system): Target(bound)
         for load in TRANSACTIONS
@@ -107,9 +154,9 @@ TARGETS = {
 }
 
 
-def percentile(histogram: Sequence[Sequence[int]], percent: int) -> int:
+def percentile(histogram: Sequence[Sequence[int]], percent: float) -> int:
     """By nearest rank, of pairs of a value and its count."""
-    rank = math.ceil(sum(count for _, count in histogram) * percent / 100)
+    rank = math.ceil(round(sum(count for _, count in histogram) * percent / 100, 6))
     for value, count in sorted(histogram, key=lambda pair: pair[0]):
         rank -= count
         if rank <= 0:
@@ -187,7 +234,7 @@ def summarise(results: Results) -> Figures:
             for metric, value in each["metrics"].items():
                 key = (each["driver"], each["load"], metric, each["system"])
                 figures.setdefault(key, Figure(*key, [])).turns.append(value)
-    disk = results["setup"].get("disk", {}).get("synced_mb_per_s", math.inf)
+    disk = results["setup"].get("disk", {}).get("sustained_mb_per_s") or math.inf
     return {key: judge(figure, figures, disk) for key, figure in figures.items()}
 
 
@@ -200,19 +247,19 @@ def judge(figure: Figure, figures: Figures, disk_mb_per_s: float) -> Figure:
     ratio = figure.median / kafka if kafka and figure.system != "kafka" else None
     target = TARGETS.get((figure.load, figure.metric, figure.system))
     value = ratio if target and target.is_ratio else figure.median
-    if target is None or value is None:
+    if target is None or value is None or figure.driver != "native":
         return dataclasses.replace(figure, ratio=ratio)
     ok: bool | None = value >= target.bound if figure.metric in RATES else value <= target.bound
     note = ""
-    if figure.load == "steady":
-        if median("records_per_s", figure.system) < SUSTAINED * STEADY_RATE:
+    if offered := OFFERED.get(figure.load):
+        if median("records_per_s", figure.system) < SUSTAINED * offered:
             ok, note = False, "the rate was not sustained"
-        elif median("records_per_s", "kafka") < SUSTAINED * STEADY_RATE:
+        elif target.is_ratio and median("records_per_s", "kafka") < SUSTAINED * offered:
             ok, note = None, "Kafka did not sustain the rate"
-    is_synced_write = figure.system == "fsync" and figure.load in ("small", "bulk")
-    # All three replicas are on the one disk.
-    if not ok and is_synced_write and 3 * median("mb_per_s", "kafka") > disk_mb_per_s:
-        ok, note = None, "the disk cannot sync Kafka's rate"
+    if not ok and target.or_disk:
+        # All three replicas are on the one disk.
+        share = 3 * median("mb_per_s", figure.system) / disk_mb_per_s
+        ok, note = share >= DISK_LIMIT, f"at {100 * share:.0f} % of that limit"
     return dataclasses.replace(figure, ratio=ratio, target=target, ok=ok, note=note)
 
 
@@ -225,6 +272,8 @@ def lines(results: Results) -> Iterator[dict[str, object]]:
         yield {"case": "Kafka is warm", **check, "value": int(warm_up["is_stable"]), **warm_up}
     for figure in summarise(results).values():
         yield figure.to_json()
+    for load, why in results.get("skipped", {}).items():
+        yield {"case": load, "metric": "skipped", "unit": "bool", "value": 1, "note": why}
     for error in results["errors"]:
         case = (
             f"{' and '.join(error['loads']) or 'cleaning up'}, {error['driver']}, {error['system']}"

@@ -2,18 +2,23 @@
 
 import contextlib
 import dataclasses
+import functools
 import itertools
+import os
+import statistics
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 from runner.clusters import NODES
 from runner.processes import Failure, wait_until
+from runner.secured import certificates
 
 from . import machine
 from .brokers import TOPIC_PREFIX, Brokers, Usage
 from .drivers import Native, Tools, Transfer, from_native
-from .figures import HOT_RATE, SPREAD_RATE, STEADY_RATE, TRANSACTIONS, Metrics
+from .figures import HOT_RATE, LINKS, SPREAD_RATE, STEADY_RATE, TAIL_RATE, TRANSACTIONS, Metrics
+from .links import Links
 
 SMALL_BYTES, BULK_BYTES = 128, 1024
 # The records that fit into Kafka's default `batch.size` of 16 KiB, and into 256 KiB.
@@ -21,8 +26,16 @@ SMALL_BATCH, BULK_BATCH = 118, 253
 FEW, MANY, HOT = 6, 300, 1000
 # Batches in flight per partition: Kafka's default `max.in.flight.requests.per.connection`.
 DEPTH = 5
-# Per second of `--seconds`: the most that a native load writes, and what Kafka's tool writes.
-MAX_BYTES = 250_000_000
+# Kafka serves one request of a connection at a time, so only many producers fill a slow link.
+LINK_PRODUCERS, LINK_DEPTH = 16, 2
+# What `consume` and `catch-up` read: far more than the CPU's caches hold.
+STORED_BYTES = 500_000_000
+# A load of this length has seen a retention check of either system.
+RETENTION_SECONDS = 30
+IDLE_SECONDS = 5
+# The time for expired timers to fire, and for an election.
+RESUME_SECONDS, RESUME_ATTEMPTS = 1.5, 10
+# What Kafka's tool writes per second of `--short-seconds`.
 TOOL_SMALL_RECORDS, TOOL_BULK_RECORDS = 200_000, 60_000
 SETTLE_SECONDS = 1
 REMOVAL_SECONDS = 90
@@ -30,6 +43,27 @@ WRITING_BEFORE_KILL_SECONDS = 0.5
 ROUND_ROBIN = "partitioner.class=org.apache.kafka.clients.producer.RoundRobinPartitioner"
 
 _serial = itertools.count()
+
+
+@dataclasses.dataclass(frozen=True)
+class Retention:
+    """Per partition. The sizes let the slower system delete segments during a load."""
+
+    segment_mib: int
+    retained_mib: int
+
+    @property
+    def configs(self) -> dict[str, str]:
+        sizes = {"segment.bytes": self.segment_mib, "retention.bytes": self.retained_mib}
+        return {key: str(mib << 20) for key, mib in sizes.items()}
+
+    def most_records(self, partitions: int, value_bytes: int) -> int:
+        """A topic with more records has a segment to delete."""
+        return partitions * ((self.segment_mib + self.retained_mib) << 20) // value_bytes
+
+
+BULK_RETENTION, SMALL_RETENTION = Retention(128, 64), Retention(32, 32)
+TAIL_RETENTION = Retention(8, 8)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -44,6 +78,28 @@ class Stage:
     wanted: set[str]
     record: Callable[[str, Metrics], None]
     transaction_version: int = 2
+    short_seconds: float = 2
+    links: Links | None = None
+
+    @property
+    def short(self) -> "Stage":
+        return dataclasses.replace(self, seconds=self.short_seconds)
+
+    def wait_until_whole(self) -> None:
+        """Waits until every broker leads, and follows."""
+        why = ""
+        for _ in range(RESUME_ATTEMPTS):
+            self.brokers.wait_until_ready()
+            try:
+                with self.topic(len(NODES)) as topic:
+                    leaders = self.native.run("ready", topic)["leaders"]
+                if len(set(leaders)) == len(NODES):
+                    return
+                why = f"the leaders are {leaders}"
+            except Failure as failure:
+                why = str(failure)
+            time.sleep(RESUME_SECONDS)
+        raise Failure(f"not all brokers lead partitions: {why}")
 
     def create(self, partitions: int) -> tuple[str, float]:
         """A new topic's name, and the time that its creation took."""
@@ -58,7 +114,7 @@ class Stage:
         topic, seconds = self.create(partitions)
         try:
             yield topic, seconds
-        except Failure:
+        except Exception:
             with contextlib.suppress(Failure):
                 self.native.run("delete", topic)
             raise
@@ -104,17 +160,44 @@ class Stage:
             **self.cost(before, transfer.records * value_bytes),
         }
 
-    def produce(self, topic: str, value_bytes: int = SMALL_BYTES, **keys: Any) -> Metrics:
-        keys |= {"seconds": self.seconds, "value_bytes": value_bytes}
-        keys["max_records"] = round(MAX_BYTES * self.seconds / value_bytes)
+    def drive(self, command: str, topic: str, value_bytes: int, **keys: Any) -> Metrics:
+        """Runs the native client, once the disk has finished the work of earlier loads."""
+        os.sync()
         before = self.begin()
-        tally = self.native.run("produce", topic, **keys)
-        return self.metrics(before, from_native(tally), value_bytes)
+        done = self.native.run(
+            command, topic, seconds=self.seconds, value_bytes=value_bytes, **keys
+        )
+        transfer = from_native(done.get("produced", done))
+        metrics = self.metrics(before, transfer, value_bytes) | {
+            "client_cpu_s_per_gb": done["cpu_seconds"] / (transfer.records * value_bytes / 1e9),
+            "client_cpu_percent": 100 * done["cpu_seconds"] / transfer.seconds,
+            "seconds": transfer.seconds,
+        }
+        if "consumed" in done:
+            visible = from_native(done["consumed"])
+            expect("consumed", visible.records, keys["groups"] * transfer.records)
+            metrics |= {f"visible_{name}": value for name, value in visible.latencies_ms.items()}
+        return metrics
+
+    def produce(self, topic: str, value_bytes: int = SMALL_BYTES, **keys: Any) -> Metrics:
+        return self.drive("produce", topic, value_bytes, **keys)
+
+    def sustain(
+        self, command: str, retention: Retention, partitions: int, value_bytes: int, **keys: Any
+    ) -> Metrics:
+        """Writes to a new topic whose old segments are deleted meanwhile."""
+        if self.seconds >= RETENTION_SECONDS:
+            keys["retained_records"] = retention.most_records(partitions, value_bytes)
+        limited = dataclasses.replace(self, topic_configs=self.topic_configs | retention.configs)
+        with limited.topic(partitions, value_bytes) as topic:
+            metrics = self.drive(command, topic, value_bytes, **keys)
+            deleted = self.native.run("deleted", topic)["records"]
+            return metrics | {"deleted_percent": 100 * deleted / self.count(topic)}
 
     def produce_with_tool(
         self, topic: str, per_second: int, size: int, rate: int, *properties: str
     ) -> Metrics:
-        records = max(1, round(per_second * self.seconds))
+        records = max(1, round(per_second * self.short_seconds))
         had, before = self.count(topic), self.begin()
         sent = self.tools.produce(self.brokers.bootstrap, topic, records, size, rate, *properties)
         metrics = self.metrics(before, sent, size)
@@ -132,29 +215,67 @@ def expect(what: str, records: int, wanted: int) -> None:
         raise Failure(f"{records} records were {what}, not {wanted}")
 
 
-def small(stage: Stage) -> None:
+def steady(stage: Stage) -> None:
     def idle() -> Metrics:
         before = stage.begin()
-        time.sleep(stage.seconds)
+        time.sleep(min(stage.seconds, IDLE_SECONDS))
         return stage.cost(before)
 
     with stage.topic(FEW) as topic:
         stage.measure("idle", idle)
         batch = SMALL_BATCH
         stage.measure("steady", lambda: stage.produce(topic, batch_records=batch, rate=STEADY_RATE))
-        stage.measure("small", lambda: stage.produce(topic, batch_records=batch, depth=DEPTH))
 
 
-def bulk(stage: Stage) -> None:
-    def consume() -> Metrics:
-        before = stage.begin()
-        tally = stage.native.run("consume", topic, seconds=stage.seconds)
-        return stage.metrics(before, from_native(tally), BULK_BYTES)
+def small(stage: Stage) -> None:
+    keys = {"batch_records": SMALL_BATCH, "depth": DEPTH}
+    stage.record("small", stage.sustain("produce", SMALL_RETENTION, FEW, SMALL_BYTES, **keys))
 
+
+def bulk(stage: Stage, load: str = "bulk") -> None:
+    keys = {"batch_records": BULK_BATCH, "depth": DEPTH}
+    stage.record(load, stage.sustain("produce", BULK_RETENTION, FEW, BULK_BYTES, **keys))
+
+
+def tls(stage: Stage) -> None:
+    bootstrap = ",".join(stage.brokers.tls_addresses.values())
+    native = Native(stage.native.program, bootstrap, ca_file=certificates() / "ca.pem")
+    bulk(dataclasses.replace(stage, native=native), "tls")
+
+
+def tail(stage: Stage) -> None:
+    keys = {"batch_records": BULK_BATCH, "rate": TAIL_RATE, "groups": 3}
+    stage.record("tail", stage.sustain("tail", TAIL_RETENTION, FEW, BULK_BYTES, **keys))
+
+
+def slow_links(stage: Stage) -> None:
+    links = stage.links
+    assert links
+    keys = {"batch_records": BULK_BATCH, "producers": LINK_PRODUCERS, "depth": LINK_DEPTH}
+
+    def replicate(partitions: int) -> Metrics:
+        cpu, started = links.cpu_seconds(), time.monotonic()
+        with links.round_trips_ms() as round_trips:
+            metrics = stage.sustain("produce", SMALL_RETENTION, partitions, BULK_BYTES, **keys)
+        return metrics | {
+            "round_trip_ms": statistics.median(round_trips),
+            "link_cpu_percent": 100 * (links.cpu_seconds() - cpu) / (time.monotonic() - started),
+        }
+
+    with links.delayed(stage.brokers.inter_broker_ports):
+        stage.wait_until_whole()
+        for load, partitions in LINKS.items():
+            stage.measure(load, functools.partial(replicate, partitions))
+    stage.wait_until_whole()
+
+
+def stored(stage: Stage) -> None:
     with stage.topic(FEW, BULK_BYTES) as topic:
-        written = stage.produce(topic, BULK_BYTES, batch_records=BULK_BATCH, depth=DEPTH)
-        stage.measure("bulk", lambda: written)
-        stage.measure("consume", consume)
+        records = STORED_BYTES // BULK_BYTES
+        stage.produce(topic, BULK_BYTES, batch_records=BULK_BATCH, depth=DEPTH, max_records=records)
+        # Brings into the page cache what the writes have not left there.
+        stage.native.run("consume", topic)
+        stage.measure("consume", lambda: stage.drive("consume", topic, BULK_BYTES))
         stage.measure("catch-up", lambda: catch_up(stage, topic))
 
 
@@ -177,6 +298,7 @@ def catch_up(stage: Stage, topic: str) -> Metrics:
 
 
 def many(stage: Stage) -> None:
+    stage = stage.short
     before = stage.begin()
     with stage.new_topic(MANY) as (topic, seconds):
         first = from_native(stage.native.run("first", topic))
@@ -191,8 +313,10 @@ def hot(stage: Stage) -> None:
     with stage.topic(HOT) as topic:
         batch = SMALL_BATCH
         stage.measure("hot-paced", lambda: stage.produce(topic, batch_records=batch, rate=HOT_RATE))
-        stage.measure("hot-batched", lambda: stage.produce(topic))
-        stage.measure("hot", lambda: stage.produce(topic, batches_per_request=1, in_flight=HOT))
+        stage.measure("hot-batched", lambda: stage.short.produce(topic))
+        stage.measure(
+            "hot", lambda: stage.short.produce(topic, batches_per_request=1, in_flight=HOT)
+        )
 
 
 def transactions(stage: Stage) -> None:
@@ -212,7 +336,7 @@ def transact(stage: Stage, topic: str, producers: int) -> Metrics:
     """The time ends when the consumer has the last transaction."""
     keys: dict[str, Any] = {"producers": producers, "version": stage.transaction_version}
     before = stage.begin()
-    done = stage.native.run("transact", topic, seconds=stage.seconds, **keys)
+    done = stage.native.run("transact", topic, seconds=stage.short_seconds, **keys)
     cost, count = stage.cost(before), done["transactions"]
     visible, committed = from_native(done["visible"]), from_native(done["committed"])
     return {
@@ -286,14 +410,20 @@ class Scene:
 
 # A restarted JVM is cold, so this scene has turns of its own after all others.
 FAILOVER = Scene("native", ("failover",), failover)
+TRANSACT = Scene("native", tuple(TRANSACTIONS), transactions)
 SCENES = [
-    Scene("native", ("idle", "steady", "small"), small),
-    Scene("native", ("bulk", "consume", "catch-up"), bulk),
+    Scene("native", ("idle", "steady"), steady),
+    Scene("native", ("small",), small),
+    Scene("native", ("tail",), tail),
+    Scene("native", ("bulk",), bulk),
+    Scene("native", ("tls",), tls),
+    Scene("native", ("consume", "catch-up"), stored),
+    Scene("native", tuple(LINKS), slow_links),
     Scene("tools", ("small",), small_with_tools),
     Scene("tools", ("bulk", "consume"), bulk_with_tools),
     Scene("native", ("first", "spread"), many),
     Scene("tools", ("first", "spread"), many_with_tools),
     Scene("native", ("hot-paced", "hot-batched", "hot"), hot),
-    Scene("native", tuple(TRANSACTIONS), transactions),
+    TRANSACT,
     FAILOVER,
 ]

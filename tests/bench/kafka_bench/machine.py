@@ -1,14 +1,22 @@
 """What Linux tells about processes, files and the hardware."""
 
 import contextlib
+import fcntl
+import mmap
 import os
 import platform
 import re
+import resource
+import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 DISK_PROBE_SECONDS = 0.75
+DISK_WRITERS, DISK_BLOCK_BYTES, DISK_FILE_BYTES = 6, 4 << 20, 1 << 30
+# This share of the sustained probe does not count, because a disk may allow a burst.
+DISK_BURST_SHARE = 0.25
 
 
 def field(text: str, name: str) -> str:
@@ -25,6 +33,12 @@ def cpu_seconds(pid: int) -> float:
     """Of all threads, also those that have ended, in nanosecond steps."""
     # The clock that clock_getcpuclockid(3) returns, which Python does not offer.
     return time.clock_gettime((~pid << 3) | 2)
+
+
+def children_cpu_seconds() -> float:
+    """Of the child processes that have ended."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def compiler_seconds(pid: int) -> float:
@@ -73,11 +87,36 @@ def synced_appends_per_second(folder: Path, size: int) -> float:
         path.unlink(missing_ok=True)
 
 
-def disk(folder: Path) -> dict[str, float]:
-    large = 4 << 20
+def sustained_mb_per_s(folder: Path, seconds: float) -> float:
+    """Of parallel writers that sync each block. They bypass the page cache where they can."""
+    # A mapping has the alignment that O_DIRECT needs.
+    block = mmap.mmap(-1, DISK_BLOCK_BYTES)
+    block.write(os.urandom(DISK_BLOCK_BYTES))
+    end = time.monotonic() + seconds
+    start = end - seconds * (1 - DISK_BURST_SHARE)
+
+    def write(_: int) -> int:
+        position = counted = 0
+        with tempfile.TemporaryFile(dir=folder) as file:
+            with contextlib.suppress(OSError):
+                fcntl.fcntl(file, fcntl.F_SETFL, os.O_DIRECT)
+            while time.monotonic() < end:
+                written = os.pwrite(file.fileno(), block, position % DISK_FILE_BYTES)
+                os.fdatasync(file)
+                position += written
+                counted += written * (start <= time.monotonic() < end)
+        return counted
+
+    with block, ThreadPoolExecutor(DISK_WRITERS) as pool:
+        return sum(pool.map(write, range(DISK_WRITERS))) / (end - start) / 1e6
+
+
+def disk(folder: Path, seconds: float) -> dict[str, float]:
+    os.sync()
     return {
         "synced_4_kib_appends_per_s": round(synced_appends_per_second(folder, 4096)),
-        "synced_mb_per_s": round(synced_appends_per_second(folder, large) * large / 1e6),
+        "sustained_mb_per_s": round(sustained_mb_per_s(folder, seconds)),
+        "seconds": seconds,
     }
 
 

@@ -1,14 +1,17 @@
 """Turns the results of a run into the table and the plots of docs/internals/benchmarks.md."""
 
 import dataclasses
+import re
 from collections.abc import Collection
 from html import escape
 from pathlib import Path
 
 from runner.processes import Failure
 
+from . import machine
 from .figures import (
     DRIVERS,
+    HEADLINE,
     LOADS,
     METRICS,
     RATES,
@@ -30,7 +33,8 @@ COLOURS = {"kafka": "#8c8c8c", "replicated": "#0072b2", "fsync": "#e69f00"}
 # Each plot's file, title and metrics.
 PLOTS = [
     ("throughput", "Throughput (more is better)", RATES),
-    ("latency", "Latency (less is better)", ("p50_ms", "p99_ms", "gap_ms", "visible_p99_ms")),
+    ("latency", "Latency (less is better)", ("p50_ms", "p99_ms", "visible_p99_ms")),
+    ("pauses", "Longest pause (less is better)", ("gap_ms",)),
     ("cost", "CPU and memory (less is better)", ("cpu_s_per_gb", "cpu_percent", "rss_mb")),
 ]
 # In pixels.
@@ -68,15 +72,25 @@ TRANSACTIONAL = Part("bench kafka --publish, transactions", "transactions", TRAN
 
 
 def rows(results: Results) -> list[Row]:
-    ran = {(each["driver"], each["load"]) for each in results["measurements"]}
-    ran |= {(driver, load) for driver, load, _ in failed(results)}
+    """Kafka's tools report fewer metrics. A load that failed has at least its first row."""
+    ran = {(m["driver"], m["load"], name) for m in results["measurements"] for name in m["metrics"]}
+    ran |= {(driver, load, LOADS[load][1][0]) for driver, load, _ in failed(results)}
     return [
         (driver, load, metric)
         for load, (_, metrics) in LOADS.items()
         for driver in DRIVERS
-        if (driver, load) in ran
         for metric in metrics
+        if (driver, load, metric) in ran
     ]
+
+
+def label(results: Results, driver: str, load: str) -> str:
+    """Says how long a load lasts, if the options decide that."""
+    if driver == "native" and load in HEADLINE:
+        return f"{LOADS[load][0]}, {results['setup']['seconds']:g} s"
+    if load in (*HEADLINE, "spread", "hot", "hot-batched"):
+        return f"{LOADS[load][0]}, short"
+    return LOADS[load][0]
 
 
 def cell(figure: Figure) -> str:
@@ -91,7 +105,8 @@ def verdict(figure: Figure) -> str:
         return ""
     sense = "at least" if figure.metric in RATES else "at most"
     unit = "×" if figure.target.is_ratio else f" {METRICS[figure.metric][1]}"
-    words = [f"`{figure.system}` {sense} {show(figure.target.bound)}{unit}"]
+    or_disk = " or the disk's limit" * figure.target.or_disk
+    words = [f"`{figure.system}` {sense} {show(figure.target.bound)}{unit}{or_disk}"]
     words += ["missed"] * (figure.ok is False) + [figure.note] * bool(figure.note)
     return ", ".join(words)
 
@@ -103,7 +118,11 @@ def table(results: Results, figures: Figures) -> list[str]:
     ]
     spoilt, previous = failed(results), None
     for driver, load, metric in rows(results):
-        cells = ["", ""] if previous == (driver, load) else [LOADS[load][0], CLIENTS[driver]]
+        cells = (
+            ["", ""]
+            if previous == (driver, load)
+            else [label(results, driver, load), CLIENTS[driver]]
+        )
         previous = (driver, load)
         cells.append(", ".join(METRICS[metric]))
         found = [figures.get((driver, load, metric, system)) for system in SYSTEMS]
@@ -167,6 +186,7 @@ def describe(results: Results) -> list[str]:
     setup, warm_up = results["setup"], results["warm_up"]
     hardware, versions, disk = setup["hardware"], setup["versions"], setup["disk"]
     command = " ".join(["cargo xtask bench kafka", *setup["arguments"]])
+    command = re.sub(r" --dir[ =].*?(?= --|$)", "", command)
     stable = "became" if warm_up["is_stable"] else "did not become"
     has_transactions = any(load in TRANSACTIONS for _, load, _ in rows(results))
     cpu = "CPU time in a load" if has_transactions else "CPU per GB below"
@@ -176,17 +196,40 @@ def describe(results: Results) -> list[str]:
         if figure.metric == "jit_percent"
         and (has_transactions or "cpu_s_per_gb" in LOADS[figure.load][1])
     ]
+    turns = setup["transaction_turns" if has_transactions else "turns"]
     return [
         f"Measured with `{command}`, against Kafka {versions['kafka']} on",
         f"{versions['java']}. The machine has {hardware['cores']} cores ({hardware['cpu']}) and "
         f"{hardware['memory_gib']} GiB of memory.",
         f"Its disk does {show(disk['synced_4_kib_appends_per_s'])} synced 4 KiB appends per "
-        f"second, and {show(disk['synced_mb_per_s'])} MB/s in synced 4 MiB appends.",
+        f"second, and {show(disk['sustained_mb_per_s'])} MB/s for {disk['seconds']:g} s "
+        f"with {machine.DISK_WRITERS} writers.",
         f"Kafka {stable} stable in a warm-up of {warm_up['seconds']} s."
         + (f" Up to {max(jit):.0f} % of its {cpu} is the JIT compiler's." if jit else ""),
-        f"A cell has the median of {setup['turns']} turns, their range, and in bold the ratio to "
+        *([] if has_transactions else conditions(results)),
+        "A cell has the figure of a single turn, and in bold the ratio to Kafka."
+        if turns == 1
+        else f"A cell has the median of {turns} turns, their range, and in bold the ratio to "
         "Kafka.",
     ]
+
+
+def conditions(results: Results) -> list[str]:
+    """What the slow links carry, and where retention or a load did not take place."""
+    lines = []
+    if links := results["setup"].get("links"):
+        lines.append(
+            f"The slow links carry {show(links['one_connection_mb_per_s'])} MB/s on one plain TCP "
+            f"connection, and {show(links['six_connections_mb_per_s'])} MB/s on six."
+        )
+    kept = [
+        f"`{figure.load}` with `{figure.system}`"
+        for figure in summarise(results).values()
+        if figure.metric == "deleted_percent" and min(figure.turns) == 0
+    ]
+    if kept:
+        lines.append(f"Retention deleted nothing in {', '.join(kept)}.")
+    return lines + [f"`{load}` was skipped." for load in results.get("skipped", {})]
 
 
 def publish(results: Results, docs: Path) -> list[Path]:

@@ -3,9 +3,9 @@
 import argparse
 import dataclasses
 import datetime
+import itertools
 import json
 import re
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -13,21 +13,22 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from runner.processes import Failure, Processes
-from runner.toolchain import ROOT, TARGET, output
+from runner.toolchain import ROOT, TARGET, class_path, output
 
 from . import loads, machine
-from .brokers import SERVER_FLAGS, Brokers, KafkaBrokers, RivvenBrokers
+from .brokers import SERVER_FLAGS, Brokers, KafkaBrokers, RivvenBrokersWithTls
 from .drivers import Native, Tools
-from .figures import TRANSACTIONS, Metrics, Results, is_warm, show
-from .loads import FAILOVER, SCENES, Scene, Stage
+from .figures import LINKS, TRANSACTIONS, Metrics, Results, is_warm, show
+from .links import Links
+from .loads import FAILOVER, RESUME_SECONDS, SCENES, TRANSACT, Scene, Stage
 
 # The length of each load of the warm-up.
 WARM_LOAD_SECONDS = 1.5
 # The loads of a round of the warm-up. The round's last load shows whether Kafka is stable.
 WARM_TRANSACTIONS, WARM_PLAIN = ["txn-256x1", "txn-16x16"], ["steady", "small"]
-# The time for the timers that expired during a suspension to fire, and for an election.
-RESUME_SECONDS = 1.5
-RESUME_ATTEMPTS = 10
+# One of these begins each round.
+WARM_IN_TURN = (loads.tail, loads.tls, loads.stored)
+MAX_DISK_SECONDS = 12
 
 
 class Run:
@@ -52,6 +53,30 @@ class Run:
             "measurements": [],
             "errors": [],
         }
+        self._links = self._prepare_links()
+
+    def _prepare_links(self) -> Links | None:
+        """Skips the loads over slow links if this machine cannot run them."""
+        options = self._options
+        if all(scene.run is not loads.slow_links for scene in self._scenes):
+            return None
+        if "kafka" in options.systems or any(scene.driver == "tools" for scene in self._scenes):
+            # Maven needs the network, which the namespace lacks.
+            class_path()
+        try:
+            links = Links(self._stack)
+            if "kafka" in options.systems:
+                self.results["setup"]["links"] = capacity = {
+                    "one_connection_mb_per_s": round(links.mb_per_s(1)),
+                    "six_connections_mb_per_s": round(links.mb_per_s(6)),
+                }
+                self._say(f"links: {capacity}")
+        except (Failure, OSError) as why:
+            self._scenes = [scene for scene in self._scenes if scene.run is not loads.slow_links]
+            self.results["skipped"] = {load: str(why) for load in LINKS if load in options.loads}
+            self._say(f"SKIPPED the loads over slow links: {why}")
+            return None
+        return links
 
     def _setup(self) -> dict[str, object]:
         options = self._options
@@ -60,6 +85,8 @@ class Run:
             "arguments": sys.argv[1:],
             "turns": options.turns,
             "seconds": options.seconds,
+            "short_seconds": options.short_seconds,
+            "transaction_turns": options.transaction_turns,
             "hardware": machine.hardware(),
         }
         versions = {}
@@ -68,7 +95,9 @@ class Run:
         if (ROOT / ".git").exists():
             versions["commit"] = output(["git", "describe", "--always", "--dirty"]).strip()
         if "kafka" in options.systems:
-            setup |= {"disk": machine.disk(self._folder), "kafka_jvm_flags": SERVER_FLAGS}
+            disk = machine.disk(self._folder, min(options.seconds, MAX_DISK_SECONDS))
+            self._say(f"disk: {disk}")
+            setup |= {"disk": disk, "kafka_jvm_flags": SERVER_FLAGS}
         return setup | {"versions": versions}
 
     def _say(self, text: str) -> None:
@@ -91,7 +120,7 @@ class Run:
             }
         else:
             folder = self._folder / "rivven"
-            brokers = self._stack.enter_context(RivvenBrokers(folder, self._options.node))
+            brokers = self._stack.enter_context(RivvenBrokersWithTls(folder, self._options.node))
         self._say(f"started {brokers.folder.name}: pids {','.join(map(str, brokers.pids))}")
         return brokers
 
@@ -116,19 +145,11 @@ class Run:
             set(self._options.loads),
             lambda load, metrics: None,
             self._options.transaction_version,
+            self._options.short_seconds,
+            self._links,
         )
-        for _ in range(RESUME_ATTEMPTS):
-            brokers.wait_until_ready()
-            try:
-                # Every broker must lead, and follow.
-                with stage.topic(3) as topic:
-                    leaders = stage.native.run("ready", topic)["leaders"]
-                if len(set(leaders)) == 3:
-                    return stage
-            except Failure as failure:
-                self._say(f"{system} is not ready: {failure}")
-            time.sleep(RESUME_SECONDS)
-        raise Failure(f"not all brokers of {system} lead partitions")
+        stage.wait_until_whole()
+        return stage
 
     def _warm_up(self) -> None:
         """Warms the tools' JVM and Kafka. Our nodes have nothing to warm."""
@@ -136,19 +157,27 @@ class Run:
         scenes = [
             scene
             for scene in self._scenes
-            if scene.run not in (loads.hot, loads.failover)
+            if scene.run not in (loads.hot, loads.slow_links, loads.failover)
             and (system == "kafka" or scene.driver == "tools")
         ]
-        if not scenes and system != "kafka":
+        if not self._scenes or (not scenes and system != "kafka"):
             return
-        stage = dataclasses.replace(self._enter(system), seconds=WARM_LOAD_SECONDS)
+        stage = dataclasses.replace(
+            self._enter(system), seconds=WARM_LOAD_SECONDS, short_seconds=WARM_LOAD_SECONDS
+        )
         started, rounds = time.monotonic(), list[Metrics]()
         repeated = WARM_TRANSACTIONS * bool(stage.wanted & TRANSACTIONS.keys())
         repeated += WARM_PLAIN * bool(stage.wanted - TRANSACTIONS.keys())
 
+        others = itertools.cycle([scene for scene in scenes if scene.run in WARM_IN_TURN])
+        jit_percent: dict[str, float] = {}
+
         def one_round(stage: Stage) -> None:
+            if other := next(others, None):
+                other.run(dataclasses.replace(stage, wanted={other.loads[0]}))
             loads.transactions(stage)
             if "small" in stage.wanted:
+                loads.steady(stage)
                 loads.small(stage)
 
         def warm(run: Callable[[Stage], None], stage: Stage) -> bool:
@@ -157,15 +186,17 @@ class Run:
                 return False
             try:
                 run(stage)
-            except Failure as failure:
+            except Exception as failure:
                 self._say(f"warm-up: {failure}")
             return True
 
         def record(load: str, metrics: Metrics) -> None:
+            if load in repeated:
+                jit_percent[load] = round(metrics.get("jit_percent", 0))
             if load == repeated[-1]:
-                rounds.append(metrics)
-                rate, jit = show(metrics["records_per_s"]), show(metrics.get("jit_percent", 0))
-                self._say(f"warm-up: {rate} records/s, JIT compiler {jit} % of the CPU time")
+                rounds.append(metrics | {"jit_percent": max(jit_percent.values())})
+                rate = show(metrics["records_per_s"])
+                self._say(f"warm-up: {rate} records/s, % of the CPU time in the JIT: {jit_percent}")
 
         # The compiler sees each code path first, so that it need not discard its work later.
         for scene in scenes:
@@ -182,7 +213,8 @@ class Run:
             }
             self._say(f"Kafka is {'' if is_warm(rounds) else 'NOT '}warm")
 
-    def _play(self, scene: Scene, stage: Stage, system: str, turn: int) -> None:
+    def _play(self, scene: Scene, stage: Stage, system: str, turn: int) -> bool:
+        """Returns whether all went well. No error ends the run."""
         place = {"driver": scene.driver, "system": system, "turn": turn}
         missing = [load for load in scene.loads if load in stage.wanted]
 
@@ -195,8 +227,10 @@ class Run:
 
         try:
             scene.run(dataclasses.replace(stage, record=record))
-        except (Failure, subprocess.TimeoutExpired) as failure:
+        except Exception as failure:
             self._fail(scene, system, turn, missing, failure)
+            return False
+        return True
 
     def _fail(self, scene: Scene, system: str, turn: int, lost: list[str], why: Exception) -> None:
         place = {"driver": scene.driver, "system": system, "turn": turn}
@@ -208,23 +242,29 @@ class Run:
     def _take_turn(self, scenes: list[Scene], system: str, turn: int) -> None:
         try:
             stage = self._enter(system)
-        except (Failure, subprocess.TimeoutExpired) as failure:
+        except Exception as failure:
             if (system == "kafka") not in self._clusters:
                 raise
             for scene in scenes:
                 lost = [load for load in scene.loads if load in self._options.loads]
                 self._fail(scene, system, turn, lost, failure)
             return
-        for scene in scenes:
-            self._play(scene, stage, system, turn)
+        for played, scene in enumerate(scenes, 1):
+            if not self._play(scene, stage, system, turn) and scenes[played:]:
+                # Entering again restarts a broker that has crashed.
+                return self._take_turn(scenes[played:], system, turn)
 
     def measure(self) -> None:
         self._save()
         self._warm_up()
-        first = [scene for scene in self._scenes if scene is not FAILOVER]
-        last = [scene for scene in self._scenes if scene is FAILOVER]
-        for scenes in filter(None, (first, last)):
-            for turn in range(1, self._options.turns + 1):
+        for phase, turns in (
+            ([scene for scene in SCENES if scene not in (TRANSACT, FAILOVER)], self._options.turns),
+            ([TRANSACT], self._options.transaction_turns),
+            ([FAILOVER], self._options.turns),
+        ):
+            if not (scenes := [scene for scene in phase if scene in self._scenes]):
+                continue
+            for turn in range(1, turns + 1):
                 for system in self._options.systems:
                     self._take_turn(scenes, system, turn)
         self.results["is_complete"] = True

@@ -1,13 +1,22 @@
 """Tests of the statistics, the parsers and the published page. A unit test of xtask runs them."""
 
+import argparse
+import contextlib
+import io
+import socket
+import subprocess
+import sys
 import tempfile
+import time
 import unittest
 from pathlib import Path
+from unittest import mock
 from xml.etree import ElementTree
 
 from runner.processes import Failure
 
-from . import drivers, figures, publish, security
+from . import delay_line, drivers, figures, loads, publish, security
+from .run import Run
 
 PRODUCER_OUTPUT = """\
 1200 records sent, 240.0 records/sec (0.03 MB/sec), 9.1 ms avg latency, 80.0 ms max latency.
@@ -27,10 +36,12 @@ def results(load, disk=1000, **turns):
     return {
         "setup": {
             "arguments": [],
-            "turns": 3,
+            "turns": 1,
+            "transaction_turns": 3,
+            "seconds": 30,
             "hardware": {"cpu": "Z80", "cores": 2, "memory_gib": 8},
             "versions": {"kafka": "4", "java": "17"},
-            "disk": {"synced_mb_per_s": disk, "synced_4_kib_appends_per_s": 5000},
+            "disk": {"sustained_mb_per_s": disk, "seconds": 12, "synced_4_kib_appends_per_s": 5000},
         },
         "warm_up": {"is_stable": False, "seconds": 120},
         "is_complete": True,
@@ -57,6 +68,8 @@ class Statistics(unittest.TestCase):
         histogram = [[900, 1], [10, 50], [20, 49]]
         self.assertEqual([figures.percentile(histogram, p) for p in (50, 99, 100)], [10, 20, 900])
         self.assertEqual(figures.percentile([[7, 1]], 50), 7)
+        for slow, wanted in ((41, 1), (42, 9)):
+            self.assertEqual(figures.percentile([[1, 41_000 - slow], [9, slow]], 99.9), wanted)
         self.assertRaises(ValueError, figures.percentile, [], 50)
 
     def test_warm_means_a_stable_rate_and_a_quiet_compiler(self):
@@ -69,26 +82,33 @@ class Statistics(unittest.TestCase):
     def test_a_ratio_compares_medians(self):
         run = results("small", kafka=rates(10, 90, 20), replicated=rates(50, 70, 1))
         line = figure(run, "records_per_s", "replicated").to_json()
-        wanted = {"value": 50, "min": 1, "max": 70, "ratio": 2.5, "target_ratio": 3, "ok": False}
+        wanted = {"value": 50, "min": 1, "max": 70, "ratio": 2.5, "target_ratio": 4, "ok": False}
         self.assertEqual({key: line[key] for key in wanted}, wanted)
 
     def test_without_kafka_only_absolute_targets_are_judged(self):
         self.assertIsNone(figure(results("small", fsync=rates(1)), "records_per_s", "fsync").ok)
-        for percent, ok in ((1.4, True), (1.6, False)):
-            run = results("idle", fsync=[{"cpu_percent": percent}])
-            self.assertIs(figure(run, "cpu_percent", "fsync").ok, ok)
+        for load in figures.HEADLINE:
+            for pause, ok in ((250, True), (251, False)):
+                run = results(load, fsync=[{"gap_ms": pause, "records_per_s": 20_000}])
+                self.assertIs(figure(run, "gap_ms", "fsync").ok, ok)
 
-    def test_only_a_slow_disk_excuses_fsync(self):
-        for disk, ok in ((290, None), (310, False)):
-            run = results("bulk", disk, kafka=rates(100), fsync=rates(80))
-            self.assertIs(figure(run, "mb_per_s", "fsync").ok, ok)
+    def test_only_a_saturated_disk_excuses_a_ratio(self) -> None:
+        for disk, ok in ((490, True), (510, False), (0, False)):
+            run = results("bulk", disk, kafka=rates(100), replicated=rates(150))
+            self.assertIs(figure(run, "mb_per_s", "replicated").ok, ok)
+        run = results("small", 1, kafka=rates(100), fsync=rates(140))
+        self.assertIs(figure(run, "records_per_s", "fsync").ok, False)
+
+    def test_every_target_has_a_row(self) -> None:
+        for load, metric, _ in figures.TARGETS:
+            self.assertIn(metric, figures.LOADS[load][1])
 
     def test_latency_counts_only_at_a_rate_that_both_sustain(self):
         full = figures.STEADY_RATE
         for theirs, ours, ok in ((full, full, True), (1, full, None), (full, 1, False)):
             kafka = [{"records_per_s": theirs, "p99_ms": 9}]
-            run = results("steady", kafka=kafka, replicated=[{"records_per_s": ours, "p99_ms": 2}])
-            self.assertIs(figure(run, "p99_ms", "replicated").ok, ok)
+            run = results("steady", kafka=kafka, fsync=[{"records_per_s": ours, "p99_ms": 2}])
+            self.assertIs(figure(run, "p99_ms", "fsync").ok, ok)
 
     def test_a_load_that_failed_once_has_no_figure(self):
         run = results("small", kafka=rates(1, 1), fsync=rates(2))
@@ -126,7 +146,8 @@ class Page(unittest.TestCase):
             self.assertRaises(Failure, publish.publish, run | {"is_complete": False}, page.parent)
         self.assertTrue(text.startswith("before\n") and text.endswith("\nafter\n"))
         self.assertNotIn("stale", text)
-        self.assertIn("| 20 (10 to 40) | 40, **2×** |  | `replicated` at least 3×, missed |", text)
+        target = "`replicated` at least 4× or the disk's limit, missed, at 12 % of that limit"
+        self.assertIn(f"| 20 (10 to 40) | 40, **2×** |  | {target} |", text)
         widths = [float(bar.get("width")) / publish.BARS_WIDTH for bar in bars]
         self.assertEqual(widths, [0.5, 1])
 
@@ -144,6 +165,59 @@ class Page(unittest.TestCase):
         self.assertTrue(text.startswith(plain))
         self.assertIn("| 100 |  | 200, **2×** | `fsync` at least 2× |", text)
         self.assertIn("| 10 |  | 6, **0.6×** | `fsync` at most 0.5×, missed |", text)
+
+    def test_one_run_publishes_both_tables_each_with_its_turns(self) -> None:
+        run = results("bulk", kafka=[{"mb_per_s": 9, "deleted_percent": 0}])
+        run["measurements"] += results("txn-1x1", kafka=[{"transactions_per_s": 5}])["measurements"]
+        run["setup"]["arguments"] = ["--dir", "/some where", "--drivers", "native"]
+        with tempfile.TemporaryDirectory() as folder:
+            page, parts = Path(folder, publish.PAGE), (publish.PLAIN, publish.TRANSACTIONAL)
+            page.write_text("".join(f"{part.begin}\n{part.end}\n" for part in parts))
+            publish.publish(run, page.parent)
+            plain, transactional = page.read_text().split(publish.PLAIN.end)
+        self.assertIn("`cargo xtask bench kafka --drivers native`", plain)
+        self.assertIn("a single turn", plain)
+        self.assertIn("deleted nothing in `bulk` with `kafka`", plain)
+        self.assertIn("256 KiB, 30 s | native | throughput, MB/s | 9 |", plain)
+        self.assertIn("the median of 3 turns", transactional)
+
+
+class Harness(unittest.TestCase):
+    def test_a_run_goes_on_after_a_failed_and_a_skipped_load(self) -> None:
+        wanted = {"small", "bulk", "links"}
+        stage = loads.Stage(mock.Mock(), mock.Mock(), mock.Mock(), {}, 1, wanted, mock.Mock())
+        options = argparse.Namespace(loads=wanted, systems=["fsync"], drivers=["native"])
+        options.turns = options.transaction_turns = 1
+        with (
+            contextlib.ExitStack() as stack,
+            contextlib.redirect_stderr(io.StringIO()),
+            mock.patch("kafka_bench.run.Links", side_effect=Failure("no rights")),
+            mock.patch.object(Run, "_setup", return_value={}),
+            mock.patch.object(Run, "_enter", return_value=stage),
+            mock.patch.object(loads.Stage, "sustain", side_effect=[OSError("full"), *rates(1)]),
+        ):
+            options.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            run = Run(options, stack)
+            run.measure()
+        self.assertEqual(figures.failed(run.results), {("native", "small", "fsync")})
+        self.assertEqual([each["load"] for each in run.results["measurements"]], ["bulk"])
+        self.assertEqual(run.results["skipped"], {"links": "no rights"})
+        self.assertTrue(run.results["is_complete"])
+
+    def test_the_delay_line_returns_whole_packets_in_order_after_the_delay(self) -> None:
+        ours, device = socket.socketpair(type=socket.SOCK_DGRAM)
+        words = [sys.executable, delay_line.__file__, str(device.fileno()), "0.01"]
+        with ours, device, subprocess.Popen(words, pass_fds=[device.fileno()]) as line:
+            try:
+                ours.settimeout(60)
+                for packets in ([b"a" * 1000, b"b"], [b"c", b"d" * 500, b"e"]):
+                    sent = time.monotonic()
+                    for packet in packets:
+                        ours.send(packet)
+                    self.assertEqual([ours.recv(2000) for _ in packets], packets)
+                    self.assertGreaterEqual(time.monotonic() - sent, 0.01 - delay_line.TICK_SECONDS)
+            finally:
+                line.kill()
 
 
 class Security(unittest.TestCase):

@@ -1,5 +1,5 @@
-//! `cargo xtask bench kafka` and `security`: builds the node and the native client for the programs
-//! in `tests/bench/kafka_bench`.
+//! `cargo xtask bench kafka`, `security` and `scale`: builds the node and the native client for the
+//! Python programs in `tests/bench`.
 
 use std::process::Command as Process;
 
