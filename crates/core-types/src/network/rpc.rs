@@ -291,6 +291,17 @@ pub trait PeerRpc: Send + Sync + 'static {
         peer: &NodeName,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>>;
+
+    /// Like [`PeerRpc::call`], which uses connection 0. On [`Lane::Bulk`], calls with different
+    /// numbers may get different connections, so that several cores can move their bytes.
+    fn call_on(
+        &self,
+        peer: &NodeName,
+        _connection: u8,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        self.call(peer, request)
+    }
 }
 
 /// A handler's response, either immediate or deferred. An immediate response is 3.7 times cheaper

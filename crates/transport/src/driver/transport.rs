@@ -356,6 +356,15 @@ impl PeerRpc for Transport {
         peer: &NodeName,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        self.call_on(peer, 0, request)
+    }
+
+    fn call_on(
+        &self,
+        peer: &NodeName,
+        connection: u8,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
         let (pool, peer) = (Arc::clone(&self.pool), peer.clone());
         Box::pin(async move {
             let (kind, lane, started) = (request.kind, request.lane, Instant::now());
@@ -363,7 +372,7 @@ impl PeerRpc for Transport {
                 "rpc.client", peer = %peer, kind = kind.name(), lane = lane.name(),
                 correlation = tracing::field::Empty
             );
-            let calling = call(&pool, peer, request, started, &span);
+            let calling = call(&pool, peer, connection, request, started, &span);
             let result = calling.instrument(span.clone()).await;
             pool.shared()
                 .calls
@@ -376,6 +385,7 @@ impl PeerRpc for Transport {
 async fn call(
     pool: &Arc<Pool>,
     peer: NodeName,
+    number: u8,
     request: RpcRequest,
     started: Instant,
     span: &Span,
@@ -384,17 +394,18 @@ async fn call(
     let deadline = started + request.deadline.min(LONGEST_WAIT);
     #[cfg(feature = "quic")]
     if early_data::is_eligible(pool.shared(), &request) {
-        let on_lane = || call_on_lane(pool, &peer, &request, deadline, span);
+        let on_lane = || call_on_lane(pool, &peer, number, &request, deadline, span);
         // Boxed, so that this future's state does not enlarge every call.
         return Box::pin(early_data::call(pool, &peer, &request, deadline, on_lane)).await;
     }
-    call_on_lane(pool, &peer, &request, deadline, span).await
+    call_on_lane(pool, &peer, number, &request, deadline, span).await
 }
 
-/// Makes a call on the pooled connection of the request's lane.
+/// Makes a call on the pooled connection with this number in the request's lane.
 async fn call_on_lane(
     pool: &Pool,
     peer: &NodeName,
+    number: u8,
     request: &RpcRequest,
     deadline: Instant,
     span: &Span,
@@ -405,9 +416,9 @@ async fn call_on_lane(
         if shared.phase_now() != Phase::Running {
             return Err(RpcError::Shutdown);
         }
-        let connection = match pool.open_connection(peer, request.lane) {
+        let connection = match pool.open_connection(peer, request.lane, number) {
             Some(connection) => connection,
-            None => Box::pin(pool.connection(peer, request.lane, deadline)).await?,
+            None => Box::pin(pool.connection(peer, request.lane, number, deadline)).await?,
         };
         match connection.call(request.clone(), deadline, span).await {
             // The pooled connection closed before the request was sent, so one retry is safe.

@@ -75,6 +75,15 @@ impl PeerRpc for Sockets {
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
         PeerRpc::call(&self.transport, peer, request)
     }
+
+    fn call_on(
+        &self,
+        peer: &NodeName,
+        connection: u8,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        self.transport.call_on(peer, connection, request)
+    }
 }
 
 impl ClusterNetwork for Sockets {

@@ -60,8 +60,17 @@ impl PeerRpc for Network {
         peer: &NodeName,
         request: RpcRequest,
     ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        self.call_on(peer, 0, request)
+    }
+
+    fn call_on(
+        &self,
+        peer: &NodeName,
+        connection: u8,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
         match self.endpoint() {
-            Some(endpoint) => endpoint.call(peer, request),
+            Some(endpoint) => endpoint.call_on(peer, connection, request),
             None => NoPeers.call(peer, request),
         }
     }

@@ -198,7 +198,7 @@ impl PendingConnection {
         drop(pool_entry);
         // The result is ignored here: the pool reports it to later callers. Waiting keeps the QUIC
         // connection alive until the lane's stream holds it.
-        let _opened = pool.connection(&peer, lane, deadline).await.is_ok();
+        let _opened = pool.connection(&peer, lane, 0, deadline).await.is_ok();
         drop(established);
     }
 }

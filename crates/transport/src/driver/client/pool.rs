@@ -1,5 +1,6 @@
 //! The address book and the connection pool, which has one connection per peer and lane (traffic
-//! class). Concurrent callers share one dial, and a failed dial is followed by a backoff.
+//! class), and further bulk connections on request. Concurrent callers share one dial, and a failed
+//! dial is followed by a backoff.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,6 +18,9 @@ use crate::driver::shared::Shared;
 /// A connection that breaks sooner than this counts as a failed attempt. This prevents a tight
 /// redial loop against a peer that accepts and immediately closes.
 const MIN_HEALTHY_AGE: Duration = Duration::from_secs(1);
+
+/// Maximum bulk connections to one peer.
+const BULK_CONNECTIONS: u8 = 8;
 
 type Dialled = Option<Result<Arc<Connection>, RpcError>>;
 
@@ -50,22 +54,17 @@ impl Slot {
 
 struct Peer {
     address: Address,
-    slots: [Arc<Mutex<Slot>>; 3],
+    slots: BTreeMap<(Lane, u8), Arc<Mutex<Slot>>>,
 }
 
 impl Peer {
-    fn new(address: Address) -> Self {
-        let slots = std::array::from_fn(|_| Slot::new());
+    const fn new(address: Address) -> Self {
+        let slots = BTreeMap::new();
         Self { address, slots }
     }
 
-    fn slot(&self, lane: Lane) -> Arc<Mutex<Slot>> {
-        let [control, rpc, bulk] = &self.slots;
-        Arc::clone(match lane {
-            Lane::Control => control,
-            Lane::Rpc => rpc,
-            Lane::Bulk => bulk,
-        })
+    fn slot(&mut self, key: (Lane, u8)) -> Arc<Mutex<Slot>> {
+        Arc::clone(self.slots.entry(key).or_insert_with(Slot::new))
     }
 }
 
@@ -122,21 +121,38 @@ impl Pool {
         lock(&self.peers).get(name).map(|peer| peer.address.clone())
     }
 
-    fn slot(&self, name: &NodeName, lane: Lane) -> Option<Arc<Mutex<Slot>>> {
-        Some(lock(&self.peers).get(name)?.slot(lane))
+    /// The connection of `lane` that serves the calls for connection `number`.
+    fn key(&self, lane: Lane, number: u8) -> (Lane, u8) {
+        // The streams of a QUIC connection share its task and its congestion window.
+        #[cfg(feature = "quic")]
+        if self.shared.quic.is_some() {
+            return (lane, 0);
+        }
+        match lane {
+            Lane::Bulk => (lane, number % BULK_CONNECTIONS),
+            Lane::Control | Lane::Rpc => (lane, 0),
+        }
     }
 
-    fn find(&self, name: &NodeName, lane: Lane) -> Option<(Address, Arc<Mutex<Slot>>)> {
-        let peers = lock(&self.peers);
-        let peer = peers.get(name)?;
-        Some((peer.address.clone(), peer.slot(lane)))
+    fn slot(&self, name: &NodeName, lane: Lane, number: u8) -> Option<Arc<Mutex<Slot>>> {
+        Some(
+            lock(&self.peers)
+                .get_mut(name)?
+                .slot(self.key(lane, number)),
+        )
+    }
+
+    fn find(&self, name: &NodeName, lane: Lane, number: u8) -> Option<(Address, Arc<Mutex<Slot>>)> {
+        let mut peers = lock(&self.peers);
+        let peer = peers.get_mut(name)?;
+        Some((peer.address.clone(), peer.slot(self.key(lane, number))))
     }
 
     /// The address of `name`, if the lane has no usable connection, no dial in progress and no active
     /// backoff.
     #[cfg(feature = "quic")]
     pub(crate) fn idle_address(&self, name: &NodeName, lane: Lane) -> Option<Address> {
-        let (address, slot) = self.find(name, lane)?;
+        let (address, slot) = self.find(name, lane, 0)?;
         let is_idle = match &lock(&slot).state {
             SlotState::Idle => true,
             SlotState::Ready(connection) => !connection.usable(),
@@ -147,8 +163,13 @@ impl Pool {
     }
 
     /// The pooled connection to `name`, if it is open and usable.
-    pub(crate) fn open_connection(&self, name: &NodeName, lane: Lane) -> Option<Arc<Connection>> {
-        let slot = self.slot(name, lane)?;
+    pub(crate) fn open_connection(
+        &self,
+        name: &NodeName,
+        lane: Lane,
+        number: u8,
+    ) -> Option<Arc<Connection>> {
+        let slot = self.slot(name, lane, number)?;
         match &lock(&slot).state {
             SlotState::Ready(connection) if connection.usable() => Some(Arc::clone(connection)),
             SlotState::Ready(_)
@@ -163,9 +184,10 @@ impl Pool {
         &self,
         name: &NodeName,
         lane: Lane,
+        number: u8,
         deadline: Instant,
     ) -> Result<Arc<Connection>, RpcError> {
-        let Some((address, slot)) = self.find(name, lane) else {
+        let Some((address, slot)) = self.find(name, lane, number) else {
             return Err(RpcError::UnknownPeer { peer: name.clone() });
         };
         let mut dialled = match poll_slot(&self.shared, name, &address, lane, &slot) {
