@@ -67,6 +67,7 @@ pub use state_machine::{
     RestoreError, StateMachine,
 };
 pub use storage::log_store::{JournalJob, LogStore, NewLog, OpenedLog, RemovalJob};
+pub use storage::region::{LogRegion, RegionReader};
 pub use storage::replica_log::{
     Appended, EpochEnd, FlushJob, FlushTicket, LogError, LogSlice, ReadAheadJob, ReplicaLog,
     ScrubOutcome, ScrubTicket, ScrubbedTo, TimestampedOffset,

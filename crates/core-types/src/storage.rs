@@ -2,6 +2,7 @@
 //! the Raft store and the segment log share.
 
 pub(crate) mod log_store;
+pub(crate) mod region;
 pub(crate) mod replica_log;
 pub(crate) mod sector_journal;
 pub(crate) mod transactions;

@@ -6,6 +6,7 @@ pub(crate) mod connection;
 mod embedded;
 pub(crate) mod frame_reader;
 pub(crate) mod login;
+mod output;
 pub(crate) mod sasl;
 pub(crate) mod socket;
 

@@ -246,7 +246,7 @@ impl SegmentLog {
     }
 
     /// Whether the log's files can safely be closed: it has not failed, all its records are durable
-    /// in its own files, and no flush or truncation is in progress.
+    /// in its own files, and no flush, truncation or transfer to a consumer is in progress.
     fn can_become_idle(&self) -> bool {
         // Check `is_idle` first: once it holds, every flush and journal job has recorded the result
         // of its sync, so `check_writable` sees any failure.
@@ -255,6 +255,7 @@ impl SegmentLog {
             && self.durable_end() == self.log_end()
             && !self.mark.is_truncating()
             && self.unfinished.is_empty()
+            && !self.hints.checked.is_lent()
             && !self.segments.iter().any(|s| s.file.is_unsynced())
     }
 
@@ -448,6 +449,7 @@ impl SegmentLog {
         self.scrubber.restart();
         self.appender.forget_preallocated();
         self.hints.clear();
+        self.hints.checked.revoke();
     }
 
     /// Advances the log start and removes the segments that are entirely below it. The caller has

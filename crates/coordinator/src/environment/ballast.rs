@@ -260,6 +260,10 @@ impl VfsFile for File {
         self.file.is_at_hand(offset)
     }
 
+    fn descriptor(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
+        self.file.descriptor()
+    }
+
     fn try_lock(&self) -> io::Result<bool> {
         self.file.try_lock()
     }

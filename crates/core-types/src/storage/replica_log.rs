@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::region::RegionReader;
 use super::transactions::AbortedIndex;
 use crate::batch::{BatchHeader, RecordBatch};
 use crate::cluster::epochs::{LeaderEpoch, Offset};
@@ -329,6 +330,11 @@ pub trait ReplicaLog: Debug + Send {
     /// `max_bytes`. The first batch is returned even if it is larger. Every returned header is
     /// checked for contiguity and against the epoch table.
     fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Result<LogSlice, LogError>;
+
+    /// The log's reads without a copy, if it has them.
+    fn region_reader(&self) -> Option<&dyn RegionReader> {
+        None
+    }
 
     /// The size in bytes of the batch that contains `offset`, if the log can tell without reading
     /// the batch. It only saves reads whose result would be too large to use.

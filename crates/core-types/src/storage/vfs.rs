@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use std::fs;
 use std::io::{self, IoSlice};
 use std::ops::Range;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -225,6 +226,11 @@ pub trait VfsFile: Debug + Send + Sync + 'static {
     /// unknown.
     fn is_at_hand(&self, _offset: u64) -> bool {
         true
+    }
+
+    /// The operating system's file, if it holds exactly the bytes that this one reads.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
     }
 
     /// Takes the file's advisory exclusive lock, and holds it until the last clone of this handle
@@ -516,6 +522,10 @@ impl VfsFile for OsFile {
         let read = rustix::io::preadv2(&self.0, &mut buffer, offset, only_cached);
         // Other errors come from file systems that do not support the flag.
         read != Err(rustix::io::Errno::AGAIN)
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.0.as_fd())
     }
 
     fn try_lock(&self) -> io::Result<bool> {

@@ -62,18 +62,28 @@ impl PartitionReplica {
         }
         response.preferred_read_replica = self.preferred_read_replica(read, options, contact, view);
         if response.preferred_read_replica.is_none() && read.offset < limit && read.max_bytes > 0 {
-            let slice = read_records(log, read.offset, limit, read.max_bytes)
-                .map_err(|error| self.on_log_error(&error, out))?;
-            // The records that displaced the ones here lie above this lagging high watermark.
-            if !end_known && lacks_record(&slice.bytes, read.offset) {
-                return Err(ReplicationError::OffsetNotAvailable);
-            }
-            if is_isolated && has_transactional(&slice.bytes) {
-                response.aborted_transactions = aborted_transactions(log, read.offset, slice.next)
+            let reader = log.region_reader().filter(|_| options.takes_regions);
+            response.region = reader.and_then(|r| r.region(read.offset, limit, read.max_bytes));
+            let (next, needs_aborted) = if let Some(region) = &response.region {
+                (region.next, is_isolated && region.has_transactional)
+            } else {
+                let slice = read_records(log, read.offset, limit, read.max_bytes)
+                    .map_err(|error| self.on_log_error(&error, out))?;
+                // The records that displaced the ones here lie above this lagging high watermark.
+                if !end_known && lacks_record(&slice.bytes, read.offset) {
+                    return Err(ReplicationError::OffsetNotAvailable);
+                }
+                response.bytes = slice.bytes;
+                (
+                    slice.next,
+                    is_isolated && has_transactional(&response.bytes),
+                )
+            };
+            if needs_aborted {
+                response.aborted_transactions = aborted_transactions(log, read.offset, next)
                     .map_err(|error| self.on_log_error(&error, out))?;
             }
-            response.has_more = slice.next < limit;
-            response.bytes = slice.bytes;
+            response.has_more = next < limit;
         }
         Ok(response)
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::transaction::{AbortedTransaction, IsolationLevel};
-use rivven_core_types::{BrokerId, LeaderEpoch, Offset, PartitionId};
+use rivven_core_types::{BrokerId, LeaderEpoch, LogRegion, Offset, PartitionId};
 
 /// A consumer's read of several partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +84,8 @@ pub struct ReadOptions {
     pub rack_brokers: Arc<[BrokerId]>,
     /// Whether the read, and its wait, stop at the last stable offset.
     pub isolation: IsolationLevel,
+    /// Whether the batches may come as [`ReadResult::region`].
+    pub takes_regions: bool,
 }
 
 /// What a consumer has read from one partition.
@@ -100,6 +102,8 @@ pub struct ReadResult {
     /// a compacted topic, offsets may be missing within and between them
     /// ([`crate::split_stored_batches`]).
     pub bytes: Bytes,
+    /// With [`ReadOptions::takes_regions`], the batches may be here instead of in `bytes`.
+    pub region: Option<LogRegion>,
     /// Whether more batches follow that the consumer may read from this replica.
     pub has_more: bool,
     /// This replica's last stable offset: every transaction below it has a committed marker.
@@ -120,7 +124,21 @@ impl ReadResult {
             has_more: false,
             last_stable_offset: high_watermark,
             aborted_transactions: Vec::new(),
+            region: None,
         }
+    }
+
+    /// The size of the batches, whether they are in `bytes` or in `region`.
+    pub fn record_bytes(&self) -> usize {
+        self.bytes.len() + self.region.as_ref().map_or(0, LogRegion::remaining)
+    }
+
+    /// Leaves the batches for a later read.
+    #[cfg(any(test, feature = "tokio"))]
+    pub(crate) fn withhold(&mut self) {
+        self.has_more |= self.record_bytes() > 0;
+        (self.bytes, self.region) = (Bytes::new(), None);
+        self.aborted_transactions.clear();
     }
 }
 

@@ -27,6 +27,12 @@ pub trait PartitionReader: Send + Sync {
         budget: Option<Arc<dyn ReadBudget>>,
     ) -> BoxFuture<'static, Vec<Result<ReadResult, BrokerError>>>;
 
+    /// Whether the server may ask for [`ReadResult::region`], which it sends without a copy. A
+    /// reader that looks at another reader's bytes must not allow that.
+    fn lends_regions(&self) -> bool {
+        false
+    }
+
     /// Looks up an offset. Returns `None` if no record matches.
     fn find_offset(
         &self,

@@ -111,12 +111,16 @@ impl PartitionReader for CoordinatorBroker {
                 let read =
                     result.map_err(|e| partition_error(&e, asked.partition, &coordinator))?;
                 if let Some(traffic) = &traffic {
-                    traffic.fetched(asked.partition.topic, read.bytes.len());
+                    traffic.fetched(asked.partition.topic, read.record_bytes());
                 }
                 Ok(read)
             });
             results.collect()
         })
+    }
+
+    fn lends_regions(&self) -> bool {
+        true
     }
 
     fn find_offset(

@@ -98,6 +98,8 @@ async fn serve(
     let (slots, mut fetch, max_batch_bytes) =
         plan(&planned, &context.config, &rights, call, &request);
     fetch.options.rack_brokers = rack_brokers(context, &planned, &request.rack);
+    fetch.options.takes_regions = context.client.takes_regions()
+        && context.broker.reader().is_some_and(|r| r.lends_regions());
     drop((planned, rights));
     let share = context
         .admission
@@ -123,7 +125,7 @@ async fn serve(
     }
     if let Some(quota) = find_quota() {
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-        let bytes = partitions.map(|partition| partition.records.len()).sum();
+        let bytes = partitions.map(PartitionResponse::record_bytes).sum();
         let verdict = throttle::fetched(context, &quota, bytes);
         if !verdict.is_served {
             return Ok(throttled(&kind, &request, verdict));
@@ -350,6 +352,7 @@ fn reply(version: i16, index: i32, fetched: ReadOutcome) -> PartitionResponse {
             leader: None,
             preferred_read_replica: read.preferred_read_replica,
             records: read.bytes,
+            region: read.region,
         },
         Err(error) => {
             let code = error.fetch_code(version >= FIRST_WITH_IDS);

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::StrBytes;
-use rivven_core_types::BrokerId;
 use rivven_core_types::transaction::AbortedTransaction;
+use rivven_core_types::{BrokerId, LogRegion};
 
 use crate::broker::error::CurrentLeader;
 use crate::broker::snapshot::BrokerInfo;
@@ -34,9 +34,15 @@ pub(crate) struct PartitionResponse {
     /// The replica to read from instead (KIP-392).
     pub(crate) preferred_read_replica: Option<BrokerId>,
     pub(crate) records: Bytes,
+    /// The batches, if they are not in `records`.
+    pub(crate) region: Option<LogRegion>,
 }
 
 impl PartitionResponse {
+    pub(crate) fn record_bytes(&self) -> usize {
+        self.records.len() + self.region.as_ref().map_or(0, LogRegion::remaining)
+    }
+
     /// The response for a partition that could not be read.
     pub(crate) const fn failed(index: i32, error: i16, leader: Option<CurrentLeader>) -> Self {
         Self {
@@ -49,6 +55,7 @@ impl PartitionResponse {
             leader,
             preferred_read_replica: None,
             records: Bytes::new(),
+            region: None,
         }
     }
 }
@@ -79,6 +86,7 @@ impl FetchResponse {
     pub(crate) fn write(self, call: Call) -> Result<Frame, EncodeError> {
         let mut writer = Writer {
             parts: VecDeque::new(),
+            regions: Vec::new(),
             head: BytesMut::with_capacity(256),
             version: call.version,
             flexible: call.api.is_flexible(call.version),
@@ -86,15 +94,20 @@ impl FetchResponse {
         put_header(&mut writer.head, call);
         writer.response(self)?;
         let Writer {
-            mut parts, head, ..
+            mut parts,
+            head,
+            regions,
+            ..
         } = writer;
         parts.push_back(head.freeze());
-        Frame::with_length_prefix(parts)
+        Frame::with_regions(parts, regions)
     }
 }
 
 struct Writer {
     parts: VecDeque<Bytes>,
+    /// Each region, with the number of parts before it.
+    regions: Vec<(usize, LogRegion)>,
     head: BytesMut,
     version: i16,
     flexible: bool,
@@ -163,10 +176,14 @@ impl Writer {
             let replica = response.preferred_read_replica;
             self.head.put_i32(replica.map_or(NO_BROKER, BrokerId::get));
         }
-        self.array_length(response.records.len())?;
+        self.array_length(response.record_bytes())?;
         if !response.records.is_empty() {
             self.parts.push_back(self.head.split().freeze());
             self.parts.push_back(response.records);
+        }
+        if let Some(region) = response.region {
+            self.parts.push_back(self.head.split().freeze());
+            self.regions.push((self.parts.len(), region));
         }
         match response.leader.filter(|_| self.version >= 12) {
             Some(leader) => {
@@ -197,6 +214,7 @@ impl Writer {
     fn nested(&self) -> Self {
         Self {
             parts: VecDeque::new(),
+            regions: Vec::new(),
             head: BytesMut::new(),
             version: self.version,
             flexible: self.flexible,

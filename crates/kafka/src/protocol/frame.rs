@@ -5,6 +5,7 @@ use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::Encodable;
+use rivven_core_types::LogRegion;
 
 use crate::protocol::api::Call;
 
@@ -24,6 +25,9 @@ pub(crate) enum EncodeError {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Frame {
     parts: VecDeque<Bytes>,
+    /// What follows `parts`: batches in files, each with the slices after it. [`Buf`] covers only
+    /// `parts`.
+    rest: VecDeque<(LogRegion, VecDeque<Bytes>)>,
 }
 
 impl Frame {
@@ -50,14 +54,47 @@ impl Frame {
         }
         Ok(Self {
             parts: VecDeque::from([bytes.freeze()]),
+            rest: VecDeque::new(),
         })
     }
 
     /// Adds the length prefix to `parts`, which start with the response header.
-    pub(crate) fn with_length_prefix(mut parts: VecDeque<Bytes>) -> Result<Self, EncodeError> {
-        let length: usize = parts.iter().map(Bytes::len).sum();
-        parts.push_front(Bytes::copy_from_slice(&length_prefix(length)?));
-        Ok(Self { parts })
+    pub(crate) fn with_length_prefix(parts: VecDeque<Bytes>) -> Result<Self, EncodeError> {
+        Self::with_regions(parts, Vec::new())
+    }
+
+    /// Like [`Frame::with_length_prefix`], and inserts each region after its number of parts.
+    pub(crate) fn with_regions(
+        mut parts: VecDeque<Bytes>,
+        regions: Vec<(usize, LogRegion)>,
+    ) -> Result<Self, EncodeError> {
+        let mut rest = VecDeque::new();
+        for (at, region) in regions.into_iter().rev() {
+            rest.push_front((region, parts.split_off(at)));
+        }
+        let mut frame = Self { parts, rest };
+        let prefix = length_prefix(frame.total_bytes())?;
+        frame.parts.push_front(Bytes::copy_from_slice(&prefix));
+        Ok(frame)
+    }
+
+    /// The bytes to send, with those in files.
+    pub(crate) fn total_bytes(&self) -> usize {
+        let rest = self.rest.iter().map(|(region, parts)| {
+            region.remaining() + parts.iter().map(Bytes::len).sum::<usize>()
+        });
+        self.remaining() + rest.sum::<usize>()
+    }
+
+    pub(crate) fn has_regions(&self) -> bool {
+        !self.rest.is_empty()
+    }
+
+    /// Once the slices have been sent, returns the next region and continues after it.
+    pub(crate) fn next_region(&mut self) -> Option<LogRegion> {
+        let (region, parts) = self.rest.pop_front()?;
+        self.parts = parts;
+        Some(region)
     }
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct Client {
     restart: Notify,
     /// Whether the client's last fetch returned only a few bytes.
     is_caught_up: AtomicBool,
+    /// Whether the connection can send records straight from their files.
+    takes_regions: AtomicBool,
 }
 
 impl Client {
@@ -68,6 +70,7 @@ impl Client {
             redirect: Notify::new(),
             restart: Notify::new(),
             is_caught_up: AtomicBool::new(false),
+            takes_regions: AtomicBool::new(false),
         })
     }
 
@@ -141,6 +144,14 @@ impl Client {
     /// Waits for [`Self::restart`].
     pub(crate) async fn restarted(&self) {
         self.restart.notified().await;
+    }
+
+    pub(crate) fn takes_regions(&self) -> bool {
+        self.takes_regions.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_takes_regions(&self, takes_regions: bool) {
+        self.takes_regions.store(takes_regions, Ordering::Relaxed);
     }
 
     pub(crate) fn is_caught_up(&self) -> bool {

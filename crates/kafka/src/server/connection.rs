@@ -10,11 +10,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use rivven_auth::Principal;
 use rivven_coordinator::reports::{ClientEvent, Service};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::close::Close;
 use super::frame_reader::{FrameReader, RequestFrame};
 use super::login::{LoggedIn, Stream, log_in};
+use super::output::{MAX_BUFFERED_BYTES, Output, WriteHalf};
 use super::sasl::Sasl;
 use crate::access::AccessControl;
 use crate::broker::Broker;
@@ -30,7 +31,7 @@ use crate::handlers::throttle::Gate;
 use crate::handlers::{self, Context, Outcome, Pending};
 use crate::identity::Identity;
 use crate::listener::Listener;
-use crate::metrics::{self, ByteCounter, Requests};
+use crate::metrics::{self, Requests};
 use crate::protocol::api::{ApiKey, Call, FixedHeader};
 use crate::protocol::frame::Frame;
 use crate::resources::admission::{Admission, LogGate, Ticket};
@@ -38,9 +39,6 @@ use crate::resources::client::Client;
 use crate::resources::logins::Place;
 use crate::resources::memory::{Grant, ITEM_BYTES, Progress};
 
-/// Small responses are buffered up to this many bytes, and written together, as long as the next
-/// response is ready too.
-const MAX_BUFFERED_BYTES: usize = 16 * 1024;
 /// A request takes one extra in-flight permit per this many bytes, so that one connection cannot
 /// exhaust the shared memory budget by pipelining large requests.
 const BYTES_PER_PERMIT: usize = 128 * 1024;
@@ -119,7 +117,7 @@ pub(super) async fn serve(
     // The futures are boxed, so that a connection holds the memory of only its current phase.
     let (close, gate) = match entry {
         Entry::Admitted(_ticket) => {
-            let close = Box::pin(run(&context, halves(stream.into_split()), None, stop)).await;
+            let close = Box::pin(run(&context, plain_halves(stream), None, stop)).await;
             (close.explained(listener), &shared.gate)
         }
         Entry::Pending(place) => {
@@ -178,7 +176,7 @@ async fn run_logged_in(
         _ => None,
     };
     let halves = match login.stream {
-        Stream::Plain(stream) => halves(stream.into_split()),
+        Stream::Plain(stream) => plain_halves(stream),
         // These halves lock the stream only while one of them is polled.
         Stream::Tls(stream) => halves(tokio::io::split(stream)),
     };
@@ -207,7 +205,11 @@ async fn run_logged_in(
 // The halves of a connection are trait objects, so that the code below is compiled once and not
 // for each kind of stream. That costs one indirect call per system call.
 type ReadHalf = Box<dyn AsyncRead + Send + Unpin>;
-type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
+
+fn plain_halves(stream: TcpStream) -> (ReadHalf, WriteHalf) {
+    let (input, output) = stream.into_split();
+    (Box::new(input), WriteHalf::Plain(output))
+}
 
 pub(crate) fn halves(
     (input, output): (
@@ -215,7 +217,7 @@ pub(crate) fn halves(
         impl AsyncWrite + Send + Unpin + 'static,
     ),
 ) -> (ReadHalf, WriteHalf) {
-    (Box::new(input), Box::new(output))
+    (Box::new(input), WriteHalf::Other(Box::new(output)))
 }
 
 pub(crate) async fn run(
@@ -384,13 +386,7 @@ pub(super) async fn dispatch(
 /// responses that are ready at the same time are written together, so a pipeline of small requests
 /// needs few system calls.
 async fn write(context: &Context, output: WriteHalf, mut queue: mpsc::Receiver<Started>) -> Close {
-    let mut output = Output {
-        io: output,
-        buffered: BytesMut::new(),
-        counter: ByteCounter::new("out"),
-        timeout: context.config.write_timeout,
-        client: &context.client,
-    };
+    let mut output = Output::new(output, &context.client, context.config.write_timeout);
     let mut requests = Requests::default();
     loop {
         let next = if let Ok(started) = queue.try_recv() {
@@ -408,12 +404,7 @@ async fn write(context: &Context, output: WriteHalf, mut queue: mpsc::Receiver<S
             return close;
         }
     }
-    // Shut down the write side, so that the client reads the last responses before it sees the
-    // close.
-    match timeout(output.timeout, output.io.shutdown()).await {
-        Ok(Err(error)) => Close::Write(error),
-        Ok(Ok(())) | Err(_) => Close::Drained,
-    }
+    output.shut_down().await
 }
 
 /// Awaits one response and sends it.
@@ -424,12 +415,12 @@ async fn reply(
     requests: &mut Requests,
 ) -> Result<(), Close> {
     let api = started.api;
-    let client = output.client;
+    let client = &context.client;
     // A response is charged in the same poll in which its handler gives up its reservation.
     let mut charged = pin!(async {
         let reply = (&mut started.reply).await;
         let frame = reply.as_ref().ok().and_then(|reply| reply.frame.as_ref());
-        let bytes = frame.map_or(0, Buf::remaining);
+        let bytes = frame.map_or(0, Frame::total_bytes);
         let memory = (bytes > MAX_BUFFERED_BYTES).then(|| client.responses.charge(bytes));
         (reply, memory)
     });
@@ -500,65 +491,4 @@ fn report(context: &Context, api: ApiKey, outcome: &Outcome) {
         detail: &cause.detail,
         pause: Duration::ZERO,
     });
-}
-
-/// The sending half of a connection.
-struct Output<'a> {
-    io: WriteHalf,
-    /// Small responses that have not been written yet.
-    buffered: BytesMut,
-    counter: ByteCounter,
-    /// How long the client may go without accepting any bytes.
-    timeout: Duration,
-    client: &'a Client,
-}
-
-impl Output<'_> {
-    async fn send(&mut self, mut frame: Frame) -> Result<(), Close> {
-        let bytes = frame.remaining();
-        if self.buffered.len() + bytes <= MAX_BUFFERED_BYTES {
-            self.buffered.put(frame);
-            return Ok(());
-        }
-        self.flush().await?;
-        self.write(&mut frame).await
-    }
-
-    async fn flush(&mut self) -> Result<(), Close> {
-        if self.buffered.is_empty() {
-            return Ok(());
-        }
-        let mut buffered = std::mem::take(&mut self.buffered);
-        let written = self.write(&mut buffered).await;
-        self.buffered = buffered;
-        written
-    }
-
-    async fn write(&mut self, bytes: &mut impl Buf) -> Result<(), Close> {
-        self.counter.add(bytes.remaining());
-        let mut progress = Progress::new();
-        while bytes.has_remaining() {
-            let written = tokio::select! {
-                biased;
-                written = timeout(self.timeout, self.io.write_buf(bytes)) => written,
-                () = progress.evicted(|| self.client.blocks_others()) => return Err(Close::Evicted),
-            };
-            let written = written
-                .map_err(|_| Close::SlowReader(self.timeout))?
-                .map_err(Close::Write)?;
-            if written == 0 {
-                return Err(Close::Write(std::io::ErrorKind::WriteZero.into()));
-            }
-            progress.advance(written);
-        }
-        // TLS holds back the records that the socket has not taken yet. A plain socket is flushed
-        // at the first poll, before the timer exists.
-        let limit = self.timeout;
-        tokio::select! {
-            biased;
-            flushed = self.io.flush() => flushed.map_err(Close::Write),
-            () = async { tokio::time::sleep(limit).await } => Err(Close::SlowReader(limit)),
-            () = progress.evicted(|| self.client.blocks_others()) => Err(Close::Evicted),
-        }
-    }
 }

@@ -118,6 +118,7 @@ prop_compose! {
             leader,
             preferred_read_replica: replica.map(rivven_core_types::BrokerId::new),
             records: records.into(),
+            region: None,
         }
     }
 }

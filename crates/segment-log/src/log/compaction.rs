@@ -299,6 +299,7 @@ impl SegmentLog {
         self.evictor.relocate(&moved);
         self.scrubber.restart();
         self.hints.clear();
+        self.hints.checked.forget();
         job.generation = self.flusher.generation();
         self.finish(steps.into())?;
         Ok(CleaningProgress::Running)

@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 
 use rivven_core_types::{
     AbortedIndex, Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest,
-    Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice, Offset,
-    ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset,
-    UnixMillis,
+    Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogRegion, LogSlice,
+    Offset, ReadAheadJob, RecordBatch, RegionReader, ReplicaLog, ScrubOutcome, ScrubTicket,
+    TimestampedOffset, UnixMillis,
 };
 
 use super::SegmentLog;
@@ -21,6 +21,12 @@ use super::unfinished::Steps;
 use super::write::append;
 use crate::disk::errors::{irreversible, is_out_of_descriptors, read_error};
 use crate::state_files::loss_record;
+
+impl RegionReader for SegmentLog {
+    fn region(&self, from: Offset, limit: Offset, max_bytes: usize) -> Option<LogRegion> {
+        self.reader().region(from, limit, max_bytes)
+    }
+}
 
 impl ReplicaLog for SegmentLog {
     fn log_start(&self) -> Offset {
@@ -72,7 +78,10 @@ impl ReplicaLog for SegmentLog {
         if base.checked_add(records).is_none() {
             return Err(LogError::OffsetsExhausted { end: base });
         }
+        let start = self.segments.end_position();
         let written = self.write(base, epoch, batches);
+        // Every `RecordBatch` has a valid CRC.
+        self.hints.checked.add(start..self.segments.end_position());
         self.evictor.keep_cached(&self.segments);
         written
     }
@@ -194,6 +203,7 @@ impl ReplicaLog for SegmentLog {
 
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
         self.begin_change()?;
+        self.hints.checked.expire(now);
         let limit = limit.min(self.durable_end());
         let checker = BatchChecker::new(self.epochs.table(), self.log_start());
         self.retention
@@ -258,6 +268,10 @@ impl ReplicaLog for SegmentLog {
     fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Result<LogSlice, LogError> {
         let read = self.reader().read_slice(from, limit, max_bytes);
         read.map_err(|error| read_error(error, from))
+    }
+
+    fn region_reader(&self) -> Option<&dyn RegionReader> {
+        Some(self)
     }
 
     fn batch_bytes(&self, offset: Offset) -> Option<usize> {

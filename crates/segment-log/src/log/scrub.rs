@@ -34,6 +34,23 @@ struct ScrubStep {
 }
 
 impl ScrubStep {
+    /// Verifies the step. Data that had to come from the disk leaves the page cache again, so that
+    /// it displaces nothing, and the next pass reads the disk too.
+    fn run(&self) -> ScrubOutcome {
+        // The operating system has read the beginning ahead in the previous step.
+        let end = self
+            .length
+            .min(self.position.saturating_add(self.max_bytes));
+        let is_cold = !self.file.is_at_hand(end.saturating_sub(1));
+        let outcome = self.verify();
+        if is_cold {
+            // Only whole folios are dropped, so overlap with the previous step.
+            self.file
+                .evict(self.position.saturating_sub(self.max_bytes)..end);
+        }
+        outcome
+    }
+
     fn verify(&self) -> ScrubOutcome {
         let mut reader = BatchReader::new(self.file.as_ref(), self.length, BODY_WINDOW_BYTES);
         let checker = BatchChecker::new(&self.epochs, self.log_start);
@@ -168,7 +185,7 @@ impl Scrubber {
         Some(ScrubTicket {
             generation,
             bytes: length.saturating_sub(position).min(max_bytes as u64),
-            job: Box::new(move || sample.check(files.vfs()).and_then(|()| step.verify())),
+            job: Box::new(move || sample.check(files.vfs()).and_then(|()| step.run())),
         })
     }
 

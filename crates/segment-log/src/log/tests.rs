@@ -12,6 +12,8 @@ mod missing_files;
 mod preallocation;
 mod read_ahead;
 mod records;
+#[cfg(target_os = "linux")]
+mod regions;
 mod retention;
 mod retention_timestamps;
 mod scrub;

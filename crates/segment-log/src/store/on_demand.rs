@@ -17,9 +17,9 @@ use std::ops::ControlFlow;
 use rivven_core_types::transaction::AbortedTransaction;
 use rivven_core_types::{
     AbortedIndex, Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest,
-    CompactionState, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogSlice,
-    Offset, PartitionId, ReadAheadJob, RecordBatch, ReplicaLog, ScrubOutcome, ScrubTicket,
-    TimestampedOffset, UnixMillis,
+    CompactionState, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError,
+    LogRegion, LogSlice, Offset, PartitionId, ReadAheadJob, RecordBatch, RegionReader, ReplicaLog,
+    ScrubOutcome, ScrubTicket, TimestampedOffset, UnixMillis,
 };
 
 use crate::disk::errors::classify_retryable;
@@ -247,6 +247,13 @@ impl AbortedIndex for LogOnDemand {
     }
 }
 
+impl RegionReader for LogOnDemand {
+    fn region(&self, from: Offset, limit: Offset, max_bytes: usize) -> Option<LogRegion> {
+        self.is_used.set(true);
+        self.loaded.get()?.region(from, limit, max_bytes)
+    }
+}
+
 // A default method would bypass the wrapped log.
 #[deny(clippy::missing_trait_methods)]
 impl ReplicaLog for LogOnDemand {
@@ -398,6 +405,10 @@ impl ReplicaLog for LogOnDemand {
             return Ok(LogSlice { bytes, next: from });
         }
         self.load_for_reading()?.read(from, limit, max_bytes)
+    }
+
+    fn region_reader(&self) -> Option<&dyn RegionReader> {
+        Some(self)
     }
 
     fn batch_bytes(&self, offset: Offset) -> Option<usize> {

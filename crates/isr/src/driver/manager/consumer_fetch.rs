@@ -68,7 +68,7 @@ impl ReplicationManager {
 }
 
 fn record_bytes(response: &ReadOutcome) -> usize {
-    response.as_ref().map_or(0, |fetched| fetched.bytes.len())
+    response.as_ref().map_or(0, ReadResult::record_bytes)
 }
 
 /// Reads each partition once, and returns the results by their index in the request.

@@ -47,7 +47,7 @@ impl ReadBudget for Reservation {
 }
 
 fn record_bytes(fetched: &ReadOutcome) -> usize {
-    fetched.as_ref().map_or(0, |read| read.bytes.len())
+    fetched.as_ref().map_or(0, |read| read.record_bytes())
 }
 
 /// Waits for `bytes` of memory, and reads the records that are available then.

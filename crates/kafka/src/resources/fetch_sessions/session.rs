@@ -128,7 +128,7 @@ impl Session {
             let state = (reply.error == 0).then_some(offsets);
             let is_changed = state.is_none() || state != cached.sent;
             cached.sent = state;
-            if reply.records.is_empty() {
+            if reply.record_bytes() == 0 {
                 next.push(cached);
                 return is_changed || reply.preferred_read_replica.is_some();
             }

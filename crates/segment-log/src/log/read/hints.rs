@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use rivven_core_types::Offset;
 
+use super::checked::Checked;
 use crate::disk::open_files::OpenFiles;
 use crate::log::aborted::AbortedCache;
 use crate::segment::{Boundary, Segment};
@@ -16,6 +17,7 @@ const READ_HINTS: usize = 4;
 pub(crate) struct ReadHints {
     hints: RefCell<[Option<Hint>; READ_HINTS]>,
     next_hint: Cell<usize>,
+    pub(in crate::log) checked: Checked,
     /// `None` until a read needs the aborted index.
     pub(in crate::log) aborted: RefCell<Option<Box<AbortedCache>>>,
 }

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rivven_core_types::{Offset, ReadAheadJob, VfsFile};
 
@@ -30,7 +31,8 @@ pub(crate) fn job(
     let is_active = i + 1 == segments.len();
     // The position of the batch that contains `from`, or of one shortly before it, if finding it
     // needs no index file.
-    let known = if segment.needs_index_file(from) && !hints.continues_a_read(segment, from) {
+    let is_seek = from > segment.base && !hints.continues_a_read(segment, from);
+    let known = if is_seek && segment.needs_index_file(from) {
         None
     } else {
         hints
@@ -41,20 +43,28 @@ pub(crate) fn job(
         if is_active && segment.length - start <= JUST_WRITTEN_BYTES {
             return None;
         }
-        let last = start + max_bytes as u64;
-        let last = last.min(segment.length).saturating_sub(1);
-        let file = &segment.file;
-        if file.is_at_hand(start) && file.is_at_hand(last) {
+        if is_cached(&segment.file, segment.length, start, max_bytes) {
             return None;
         }
+        hints.checked.forget();
     }
-    let file = Arc::clone(&segment.file);
-    let files = files.clone();
+    let (file, length) = (Arc::clone(&segment.file), segment.length);
+    let (files, is_stale) = (files.clone(), hints.checked.stale_flag());
     Some(Box::new(move || {
         let start = known.or_else(|| indexed_start(&files, file.path(), from));
-        // The actual read will report the same error.
-        let _failed = touch(&file, start.unwrap_or(0), max_bytes);
+        let start = start.unwrap_or(0);
+        if known.is_some() || !is_cached(&file, length, start, max_bytes) {
+            is_stale.store(true, Ordering::Release);
+            // The actual read will report the same error.
+            let _failed = touch(&file, start, max_bytes);
+        }
     }))
+}
+
+/// Whether both ends of a read in a file of `length` bytes are in the page cache.
+fn is_cached(file: &PooledFile, length: u64, start: u64, max_bytes: usize) -> bool {
+    let end = length.min(start.saturating_add(max_bytes as u64));
+    file.is_at_hand(start) && file.is_at_hand(end.saturating_sub(1))
 }
 
 fn indexed_start(files: &OpenFiles, segment: &Path, from: Offset) -> Option<u64> {

@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BatchHeader, Compression, LogError, LogSlice, Offset, RecordBatch, TimestampedOffset, VfsFile,
+    BatchHeader, Compression, HEADER_BYTES, LogError, LogRegion, LogSlice, Offset, RecordBatch,
+    TimestampedOffset, VfsFile,
 };
 
 use super::batches::BatchChecker;
@@ -21,6 +22,11 @@ use crate::state_files::epoch_table::EpochTable;
 
 /// Upper bound on the `max_bytes` of one read.
 const MAX_READ_BYTES: usize = 16 << 20;
+/// Fewer bytes are cheaper to copy into the response than to send with a system call of their own.
+const MIN_REGION_BYTES: u64 = 64 << 10;
+/// Each batch of a region costs a read of its header. Batches that are smaller on average than this
+/// are cheaper to copy.
+const MIN_MEAN_BATCH_BYTES: u64 = 4 << 10;
 
 /// A view of the parts of a log that a read needs.
 pub(crate) struct LogReader<'a> {
@@ -180,12 +186,72 @@ impl<'a> LogReader<'a> {
             bytes.shrink_to_fit();
         }
         self.evictor.keep_cached(self.segments);
+        let position = segment.before + start.position;
+        self.hints.checked.add(position..position + length as u64);
         self.hints
             .remember(segment, next, start.position + length as u64);
         Ok(LogSlice {
             bytes: Bytes::from(bytes),
             next,
         })
+    }
+
+    /// See [`rivven_core_types::RegionReader::region`]. It checks the headers as a read does.
+    pub(crate) fn region(
+        &self,
+        from: Offset,
+        limit: Offset,
+        max_bytes: usize,
+    ) -> Option<LogRegion> {
+        let limit = limit.min(self.readable_from(from).ok()?);
+        let (_, segment) = self.segments.find(from)?;
+        let mut start = self.hints.scan_start(self.files, segment, from)?;
+        if segment.length - start.position < MIN_REGION_BYTES {
+            return None;
+        }
+        if start.offset != from {
+            (start, _) = self.locate(segment, Some(start), from).ok()?;
+        }
+        let checked = self.hints.checked.bytes_at(segment.before + start.position);
+        let wanted = (segment.length - start.position).min(max_bytes.min(MAX_READ_BYTES) as u64);
+        if checked.min(wanted) < MIN_REGION_BYTES {
+            return None;
+        }
+        let (file, most) = (
+            segment.file.opened().ok()?,
+            start.position + wanted.min(checked),
+        );
+        if !file.is_at_hand(start.position) || !file.is_at_hand(most - 1) {
+            self.hints.checked.forget();
+            return None;
+        }
+        let (mut end, mut next, mut has_transactional) = (start.position, start.offset, false);
+        let mut count = 0;
+        while end < most && next < limit {
+            let mut head = [0; HEADER_BYTES];
+            file.read_exact_at(&mut head, end).ok()?;
+            let header = batch_reader::parse(&head)
+                .ok()
+                .filter(BatchHeader::is_dense)?;
+            let after = self.checker.check(&header, next).ok()?;
+            if end + header.total_bytes as u64 > most || after > limit {
+                break;
+            }
+            (end, next, count) = (end + header.total_bytes as u64, after, count + 1);
+            has_transactional |= header.is_transactional() && !header.is_control();
+            if count * MIN_MEAN_BATCH_BYTES > MIN_REGION_BYTES + end - start.position {
+                return None;
+            }
+        }
+        if end - start.position < MIN_REGION_BYTES || file.linked_len().ok()?? < end {
+            return None;
+        }
+        let mut region =
+            LogRegion::new(file, start.position..end, next, self.hints.checked.lend())?;
+        region.has_transactional = has_transactional;
+        self.evictor.keep_cached(self.segments);
+        self.hints.remember(segment, next, end);
+        Some(region)
     }
 
     /// See [`rivven_core_types::ReplicaLog::batch_bytes`].
@@ -233,7 +299,7 @@ impl<'a> LogReader<'a> {
         bytes: &[u8],
         expected: Offset,
     ) -> Result<Option<(usize, Offset)>, LogError> {
-        if bytes.len() < rivven_core_types::HEADER_BYTES {
+        if bytes.len() < HEADER_BYTES {
             return Ok(None);
         }
         let header = batch_reader::parse(bytes).map_err(|what| corrupt(expected, &what))?;
@@ -242,8 +308,7 @@ impl<'a> LogReader<'a> {
         }
         let end = self.checker.check(&header, expected);
         let end = end.map_err(|what| corrupt(expected, &what))?;
-        // Every read checks the CRC, because the data may have been corrupted on disk since it was
-        // written. The check costs a small fraction of sending the data.
+        // The data may have been corrupted on disk since it was written.
         if !batch_reader::crc_matches(bytes, &header) {
             return Err(corrupt(expected, "CRC-32C mismatch"));
         }

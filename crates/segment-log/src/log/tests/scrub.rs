@@ -108,3 +108,15 @@ fn verification_finds_a_flipped_bit_that_no_checksum_covers() {
         );
     }
 }
+
+#[test]
+fn verification_leaves_the_page_cache_as_it_was() {
+    let (vfs, mut log) = filled(0, 2);
+    flush(&mut log);
+    let file = log.segments()[0].file.opened().unwrap();
+    for is_cached in [true, false] {
+        (log.begin_scrub(1 << 20).unwrap().job)().unwrap();
+        assert_eq!(file.is_at_hand(0), is_cached);
+        vfs.drop_caches();
+    }
+}

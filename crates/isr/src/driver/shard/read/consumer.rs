@@ -1,6 +1,5 @@
 //! Consumer requests: fetches and offset lookups.
 
-use bytes::Bytes;
 use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{EpochEnd, LeaderEpoch, PartitionId, TimestampedOffset};
 
@@ -28,12 +27,11 @@ pub(crate) fn fetch(replicas: &mut Replicas, fetch: ConsumerFetch) {
         });
         let mut result = read.flatten();
         if let Ok(fetched) = &mut result {
-            if fetched.bytes.len() > allowed && !may_exceed {
-                fetched.bytes = Bytes::new();
-                fetched.aborted_transactions.clear();
+            if fetched.record_bytes() > allowed && !may_exceed {
+                fetched.withhold();
                 checks_size = true;
             }
-            if fetched.bytes.is_empty() {
+            if fetched.record_bytes() == 0 {
                 let end = match fetch.options.isolation {
                     IsolationLevel::ReadUncommitted => fetched.high_watermark,
                     _ => fetched.last_stable_offset,
@@ -44,8 +42,8 @@ pub(crate) fn fetch(replicas: &mut Replicas, fetch: ConsumerFetch) {
                     left = 0;
                 }
             }
-            left = left.saturating_sub(fetched.bytes.len());
-            may_exceed &= fetched.bytes.is_empty();
+            left = left.saturating_sub(fetched.record_bytes());
+            may_exceed &= fetched.record_bytes() == 0;
             if !fetch.options.rack_brokers.is_empty() {
                 record_rack_read(replicas, partition, fetched);
             }
@@ -62,9 +60,9 @@ fn record_rack_read(replicas: &mut Replicas, partition: PartitionId, fetched: &R
         replicas.redirected(partition, follower);
     } else if let Some(replica) = replicas.logs().get(partition)
         && replica.core.follows().is_some()
-        && !fetched.bytes.is_empty()
+        && fetched.record_bytes() > 0
     {
-        let bytes = u64::try_from(fetched.bytes.len()).unwrap_or(u64::MAX);
+        let bytes = u64::try_from(fetched.record_bytes()).unwrap_or(u64::MAX);
         crate::metrics::FOLLOWER_READ_BYTES.get().increment(bytes);
     }
 }

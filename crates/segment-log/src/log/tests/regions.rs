@@ -1,0 +1,109 @@
+//! Reads without a copy, on real files.
+
+use std::io::{self, Read, Seek};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+
+use rivven_core_types::{LogRegion, OsVfs, RegionReader, UnixMillis};
+use tempfile::TempDir;
+
+use crate::tests::*;
+
+const ALL: usize = 1 << 20;
+
+fn open_in(dir: &TempDir) -> SegmentLog {
+    let store = SegmentLogStore::open(dir.path(), Arc::new(OsVfs), SegmentLogConfig::default());
+    store.unwrap().open_log(partition()).unwrap().0
+}
+
+/// A log with ten batches of two records and about 40 kB.
+fn written() -> (TempDir, SegmentLog) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open_in(&dir);
+    for value in 0..10 {
+        log.append_batch(&batch(2, &vec![value; 20_000], 0))
+            .unwrap();
+    }
+    log.flush().unwrap();
+    (dir, log)
+}
+
+fn segment(log: &SegmentLog) -> std::fs::File {
+    let path = log.segments()[0].file.path();
+    std::fs::File::options().write(true).open(path).unwrap()
+}
+
+fn sent(mut region: LogRegion) -> io::Result<Vec<u8>> {
+    let (mut sink, mut bytes) = (tempfile::tempfile()?, Vec::new());
+    while region.remaining() > 0 {
+        region.send_to(sink.as_fd())?;
+    }
+    sink.rewind()?;
+    sink.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+#[test]
+fn a_region_has_the_bytes_of_the_same_read() {
+    let (_dir, log) = written();
+    for (from, limit, max_bytes) in [(0, 20, ALL), (3, 20, ALL), (2, 9, ALL), (4, 20, 130_000)] {
+        let region = log.region(o(from), o(limit), max_bytes).unwrap();
+        let slice = log.read(o(from), o(limit), max_bytes).unwrap();
+        assert_eq!(region.next, slice.next);
+        assert!(sent(region).unwrap() == slice.bytes, "from {from}");
+    }
+    for from in [18, 20, 21] {
+        assert_eq!(log.region(o(from), o(20), ALL), None);
+    }
+}
+
+#[test]
+fn stored_bytes_are_lent_only_while_their_check_is_recent() {
+    let (dir, log) = written();
+    drop(log);
+    let mut log = open_in(&dir);
+    assert_eq!(log.region(o(0), o(20), ALL), None);
+    log.read(o(0), o(8), ALL).unwrap();
+    log.apply_retention(UnixMillis(0), o(0)).unwrap();
+    assert_eq!(log.region(o(0), o(20), ALL).unwrap().next, o(8));
+    segment(&log).write_all_at(b"rot", 1_000).unwrap();
+    log.apply_retention(UnixMillis(600_000), o(0)).unwrap();
+    assert_eq!(log.region(o(0), o(20), ALL), None);
+    let read = log.read(o(0), o(20), ALL);
+    assert!(matches!(read, Err(LogError::Corrupt { .. })), "{read:?}");
+}
+
+#[test]
+fn what_the_page_cache_has_dropped_must_be_checked_again() {
+    for from in [0, 3] {
+        let (vfs, mut log) = filled(0, 20);
+        flush(&mut log);
+        assert_eq!(log.hints.checked.bytes_at(0), log.size_bytes());
+        vfs.drop_caches();
+        log.read_ahead(o(from), 300).unwrap()();
+        assert_eq!(log.hints.checked.bytes_at(0), 0);
+    }
+}
+
+#[test]
+fn a_region_outlives_a_deletion_and_ends_with_a_truncation() {
+    let (_dir, mut log) = written();
+    let region = log.region(o(0), o(20), ALL).unwrap();
+    log.truncate_to(o(10)).unwrap();
+    log.append_batch(&batch(1, &vec![99; 300_000], 0)).unwrap();
+    assert!(sent(region).is_err());
+    let expected = everything(&log);
+    let region = log.region(o(0), o(11), ALL).unwrap();
+    log.trim_start(o(11)).unwrap();
+    assert!(sent(region).unwrap() == expected);
+}
+
+#[test]
+fn a_file_that_shrinks_fails_its_region_and_lends_no_further_one() {
+    let (_dir, log) = written();
+    let region = log.region(o(0), o(20), ALL).unwrap();
+    segment(&log).set_len(log.size_bytes() - 1).unwrap();
+    assert_eq!(log.region(o(0), o(20), ALL), None);
+    assert!(sent(region).is_err());
+    assert_eq!(log.region(o(0), o(8), ALL), None);
+}
