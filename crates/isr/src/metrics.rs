@@ -24,6 +24,8 @@ declare_metrics! {
         "Corrupt replicas that were removed to be fetched again";
     SCRUBBED_BYTES: Counter = "rivven_isr_scrubbed_bytes_total", [],
         "Stored bytes whose checksums were verified in the background";
+    SCRUB_FAILURES: Counter = "rivven_isr_scrub_failures_total", [],
+        "Logs that the scrubber has found corrupt or unreadable";
     CLEANINGS: Counter = "rivven_isr_cleanings_total",
         [Label::of("result", "done key_map_full outdated failed")],
         "Cleanings of compacted logs";
@@ -40,12 +42,16 @@ declare_metrics! {
     GROUP_COMMITS: Counter = "rivven_isr_group_commits_total", [],
         "Syncs of the journal that the logs share";
     FETCH_FAILURES: Counter = "rivven_isr_fetch_failures_total", [], "Follower fetches that failed";
+    FETCHER_SPLITS: Counter = "rivven_isr_fetcher_splits_total", [],
+        "Times that the load from a leader was divided among several fetchers";
     READS_AHEAD: Counter = "rivven_isr_reads_ahead_total", [],
         "Reads of uncached records on a background thread";
     FOLLOWER_READ_BYTES: Counter = "rivven_isr_follower_read_bytes_total", [],
         "Bytes served to consumers as a follower";
     PACED_WRITES: Counter = "rivven_isr_paced_writes_total", [],
-        "Writes that waited for followers to catch up";
+        "Writes that waited for followers or the disk to catch up";
+    DISK_PACED_APPENDS: Counter = "rivven_isr_disk_paced_appends_total", [],
+        "Appends after which their log had to wait, because the disk is behind";
     MARKERS: Counter = "rivven_isr_transaction_markers_total",
         [Label::of("outcome", "commit abort")],
         "Transaction markers that this node has appended as the leader";

@@ -226,6 +226,8 @@ pub(super) struct ConsumerFetch {
     pub(super) options: ReadOptions,
     /// Woken when one of the high watermarks moves.
     pub(super) wake: Arc<Notify>,
+    /// Bounds the reads in the shard.
+    pub(super) _permit: Option<OwnedSemaphorePermit>,
     pub(super) reply: oneshot::Sender<Vec<(usize, ReadOutcome)>>,
 }
 
@@ -235,7 +237,7 @@ pub(super) struct Positions {
     pub(super) entries: Vec<FetchEntry>,
     /// When the first backoff after a rejected fetch ends.
     pub(super) retry_at: Option<MonoTime>,
-    /// When the follower's replication quota next allows throttled partitions to fetch.
+    /// When the follower's replication quota, or its disk, next allows waiting partitions to fetch.
     pub(super) throttled_until: Option<MonoTime>,
     /// Whether more positions changed than fit into one fetch.
     pub(super) has_more: bool,

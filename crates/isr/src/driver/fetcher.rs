@@ -1,6 +1,7 @@
-//! The fetch loop, which fetches all partitions that this node follows from one leader.
+//! The fetch loop, which fetches partitions that this node follows from one leader. Under a heavy
+//! load, several loops share them (see `division`).
 //!
-//! One long poll is in flight at a time. If a flush finishes while the poll is waiting, a *progress
+//! A loop has one long poll in flight. If a flush finishes while the poll is waiting, a *progress
 //! report*, a second fetch that requests no records, sends the new durable end at once. The poll's
 //! wait therefore never delays an acknowledgement, and data in transit is never discarded. Both
 //! kinds of fetch carry an increasing `session_epoch`, and the leader ignores the progress in a
@@ -20,7 +21,7 @@ use rivven_core_types::{
     BoxFuture, BrokerId, Clock, Lane, MonoTime, NodeEpoch, NodeName, PartitionId, PeerRpc,
     RpcError, RpcKind, RpcRequest, RpcResponse, Unpoisoned,
 };
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use super::command::{Command, Positions, Wanted, earlier, shard_of};
 use super::disk::free_space::FreeSpace;
@@ -28,6 +29,10 @@ use super::fetch::pieces;
 use super::fetch::protocol::{self, FetchEntry, FetchHeader, NO_SESSION, Outcome};
 use crate::config::ReplicationConfig;
 use crate::core::{FetchReply, ReplicaFetched};
+use division::Load;
+pub(super) use division::Signals;
+
+mod division;
 
 /// Added to the long poll's wait to get the deadline of the call.
 const CALL_SLACK: Duration = Duration::from_secs(5);
@@ -35,6 +40,8 @@ const CALL_SLACK: Duration = Duration::from_secs(5);
 /// repeats more than this many requests an immediate response. Under a stream of metadata changes,
 /// each fetch would otherwise be abandoned too, and repeat the partitions of all earlier ones.
 const MAX_REPEATED_IN_POLL: usize = 64;
+/// Shards are asked for positions at the same time if each may return about this many.
+const MIN_POSITIONS_PER_SHARD: usize = 32;
 /// The factor by which the fetch size shrinks after a fetch came close to its deadline.
 const SHRINK_FACTOR: usize = 8;
 /// The first warning is logged after this many consecutive failures.
@@ -45,17 +52,6 @@ const WARN_EVERY: u64 = 100;
 /// Whether to log a warning after this many consecutive failures.
 pub(super) const fn is_warning_due(failures: u64) -> bool {
     failures >= WARN_AFTER_FAILURES && (failures - WARN_AFTER_FAILURES).is_multiple_of(WARN_EVERY)
-}
-
-/// The notifications from the shards to one fetch loop.
-#[derive(Debug, Default)]
-pub(super) struct Signals {
-    /// A replica's durable end advanced.
-    pub(super) progress: Notify,
-    /// The set of partitions followed from this leader, or a leader epoch, changed.
-    pub(super) changed: Notify,
-    /// Consecutive failed fetches, written by the fetch loop.
-    pub(super) failures: AtomicU64,
 }
 
 /// The signals of all fetch loops, by leader.
@@ -76,9 +72,11 @@ pub(super) struct BrokerTable {
     pub(super) brokers: BTreeMap<BrokerId, (NodeName, NodeEpoch)>,
 }
 
-/// The fetch loop for one leader.
+/// One fetch loop for one leader.
 pub(super) struct FetchLoop {
     pub(super) leader: BrokerId,
+    /// Which of the leader's fetchers this is.
+    pub(super) number: u8,
     pub(super) config: ReplicationConfig,
     pub(super) shards: Vec<mpsc::Sender<Command>>,
     pub(super) rpc: Arc<dyn PeerRpc>,
@@ -107,6 +105,10 @@ struct SessionState {
     last_received: u64,
     /// The partitions of a fetch that the follower stopped waiting for, which must be sent again.
     again: Vec<PartitionId>,
+    /// The shards whose partitions the session has.
+    shards: Vec<usize>,
+    /// The size of the last response, until it has been counted as load.
+    received: usize,
 }
 
 /// Why one iteration of the fetch loop ended.
@@ -125,11 +127,32 @@ impl FetchLoop {
         let mut failures = 0u64;
         let mut session = SessionState::default();
         let mut max_bytes = self.config.fetch_max_bytes;
+        let mut load = Load::new(max_bytes);
         loop {
-            self.signals.failures.store(failures, Ordering::Relaxed);
+            let active = self.signals.active();
+            let is_own = |shard: &usize| self.signals.owner(active, *shard) == self.number;
+            let shards = (0..self.shards.len()).filter(is_own);
+            if !shards.clone().eq(session.shards.iter().copied()) {
+                session = SessionState::default();
+                session.shards.extend(shards);
+            }
+            if session.shards.is_empty() {
+                self.wait_for_change(None).await;
+                continue;
+            }
+            if self.number == 0 {
+                self.signals.failures.store(failures, Ordering::Relaxed);
+            }
             let began = self.clock.now();
             let end = self.round(&mut session, max_bytes).await;
-            max_bytes = self.next_max_bytes(max_bytes, self.clock.now().since(began));
+            let now = self.clock.now();
+            max_bytes = self.next_max_bytes(max_bytes, now.since(began));
+            let bytes =
+                matches!(end, RoundEnd::Again).then_some(std::mem::take(&mut session.received));
+            if load.record(&self.signals, self.number, now, bytes) {
+                session = SessionState::default();
+                continue;
+            }
             match end {
                 RoundEnd::Again => failures = 0,
                 RoundEnd::Stopped => return,
@@ -176,7 +199,7 @@ impl FetchLoop {
         } else {
             Wanted::All
         };
-        let Some(positions) = self.positions(&wanted).await else {
+        let Some(positions) = self.positions(session, &wanted).await else {
             return RoundEnd::Stopped;
         };
         let retry = positions.retry_at.map(|at| self.until(at));
@@ -189,13 +212,14 @@ impl FetchLoop {
             }
             *session = SessionState {
                 open: Some((self.next_epoch(), node_epoch)),
+                shards: std::mem::take(&mut session.shards),
                 ..SessionState::default()
             };
         }
         // Ask the leader to end the poll by the time the replication quota lets throttled
         // partitions fetch again. Abandoning the poll at that time instead could discard data in
         // transit for in-sync replicas.
-        let max_wait = self.config.fetch_max_wait * u32::from(is_poll);
+        let max_wait = self.config.fetch_max_wait * u32::from(is_poll && !positions.has_more);
         let wait = throttled.map_or(max_wait, |throttled| throttled.min(max_wait));
         let sequence = session.next;
         session.next += 1;
@@ -204,6 +228,7 @@ impl FetchLoop {
             Ok(poll) => poll,
             Err(reason) => return RoundEnd::Failed(reason),
         };
+        let wakers = self.signals.wakers(self.number);
         let mut report: Option<InFlight> = None;
         let retry = tokio::time::sleep(retry.unwrap_or(wait + CALL_SLACK));
         tokio::pin!(retry);
@@ -213,7 +238,9 @@ impl FetchLoop {
             tokio::select! {
                 biased;
                 response = &mut poll.call => {
-                    let end = self.handle_response(None, self.complete(response).await).await;
+                    let response = self.complete(response).await;
+                    session.received = response.as_ref().map_or(0, |r| r.body.len());
+                    let end = self.handle_response(None, response).await;
                     session.last_received = sequence;
                     return end;
                 }
@@ -224,14 +251,14 @@ impl FetchLoop {
                         end @ (RoundEnd::Failed(_) | RoundEnd::Stopped) => return end,
                     }
                 }
-                () = self.signals.progress.notified(), if report.is_none() => {
-                    let Some(positions) = self.positions(&Wanted::Changed).await else {
+                () = wakers.progress.notified(), if report.is_none() => {
+                    let Some(positions) = self.positions(session, &Wanted::Changed).await else {
                         return RoundEnd::Stopped;
                     };
                     if positions.has_more {
                         // Nothing else will signal the partitions that did not fit into this
                         // report. They are sent after its response.
-                        self.signals.progress.notify_one();
+                        wakers.progress.notify_one();
                     }
                     if positions.entries.is_empty() {
                         continue;
@@ -241,7 +268,7 @@ impl FetchLoop {
                         Err(reason) => return RoundEnd::Failed(reason),
                     }
                 }
-                () = self.signals.changed.notified(), if is_poll => break,
+                () = wakers.changed.notified(), if is_poll => break,
                 () = &mut retry => break,
             }
         }
@@ -259,7 +286,10 @@ impl FetchLoop {
         let Some((name, _)) = table.brokers.get(&self.leader) else {
             return response;
         };
-        pieces::complete(response?, |request| self.rpc.call(name, request)).await
+        pieces::complete(response?, |request| {
+            self.rpc.call_on(name, self.number, request)
+        })
+        .await
     }
 
     fn until(&self, at: MonoTime) -> Duration {
@@ -268,7 +298,7 @@ impl FetchLoop {
     }
 
     async fn wait_for_change(&self, retry: Option<Duration>) {
-        let changed = self.signals.changed.notified();
+        let changed = self.signals.wakers(self.number).changed.notified();
         match retry {
             None => changed.await,
             Some(retry) => {
@@ -279,23 +309,32 @@ impl FetchLoop {
     }
 
     /// Collects the fetch positions of the followed partitions; `None` if a shard has stopped.
-    async fn positions(&self, wanted: &Wanted) -> Option<Positions> {
-        let mut all = Positions::default();
-        for shard in &self.shards {
-            let (reply, response) = oneshot::channel();
-            let limit = self.config.fetch_max_partitions - all.entries.len();
-            let command = Command::Positions {
-                leader: self.leader,
-                wanted: wanted.clone(),
-                limit,
-                reply,
-            };
-            shard.send(command).await.ok()?;
-            let positions = response.await.ok()?;
-            all.entries.extend(positions.entries);
-            all.has_more |= positions.has_more;
-            all.retry_at = earlier(all.retry_at, positions.retry_at);
-            all.throttled_until = earlier(all.throttled_until, positions.throttled_until);
+    async fn positions(&self, session: &SessionState, wanted: &Wanted) -> Option<Positions> {
+        let (mut all, most) = (Positions::default(), self.config.fetch_max_partitions);
+        for wave in session
+            .shards
+            .chunks(most.div_ceil(MIN_POSITIONS_PER_SHARD))
+        {
+            let limit = (most - all.entries.len()) / wave.len();
+            let mut responses = Vec::with_capacity(wave.len());
+            for shard in wave {
+                let (reply, response) = oneshot::channel();
+                let command = Command::Positions {
+                    leader: self.leader,
+                    wanted: wanted.clone(),
+                    limit,
+                    reply,
+                };
+                self.shards.get(*shard)?.send(command).await.ok()?;
+                responses.push(response);
+            }
+            for response in responses {
+                let positions = response.await.ok()?;
+                all.entries.extend(positions.entries);
+                all.has_more |= positions.has_more;
+                all.retry_at = earlier(all.retry_at, positions.retry_at);
+                all.throttled_until = earlier(all.throttled_until, positions.throttled_until);
+            }
         }
         Some(all)
     }
@@ -339,6 +378,7 @@ impl FetchLoop {
             None => (NO_SESSION, 0, 0, 0),
         };
         let header = FetchHeader {
+            fetcher: self.number,
             node_epoch,
             session_id,
             sequence,
@@ -358,7 +398,7 @@ impl FetchLoop {
             deadline: max_wait + CALL_SLACK,
         };
         Ok(InFlight {
-            call: self.rpc.call(name, request),
+            call: self.rpc.call_on(name, self.number, request),
             entries,
         })
     }

@@ -104,6 +104,7 @@ fn fetch_samples() -> Vec<(u8, Vec<u8>)> {
     let (epoch, log_start) = (LeaderEpoch::new(2), Offset::ZERO);
     let end = Offset::new(900).unwrap_or_default();
     let header = FetchHeader {
+        fetcher: 0,
         node_epoch: NodeEpoch::default(),
         session_id: 5,
         sequence: 2,

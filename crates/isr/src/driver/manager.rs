@@ -199,7 +199,7 @@ impl ReplicationManager {
             inner.start_fetcher(*leader);
         }
         for leader in touched {
-            signal(&inner.signals, leader, |s| s.changed.notify_one());
+            signal(&inner.signals, leader, |s| s.notify_change());
         }
         inner.applied.store(true, Ordering::Release);
         Ok(())

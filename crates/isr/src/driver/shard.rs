@@ -219,7 +219,12 @@ impl Shard {
                         });
                 }
             }
-            Command::Flushed(all) => all.into_iter().for_each(|done| replicas.flushed(done)),
+            Command::Flushed(all) => {
+                for done in all {
+                    self.retention.note_flush(replicas, done.partition);
+                    replicas.flushed(done);
+                }
+            }
             Command::Tick => self.tick(),
             // Handled by `run_round`, which then returns.
             Command::Shutdown { .. } => {}

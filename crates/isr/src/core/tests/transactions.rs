@@ -56,6 +56,7 @@ impl Node {
             max_bytes: 1 << 20,
         };
         let options = ReadOptions {
+            takes_regions: true,
             rack_brokers: [self.core.me].into(),
             isolation: IsolationLevel::ReadCommitted,
         };

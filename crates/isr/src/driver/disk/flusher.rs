@@ -3,21 +3,23 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use rivven_core_types::{
     FlushJob as Work, FlushTicket, LogStore, Offset, PartitionId, SharedIoExecutor,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
+use super::sync_pool::SyncPool;
 use super::watchdog::FlushGuard;
 use crate::driver::command::{Command, FlushDone};
 
 /// Maximum jobs taken from the queue at once.
 const MAX_GROUP: usize = 1024;
-/// If at least this many logs need individual syncs, a second thread asks the store to write back
-/// its dirty pages and then syncs those logs.
-const SECOND_THREAD_JOBS: usize = 16;
+/// If at least this many logs need individual syncs, the store first writes back all its dirty pages
+/// in one call.
+const WRITE_BACK_JOBS: usize = 16;
+
+type HighWatermarks = Vec<(PartitionId, Offset)>;
 
 /// A flush to run.
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub(crate) struct FlushJob {
     pub(crate) partition: PartitionId,
     pub(crate) instance: u32,
     pub(crate) ticket: FlushTicket,
+    /// Whether an acknowledgement may wait for it.
+    pub(crate) is_awaited: bool,
     pub(crate) _in_flight: FlushGuard,
 }
 
@@ -48,11 +52,11 @@ pub(crate) enum FlushWork {
     /// Save the high watermarks if any has changed, and sync the files of logs whose latest appends
     /// are durable only in the store's shared journal.
     Checkpoint {
-        high_watermarks: Option<Vec<(PartitionId, Offset)>>,
+        high_watermarks: Option<HighWatermarks>,
     },
     /// Save the last checkpoint and end. The logs are no longer written.
     Stop {
-        high_watermarks: Option<Vec<(PartitionId, Offset)>>,
+        high_watermarks: Option<HighWatermarks>,
         /// Whether all logs are flushed, so that a clean shutdown is recorded.
         is_clean: bool,
     },
@@ -64,91 +68,132 @@ pub(crate) struct Flusher {
     pub(crate) logs: Arc<dyn LogStore>,
     /// Runs background work.
     pub(crate) disk: SharedIoExecutor,
-    pub(crate) shards: Vec<mpsc::WeakSender<Command>>,
-    /// Whether a second flusher thread is syncing a large group of logs. There is never a third.
-    pub(crate) has_second_thread: Arc<AtomicBool>,
+    pub(crate) shards: Arc<[mpsc::WeakSender<Command>]>,
 }
 
 /// Runs until its queue closes or it is told to stop.
 ///
 /// There are two levels of group commit. Everything appended to a log during one flush goes into
 /// its next flush. If the store has a journal, one journal write makes all waiting logs with small
-/// appends durable.
+/// appends durable. This thread waits only for that write, and leaves all other syncs to a pool.
 pub(crate) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) {
-    let logs = &*flusher.logs;
+    let pool = Arc::new(SyncPool::new(Arc::clone(&flusher.disk)));
     let mut group = Vec::new();
     let mut jobs = Vec::new();
-    let mut unsaved = None;
+    let mut checkpoints = Checkpoints::default();
     while queue.recv_many(&mut group, MAX_GROUP).await > 0 {
         for work in group.drain(..) {
             match work {
                 FlushWork::Flush(job) => jobs.push(job),
                 FlushWork::Checkpoint { high_watermarks } => {
-                    flusher.flush(&mut jobs).await;
-                    unsaved = high_watermarks
-                        .or(unsaved)
-                        .filter(|offsets| !checkpoint(logs, offsets));
+                    pool.release_idle();
+                    flusher.flush(&pool, &mut jobs).await;
+                    checkpoints.begin(&flusher, &pool, high_watermarks).await;
                     maintain_journal(&flusher.logs, &flusher.disk, true);
                 }
                 FlushWork::Stop {
                     high_watermarks,
                     is_clean,
                 } => {
-                    flusher.flush(&mut jobs).await;
-                    if let Some(offsets) = high_watermarks.or(unsaved) {
-                        checkpoint(logs, &offsets);
+                    flusher.flush(&pool, &mut jobs).await;
+                    pool.drain().await;
+                    if let Some(offsets) = high_watermarks.or(checkpoints.into_unsaved().await) {
+                        checkpoint(&*flusher.logs, &offsets);
                     }
-                    if is_clean && let Err(error) = logs.mark_stopped() {
+                    if is_clean && let Err(error) = flusher.logs.mark_stopped() {
                         tracing::warn!(%error, "cannot record the clean shutdown");
                     }
                     return;
                 }
             }
         }
-        flusher.flush(&mut jobs).await;
+        flusher.flush(&pool, &mut jobs).await;
+    }
+}
+
+/// Saves the high watermarks in the background, one set at a time.
+#[derive(Default)]
+struct Checkpoints {
+    /// The save in progress. It sends its offsets back if it fails.
+    saving: Option<oneshot::Receiver<HighWatermarks>>,
+    unsaved: Option<HighWatermarks>,
+}
+
+impl Checkpoints {
+    async fn begin(&mut self, flusher: &Flusher, pool: &SyncPool, newer: Option<HighWatermarks>) {
+        self.unsaved = newer.or_else(|| self.unsaved.take());
+        let failed = match self.saving.as_mut().map(oneshot::Receiver::try_recv) {
+            Some(Err(oneshot::error::TryRecvError::Empty)) => return,
+            ended => ended.and_then(Result::ok),
+        };
+        self.saving = None;
+        let Some(offsets) = self.unsaved.take().or(failed) else {
+            return;
+        };
+        let ((back, saving), logs) = (oneshot::channel(), Arc::clone(&flusher.logs));
+        self.saving = Some(saving);
+        let save = async move {
+            if !checkpoint(&*logs, &offsets) {
+                let _stopped = back.send(offsets);
+            }
+        };
+        pool.submit(false, Box::pin(save)).await;
+    }
+
+    /// Waits for the save in progress.
+    async fn into_unsaved(self) -> Option<HighWatermarks> {
+        match self.saving {
+            Some(saving) => self.unsaved.or(saving.await.ok()),
+            None => self.unsaved,
+        }
     }
 }
 
 impl Flusher {
-    /// Runs the queued flushes.
-    async fn flush(&self, jobs: &mut Vec<FlushJob>) {
+    /// Starts the queued flushes.
+    async fn flush(&self, pool: &Arc<SyncPool>, jobs: &mut Vec<FlushJob>) {
         if jobs.is_empty() {
             return;
         }
-        self.flush_together(jobs).await;
-        maintain_journal(&self.logs, &self.disk, false);
-        let jobs = std::mem::take(jobs);
-        if jobs.len() < SECOND_THREAD_JOBS || self.has_second_thread.swap(true, Ordering::AcqRel) {
-            self.flush_each(jobs).await;
-            return;
-        }
-        // Use the second thread, so that a later small flush does not wait behind all of these
-        // syncs.
-        let flusher = self.clone();
-        let work = async move {
-            flusher.logs.write_back();
-            flusher.flush_each(jobs).await;
-            flusher.has_second_thread.store(false, Ordering::Release);
-        };
-        self.disk.spawn("isr-flusher-2", Box::pin(work));
-    }
-
-    async fn flush_each(&self, jobs: Vec<FlushJob>) {
-        for job in jobs {
-            let (shard, done) = (job.shard, job.done(|work| work.run()));
-            self.send_results(shard, vec![done]).await;
-        }
-    }
-
-    /// Makes as many logs as possible durable with one write to the store's shared journal. The
-    /// jobs that need their own sync remain in `jobs`.
-    async fn flush_together(&self, jobs: &mut Vec<FlushJob>) {
         let joined = |job: &mut FlushJob| job.ticket.job.join_journal();
         let together: Vec<FlushJob> = jobs.extract_if(.., joined).collect();
-        if together.is_empty() || !self.logs.commit_journal() {
-            jobs.extend(together);
-            return;
+        self.flush_each(pool, std::mem::take(jobs)).await;
+        if !together.is_empty() && self.logs.commit_journal() {
+            self.finish_together(together).await;
+        } else {
+            self.flush_each(pool, together).await;
         }
+        maintain_journal(&self.logs, &self.disk, false);
+    }
+
+    /// Syncs each log's own files.
+    async fn flush_each(&self, pool: &Arc<SyncPool>, jobs: Vec<FlushJob>) {
+        // Another reference to the pool is that of a write-back in progress.
+        if jobs.len() < WRITE_BACK_JOBS || Arc::strong_count(pool) > 1 {
+            return self.submit_all(pool, jobs).await;
+        }
+        let is_awaited = jobs.iter().any(|job| job.is_awaited);
+        let (flusher, same_pool) = (self.clone(), Arc::clone(pool));
+        let write_back = async move {
+            flusher.logs.write_back();
+            flusher.submit_all(&same_pool, jobs).await;
+        };
+        pool.submit(is_awaited, Box::pin(write_back)).await;
+    }
+
+    async fn submit_all(&self, pool: &SyncPool, jobs: Vec<FlushJob>) {
+        for job in jobs {
+            let (flusher, is_awaited) = (self.clone(), job.is_awaited);
+            let sync = async move {
+                let (shard, done) = (job.shard, job.done(|work| work.run()));
+                flusher.send_results(shard, vec![done]).await;
+            };
+            pool.submit(is_awaited, Box::pin(sync)).await;
+        }
+    }
+
+    /// Reports the logs that one write to the store's shared journal has made durable.
+    async fn finish_together(&self, together: Vec<FlushJob>) {
         crate::metrics::GROUP_COMMITS.get().increment(1);
         let mut done: BTreeMap<usize, Vec<FlushDone>> = BTreeMap::new();
         for job in together {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use rivven_core_types::{MonoTime, Unpoisoned};
 
+use super::backlog::Backlog;
+
 /// Maximum time counted between two checks, so that a paused process is not mistaken for a stalled
 /// disk.
 const MAX_STEP: Duration = Duration::from_secs(1);
@@ -27,6 +29,7 @@ impl Progress {
 /// The progress of the flushes of all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
+    pub(crate) backlog: Backlog,
     ended: Progress,
     /// The number of flushes in flight that a write is waiting for.
     awaited: AtomicUsize,
@@ -89,7 +92,8 @@ impl Watchdog {
         let before = last.at.replace(now).unwrap_or(now);
         let step = now.since(before).min(MAX_STEP);
         last.watched.resize(1 + shards.len(), (0, Duration::ZERO));
-        let is_awaited = self.flushes.awaited.load(Ordering::Relaxed) > 0;
+        let is_awaited =
+            self.flushes.awaited.load(Ordering::Relaxed) > 0 || self.flushes.backlog.is_high();
         let flushes = std::iter::once((&self.flushes.ended, is_awaited));
         let all = flushes.chain(shards.map(|shard| (shard, true)));
         for ((progress, has_work), (count, unchanged_for)) in all.zip(&mut last.watched) {

@@ -16,12 +16,19 @@ const VERSION: u8 = 2;
 /// The version of a fetch's body that has a tombstone horizon after each entry. It is sent only
 /// while a compacted log is being copied, so a node without compaction never receives it.
 const WITH_HORIZONS: u8 = 3;
+/// The version of a fetch's `meta` part that ends with the number of a further fetcher.
+const WITH_FETCHER: u8 = 5;
+/// Maximum fetchers, and thus fetch sessions, of one follower at one leader.
+pub(crate) const MAX_FETCHERS: u8 = 8;
 /// The session id of a fetch without a session, which only reports progress.
 pub(crate) const NO_SESSION: u64 = 0;
 
 /// The `meta` part of a fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FetchHeader {
+    /// Which of the follower's fetchers asks.
+    #[serde(skip)]
+    pub(crate) fetcher: u8,
     /// The follower's node epoch.
     pub(crate) node_epoch: NodeEpoch,
     /// The fetch session's id (KIP-227). The follower chooses it, increasing within a node epoch.
@@ -95,7 +102,11 @@ pub(crate) fn encode_fetch(
         let entries: Vec<_> = entries.iter().map(|entry| (entry, entry.horizon)).collect();
         wire::encode(WITH_HORIZONS, &entries, MAX_BULK_FRAME_BYTES)?
     };
-    Ok((wire::encode(VERSION, header, MAX_RPC_META_BYTES)?, body))
+    let meta = match header.fetcher {
+        0 => wire::encode(VERSION, header, MAX_RPC_META_BYTES)?,
+        fetcher => wire::encode(WITH_FETCHER, &(header, fetcher), MAX_RPC_META_BYTES)?,
+    };
+    Ok((meta, body))
 }
 
 /// Decodes a request.
@@ -104,7 +115,18 @@ pub(crate) fn decode_fetch(
     body: &[u8],
 ) -> Result<(FetchHeader, Vec<FetchEntry>), RpcError> {
     let malformed = |e: WireError| RpcError::Malformed(e.to_string());
-    let header: FetchHeader = wire::decode(VERSION, meta, MAX_RPC_META_BYTES).map_err(malformed)?;
+    let header = if meta.first() == Some(&WITH_FETCHER) {
+        let (header, fetcher): (FetchHeader, u8) =
+            wire::decode(WITH_FETCHER, meta, MAX_RPC_META_BYTES).map_err(malformed)?;
+        if !(1..MAX_FETCHERS).contains(&fetcher) {
+            return Err(RpcError::Malformed(format!(
+                "there is no further fetcher {fetcher}"
+            )));
+        }
+        FetchHeader { fetcher, ..header }
+    } else {
+        wire::decode(VERSION, meta, MAX_RPC_META_BYTES).map_err(malformed)?
+    };
     let entries: Vec<FetchEntry> = if body.first() == Some(&WITH_HORIZONS) {
         let pairs: Vec<(FetchEntry, Offset)> =
             wire::decode(WITH_HORIZONS, body, MAX_BULK_FRAME_BYTES).map_err(malformed)?;

@@ -14,10 +14,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use rivven_core_types::{BrokerId, MonoTime, NodeEpoch, PartitionId, PartitionMap, Unpoisoned};
+use rivven_core_types::{
+    BrokerId, MonoTime, NodeEpoch, PartitionId, PartitionMap, RpcResponse, Unpoisoned,
+};
 use tokio::sync::Notify;
 
-use super::pieces::Oversized;
+use super::pieces::{Oversized, Piece};
 use super::protocol::{FetchEntry, FetchHeader};
 
 /// Maximum partitions in one session.
@@ -32,8 +34,8 @@ pub(crate) struct ReportedPosition {
     pub(crate) session_epoch: u64,
 }
 
-/// A follower's session with this leader. Each broker has at most one, and a new session replaces
-/// the old.
+/// A follower's session with this leader. Each of its fetchers has at most one, and a new session
+/// replaces the old.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) broker: BrokerId,
@@ -120,13 +122,14 @@ pub(crate) enum SessionError {
 
 /// The sessions of all followers.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions(Mutex<BTreeMap<BrokerId, Arc<Session>>>);
+pub(crate) struct Sessions(Mutex<BTreeMap<(BrokerId, u8), Arc<Session>>>);
 
 impl Sessions {
-    /// The broker's current session.
-    pub(crate) fn current(&self, broker: BrokerId) -> Option<Arc<Session>> {
+    /// A piece of a response that one of the broker's sessions holds.
+    pub(crate) fn piece(&self, broker: BrokerId, wanted: Piece) -> Option<RpcResponse> {
         let sessions = self.0.lock().unpoisoned();
-        sessions.get(&broker).cloned()
+        let mut its_own = sessions.range((broker, 0)..=(broker, u8::MAX));
+        its_own.find_map(|(_, session)| session.oversized.piece(wanted))
     }
 
     /// Returns the fetch's session, and opens it if the sequence number is 0. Fails for a session
@@ -138,7 +141,7 @@ impl Sessions {
     ) -> Result<Arc<Session>, SessionError> {
         let mut sessions = self.0.lock().unpoisoned();
         let key = (header.node_epoch, header.session_id);
-        if let Some(session) = sessions.get(&broker) {
+        if let Some(session) = sessions.get(&(broker, header.fetcher)) {
             let known = (session.node_epoch, session.id);
             if known == key {
                 return Ok(Arc::clone(session));
@@ -161,7 +164,11 @@ impl Sessions {
             table: tokio::sync::Mutex::default(),
             oversized: Oversized::default(),
         });
-        if let Some(before) = sessions.insert(broker, Arc::clone(&session)) {
+        // A restarted broker reuses the numbers by which pieces are found.
+        sessions.retain(|(of, fetcher), other| {
+            *of != broker || *fetcher == header.fetcher || other.node_epoch >= header.node_epoch
+        });
+        if let Some(before) = sessions.insert((broker, header.fetcher), Arc::clone(&session)) {
             // Supersede any fetch that is still waiting in the old session.
             *before.newest() = Some(u64::MAX);
             before.wake.notify_one();

@@ -88,9 +88,8 @@ async fn read_shards(
     let reads_records = hard_limit != Some(0);
     let max_bytes = request.max_bytes.min(hard_limit.unwrap_or(usize::MAX));
     if groups.len() > 1 || !reads_records {
-        for shard in groups {
-            responses.extend(read_shard(inner, shard, Limit::default(), request, wake).await);
-        }
+        let probes = groups.into_iter().map(|shard| (shard, Limit::default()));
+        responses.extend(read_at_once(inner, probes.collect(), request, wake).await);
         let has_records = |(index, _): &(usize, FetchPartition)| {
             reads_records && matches!(responses.get(index), Some(Ok(fetched)) if fetched.has_more)
         };
@@ -98,18 +97,43 @@ async fn read_shards(
         groups = group(unread, inner.shards.len(), |p| p.partition);
     }
     let mut bytes = 0;
-    for shard in groups {
-        let limit = Limit {
-            max_bytes: max_bytes.saturating_sub(bytes),
-            may_exceed: bytes == 0 && hard_limit.is_none(),
-            checks_size: hard_limit.is_some(),
-        };
-        for (index, response) in read_shard(inner, shard, limit, request, wake).await {
+    let mut groups = groups.into_iter().peekable();
+    while groups.peek().is_some() {
+        let mut may_exceed = bytes == 0 && hard_limit.is_none();
+        // Shards are read at once while the response has room for all that the earlier ones may return.
+        let (mut wave, mut left) = (Vec::new(), max_bytes.saturating_sub(bytes));
+        while let Some(shard) = groups.next_if(|shard| wave.is_empty() || most_bytes(shard) <= left)
+        {
+            let limit = Limit {
+                max_bytes: left,
+                may_exceed: may_exceed && wave.is_empty(),
+                checks_size: hard_limit.is_some(),
+            };
+            left = left.saturating_sub(most_bytes(&shard));
+            wave.push((shard, limit));
+        }
+        for (index, mut response) in read_at_once(inner, wave, request, wake).await {
+            // A first batch above its partition's limit has taken the room of others.
+            if let Ok(read) = &mut response
+                && !may_exceed
+                && bytes + read.record_bytes() > max_bytes
+            {
+                read.withhold();
+            }
             bytes += record_bytes(&response);
+            may_exceed &= bytes == 0;
             let _probed = responses.insert(index, response);
         }
     }
     responses
+}
+
+/// A shard and its partitions, each with its index in the request.
+type ShardPart = (usize, Vec<(usize, FetchPartition)>);
+
+fn most_bytes((_, partitions): &ShardPart) -> usize {
+    let limits = partitions.iter().map(|(_, wanted)| wanted.max_bytes);
+    limits.fold(0, usize::saturating_add)
 }
 
 /// Whether a consumer's fetch may keep waiting after this result for one partition. It may after
@@ -130,31 +154,38 @@ struct Limit {
     checks_size: bool,
 }
 
-async fn read_shard(
+/// A shard that has stopped returns no results.
+async fn read_at_once(
     inner: &Arc<Inner>,
-    (shard, partitions): (usize, Vec<(usize, FetchPartition)>),
-    limit: Limit,
+    parts: Vec<(ShardPart, Limit)>,
     request: &ReadRequest,
     wake: &Arc<Notify>,
 ) -> Vec<(usize, ReadOutcome)> {
-    let (reply, response) = oneshot::channel();
-    let command = Command::Read(ConsumerFetch {
-        partitions,
-        max_bytes: limit.max_bytes,
-        may_exceed: limit.may_exceed,
-        checks_size: limit.checks_size,
-        // A pass that reads no records needs no read-ahead.
-        is_read_ahead: limit.max_bytes == 0 && !limit.may_exceed,
-        options: request.options.clone(),
-        wake: Arc::clone(wake),
-        reply,
-    });
-    let (Some(shard), Some(mailbox)) = (inner.shards.get(shard), inner.mailboxes.get(shard)) else {
-        return Vec::new();
-    };
-    let _permit = mailbox.reads.0.acquire().await;
-    if shard.send(command).await.is_err() {
-        return Vec::new();
+    let mut reads = Vec::with_capacity(parts.len());
+    for ((shard, partitions), limit) in parts {
+        let (Some(shard), Some(mailbox)) = (inner.shards.get(shard), inner.mailboxes.get(shard))
+        else {
+            continue;
+        };
+        let (reply, response) = oneshot::channel();
+        let command = Command::Read(ConsumerFetch {
+            partitions,
+            max_bytes: limit.max_bytes,
+            may_exceed: limit.may_exceed,
+            checks_size: limit.checks_size,
+            // A pass that reads no records needs no read-ahead.
+            is_read_ahead: limit.max_bytes == 0 && !limit.may_exceed,
+            options: request.options.clone(),
+            wake: Arc::clone(wake),
+            _permit: Arc::clone(&mailbox.reads.0).acquire_owned().await.ok(),
+            reply,
+        });
+        let _stopped = shard.send(command).await;
+        reads.push(response);
     }
-    response.await.unwrap_or_default()
+    let mut results = Vec::new();
+    for read in reads {
+        results.extend(read.await.unwrap_or_default());
+    }
+    results
 }

@@ -75,7 +75,7 @@ pub(crate) struct Inner {
     pub(crate) cleanup: Arc<Cleanup>,
     pub(crate) watchdog: Watchdog,
     pub(crate) tasks: Tasks,
-    pub(crate) fetchers: Mutex<BTreeMap<BrokerId, AbortHandle>>,
+    pub(crate) fetchers: Mutex<BTreeMap<BrokerId, Vec<AbortHandle>>>,
     /// Serializes metadata changes.
     pub(crate) applying: tokio::sync::Mutex<()>,
     /// Whether the logs are open. Until then, the published high watermarks are less complete than
@@ -166,12 +166,16 @@ impl Inner {
             mailboxes.push(mailbox);
         }
         // Weak senders let the loops end when the manager is dropped.
-        let weak = || shards.iter().map(mpsc::Sender::downgrade).collect();
+        let weak = || {
+            shards
+                .iter()
+                .map(mpsc::Sender::downgrade)
+                .collect::<Vec<_>>()
+        };
         let flusher = Flusher {
             logs: Arc::clone(&ports.logs),
             disk: Arc::clone(&ports.disk),
-            shards: weak(),
-            has_second_thread: Arc::default(),
+            shards: weak().into(),
         };
         let flusher = flusher::run(flush_rx, flusher);
         ports.disk.spawn("isr-flusher", Box::pin(flusher));
@@ -245,10 +249,10 @@ impl Inner {
         let mut fetchers = self.fetchers.lock().unpoisoned();
         let mut signals = self.signals.write().unpoisoned();
         signals.retain(|leader, _| keep.contains(leader));
-        fetchers.retain(|leader, task| {
+        fetchers.retain(|leader, tasks| {
             let kept = keep.contains(leader);
             if !kept {
-                task.abort();
+                tasks.iter().for_each(AbortHandle::abort);
             }
             kept
         });
@@ -288,24 +292,25 @@ impl Inner {
         if fetchers.contains_key(&leader) {
             return;
         }
-        let signals = Arc::new(Signals::default());
+        let signals = Arc::new(Signals::new(self.shards.len()));
         let _previous = self
             .signals
             .write()
             .unpoisoned()
             .insert(leader, Arc::clone(&signals));
-        let fetcher = FetchLoop {
+        let fetcher = |number| FetchLoop {
             leader,
+            number,
             config: self.config.clone(),
             shards: self.shards.clone(),
             rpc: Arc::clone(&self.ports.rpc),
             clock: Arc::clone(&self.ports.clock),
             brokers: Arc::clone(&self.brokers),
             session_epochs: Arc::clone(&self.session_epochs),
-            signals,
+            signals: Arc::clone(&signals),
             free_space: Arc::clone(&self.free_space),
         };
-        let task = self.tasks.spawn(Box::pin(fetcher.run()));
-        fetchers.extend(task.map(|task| (leader, task)));
+        let spawn = |number| self.tasks.spawn(Box::pin(fetcher(number).run()));
+        fetchers.insert(leader, signals.numbers().filter_map(spawn).collect());
     }
 }

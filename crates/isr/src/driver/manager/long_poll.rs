@@ -42,8 +42,7 @@ pub(super) fn handle_rpc(inner: &Arc<Inner>, peer: &PeerIdentity, request: RpcRe
         return Reply::Now(Err(RpcError::Refused(text)));
     };
     if let Some(wanted) = Piece::decode(&request.meta) {
-        let session = inner.sessions.current(broker);
-        let piece = session.and_then(|session| session.oversized.piece(wanted));
+        let piece = inner.sessions.piece(broker, wanted);
         let unknown = || RpcError::Refused("the response is no longer held".to_owned());
         return Reply::Now(piece.ok_or_else(unknown));
     }
@@ -165,7 +164,7 @@ async fn read_replicas(
     read_by_shard(inner, who, Some(session), positions, limits).await
 }
 
-/// Reads from the shards, within the total and per-partition byte limits.
+/// Reads from all shards at once, within the total and per-partition byte limits.
 async fn read_by_shard(
     inner: &Arc<Inner>,
     (broker, node_epoch): (BrokerId, NodeEpoch),
@@ -178,6 +177,10 @@ async fn read_by_shard(
     let groups = group(positions.into_iter().enumerate(), inner.shards.len(), |s| {
         s.entry.partition
     });
+    let share = max_bytes
+        .div_ceil(groups.len().max(1))
+        .max(partition_max_bytes);
+    let mut reads = Vec::with_capacity(groups.len());
     for (shard, positions) in groups {
         let (reply, response) = oneshot::channel();
         let command = Command::ReplicaRead(ReplicaRead {
@@ -187,14 +190,25 @@ async fn read_by_shard(
                 .into_iter()
                 .map(|(_, reported)| reported)
                 .collect(),
-            max_bytes: left,
+            max_bytes: share,
             partition_max_bytes,
             session: session.cloned(),
             reply,
         });
         let shard = inner.shards.get(shard).ok_or(RpcError::Shutdown)?;
         shard.send(command).await.map_err(|_| RpcError::Shutdown)?;
-        for response in response.await.map_err(|_| RpcError::Shutdown)? {
+        reads.push(response);
+    }
+    for read in reads {
+        for mut response in read.await.map_err(|_| RpcError::Shutdown)? {
+            if left == 0
+                && !response.records.is_empty()
+                && let Some(session) = session
+            {
+                // Each shard may exceed its share. These records come first in the next response.
+                response.records.clear();
+                session.queue_remainder(response.entry.partition);
+            }
             left = left.saturating_sub(response.record_bytes());
             responses.push(response);
         }

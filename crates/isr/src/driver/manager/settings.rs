@@ -59,7 +59,7 @@ impl ReplicationManager {
     fn restart_fetches(&self) {
         let signals = self.inner.signals.read();
         for signals in signals.unpoisoned().values() {
-            signals.changed.notify_one();
+            signals.notify_change();
         }
     }
 }

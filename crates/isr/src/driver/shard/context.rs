@@ -47,11 +47,11 @@ const MAX_QUEUED_READS: usize = 256;
 
 /// A consumer holds a permit while its read is in the shard.
 #[derive(Debug)]
-pub(crate) struct ReadPermits(pub(crate) Semaphore);
+pub(crate) struct ReadPermits(pub(crate) Arc<Semaphore>);
 
 impl Default for ReadPermits {
     fn default() -> Self {
-        Self(Semaphore::new(MAX_QUEUED_READS))
+        Self(Arc::new(Semaphore::new(MAX_QUEUED_READS)))
     }
 }
 

@@ -118,7 +118,7 @@ fn report_if_throttled(replicas: &mut Replicas, leader: BrokerId, partition: Par
     {
         replica.sent.report_again();
         signal(&replicas.context().signals, leader, |s| {
-            s.progress.notify_one()
+            s.report_progress(replicas.context().index);
         });
     }
 }

@@ -1,6 +1,7 @@
 //! Log maintenance: deleting records on request (KIP-107), retention, and scrubbing (checking for
 //! corruption).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rivven_core_types::{MonoTime, Offset, PartitionId};
@@ -15,6 +16,8 @@ use crate::driver::command::{Responder, SCRUB_RANGE_BYTES, ScrubDone, ScrubJob};
 const RETENTION_PER_TICK: usize = 128;
 /// Maximum partitions from which one tick deletes records. Each costs a few synced writes.
 const TRIMS_PER_TICK: usize = 2;
+/// How long after the start of a segment its log is checked for retention.
+const AFTER_ROLL: Duration = Duration::from_secs(1);
 /// The pause before the replicas that a shortage has delayed try again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -46,6 +49,9 @@ pub(super) struct Retention {
     resume_after: Option<PartitionId>,
     next_pass: MonoTime,
     next_retry: Option<MonoTime>,
+    /// The led logs that have started a segment, and when they are checked.
+    rolled: BTreeSet<PartitionId>,
+    rolled_due: Option<MonoTime>,
 }
 
 impl Retention {
@@ -55,9 +61,40 @@ impl Retention {
     }
 
     pub(super) fn next_due(&self) -> MonoTime {
+        let others = [self.next_retry, self.rolled_due].into_iter().flatten();
+        others.fold(self.pass_due(), MonoTime::min)
+    }
+
+    fn pass_due(&self) -> MonoTime {
         self.resume_after
             .map_or(self.next_pass, |_| MonoTime::default())
-            .min(self.next_retry.unwrap_or(self.next_pass))
+    }
+
+    /// Checks a log before the next pass if it has started a segment. A fast log would otherwise
+    /// exceed `retention.bytes` by gigabytes, and then delete them at once.
+    pub(super) fn note_flush(&mut self, replicas: &Replicas, partition: PartitionId) {
+        if let Some(replica) = replicas.logs().get(partition)
+            && replica.log.has_rolled_since_checkpoint()
+            && replica.core.follows().is_none()
+        {
+            self.rolled.insert(partition);
+            self.rolled_due
+                .get_or_insert_with(|| replicas.context().now() + AFTER_ROLL);
+        }
+    }
+
+    /// Checks one of the logs that have started a segment.
+    fn check_rolled(&mut self, replicas: &mut Replicas, now: MonoTime) {
+        if self.rolled_due.is_some_and(|due| now >= due)
+            && let Some(partition) = self.rolled.pop_first()
+        {
+            let wall = replicas.context().clock.wall();
+            let may_delete = replicas.context().cleanup.of(partition.topic).delete;
+            let _open = replicas.drive(partition, |core, log, _view, now, out| {
+                core.apply_retention_if(may_delete, now, wall, log, out)
+            });
+            self.rolled_due = (!self.rolled.is_empty()).then_some(now + AFTER_ROLL / 10);
+        }
     }
 
     fn resume_delayed(&mut self, replicas: &mut Replicas, now: MonoTime) {
@@ -80,7 +117,8 @@ impl Retention {
     /// been idle since the last pass.
     pub(super) fn advance(&mut self, replicas: &mut Replicas, now: MonoTime) {
         self.resume_delayed(replicas, now);
-        if !self.is_due(now) {
+        self.check_rolled(replicas, now);
+        if now < self.pass_due() {
             return;
         }
         if self.resume_after.is_none() {
@@ -145,7 +183,12 @@ impl ScrubCursor {
         let current = replicas.logs().get(done.partition);
         if current.is_some_and(|replica| replica.instance() == done.instance) {
             let _open = replicas.drive(done.partition, |core, log, _view, _now, out| {
+                let was_offline = core.is_offline();
                 core.scrubbed(done.generation, done.outcome, log, out);
+                let has_failed = core.is_offline() && !was_offline;
+                crate::metrics::SCRUB_FAILURES
+                    .get()
+                    .increment(has_failed.into());
             });
         }
     }

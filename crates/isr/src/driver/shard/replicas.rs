@@ -8,16 +8,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use rivven_core_types::{
-    BrokerId, LeaderEpoch, MonoTime, NewLog, NodeEpoch, Offset, PartitionId, RecordBatch,
-    ReplicaLog,
+    BrokerId, LeaderEpoch, MonoTime, NewLog, NodeEpoch, Offset, PartitionId, ReplicaLog,
 };
 use tokio::sync::Notify;
 
 use super::context::ShardContext;
 use crate::core::transactions::WriteKind;
-use crate::core::{AckId, Acks, ClusterView, Flushed, Output, PartitionReplica, ProduceIn};
+use crate::core::{ClusterView, Flushed, Output, PartitionReplica, ProduceIn};
 use crate::driver::api::LocalLog;
-use crate::driver::command::{FlushDone, Positions, Wanted, WriteOptions};
+use crate::driver::command::{FlushDone, Positions, Wanted};
 use crate::driver::fetch::session::notify;
 use crate::driver::fetcher::signal;
 use crate::error::ReplicationError;
@@ -32,6 +31,8 @@ use pacing::Pacer;
 use positions::FetchPositions;
 use replica::Replica;
 use tails::Tails;
+pub(crate) use write::Write;
+use write::count_markers;
 
 mod acks;
 mod consumers;
@@ -44,53 +45,11 @@ mod pacing;
 mod positions;
 pub(super) mod replica;
 mod tails;
+mod write;
 
 /// A log with fewer bytes than this since its last recovery checkpoint gets no new one at shutdown,
 /// since reading them at the next start is faster than writing one.
 const CHECKPOINT_AT_STOP_BYTES: u64 = 64 << 10;
-
-/// A client's write that is not appended yet.
-pub(crate) struct Write {
-    pub(crate) id: AckId,
-    pub(crate) partition: PartitionId,
-    pub(crate) batch: RecordBatch,
-    pub(crate) acks: Acks,
-    pub(crate) deadline: MonoTime,
-    pub(crate) options: WriteOptions,
-}
-
-impl Write {
-    pub(crate) fn bytes(&self) -> u64 {
-        self.batch.bytes().len() as u64
-    }
-
-    /// Whether an earlier write of its caller was refused, so that this one must be refused too.
-    pub(crate) fn overtakes(&self) -> bool {
-        self.options.turn.as_ref().is_some_and(|turn| !turn.admit())
-    }
-
-    /// Tells the caller the `LogAppendTime` with which the log holds this batch.
-    fn report_time(&self, core: &PartitionReplica, log: &dyn ReplicaLog) {
-        if let Some(original) = &self.options.original_time
-            && let Some(time) = core.stored_append_time(self.batch.header(), log)
-        {
-            let _first = original.set(time);
-        }
-    }
-}
-
-/// Counts the markers among `kinds` that were appended at `base` or later.
-fn count_markers(core: &PartitionReplica, kinds: &[WriteKind], base: Offset) {
-    for kind in kinds {
-        if let WriteKind::Marker { marker, .. } = kind
-            && core.has_marker_from(marker, base)
-        {
-            let is_commit = marker.outcome.is_commit();
-            let outcome = if is_commit { "commit" } else { "abort" };
-            crate::metrics::MARKERS.with([outcome]).increment(1);
-        }
-    }
-}
 
 /// The replicas of one shard.
 pub(crate) struct Replicas {
@@ -145,8 +104,12 @@ impl Replicas {
         &mut self.acks
     }
 
-    pub(crate) const fn pacer(&self) -> &Pacer {
-        &self.pacer
+    /// The bytes that the disk and the followers let a partition append now; see [`Pacer::credit`].
+    pub(crate) fn credit(&self, core: &PartitionReplica, windows: u64) -> u64 {
+        if self.flushes.is_paced(&self.context, core.record().id) {
+            return 0;
+        }
+        self.pacer.credit(self.context.now(), core, windows)
     }
 
     pub(crate) const fn tails(&self) -> &Tails {
@@ -181,7 +144,15 @@ impl Replicas {
         };
         core.has_authority = self.context.mailbox.has_authority.load(Ordering::Acquire);
         let mut outputs = std::mem::take(&mut self.outputs);
+        let size = log.size_bytes();
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
+        if outputs
+            .iter()
+            .any(|o| matches!(o, Output::Flush | Output::FlushLater))
+            && let Some(bytes @ 1..) = log.size_bytes().checked_sub(size)
+        {
+            self.flushes.appended(&self.context, partition, bytes);
+        }
         self.perform(partition, now, &mut outputs);
         self.outputs = outputs;
         Ok(result)
@@ -227,7 +198,9 @@ impl Replicas {
                 }
                 Output::Progress => {
                     if let Some(leader) = core.follows() {
-                        signal(&self.context.signals, leader, |s| s.progress.notify_one());
+                        signal(&self.context.signals, leader, |s| {
+                            s.report_progress(self.context.index)
+                        });
                     }
                 }
                 Output::Flush => self.flushes.request(partition),
@@ -326,6 +299,7 @@ impl Replicas {
             let _open = self.drive(partition, |core, _log, _view, _now, out| core.retire(out));
         }
         self.deadlines.remove(partition);
+        self.flushes.forget(&self.context, partition);
     }
 
     /// Lets the store create the logs together that are about to get their first batch. `epoch_of`
@@ -456,8 +430,14 @@ impl Replicas {
         wanted: &Wanted,
         limit: usize,
     ) -> Positions {
-        self.positions
-            .take(&self.context, &mut self.logs, leader, wanted, limit)
+        self.positions.take(
+            &self.context,
+            &mut self.logs,
+            &self.flushes,
+            leader,
+            wanted,
+            limit,
+        )
     }
 
     /// Updates and returns the followed leaders; see [`FetchPositions::update_leaders`].
@@ -474,6 +454,7 @@ impl Replicas {
         if !replica.is_some_and(|replica| replica.end_flush(done.instance)) {
             return;
         }
+        self.flushes.ended(&self.context, done.partition);
         let _open = self.drive(done.partition, |core, log, view, now, out| {
             let flushed = Flushed {
                 end: done.end,

@@ -183,6 +183,7 @@ async fn poll(
     max_wait: Duration,
 ) -> Vec<PartitionId> {
     let header = FetchHeader {
+        fetcher: 0,
         node_epoch: epoch_of(broker(2)),
         session_id: 1,
         sequence,

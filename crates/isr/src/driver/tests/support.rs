@@ -58,6 +58,11 @@ pub(super) struct World {
     pub(super) node_epochs: BTreeMap<BrokerId, i64>,
     /// Bytes per second, and latency, of the responses to a follower. Without an entry they take no time.
     pub(super) links: BTreeMap<BrokerId, (u32, Duration)>,
+    /// The fetches of further fetchers, and whether leaders refuse them as older ones do.
+    pub(super) further_fetches: u64,
+    pub(super) knows_one_fetcher: bool,
+    /// The brokers whose syncs hang.
+    pub(super) hanging_disks: tokio::sync::watch::Sender<BTreeSet<BrokerId>>,
 }
 
 #[derive(Clone, Default)]
@@ -82,6 +87,20 @@ pub(crate) fn epoch_of(id: BrokerId) -> NodeEpoch {
 }
 
 impl PeerRpc for Side {
+    fn call_on(
+        &self,
+        peer: &NodeName,
+        connection: u8,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        let mut world = self.net.0.lock().unwrap();
+        world.further_fetches += u64::from(connection > 0);
+        if world.knows_one_fetcher && request.meta[0] == 5 {
+            return Box::pin(async { Err(RpcError::Malformed("unknown version".to_owned())) });
+        }
+        self.call(peer, request)
+    }
+
     fn call(
         &self,
         peer: &NodeName,
@@ -145,6 +164,24 @@ impl PeerRpc for Side {
                 response
             }
         })
+    }
+}
+
+impl rivven_core_types::IoExecutor for Side {
+    fn spawn(&self, name: &str, mut task: BoxFuture<'static, ()>) {
+        let (me, syncs) = (self.me, name == "isr-sync");
+        let mut hanging = self.net.0.lock().unwrap().hanging_disks.subscribe();
+        tokio::spawn(async move {
+            loop {
+                let hangs = hanging.borrow_and_update().contains(&me) && syncs;
+                tokio::select! {
+                    biased;
+                    Ok(()) = hanging.changed() => {}
+                    () = &mut task, if !hangs => return,
+                    else => return,
+                }
+            }
+        });
     }
 }
 
@@ -276,10 +313,10 @@ impl Cluster {
         let ports = ReplicationPorts {
             logs: Arc::new(store),
             rpc: Arc::new(side.clone()),
-            controller: Arc::new(side),
+            controller: Arc::new(side.clone()),
             clock: self.clock.clone(),
-            shards: executor.clone(),
-            disk: executor,
+            shards: executor,
+            disk: Arc::new(side),
         };
         let node = ReplicationManager::with_ports(id, config, ports);
         node.controller_contact(MonoTime::from_origin(Duration::MAX));

@@ -14,6 +14,9 @@ use crate::segment::list::SegmentList;
 /// Maximum number of unflushed bytes that a log copies to the journal. Above this, syncing its own
 /// files is cheaper than the copy.
 const MAX_JOURNALED_BYTES: u64 = 32 << 10;
+/// A log syncs its own files whenever it has grown by this many bytes. Otherwise the journal's
+/// settling would write megabytes at once, and every flush would wait behind them.
+const OWN_SYNC_BYTES: u64 = 512 << 10;
 
 /// The blocking part of a flush.
 struct Flush {
@@ -34,13 +37,24 @@ struct Piece {
     length: u64,
 }
 
+impl Flush {
+    fn is_own_sync_due(&self) -> bool {
+        // A topic's partitions grow in step, and should not all sync at the same moment.
+        let phase = u64::from(self.partition.index.get() % 16) * (OWN_SYNC_BYTES / 32);
+        let step = |position| (position + phase) / OWN_SYNC_BYTES;
+        self.pieces
+            .iter()
+            .any(|piece| step(piece.position) != step(piece.position + piece.length))
+    }
+}
+
 impl FlushJob for Flush {
     fn join_journal(&mut self) -> bool {
         let length: u64 = self.pieces.iter().map(|piece| piece.length).sum();
         let Ok(unsettled) = &self.unsettled else {
             return false;
         };
-        if length > MAX_JOURNALED_BYTES || unsettled.gate.has_failed() {
+        if length > MAX_JOURNALED_BYTES || self.is_own_sync_due() || unsettled.gate.has_failed() {
             return false;
         }
         let mut entry = Vec::new();

@@ -183,3 +183,23 @@ async fn a_seed_is_called_by_address_and_tells_its_name() {
     let error = within(call).await.unwrap_err();
     assert!(matches!(&error, RpcError::Unreachable { peer, .. } if peer.as_str() == "127.0.0.1_1"));
 }
+
+#[tokio::test]
+async fn only_the_bulk_lane_has_a_connection_per_number() {
+    let mut limited = config("b", Security::InsecureDev);
+    limited.limits.max_connections = 3;
+    let (a, b) = (
+        start(config("a", Security::InsecureDev)).await,
+        start(limited).await,
+    );
+    a.knows(&b, "b");
+    let call = |lane, number| {
+        a.transport
+            .call_on(&name("b"), number, request(ECHO, lane, b""))
+    };
+    for number in [0, 1, 8, 9] {
+        call(Lane::Rpc, number).await.unwrap();
+        call(Lane::Bulk, number).await.unwrap();
+    }
+    call(Lane::Bulk, 2).await.unwrap_err();
+}

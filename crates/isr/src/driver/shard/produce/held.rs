@@ -1,5 +1,5 @@
 //! Writes held back by flow control until the followers confirm earlier records
-//! (see `replicas::pacing`).
+//! (see `replicas::pacing`), or until the disk has caught up (see `disk::backlog`).
 //!
 //! A partition's writes are appended in arrival order. Partitions share the followers by fair
 //! queueing over bytes, so that a small write does not wait behind the large writes of other
@@ -224,7 +224,7 @@ fn within_credit<'a>(
 ) -> usize {
     let context = replicas.context();
     let core = replicas.logs().get(partition).map(|replica| &replica.core);
-    let credit = core.map(|core| replicas.pacer().credit(context.now(), core, windows));
+    let credit = core.map(|core| replicas.credit(core, windows));
     let mut credit = credit.unwrap_or(u64::MAX);
     // A write that the leader will reject need not wait for the followers.
     let is_refused = |write: &Write| match write.acks {

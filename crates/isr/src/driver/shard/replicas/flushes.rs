@@ -1,17 +1,45 @@
-//! The flushes that a shard has yet to hand to the flusher.
+//! The flushes that a shard has yet to hand to the flusher, and what its logs have not synced.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use rivven_core_types::{MonoTime, PartitionId};
+use rivven_core_types::{MonoTime, PartitionId, PartitionMap};
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::logs::Logs;
+use crate::driver::disk::backlog::Backlog;
 use crate::driver::disk::flusher::{FlushJob, FlushWork};
 use crate::driver::shard::context::ShardContext;
 
+/// A log with more unsynced bytes than this is flushed at once, and the excess counts for the
+/// [`Backlog`]. Other logs are never paced.
+const ALLOWED_BYTES: u64 = 1 << 20;
+
+/// The appends to one log that are not durable yet.
+#[derive(Debug, Default)]
+struct Unsynced {
+    bytes: u64,
+    /// How many of them the flush in flight covers.
+    flushing: u64,
+    /// The log's next turn to append.
+    not_before: MonoTime,
+}
+
+impl Unsynced {
+    const fn excess(&self) -> u64 {
+        self.bytes.saturating_sub(ALLOWED_BYTES)
+    }
+
+    fn set(&mut self, backlog: &Backlog, bytes: u64) {
+        let before = self.excess();
+        self.bytes = bytes;
+        backlog.replace(before, self.excess());
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct FlushQueue {
+    unsynced: PartitionMap<Unsynced>,
     /// Partitions that need a flush now.
     due: BTreeSet<PartitionId>,
     /// Partitions that need a flush for which no write is waiting.
@@ -28,6 +56,46 @@ impl FlushQueue {
 
     pub(super) fn request_lazily(&mut self, partition: PartitionId) {
         let _new = self.lazy.insert(partition);
+    }
+
+    pub(super) fn appended(&mut self, context: &ShardContext, partition: PartitionId, bytes: u64) {
+        if !self.unsynced.contains_key(&partition) {
+            self.unsynced.insert(partition, Unsynced::default());
+        }
+        if let Some(log) = self.unsynced.get_mut(&partition) {
+            log.set(&context.flushes.backlog, log.bytes + bytes);
+            if log.excess() > 0 {
+                log.not_before = context.flushes.backlog.charge(context.now(), bytes);
+                self.request(partition);
+            }
+        }
+    }
+
+    /// Records the end of a flush, whatever its result.
+    pub(super) fn ended(&mut self, context: &ShardContext, partition: PartitionId) {
+        if let Some(log) = self.unsynced.get_mut(&partition) {
+            let flushed = std::mem::take(&mut log.flushing);
+            log.set(&context.flushes.backlog, log.bytes - flushed);
+            if log.excess() > 0 {
+                self.request(partition);
+            } else if log.bytes == 0 {
+                self.unsynced.remove(&partition);
+            }
+        }
+    }
+
+    /// Forgets a log that has nothing left to flush.
+    pub(super) fn forget(&mut self, context: &ShardContext, partition: PartitionId) {
+        if let Some(mut log) = self.unsynced.remove(&partition) {
+            log.set(&context.flushes.backlog, 0);
+        }
+    }
+
+    /// Whether the partition's next append has to wait for the disk. A flush of its log is then
+    /// due or in flight.
+    pub(super) fn is_paced(&self, context: &ShardContext, partition: PartitionId) -> bool {
+        let waits = |log: &Unsynced| log.excess() > 0 && context.now() < log.not_before;
+        context.flushes.backlog.is_high() && self.unsynced.get(&partition).is_some_and(waits)
     }
 
     /// When a tick is needed to start a flush.
@@ -51,20 +119,27 @@ impl FlushQueue {
     /// everything appended so far. A partition is checked again when its flush finishes.
     pub(super) fn start(&mut self, context: &ShardContext, logs: &mut Logs) {
         for partition in std::mem::take(&mut self.due) {
-            if let Some(replica) = logs.get_mut(partition)
-                && let Some(ticket) = replica.begin_flush()
-            {
-                let core = &replica.core;
-                let is_awaited =
-                    core.needs_sync(&*replica.log) && core.record().isr.contains(&context.me);
-                self.unsent.push_back(FlushJob {
-                    shard: context.index,
-                    partition,
-                    instance: replica.instance(),
-                    ticket,
-                    _in_flight: context.flushes.begin(is_awaited),
-                });
+            let Some(replica) = logs.get_mut(partition).filter(|r| !r.is_flushing()) else {
+                continue;
+            };
+            let Some(ticket) = replica.begin_flush() else {
+                self.forget(context, partition);
+                continue;
+            };
+            if let Some(log) = self.unsynced.get_mut(&partition) {
+                log.flushing = log.bytes;
             }
+            let core = &replica.core;
+            let is_awaited =
+                core.needs_sync(&*replica.log) && core.record().isr.contains(&context.me);
+            self.unsent.push_back(FlushJob {
+                shard: context.index,
+                partition,
+                instance: replica.instance(),
+                ticket,
+                is_awaited,
+                _in_flight: context.flushes.begin(is_awaited),
+            });
         }
         while let Some(job) = self.unsent.pop_front() {
             match context.flusher.try_send(FlushWork::Flush(job)) {

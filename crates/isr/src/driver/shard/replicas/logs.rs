@@ -245,7 +245,7 @@ impl Logs {
             Ok(()) => {
                 let _failure = self.failed.remove(&partition);
                 crate::metrics::HEALED_REPLICAS.get().increment(1);
-                tracing::warn!(%partition, "a corrupt replica was removed; it is fetched again from the leader");
+                tracing::warn!(%partition, repaired = true, "a corrupt replica was removed; it is fetched again from the leader");
             }
             Err(error) => {
                 tracing::error!(%partition, %error, "cannot remove a corrupt replica");

@@ -2,9 +2,11 @@
 //! receive.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rivven_core_types::{BrokerId, MonoTime, PartitionId, PartitionMap};
 
+use super::flushes::FlushQueue;
 use super::logs::Logs;
 use super::replica::Replica;
 use crate::core::FetchPosition;
@@ -13,6 +15,9 @@ use crate::driver::command::{Positions, Wanted, earlier};
 use crate::driver::fetch::protocol::FetchEntry;
 use crate::driver::fetch::throttle::PerQuota;
 use crate::driver::shard::context::ShardContext;
+
+/// How soon a replica that waits for the disk is looked at again.
+const PACED_RETRY: Duration = Duration::from_millis(5);
 
 /// The positions that one replica has sent to its leader.
 #[derive(Debug, Default)]
@@ -109,6 +114,7 @@ impl FetchPositions {
         &mut self,
         context: &ShardContext,
         logs: &mut Logs,
+        flushes: &FlushQueue,
         leader: BrokerId,
         wanted: &Wanted,
         limit: usize,
@@ -185,6 +191,11 @@ impl FetchPositions {
             if last == Some(position) {
                 continue;
             }
+            if !is_report && flushes.is_paced(context, partition) {
+                positions.throttled_until = Some(now + PACED_RETRY);
+                unsent.insert(partition, ());
+                continue;
+            }
             if positions.entries.len() >= limit {
                 positions.has_more = true;
                 unsent.insert(partition, ());
@@ -203,10 +214,11 @@ impl FetchPositions {
             });
         }
         let PerQuota { general, listed } = &changed.throttled;
-        positions.throttled_until = earlier(
+        let by_quota = earlier(
             until.general.filter(|_| !general.is_empty()),
             until.listed.filter(|_| !listed.is_empty()),
         );
+        positions.throttled_until = earlier(positions.throttled_until, by_quota);
         positions
     }
 }

@@ -57,11 +57,12 @@ impl Replica {
         self.instance
     }
 
-    /// Starts a flush, unless one is in flight or the log needs none.
+    pub(super) const fn is_flushing(&self) -> bool {
+        self.is_flushing
+    }
+
+    /// Starts a flush, unless the log needs none. No other may be in flight.
     pub(super) fn begin_flush(&mut self) -> Option<FlushTicket> {
-        if self.is_flushing {
-            return None;
-        }
         self.log.begin_flush().inspect(|_| self.is_flushing = true)
     }
 

@@ -40,6 +40,7 @@ fn overdrawn() -> Shard {
 
 pub(super) fn session(sessions: &Sessions, broker: BrokerId, id: u64) -> Arc<Session> {
     let header = FetchHeader {
+        fetcher: 0,
         node_epoch: epoch_of(broker),
         session_id: id,
         sequence: 0,

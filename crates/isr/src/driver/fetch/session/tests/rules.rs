@@ -14,6 +14,7 @@ const BROKER: BrokerId = BrokerId::new(2);
 
 fn header(node_epoch: i64, session_id: u64, sequence: u64, last_received: u64) -> FetchHeader {
     FetchHeader {
+        fetcher: 0,
         node_epoch: NodeEpoch::new(node_epoch),
         session_id,
         sequence,
