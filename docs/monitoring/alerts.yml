@@ -314,6 +314,19 @@ groups:
             It may be committed in other partitions. `rivven-node status` names the partition and the offset.
           runbook: docs/operate/troubleshooting.md#orphan-aborted
 
+      - alert: RivvenCorruptionFound
+        expr: |
+          max by (job, cause, node) (
+            rivven_health_finding{cause="corruption_found"} or rivven_health_notice{cause="corruption_found"}
+          )
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} has found corrupt records"
+          description: >-
+            The replica is fetched again from its leader. Check the node's disk.
+          runbook: docs/operate/troubleshooting.md#corruption-found
+
       - alert: RivvenSettingsDiffer
         expr: max by (job, cause, node) (rivven_health_finding{cause="settings_differ"})
         for: 1h

@@ -3,7 +3,7 @@
 //! The Kafka port reports every refusal, and the log every warning. No rule here names a limit or a
 //! job. How an incident recurs decides whether it is a fault, and the fault ends when it stops.
 
-mod orphans;
+mod repairs;
 mod streak;
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +17,7 @@ use rivven_cluster::types::text::quoted;
 use rivven_cluster::types::{PartitionId, Unpoisoned as _};
 
 use crate::model::{Cause, Severity};
-use orphans::Orphans;
+use repairs::Repairs;
 use streak::{Pattern, Streak};
 
 /// Maximum number of streaks of each pattern. Clients choose names, and must not crowd out the rest.
@@ -64,7 +64,7 @@ struct Log {
     usage: BTreeMap<String, Usage>,
     /// The jobs that fail until they say otherwise, with the cause and the reason.
     failing: BTreeMap<String, (Cause, String)>,
-    orphans: Option<Orphans>,
+    repairs: BTreeMap<&'static str, Repairs>,
 }
 
 /// A fault of this node. `severity` is `None` for a notice.
@@ -121,17 +121,35 @@ impl Incidents {
     /// Says that this node has aborted a transaction that the coordinator does not know. `detail`
     /// names its producer and its first offset.
     pub fn orphan_aborted(&self, partition: PartitionId, detail: &str) {
-        let orphans = &mut self.log().orphans;
-        *orphans = Some(Orphans {
+        let what = "a leader has aborted a transaction that the coordinator does not know";
+        self.repaired(Cause::OrphanAborted, what, partition, detail);
+    }
+
+    /// Says that this node has removed a corrupt replica, to fetch it again.
+    pub fn corruption_repaired(&self, partition: PartitionId) {
+        let (what, detail) = (
+            "stored records were corrupt",
+            "the replica is fetched again from its leader",
+        );
+        self.repaired(Cause::CorruptionFound, what, partition, detail);
+    }
+
+    fn repaired(&self, cause: Cause, what: &'static str, partition: PartitionId, detail: &str) {
+        let all = &mut self.log().repairs;
+        let repairs = Repairs {
+            cause,
+            what,
             at: Instant::now(),
             partition,
             detail: cut(detail),
-            count: orphans.as_ref().map_or(0, |earlier| earlier.count) + 1,
-        });
+            count: all.get(what).map_or(0, |earlier| earlier.count) + 1,
+        };
+        all.insert(what, repairs);
     }
 
-    pub(crate) fn orphan_fault(&self, state: &ClusterState) -> Option<FaultReport> {
-        self.log().orphans.as_ref()?.fault(state, Instant::now())
+    pub(crate) fn repair_faults(&self, state: &ClusterState) -> Vec<FaultReport> {
+        let fault = |repairs: &Repairs| repairs.fault(state, Instant::now());
+        self.log().repairs.values().filter_map(fault).collect()
     }
 
     fn set(&self, cause: Cause, what: String, reason: Option<&str>) {

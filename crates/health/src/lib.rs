@@ -156,7 +156,7 @@ impl Monitor {
             faults.extend(self.login_fault(&mut without_users, origin.elapsed()));
             faults.extend(
                 self.incidents
-                    .orphan_fault(&self.coordinator.cluster_state()),
+                    .repair_faults(&self.coordinator.cluster_state()),
             );
             self.publish(checks, faults);
             let asked = Instant::now();

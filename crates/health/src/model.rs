@@ -263,6 +263,8 @@ causes! {
     TransactionBlocking = "transaction_blocking",
     /// A leader has aborted a transaction that the coordinator does not know. Later it is a notice.
     OrphanAborted = "orphan_aborted",
+    /// A node has found a corrupt replica and fetches it again. Later it is a notice.
+    CorruptionFound = "corruption_found",
 }
 
 /// What the subjects of a finding are.

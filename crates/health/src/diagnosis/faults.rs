@@ -68,6 +68,7 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
             "Consumers no longer wait for it. After a restore, a lost quorum or an unclean election, \
              it may be committed in other partitions: check the application's output."
         }
+        Cause::CorruptionFound => "Check the node's disk, and replace it if this recurs.",
         _ => "Remove the cause. The node's log has more.",
     };
     (

@@ -1,4 +1,5 @@
-//! The transactions that this node has aborted as a leader, because the coordinator did not know them.
+//! What this node has repaired by itself: a transaction that the coordinator did not know, or a
+//! corrupt replica.
 
 use std::time::{Duration, Instant};
 
@@ -9,21 +10,23 @@ use rivven_cluster::types::PartitionId;
 use super::fault;
 use crate::model::{Cause, Severity};
 
-/// An abort is a finding for the first time, and a notice for the second. Nothing is left to repair,
+/// A repair is a finding for the first time, and a notice for the second. Nothing is left to do,
 /// so it must not keep `status --wait` waiting.
 const FINDING_TIME: Duration = Duration::from_secs(60);
 const NOTICE_TIME: Duration = Duration::from_secs(24 * 3_600);
 
-/// The latest abort, and the number of all since the node started.
+/// The latest repair of one kind, and the number of all since the node started.
 #[derive(Debug)]
-pub(super) struct Orphans {
+pub(super) struct Repairs {
+    pub(super) cause: Cause,
+    pub(super) what: &'static str,
     pub(super) at: Instant,
     pub(super) partition: PartitionId,
     pub(super) detail: String,
     pub(super) count: u64,
 }
 
-impl Orphans {
+impl Repairs {
     pub(super) fn fault(&self, state: &ClusterState, now: Instant) -> Option<FaultReport> {
         let (age, id) = (now.duration_since(self.at), self.partition);
         let topic = state.topic_by_id(&id.topic);
@@ -32,9 +35,8 @@ impl Orphans {
             1 => format!("in {name} ({})", self.detail),
             count => format!("the latest of {count} was in {name} ({})", self.detail),
         };
-        let what = "a leader has aborted a transaction that the coordinator does not know";
         let severity = (age < FINDING_TIME).then_some(Severity::Warning);
-        (age < NOTICE_TIME).then(|| fault(Cause::OrphanAborted, severity, what, &detail))
+        (age < NOTICE_TIME).then(|| fault(self.cause, severity, self.what, &detail))
     }
 }
 
@@ -46,7 +48,9 @@ mod tests {
 
     #[test]
     fn an_aborted_orphan_is_a_finding_and_then_a_notice_for_a_day() {
-        let orphans = Orphans {
+        let orphans = Repairs {
+            cause: Cause::OrphanAborted,
+            what: "an abort",
             at: Instant::now(),
             partition: PartitionId::new(TopicId::from_bytes([1; 16]), 3),
             detail: "first_offset=5".to_owned(),

@@ -26,6 +26,8 @@ const FAILING: &str = "failing_job";
 const RECOVERED: &str = "recovered_job";
 /// A warning of the replication with this field says that a leader has aborted an orphan.
 const ORPHAN_START: &str = "first_offset";
+/// One with this field says that a corrupt replica is fetched again.
+const REPAIRED: &str = "repaired";
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
 const KNOWN: [&str; 4] = [
@@ -73,6 +75,9 @@ impl Tap {
                 .set_failing(&job, is_failing.then_some(&*text));
         }
         let has = |name| metadata.fields().field(name).is_some();
+        if let Some(partition) = line.partition.filter(|_| has(REPAIRED)) {
+            return self.incidents.corruption_repaired(partition);
+        }
         let gravity = match *metadata.level() {
             Level::ERROR => Gravity::Error,
             _ if has("error") || has("reason") => Gravity::FailedAttempt,
