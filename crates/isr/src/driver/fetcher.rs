@@ -39,7 +39,7 @@ const CALL_SLACK: Duration = Duration::from_secs(5);
 /// When the follower abandons a long poll, the next fetch repeats its partitions. A fetch that
 /// repeats more than this many requests an immediate response. Under a stream of metadata changes,
 /// each fetch would otherwise be abandoned too, and repeat the partitions of all earlier ones.
-const MAX_REPEATED_IN_POLL: usize = 64;
+const MAX_REPEATED_IN_POLL: usize = 4;
 /// Shards are asked for positions at the same time if each may return about this many.
 const MIN_POSITIONS_PER_SHARD: usize = 32;
 /// The factor by which the fetch size shrinks after a fetch came close to its deadline.
@@ -269,7 +269,7 @@ impl FetchLoop {
                     }
                 }
                 () = wakers.changed.notified(), if is_poll => break,
-                () = &mut retry => break,
+                () = &mut retry, if is_poll => break,
             }
         }
         // The poll was abandoned, and the leader may or may not have received it.
