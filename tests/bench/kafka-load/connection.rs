@@ -13,6 +13,9 @@ use crate::wire::{API_VERSIONS, Api, Reader, Writer};
 use crate::{PATIENCE, Result};
 
 const READ_BYTES: usize = 64 << 10;
+/// Where a response starts in the buffer. A large allocation starts 16 bytes into a page, and the
+/// kernel's buffers often at 0. Some AMD processors copy three times slower at so small a distance.
+const INPUT_START: usize = 2048 - 16;
 const MAX_RESPONSE_BYTES: usize = 128 << 20;
 
 /// What carries the bytes. `flush` must send whatever `write` has buffered.
@@ -56,7 +59,7 @@ impl Connector {
             output: Vec::new(),
             written: 0,
             input: vec![0; READ_BYTES],
-            unread: 0..0,
+            unread: INPUT_START..INPUT_START,
             requests: 0,
             responses: 0,
         })
@@ -151,11 +154,12 @@ impl Connection {
     /// Reads until `wanted` bytes are unread. Returns false if the socket would block before.
     fn fill(&mut self, wanted: usize) -> Result<bool> {
         while self.unread.len() < wanted {
-            if self.unread.start > 0 {
-                self.input.copy_within(self.unread.clone(), 0);
-                self.unread = 0..self.unread.len();
+            if self.unread.start > INPUT_START {
+                self.input.copy_within(self.unread.clone(), INPUT_START);
+                self.unread = INPUT_START..INPUT_START + self.unread.len();
             }
-            self.input.resize(self.input.len().max(wanted), 0);
+            self.input
+                .resize(self.input.len().max(INPUT_START + wanted), 0);
             match unless_blocked(|| self.stream.read(&mut self.input[self.unread.end..]))? {
                 Some(0) => return Err("the broker closed the connection".into()),
                 Some(bytes) => self.unread.end += bytes,
