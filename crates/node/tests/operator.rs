@@ -16,6 +16,8 @@ mod alerts;
 mod backup;
 #[path = "operator/certificates.rs"]
 mod certificates;
+#[path = "operator/checksums.rs"]
+mod checksums;
 #[path = "operator/commands.rs"]
 mod commands;
 #[path = "operator/configuration.rs"]

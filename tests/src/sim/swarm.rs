@@ -182,6 +182,8 @@ fn prepare(seed: u64, options: &SwarmOptions) -> (Arc<RunContext>, Drawn) {
     cluster.set_limits(conditions.limits);
     if options.distance {
         cluster.network.set_distance(Distance::of(seed));
+    } else if seed % 4 == 3 && names.is_none() && !conditions.cleans_up() {
+        cluster.fetch_max_bytes = 1 << 10;
     }
     cluster.only_synced_counts = plan.durability == Durability::Fsync;
     for (node, ppm) in cluster.nodes.iter().zip(&plan.drift_ppm) {

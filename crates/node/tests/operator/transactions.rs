@@ -152,7 +152,7 @@ fn json(cluster: &ProcessCluster, line: &str) -> Value {
 }
 
 /// Waits until the admin port's response has `text`.
-async fn served(admin: SocketAddr, path: &str, text: &str) -> String {
+pub(crate) async fn served(admin: SocketAddr, path: &str, text: &str) -> String {
     let attempt = async || match http::get(admin, path).await {
         Ok(response) if response.body.contains(text) => Ok(response.body),
         other => Err(Failure::new(format!(

@@ -147,6 +147,8 @@ pub struct SimCluster {
     pub network: SimNetwork,
     /// Whether all topics have fsync durability, so that any node may lose power at any time.
     pub only_synced_counts: bool,
+    /// A small value makes the usual load a heavy one, which followers divide among several fetchers.
+    pub(crate) fetch_max_bytes: usize,
     pub(crate) limits: Limits,
     seed: u64,
     settings: Settings,
@@ -178,6 +180,7 @@ impl SimCluster {
             clone: None,
             network: SimNetwork::new(seed),
             only_synced_counts: false,
+            fetch_max_bytes: ReplicationConfig::default().fetch_max_bytes,
             limits: Limits::default(),
             seed,
             settings,
@@ -472,6 +475,7 @@ impl SimCluster {
             replication: ReplicationConfig {
                 replica_lag_max_time: self.settings.lag_max,
                 fetch_max_wait: self.settings.fetch_wait(),
+                fetch_max_bytes: self.fetch_max_bytes,
                 // Often, so that idle logs are closed between writes.
                 retention_interval: Duration::from_millis(500),
                 log_checkpoint_bytes: if self.settings.checkpoints_often {
