@@ -54,10 +54,19 @@ pub(super) fn apply(
         let before = BeforeTruncation::capture(replicas, partition, &reply);
         let is_compacted =
             before.is_some() && replicas.context().cleanup.of(partition.topic).compact;
-        let _open = replicas.drive(partition, |core, log, _view, now, out| {
+        let bytes = match &reply {
+            FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) => bytes.len() as u64,
+            _ => 0,
+        };
+        let has_appended = replicas.drive(partition, |core, log, _view, now, out| {
+            let end = log.log_end();
             core.is_compacted = is_compacted;
             core.fetched(now, &sent, reply, log, out);
+            bytes > 0 && log.log_end() > end
         });
+        if has_appended == Ok(true) {
+            replicas.count_unsynced(partition, bytes);
+        }
         if let Some(before) = before {
             before.report(replicas, partition, is_kept);
         }

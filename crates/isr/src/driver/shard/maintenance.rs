@@ -74,8 +74,8 @@ impl Retention {
     /// exceed `retention.bytes` by gigabytes, and then delete them at once.
     pub(super) fn note_flush(&mut self, replicas: &Replicas, partition: PartitionId) {
         if let Some(replica) = replicas.logs().get(partition)
-            && replica.log.has_rolled_since_checkpoint()
             && replica.core.follows().is_none()
+            && replica.log.has_rolled_since_checkpoint()
         {
             self.rolled.insert(partition);
             self.rolled_due

@@ -144,15 +144,7 @@ impl Replicas {
         };
         core.has_authority = self.context.mailbox.has_authority.load(Ordering::Acquire);
         let mut outputs = std::mem::take(&mut self.outputs);
-        let size = log.size_bytes();
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
-        if outputs
-            .iter()
-            .any(|o| matches!(o, Output::Flush | Output::FlushLater))
-            && let Some(bytes @ 1..) = log.size_bytes().checked_sub(size)
-        {
-            self.flushes.appended(&self.context, partition, bytes);
-        }
         self.perform(partition, now, &mut outputs);
         self.outputs = outputs;
         Ok(result)
@@ -398,7 +390,13 @@ impl Replicas {
         {
             let end = replica.log.log_end();
             self.pacer.appended(now, &replica.core, end, bytes);
+            self.count_unsynced(partition, bytes);
         }
+    }
+
+    /// Counts an append until a flush has covered it.
+    pub(crate) fn count_unsynced(&mut self, partition: PartitionId, bytes: u64) {
+        self.flushes.appended(&self.context, partition, bytes);
     }
 
     /// Registers a consumer's long poll, to be woken when the high watermark or the role changes.

@@ -1,9 +1,9 @@
 //! The flushes that a shard has yet to hand to the flusher, and what its logs have not synced.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use rivven_core_types::{MonoTime, PartitionId, PartitionMap};
+use rivven_core_types::{MonoTime, PartitionId};
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::logs::Logs;
@@ -39,7 +39,7 @@ impl Unsynced {
 
 #[derive(Debug, Default)]
 pub(super) struct FlushQueue {
-    unsynced: PartitionMap<Unsynced>,
+    unsynced: BTreeMap<PartitionId, Unsynced>,
     /// Partitions that need a flush now.
     due: BTreeSet<PartitionId>,
     /// Partitions that need a flush for which no write is waiting.
@@ -59,15 +59,11 @@ impl FlushQueue {
     }
 
     pub(super) fn appended(&mut self, context: &ShardContext, partition: PartitionId, bytes: u64) {
-        if !self.unsynced.contains_key(&partition) {
-            self.unsynced.insert(partition, Unsynced::default());
-        }
-        if let Some(log) = self.unsynced.get_mut(&partition) {
-            log.set(&context.flushes.backlog, log.bytes + bytes);
-            if log.excess() > 0 {
-                log.not_before = context.flushes.backlog.charge(context.now(), bytes);
-                self.request(partition);
-            }
+        let log = self.unsynced.entry(partition).or_default();
+        log.set(&context.flushes.backlog, log.bytes + bytes);
+        if log.excess() > 0 {
+            log.not_before = context.flushes.backlog.charge(context.now(), bytes);
+            self.request(partition);
         }
     }
 

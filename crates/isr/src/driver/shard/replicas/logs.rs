@@ -273,19 +273,15 @@ impl Logs {
         for partition in std::mem::take(&mut self.changed) {
             let failed =
                 |f: &OpenFailure| CompactStatus::failed(partition, &f.reason, f.is_corrupt);
-            let status = match self.get(partition) {
+            let replica = self.get(partition);
+            let status = match replica {
                 Some(replica) => Some(replica.core.compact_status(&*replica.log)),
                 None => self.failed.get(&partition).map(failed),
             };
             table.set(partition, status);
-            let conflict = self.get(partition).and_then(|r| r.core.conflict());
-            table.set_conflict(partition, conflict);
-            let unstable = self.get(partition).and_then(|r| r.core.unstable(&*r.log));
-            table.set_unstable(partition, unstable);
-            if self
-                .get(partition)
-                .is_some_and(|replica| replica.core.is_delayed())
-            {
+            table.set_conflict(partition, replica.and_then(|r| r.core.conflict()));
+            table.set_unstable(partition, replica.and_then(|r| r.core.unstable(&*r.log)));
+            if replica.is_some_and(|replica| replica.core.is_delayed()) {
                 self.delayed.insert(partition);
             }
         }
