@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::bootstrap::{self, PROBE_DEADLINE, PROBE_INTERVAL, Report, Request};
 use super::standalone;
 use crate::cluster::client::RaftClient;
+use crate::network::learners;
 use crate::runtime::{guard, sleep};
 use crate::schema::record;
 use crate::status::Member;
@@ -138,6 +139,13 @@ async fn notice_removal(client: &RaftClient) {
             }
         }
         sleep(silence).await;
+        let own = client.raft_id().get();
+        if handle
+            .instance()
+            .is_ok_and(|core| core.learners.is_one_of_many(own))
+        {
+            sleep(learners::HEARTBEAT_INTERVAL).await;
+        }
     }
 }
 

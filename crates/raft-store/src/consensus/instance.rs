@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
 use crate::error::RaftStoreError;
+use crate::network::learners::Learners;
 use crate::network::lease::Lease;
 use crate::network::receiver::Receiver;
 use crate::network::sender::Network;
@@ -57,6 +58,7 @@ pub(crate) struct Instance {
     pub(crate) store: Store,
     pub(crate) receiver: Receiver,
     pub(crate) lease: Arc<Lease>,
+    pub(crate) learners: Learners,
 }
 
 /// Builds openraft's configuration. Four of its defaults lose data or do not suit this crate; a
@@ -268,6 +270,7 @@ impl Context {
             sleep(promise).await;
         }
         let lease = Arc::new(Lease::new(promise));
+        let learners = Learners::default();
         let network = Network {
             group: self.group(),
             rpc: Arc::clone(&self.rpc),
@@ -281,6 +284,7 @@ impl Context {
             install_deadline: limits.install_snapshot_timeout,
             own_id: self.raft_id(),
             lease: Arc::clone(&lease),
+            learners: learners.clone(),
         };
         let (log, machine) = (store.log.clone(), store.machine.clone());
         let id = self.raft_id();
@@ -291,11 +295,13 @@ impl Context {
                 return Err(RaftStoreError::Raft(error.to_string()));
             }
         };
+        learners.follow(raft.server_metrics());
         let instance = Instance {
             raft,
             store,
             receiver: Receiver::new(machine),
             lease,
+            learners,
         };
         if let Err(error) = instance.wait_until_loaded(id).await {
             instance.close().await;

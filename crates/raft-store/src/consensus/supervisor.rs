@@ -37,7 +37,8 @@ const RESTART_WINDOW: Duration = Duration::from_secs(60);
 /// openraft directly, so this interval does not delay it.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Interval between checks for a stalled disk.
+/// Interval between checks for a stalled disk. A longer election timeout lengthens it, up to
+/// [`DISK_STALL`].
 const DISK_CHECK: Duration = Duration::from_millis(250);
 
 /// A write that waits longer than this counts as a disk stall, and the leader transfers leadership.
@@ -235,7 +236,7 @@ impl Shared {
         self.is_removed.load(Ordering::Relaxed)
     }
 
-    /// The supervisor publishes the change within [`DISK_CHECK`].
+    /// The supervisor publishes the change at its next check of the disk.
     pub(crate) fn set_removed(&self, is_removed: bool) {
         self.is_removed.store(is_removed, Ordering::Relaxed);
     }
@@ -361,6 +362,8 @@ impl Shared {
     async fn watch_core(&self, instance: &Instance, stop: &mut oneshot::Receiver<()>) -> Ended {
         let mut metrics = instance.raft.metrics();
         let mut trigger = SnapshotTrigger::default();
+        let election = Duration::from_millis(self.context.config.election_timeout_min_ms);
+        let disk_check = election.clamp(DISK_CHECK, DISK_STALL);
         let mut next_disk_check = RaftInstant::after(DISK_CHECK);
         loop {
             let published = {
@@ -379,7 +382,7 @@ impl Shared {
                 () = sleep(next_disk_check.left()) => {}
             }
             if next_disk_check.left() == Duration::ZERO {
-                next_disk_check = RaftInstant::after(DISK_CHECK);
+                next_disk_check = RaftInstant::after(disk_check);
                 self.transfer_if_disk_stalled(instance).await;
             }
         }

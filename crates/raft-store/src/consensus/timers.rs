@@ -35,11 +35,17 @@ pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) -> Option<()> {
     let mut expired = None;
     let mut metrics = raft.server_metrics();
     loop {
-        let (state, follows) = {
+        let (state, follows, votes) = {
             let now = metrics.borrow_and_update();
             let follows = now.current_leader.is_some_and(|leader| leader != now.id);
-            (now.state, follows)
+            let votes = now.membership_config.voter_ids().any(|id| id == now.id);
+            (now.state, follows, votes)
         };
+        if state == ServerState::Learner && !votes {
+            raft.runtime_config().tick(false);
+            metrics.changed().await.ok()?;
+            continue;
+        }
         // How long the tick is not needed.
         let mut quiet = Duration::ZERO;
         if state == ServerState::Leader {

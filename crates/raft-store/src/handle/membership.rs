@@ -32,7 +32,8 @@ pub struct RaftMembership {
     pub learners: Vec<Member>,
     /// For each other member, the last index at which its log is known to match the leader's.
     pub matched: BTreeMap<RaftNodeId, LogIndex>,
-    /// For each other member, the time since it last responded to the leader.
+    /// For each other member, the time since it last responded to the leader. With more than four
+    /// learners, a learner's may be up to a second too short.
     pub silent_for: BTreeMap<RaftNodeId, Duration>,
     /// Whether this node knows that the membership is committed. Until it is, another leader may
     /// revert it.
@@ -171,23 +172,39 @@ impl RaftHandle {
         learner: Member,
         deadline: Duration,
     ) -> Result<(), RaftStoreError> {
+        self.add_learners(&[learner], deadline).await
+    }
+
+    /// Like [`RaftHandle::add_learner`], for several learners in one log entry.
+    ///
+    /// # Errors
+    /// As [`RaftHandle::add_learner`]. If one learner is refused, none is added.
+    pub async fn add_learners(
+        &self,
+        learners: &[Member],
+        deadline: Duration,
+    ) -> Result<(), RaftStoreError> {
         let membership = self.membership()?;
-        let same = |m: &&Member| m.raft_id == learner.raft_id;
-        if membership.members().any(|m| same(&m)) {
+        let mut members: Vec<&Member> = membership.members().collect();
+        let mut nodes = BTreeMap::new();
+        for learner in learners {
+            if members.iter().any(|m| m.raft_id == learner.raft_id) {
+                continue;
+            }
+            if let Some(other) = members.iter().find(|m| m.name == learner.name) {
+                let text = format!("{} is a member already, as {}", other.name, other.raft_id);
+                return Err(refused(text));
+            }
+            if members.len() >= MAX_MEMBERS {
+                return Err(refused(format!("the group has {MAX_MEMBERS} members")));
+            }
+            members.push(learner);
+            let (name, address) = (learner.name.clone(), learner.address.clone());
+            nodes.insert(learner.raft_id.get(), PeerNode { name, address });
+        }
+        if nodes.is_empty() {
             return Ok(());
         }
-        if let Some(other) = membership.members().find(|m| m.name == learner.name) {
-            let text = format!("{} is a member already, as {}", other.name, other.raft_id);
-            return Err(refused(text));
-        }
-        if membership.members().count() >= MAX_MEMBERS {
-            return Err(refused(format!("the group has {MAX_MEMBERS} members")));
-        }
-        let node = PeerNode {
-            name: learner.name,
-            address: learner.address,
-        };
-        let nodes = BTreeMap::from([(learner.raft_id.get(), node)]);
         self.change(ChangeMembers::AddNodes(nodes), deadline).await
     }
 

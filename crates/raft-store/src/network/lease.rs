@@ -49,6 +49,12 @@ impl Lease {
         promises.get(&peer).is_some_and(|promise| promise.1 > sent)
     }
 
+    /// When the last request that `peer` has accepted in `term` was sent.
+    pub(crate) fn last_promise(&self, peer: u64, term: u64) -> Option<RaftInstant> {
+        let (promised_in, sent) = *guard(&self.promises).get(&peer)?;
+        (promised_in == term).then_some(sent)
+    }
+
     /// Whether no other leader can have been elected yet: a majority of each voter set (there are
     /// two during a joint consensus) has an unexpired promise to this node as the leader of `term`.
     /// `own` is this node's Raft id.

@@ -14,7 +14,7 @@ use crate::types::TypeConfig;
 /// requests as well.
 pub(super) fn pipelined<'s, S, F>(
     input: S,
-    max_in_flight: usize,
+    max_in_flight: impl Fn() -> usize + Copy + Send + 's,
     call: impl Fn(AppendEntriesRequest<TypeConfig>) -> F + Send + 's,
 ) -> impl Stream<Item = F::Output> + Send + 's
 where
@@ -29,7 +29,8 @@ where
                 if calls.is_empty() {
                     calls.extend(held.take().map(&call));
                 }
-                let has_capacity = calls.len() < max_in_flight && !input.is_terminated();
+                let has_capacity =
+                    (calls.is_empty() || calls.len() < max_in_flight()) && !input.is_terminated();
                 tokio::select! {
                     biased;
                     rpc = input.next(), if has_capacity => {
@@ -90,7 +91,7 @@ mod tests {
             sent.send(call).unwrap();
             async move { replied.await.unwrap() }
         };
-        let mut outcomes = Box::pin(pipelined(Box::pin(input), 2, call));
+        let mut outcomes = Box::pin(pipelined(Box::pin(input), || 2, call));
 
         // Nothing is in flight.
         ask.send(request(5, 0, 4)).unwrap();

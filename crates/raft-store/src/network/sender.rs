@@ -18,6 +18,7 @@ use rivven_core_types::{Lane, NodeName, PeerRpc, RaftGroupId, RpcError, RpcKind,
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::network::learners::{self, Learners};
 use crate::network::lease::Lease;
 use crate::network::messages::{
     AppendMessage, AppendReply, SnapshotMessage, SnapshotReply, TransferMessage, TransferReply,
@@ -74,6 +75,7 @@ pub(crate) struct Network {
     /// This node's Raft id.
     pub(crate) own_id: u64,
     pub(crate) lease: Arc<Lease>,
+    pub(crate) learners: Learners,
 }
 
 /// The client for one peer.
@@ -185,6 +187,9 @@ impl Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> AppendResponse {
+        if self.is_for_heartbeats && !self.needs_heartbeat(rpc.vote.leader_id.term) {
+            return Ok(AppendEntriesResponse::Success);
+        }
         let body = encode_entries(&rpc.entries).map_err(|e| failure(&e))?;
         let deadline = if self.is_for_heartbeats {
             option.hard_ttl()
@@ -222,6 +227,23 @@ impl Peer {
             AppendReply::Conflict => AppendEntriesResponse::Conflict,
             AppendReply::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
         })
+    }
+
+    /// See [`learners`].
+    fn needs_heartbeat(&self, term: u64) -> bool {
+        let last = self.network.lease.last_promise(self.target, term);
+        !self.network.learners.is_one_of_many(self.target)
+            || last.is_none_or(|sent| (sent + learners::HEARTBEAT_INTERVAL).left().is_zero())
+    }
+
+    /// No commit waits for a learner. With one request at a time, many of them get fewer and
+    /// larger requests while the leader is busy.
+    fn max_in_flight(&self) -> usize {
+        if self.network.learners.is_one_of_many(self.target) {
+            1
+        } else {
+            APPENDS_IN_FLIGHT
+        }
     }
 
     /// Returns once the request sent at `sent` is overdue and the peer has accepted a later one,
@@ -444,7 +466,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             counter.fetch_add(1, Ordering::Relaxed);
         });
         let counter = Arc::clone(&issued);
-        let calls = Box::pin(pipelined(input, APPENDS_IN_FLIGHT, move |rpc| {
+        let max_in_flight = || peer.max_in_flight();
+        let calls = Box::pin(pipelined(input, max_in_flight, move |rpc| {
             let prev = rpc.prev_log_id;
             let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
             // `pipelined` only ever sends the newest request.

@@ -203,3 +203,35 @@ async fn a_change_that_its_leader_left_half_way_is_finished_by_the_next_one() {
         put(at, "after").await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_learners_get_few_heartbeats_and_confirm_no_leader() {
+    let net = Net::default();
+    let names = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"];
+    let nodes = form(&net, &names, 2).await;
+    let first = leader(&nodes).await;
+    let (raft, learner) = (first.handle(), &nodes[7]);
+    let learners: Vec<_> = nodes[2..].iter().map(|n| n.voter.clone()).collect();
+    raft.add_learners(&learners, DEADLINE).await.unwrap();
+    holds(learner, put(first, "a").await, "a").await;
+    let requests_in_3_s = async || {
+        net.requests.lock().unwrap().clear();
+        for _ in 0..30 {
+            raft.read_barrier(DEADLINE).await.unwrap();
+            // sleep-ok: the clock is paused.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        net.requests.lock().unwrap()[&learner.name]
+    };
+    assert!((2..=4).contains(&requests_in_3_s().await));
+
+    raft.promote(learner.voter.raft_id, DEADLINE).await.unwrap();
+    assert!(requests_in_3_s().await >= 60);
+    net.isolate(&first.name, &names.map(name));
+    assert!(raft.read_barrier(Duration::from_secs(3)).await.is_err());
+    let silent_for = raft.membership().unwrap().silent_for;
+    assert!(silent_for.values().all(|time| time.as_secs() >= 1));
+    // The former learner's election timer and vote work.
+    let other = nodes[..2].iter().find(|n| n.name != first.name).unwrap();
+    assert!(other.handle().is_leader() || learner.handle().is_leader());
+}

@@ -62,6 +62,8 @@ pub(super) struct Net {
     /// Whether every leader watch request fails with a lost connection.
     pub(super) lose_watches: Arc<AtomicBool>,
     chunks: Arc<AtomicU64>,
+    /// The number of requests that were sent to each node.
+    pub(super) requests: Arc<Mutex<BTreeMap<NodeName, u64>>>,
     chaos: Option<Arc<Mutex<Chaos>>>,
     distance: Option<Arc<Mutex<Links>>>,
 }
@@ -281,6 +283,7 @@ impl PeerRpc for NodeRpc {
             if let Some(chaos) = &net.chaos {
                 guard(chaos).check_leader(&request);
             }
+            *guard(&net.requests).entry(peer.clone()).or_default() += 1;
             let kind = u64::from(request.kind.0);
             let parts = [&request.meta[..], &request.body[..]];
             let sent = net.hop(kind, (&from, &peer), parts).await;
