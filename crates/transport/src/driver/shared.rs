@@ -11,7 +11,7 @@ use rivven_core_types::{
 };
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::admission::HandshakeLimiter;
 #[cfg(feature = "quic")]
@@ -29,6 +29,9 @@ use crate::tls::Reloader;
 
 /// Minimum interval between two warnings of the same kind.
 const WARN_EVERY: Duration = Duration::from_secs(1);
+
+/// See [`Shared::read_pause`].
+const MAX_READ_PAUSE: Duration = Duration::from_secs(2);
 
 /// The memory budget that all connections of the control lane (Raft and heartbeats) share: one Raft
 /// append of maximum size from each of eight members.
@@ -126,6 +129,7 @@ pub(super) struct Shared {
     /// The remaining memory budget of the control lane, in bytes.
     pub(super) control_memory: Arc<Semaphore>,
     pub(super) calls: Calls,
+    started: Instant,
     cluster: Mutex<Option<ClusterId>>,
     warned: Mutex<BTreeMap<&'static str, Instant>>,
     /// Every task holds a clone of this sender until it ends. Shutdown drops the original and waits
@@ -174,6 +178,7 @@ impl Shared {
             memory: Arc::new(Semaphore::new(config.limits.max_node_bytes)),
             control_memory: Arc::new(Semaphore::new(CONTROL_BYTES)),
             calls: Calls::default(),
+            started: Instant::now(),
             cluster: Mutex::new(config.cluster_id),
             warned: Mutex::default(),
             alive: Mutex::new(Some(alive)),
@@ -184,6 +189,19 @@ impl Shared {
 
     pub(super) const fn limits(&self) -> &TransportLimits {
         &self.config.limits
+    }
+
+    /// A timer that ticks together with those of all other connections, so that an idle node wakes
+    /// once for all of them.
+    pub(super) fn ticker(&self, period: Duration) -> Interval {
+        let mut ticker = interval_at(self.started, period);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        ticker
+    }
+
+    /// How long a connection may leave pings unread. The peer may ping more often than this node.
+    pub(super) fn read_pause(&self) -> Duration {
+        self.limits().ping_interval.min(MAX_READ_PAUSE)
     }
 
     pub(super) const fn runtime(&self, lane: Lane) -> &Handle {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rivven_core_types::{Lane, NodeName, Rng, RpcError, RpcResponse};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::calls::Pending;
 use crate::driver::connection::CallResult;
@@ -74,8 +74,7 @@ impl<'a> ResponseReader<'a> {
     ) -> Ended {
         let limits = self.shared.limits().clone();
         // Check twice per ping interval, so that a dead peer is noticed soon after `dead_after`.
-        let mut ticker = interval(limits.ping_interval / 2);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = self.shared.ticker(limits.ping_interval / 2);
         let mut last_ping = Instant::now();
         let mut load = metrics::Load::of(self.peer.as_str(), self.lane);
         let mut consecutive_frames = 0;

@@ -34,7 +34,7 @@ impl Memory {
                 Lane::Control => &shared.control_memory,
                 Lane::Rpc | Lane::Bulk => &shared.memory,
             }),
-            max_wait: shared.limits().ping_interval,
+            max_wait: shared.read_pause(),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rivven_core_types::{BoxFuture, Lane, PeerIdentity, Reply, RpcHandler, RpcKind, RpcRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
 
@@ -158,8 +158,7 @@ impl ServerConnection {
             consecutive_frames: 0,
         };
         let mut bodies = Bodies::default();
-        let mut ticker = interval(limits.ping_interval);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = self.shared.ticker(limits.ping_interval);
         let draining = self.shared.reached(Phase::Draining);
         tokio::pin!(draining);
         loop {
@@ -459,7 +458,7 @@ impl ServerConnection {
         };
         tokio::pin!(wait);
         loop {
-            let step = self.shared.limits().ping_interval;
+            let step = self.shared.read_pause();
             if let Ok(permits) = timeout(step, &mut wait).await {
                 return permits;
             }
