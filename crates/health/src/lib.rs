@@ -27,7 +27,7 @@ use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::coordinator::reports::{
     ClientPortReport, Evidence, FaultReport, ReportCollector,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub use address::{ClientPort, Reach};
 use contact::Contacts;
@@ -44,8 +44,13 @@ pub use snapshot::Snapshot;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The pause grows by `INTERVAL` for every so many nodes, which bounds a node's rate of requests.
 const NODES_PER_INTERVAL: usize = 50;
+/// Up to this many nodes all ask each other. See [`Monitor::is_on_demand`].
+const MAX_NODES_ASKING_ALL: usize = 20;
 /// The shortest pause between two rounds, as a fraction of the longest.
 const MIN_PAUSE_DIVISOR: u32 = 10;
+/// The shortest pause per partition, up to the longest pause. A round visits all partitions, so a stream of
+/// metadata changes would otherwise cost more and more.
+const PAUSE_PER_PARTITION: Duration = Duration::from_millis(1);
 /// A pause is at least this many times as long as the work of the round before it.
 const PAUSE_PER_WORK: u32 = 20;
 /// How long a node may take to report.
@@ -69,6 +74,8 @@ pub struct Monitor {
     traffic: Arc<dyn Fn() -> (u64, u64) + Send + Sync>,
     /// The latest snapshot, and when it expires.
     latest: watch::Sender<(Arc<Snapshot>, Option<Instant>)>,
+    /// Asks for a round.
+    demand: Arc<Notify>,
 }
 
 impl std::fmt::Debug for Monitor {
@@ -94,6 +101,7 @@ impl Monitor {
             incidents: Incidents::default(),
             traffic: Arc::new(traffic),
             latest: watch::Sender::new((Arc::new(first), None)),
+            demand: Arc::default(),
         }
     }
 
@@ -127,6 +135,42 @@ impl Monitor {
         snapshot
     }
 
+    /// Whether only [`Self::current`] refreshes the view. That holds for every node but the
+    /// controller in a cluster of more than 20, where all nodes asking each other would be most of
+    /// the idle work.
+    pub fn is_on_demand(&self) -> bool {
+        let raft = self.coordinator.raft_status();
+        raft.voters.len() + raft.learners.len() > MAX_NODES_ASKING_ALL
+            && raft.leader.as_ref() != Some(&self.coordinator.config().node.name)
+    }
+
+    /// Like [`Self::snapshot`], but waits up to 4 s for a new view if one is due on demand.
+    pub async fn current(&self) -> Arc<Snapshot> {
+        let mut latest = self.latest.subscribe();
+        let expires = latest.borrow_and_update().1;
+        if expires.is_none_or(|at| Instant::now() + MAX_DELAY > at) {
+            // This also wakes a node that has just become the controller.
+            self.demand.notify_one();
+            if self.is_on_demand() {
+                drop(tokio::time::timeout(REPORT_DEADLINE * 2, latest.changed()).await);
+            }
+        }
+        self.snapshot()
+    }
+
+    /// Whether this node copies a replica. Only its own rounds find that the copy cannot catch up.
+    fn is_copying(&self) -> bool {
+        let state = self.coordinator.cluster_state();
+        self.coordinator.session().local.is_some_and(|own| {
+            state.reassignments().any(|(id, moved)| {
+                moved.target.contains(&own.id)
+                    && state
+                        .partition(id)
+                        .is_some_and(|p| !p.isr.contains(&own.id))
+            })
+        })
+    }
+
     /// Refreshes the view until aborted. Spawn it on the control runtime, which a stalled disk does
     /// not block. The work that grows with the number of partitions runs on blocking threads.
     pub async fn run(self) {
@@ -152,13 +196,24 @@ impl Monitor {
             if std::mem::replace(&mut had_outage, has_outage) && !has_outage {
                 self.incidents.forget_symptoms();
             }
-            let mut faults = previous.own_faults.clone();
-            faults.extend(self.login_fault(&mut without_users, origin.elapsed()));
-            faults.extend(
-                self.incidents
-                    .repair_faults(&self.coordinator.cluster_state()),
-            );
-            self.publish(checks, faults);
+            loop {
+                let mut faults = previous.own_faults.clone();
+                faults.extend(self.login_fault(&mut without_users, origin.elapsed()));
+                faults.extend(
+                    self.incidents
+                        .repair_faults(&self.coordinator.cluster_state()),
+                );
+                self.publish(checks, faults);
+                let is_due =
+                    !self.is_on_demand() || !previous.own_faults.is_empty() || self.is_copying();
+                if is_due
+                    || tokio::time::timeout(INTERVAL, self.demand.notified())
+                        .await
+                        .is_ok()
+                {
+                    break;
+                }
+            }
             let asked = Instant::now();
             let report = collector.collect(REPORT_DEADLINE).await;
             let peers = contacts.update(&report.nodes, asked).await;
@@ -174,7 +229,11 @@ impl Monitor {
                 return;
             };
             observer = returned;
-            let least = (interval / MIN_PAUSE_DIVISOR).max(work * PAUSE_PER_WORK);
+            let partitions =
+                u32::try_from(snapshot.overview().totals.partitions).unwrap_or(u32::MAX);
+            let least = (PAUSE_PER_PARTITION * partitions)
+                .clamp(interval / MIN_PAUSE_DIVISOR, interval)
+                .max(work * PAUSE_PER_WORK);
             let expires = Instant::now() + interval.max(least) + MAX_DELAY;
             // Check again soon after a stale view: an election may be all that was missing.
             let most = match snapshot.overview().stale {

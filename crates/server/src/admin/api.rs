@@ -38,7 +38,7 @@ impl FromRef<Admin> for Monitor {
 
 /// The overview is small, so it does not queue behind other responses that are being rendered.
 async fn overview(State(monitor): State<Monitor>) -> Reply {
-    json(monitor.snapshot().overview())
+    json(monitor.current().await.overview())
 }
 
 async fn history(State(monitor): State<Monitor>) -> Reply {
@@ -46,8 +46,8 @@ async fn history(State(monitor): State<Monitor>) -> Reply {
     struct History<'a> {
         samples: &'a [Sample],
     }
+    let snapshot = monitor.current().await;
     render(move || {
-        let snapshot = monitor.snapshot();
         let samples = snapshot.history();
         json(&History { samples })
     })
@@ -56,7 +56,7 @@ async fn history(State(monitor): State<Monitor>) -> Reply {
 
 async fn topics(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, _) = Selection::parse(&uri, &[])?;
-    let snapshot = monitor.snapshot();
+    let snapshot = monitor.current().await;
     render(move || {
         let topics = in_natural_order(snapshot.topics(), |topic| &topic.name);
         json(&selection.page(|| topics.iter().copied().cloned()))
@@ -66,7 +66,7 @@ async fn topics(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 
 async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, parameters) = Selection::parse(&uri, &["topic", "node"])?;
-    let snapshot = monitor.snapshot();
+    let snapshot = monitor.current().await;
     render(move || {
         let mut topics = snapshot.topics();
         if let Some(name) = parameters.get("topic") {
@@ -85,7 +85,7 @@ async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 
 async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, parameters) = Selection::parse(&uri, &["topic"])?;
-    let snapshot = monitor.snapshot();
+    let snapshot = monitor.current().await;
     render(move || {
         let topic = parameters.get("topic");
         if let Some(name) = topic.filter(|name| snapshot.topics().iter().all(|t| t.name != *name)) {
@@ -111,9 +111,10 @@ async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 async fn lag(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, parameters) = Selection::parse(&uri, &["group"])?;
     let group: String = parameters.required("group")?;
+    let snapshot = monitor.current().await;
     render(move || {
         let unknown = || Refusal::not_found(format!("there is no group {}", quoted(&group)));
-        let positions = monitor.snapshot().group_lag(&group).ok_or_else(unknown)?;
+        let positions = snapshot.group_lag(&group).ok_or_else(unknown)?;
         let positions = in_natural_order(&positions, |position| &position.topic);
         json(&selection.page(|| positions.iter().copied().cloned()))
     })
@@ -122,7 +123,7 @@ async fn lag(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 
 async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, _) = Selection::parse(&uri, &[])?;
-    let snapshot = monitor.snapshot();
+    let snapshot = monitor.current().await;
     render(move || {
         let mut rows: Vec<_> = snapshot.transactions().iter().collect();
         rows.sort_by_cached_key(|row| natural(&row.name()));

@@ -51,6 +51,7 @@ pub(super) async fn readiness(State(admin): State<Admin>) -> (StatusCode, String
 /// decides when the view of a starting node becomes current.
 pub(super) fn staleness(admin: &Admin) -> Option<Staleness> {
     let known = admin.monitor.snapshot().overview().stale.clone();
+    let known = known.filter(|_| !admin.monitor.is_on_demand());
     if admin.coordinator.health().has_controller {
         return known.filter(|stale| stale.since_ms.is_some());
     }

@@ -81,5 +81,6 @@ pub(super) fn changes() -> Vec<Route> {
 
 async fn metrics(State(admin): State<Admin>) -> Reply {
     let kind = [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
+    admin.monitor.current().await;
     render(move || Ok((kind, admin.metrics.render()).into_response())).await
 }
