@@ -115,6 +115,14 @@ impl SessionConfig {
         self.heartbeat_interval = Duration::from_millis(500);
         self
     }
+
+    /// The pause of a poll or retry that every node runs. It is `usual` below a heartbeat interval
+    /// of 1 s, and grows to four times that at 2 s: rare heartbeats are meant to keep many nodes
+    /// from loading the controller and their hosts.
+    pub(crate) fn paced(&self, usual: Duration) -> Duration {
+        let factor = (self.heartbeat_interval.as_millis() / 500).clamp(1, 4);
+        usual * u32::try_from(factor).unwrap_or(1)
+    }
 }
 
 /// Defaults for the settings that the creator of a topic leaves out.

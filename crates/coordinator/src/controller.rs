@@ -10,6 +10,8 @@ mod sessions;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use rivven_core_types::{
     Clock, FencedState, NodeName, PeerIdentity, PeerRpc, ProposeError, Proposer, RaftGroupId,
     Reply, RpcError, RpcRequest, RpcResponse, Term,
@@ -140,9 +142,9 @@ impl Controller {
             let metadata = self.raft.status();
             let tick = if metadata.state == RaftState::Leader {
                 self.groups.form(&metadata, &self.rpc).await;
-                TICK
+                self.config.paced(TICK)
             } else {
-                STANDBY_TICK.min(self.quorum_timeout / 2)
+                self.config.paced(STANDBY_TICK).min(self.quorum_timeout / 2)
             };
             let slept = self.clock.now();
             // The next check follows a tick or a change of the Raft status.
@@ -183,21 +185,27 @@ impl Controller {
     /// Proposes the commands that are due. If `trusts_swim` is true, a broker that SWIM considers
     /// dead is fenced early.
     async fn act(&self, trusts_swim: bool) {
-        for command in self.due(trusts_swim) {
-            let bytes = match proposals::encode(&command, &self.state.current()) {
-                Ok(bytes) => bytes,
-                Err(error) => {
-                    tracing::error!(%error, ?command, "a command cannot be proposed");
-                    continue;
-                }
-            };
-            let proposal = self
-                .raft
-                .propose(RaftGroupId::METADATA, bytes, COMMAND_DEADLINE);
-            match proposal
-                .await
-                .map(|proposed| CommandResult::decode(&proposed.result))
-            {
+        let propose = |command: Command| match proposals::encode(&command, &self.state.current()) {
+            Ok(bytes) => {
+                let proposal = self
+                    .raft
+                    .propose(RaftGroupId::METADATA, bytes, COMMAND_DEADLINE);
+                Some(proposal.map(|outcome| (command, outcome)))
+            }
+            Err(error) => {
+                tracing::error!(%error, ?command, "a command cannot be proposed");
+                None
+            }
+        };
+        // The commands enter the log in order, and share its syncs and messages. The brokers of a
+        // lost rack are thus fenced in one step.
+        let mut proposals: FuturesOrdered<_> = self
+            .due(trusts_swim)
+            .into_iter()
+            .filter_map(propose)
+            .collect();
+        while let Some((command, outcome)) = proposals.next().await {
+            match outcome.map(|proposed| CommandResult::decode(&proposed.result)) {
                 Ok(Ok(CommandResult::Rejected(reason))) => {
                     tracing::info!(%reason, ?command, "the session command came too late");
                 }

@@ -7,3 +7,4 @@ pub(crate) mod changes;
 pub(crate) mod failure_detector;
 pub(crate) mod listing;
 pub(crate) mod probe;
+mod turns;

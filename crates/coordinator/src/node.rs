@@ -104,7 +104,11 @@ impl ClusterCoordinator {
             let own = state.broker_by_name(self.context().name());
             own.is_some_and(|b| b.state != FencedState::Removed)
         };
-        while !(self.catch_up_metadata().await && known(&self.cluster_state())) {
+        // The controller is not asked before this node appears to be registered.
+        while !(known(&self.cluster_state())
+            && self.catch_up_metadata().await
+            && known(&self.cluster_state()))
+        {
             tokio::time::sleep(METADATA_POLL_INTERVAL).await;
         }
     }
@@ -181,6 +185,7 @@ impl ClusterCoordinator {
             &self.raft_status(),
             self.session(),
             failed,
+            self.inner.extensions.get(),
         )
     }
 

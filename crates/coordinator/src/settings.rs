@@ -16,6 +16,7 @@ mod lenient;
 mod listeners;
 mod memory_limit;
 mod origin;
+mod presets;
 mod resolve;
 mod secret_file;
 mod sections;
@@ -130,8 +131,8 @@ declare::cluster_config! {
         /// them. Default: `lan`.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[serde(default, deserialize_with = "lenient::optional_choice")]
-        preset: Option<Preset>, Choice(&["lan", "wan"]),
-            "The defaults of Raft, SWIM, sessions and replication; wan is for distant nodes";
+        preset: Option<Preset>, Choice(&["lan", "wan", "large"]),
+            "The defaults of Raft, SWIM, sessions and replication; wan is for distant nodes, large for many";
         /// The format of the log of `rivven-node`. Default: `text`. An embedded node ignores it.
         // Not written by default, so that older builds can read what this one serializes.
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use rivven_consumer_groups::GroupsWatch;
 use rivven_core_types::{BoxFuture, PeerRpc, RaftGroupId, StateMachine, watch};
+use rivven_raft_store::RaftState;
 
 use self::router::Router;
 use crate::broker::inventory;
@@ -217,7 +218,15 @@ impl ClusterCoordinator {
         context.network.rpc.serve(Arc::new(router));
 
         let raft = context.rafts.metadata().clone();
-        tasks.spawn_control(async move { recovery.run(|| raft.is_leader()).await });
+        tasks.spawn_control(async move {
+            // Most nodes never become the controller, and need no timer.
+            drop(
+                raft.watch_status()
+                    .wait_for(|now| now.state == RaftState::Leader)
+                    .await,
+            );
+            recovery.run(|| raft.is_leader()).await;
+        });
         let rebalancer = Rebalancer::new(context, Arc::clone(&inner.log_sizes));
         tasks.spawn_control(Arc::new(rebalancer).run());
         let this = self.clone();

@@ -12,7 +12,6 @@ use super::partition_events::Topic;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of one proposal. It is repeated until the leader epoch has ended.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent proposals.
@@ -24,6 +23,7 @@ pub(super) async fn run(
     state: &StateWatch,
     replication: &ReplicationManager,
     proposer: &MetadataProposer,
+    poll_interval: Duration,
 ) {
     let resign = |conflict| async move {
         let LogConflict::Resigned {
@@ -67,6 +67,6 @@ pub(super) async fn run(
     loop {
         let conflicts = stream::iter(replication.log_conflicts());
         conflicts.for_each_concurrent(MAX_PROPOSALS, resign).await;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(poll_interval).await;
     }
 }

@@ -16,8 +16,6 @@ use rivven_metadata::ClusterState;
 
 use crate::raft::state_watch::StateWatch;
 
-/// How often the events of local replicas are collected.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Of each kind of event, at most this many lines are logged per [`WINDOW`].
 const LINES_PER_WINDOW: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(10);
@@ -321,6 +319,7 @@ pub(crate) async fn run(
     replication: &ReplicationManager,
     clock: &dyn Clock,
     unclean: &[PartitionId],
+    poll_interval: Duration,
 ) {
     let mut log = EventLog::new();
     let mut states = state.subscribe();
@@ -328,7 +327,7 @@ pub(crate) async fn run(
     log.recovered(clock.now(), &before, unclean);
     loop {
         // The channel stays open while `state` is borrowed.
-        let _changed_or_due = tokio::time::timeout(POLL_INTERVAL, states.changed()).await;
+        let _changed_or_due = tokio::time::timeout(poll_interval, states.changed()).await;
         let after = Arc::clone(&states.borrow_and_update());
         let now = clock.now();
         if !Arc::ptr_eq(&before, &after) {

@@ -33,6 +33,11 @@ const MAX_UNCLEAN_LOGS: usize = 100_000;
 /// Pause after a failed heartbeat or registration.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// How often the events and conflicts of the local replicas are collected.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum pause between the heartbeats of a broker that waits for permission to stop.
+const MAX_STOPPING_PAUSE: Duration = Duration::from_millis(500);
+
 /// Maximum pause after a refused registration. Each attempt adds an entry to the Raft log.
 const MAX_REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
@@ -207,9 +212,16 @@ impl BrokerSession {
         replication: ReplicationManager,
         unclean: &[PartitionId],
     ) {
-        let events =
-            partition_events::run(local.id, &self.state, &replication, &*self.clock, unclean);
-        let conflicts = conflicts::run(local.id, &self.state, &replication, &self.proposer);
+        let poll = self.config.paced(POLL_INTERVAL);
+        let events = partition_events::run(
+            local.id,
+            &self.state,
+            &replication,
+            &*self.clock,
+            unclean,
+            poll,
+        );
+        let conflicts = conflicts::run(local.id, &self.state, &replication, &self.proposer, poll);
         tokio::join!(
             self.keep_alive(local, &replication, unclean),
             events,
@@ -265,7 +277,9 @@ impl BrokerSession {
                     // A fenced broker serves no clients, so it sends heartbeats faster to get
                     // unfenced.
                     if fenced {
-                        RETRY_PAUSE
+                        self.config.paced(RETRY_PAUSE)
+                    } else if self.stopping.load(Ordering::Relaxed) {
+                        self.config.heartbeat_interval.min(MAX_STOPPING_PAUSE)
                     } else {
                         self.config.heartbeat_interval
                     }
@@ -284,7 +298,7 @@ impl BrokerSession {
                 HeartbeatOutcome::NoController => {
                     let is_lost = self.clock.now() > session_ends;
                     self.update_status(|status| status.is_lost = is_lost);
-                    RETRY_PAUSE
+                    self.config.paced(RETRY_PAUSE)
                 }
             };
             tokio::time::sleep(pause).await;

@@ -73,7 +73,12 @@ impl Rebalancer {
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut leaders_due: Option<MonoTime> = None;
-        loop {
+        let mut status = self.raft.watch_status();
+        while status
+            .wait_for(|now| now.state == RaftState::Leader)
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(ROUND).await;
             if self.raft.status().state != RaftState::Leader {
                 leaders_due = None;

@@ -12,7 +12,7 @@ use rivven_core_types::{
 use rivven_metadata::{ClusterState, LevelRange};
 use rivven_raft_store::{Identity, RaftStoreError, Voter};
 
-use crate::config::ClusterMember;
+use crate::config::{ClusterMember, SessionConfig};
 use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
@@ -40,6 +40,9 @@ const REDISCOVERY_ROUNDS: u32 = 20;
 /// How many members a node without an active broker session asks to readmit it at each check. They
 /// forward the request to the controller.
 const MAX_ASKED: usize = 3;
+/// How many learners such a node probes at each check, besides the seeds and the voters. Each probe
+/// opens a connection, and all nodes lose their sessions together.
+const MAX_PROBED_LEARNERS: usize = 4;
 /// The number of probe rounds between two log lines that say what the node waits for.
 const REPORT_INTERVAL_ROUNDS: u32 = 25;
 
@@ -48,6 +51,7 @@ pub(crate) struct Bootstrapper {
     identity: Mutex<Identity>,
     own: MemberInfo,
     members: Vec<ClusterMember>,
+    session: SessionConfig,
     rafts: RaftGroups,
     network: Arc<dyn ClusterNetwork>,
     entropy: Arc<dyn Entropy>,
@@ -76,6 +80,7 @@ impl Bootstrapper {
             identity: Mutex::new(identity),
             own: context.own.clone(),
             members: context.config.members.clone(),
+            session: context.config.session.clone(),
             rafts: context.rafts.clone(),
             network: Arc::clone(&context.network.rpc),
             entropy: Arc::clone(&context.ports.entropy),
@@ -195,7 +200,8 @@ impl Bootstrapper {
                 Decision::Removed { by } => return Err(self.removed(by)),
             }
             // The leader's first message ends the wait early.
-            let changed = tokio::time::timeout(PROBE_INTERVAL, status.changed()).await;
+            let pause = self.session.paced(PROBE_INTERVAL);
+            let changed = tokio::time::timeout(pause, status.changed()).await;
             if matches!(changed, Ok(Err(_))) {
                 return Err(CoordinatorError::Shutdown);
             }
@@ -268,15 +274,17 @@ impl Bootstrapper {
     /// peer reports its name as taken, that peer may have stale metadata, and only the leader can
     /// decide.
     pub(crate) async fn watch_removal(&self, is_in_session: impl Fn() -> bool) -> CoordinatorError {
+        let mut next_learner = 0;
         loop {
-            tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
+            tokio::time::sleep(self.session.paced(REMOVAL_CHECK_INTERVAL)).await;
             if is_in_session() || !self.rafts.metadata().is_initialized() {
                 continue;
             }
             let status = self.rafts.metadata().status();
             let votes = status.voters.iter().any(|m| m.name == self.own.name);
             let mut addresses = self.seeds();
-            let others = status.voters.into_iter().chain(status.learners);
+            let learners = take_turn(status.learners, &mut next_learner);
+            let others = status.voters.into_iter().chain(learners);
             addresses.extend(
                 others
                     .filter(|m| m.name != self.own.name)
@@ -309,7 +317,7 @@ impl Bootstrapper {
     /// the peers no longer have.
     pub(crate) async fn rediscover_peers(&self, is_in_session: impl Fn() -> bool) {
         for _ in 0..REDISCOVERY_ROUNDS {
-            tokio::time::sleep(REDISCOVERY_INTERVAL).await;
+            tokio::time::sleep(self.session.paced(REDISCOVERY_INTERVAL)).await;
             if is_in_session() {
                 return;
             }
@@ -487,6 +495,15 @@ impl Bootstrapper {
     }
 }
 
+/// The learners to probe now, from position `next` on. Advances `next`, so that each gets its turn.
+fn take_turn<T>(mut learners: Vec<T>, next: &mut usize) -> Vec<T> {
+    let first = next.checked_rem(learners.len()).unwrap_or(0);
+    *next = first + MAX_PROBED_LEARNERS;
+    learners.rotate_left(first);
+    learners.truncate(MAX_PROBED_LEARNERS);
+    learners
+}
+
 /// What the node `own` tells a peer about its name.
 ///
 /// A node that is joining replays the metadata, and meanwhile sees removed nodes as members. A peer
@@ -505,6 +522,14 @@ fn known_as(state: &ClusterState, own: &MemberInfo, peer: &NodeName) -> Option<K
 mod tests {
     use super::*;
     use crate::tests::builds::{Builds, registration};
+
+    #[test]
+    fn learners_are_probed_a_few_at_a_time_and_in_turn() {
+        let mut next = 0;
+        assert_eq!(take_turn((0..6).collect(), &mut next), [0, 1, 2, 3]);
+        assert_eq!(take_turn((0..6).collect(), &mut next), [4, 5, 0, 1]);
+        assert!(take_turn(Vec::<u8>::new(), &mut next).is_empty());
+    }
 
     #[test]
     fn a_joining_node_does_not_report_the_name_of_another_replacement_as_taken() {

@@ -12,6 +12,7 @@ use rivven_core_types::{
 use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
 use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
 
+use super::turns::{CHANGE_DEADLINE, Turns};
 use crate::context::NodeContext;
 use crate::error::CoordinatorError;
 use crate::messages::{
@@ -25,8 +26,6 @@ use crate::sync::lock;
 
 /// How often the leader checks whether a change is needed.
 const TICK: Duration = Duration::from_millis(200);
-/// Timeout of one membership change.
-const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of a read barrier.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 /// A voter whose broker has had no session with the controller for this long is replaced by a
@@ -36,7 +35,6 @@ const VOTER_REPLACED_AFTER: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum time that this node spends on a forwarded request.
 const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(60);
-const CHANGE_IN_PROGRESS: &str = "another change of the members is in progress";
 
 /// Manages the cluster's membership. It acts only while this node leads the metadata group.
 pub(crate) struct Members {
@@ -51,9 +49,7 @@ pub(crate) struct Members {
     clock: Arc<dyn Clock>,
     /// The time at which each Raft member was first seen without a broker session.
     away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
-    /// Held during a change of the members. Raft refuses a second change meanwhile, and one that
-    /// comes between the two steps of a change of the voters makes that one fail.
-    turn: tokio::sync::Mutex<()>,
+    turns: Turns,
 }
 
 /// The cluster's record of a node name.
@@ -84,7 +80,7 @@ impl Members {
             rpc: context.rpc(),
             clock: Arc::clone(&context.ports.clock),
             away_since: Mutex::default(),
-            turn: tokio::sync::Mutex::default(),
+            turns: Turns::default(),
         }
     }
 
@@ -96,6 +92,10 @@ impl Members {
                 self.act().await;
             } else {
                 lock(&self.away_since).clear();
+                if status.changed().await.is_err() {
+                    return;
+                }
+                continue;
             }
             if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
                 return;
@@ -115,7 +115,9 @@ impl Members {
         if self.due(None).is_none() || !self.is_current().await {
             return;
         }
-        let _turn = self.turn.lock().await;
+        let Ok(_turn) = self.turns.take(&self.raft).await else {
+            return;
+        };
         let Some(step) = self.due(None) else { return };
         let outcome = match &step {
             Step::SetVoters(voters) => self.raft.set_voters(voters, CHANGE_DEADLINE).await,
@@ -255,7 +257,7 @@ impl Members {
             name: node.name.clone(),
             address: node.address,
         };
-        match add_in_turn(&self.raft, &self.turn, learner).await {
+        match self.turns.add(&self.raft, learner).await {
             Ok(false) => JoinReply::Accepted,
             Ok(true) => {
                 tracing::info!(node = %node.name, raft_id = %node.raft_id, "joins as a learner");
@@ -383,11 +385,11 @@ impl Members {
         let Some(member) = membership.members().find(|m| m.name == target.name) else {
             return RemoveReply::Unknown;
         };
-        let Ok(_turn) = tokio::time::timeout(CHANGE_DEADLINE, self.turn.lock()).await else {
-            let reason = CHANGE_IN_PROGRESS.to_owned();
-            return RemoveReply::Retry { reason };
+        let release = async {
+            let _turn = self.turns.take(&self.raft).await?;
+            self.release(member.raft_id).await
         };
-        match self.release(member.raft_id).await {
+        match release.await {
             Ok(()) => RemoveReply::Removed,
             Err(error) => RemoveReply::Retry {
                 reason: error.to_string(),
@@ -454,25 +456,6 @@ fn record_to_remove<'a>(
     (!has_successor).then_some(record)
 }
 
-/// Adds a learner once the earlier changes of the members are done. Returns false if it is a member
-/// already.
-async fn add_in_turn(
-    raft: &RaftHandle,
-    turn: &tokio::sync::Mutex<()>,
-    learner: Member,
-) -> Result<bool, RaftStoreError> {
-    let is_member =
-        |members: RaftMembership| members.members().any(|m| m.raft_id == learner.raft_id);
-    if is_member(raft.membership()?) {
-        return Ok(false);
-    }
-    let _turn = tokio::time::timeout(CHANGE_DEADLINE, turn.lock())
-        .await
-        .map_err(|_| RaftStoreError::MembershipRefused(CHANGE_IN_PROGRESS.to_owned()))?;
-    raft.add_learner(learner, CHANGE_DEADLINE).await?;
-    Ok(true)
-}
-
 /// Derives a Raft member's status from its broker record.
 fn member_status(
     state: &ClusterState,
@@ -511,29 +494,9 @@ fn member_status(
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::join_all;
-
     use super::*;
     use crate::tests::builds::Builds;
     use crate::tests::lone_node::LoneNode;
-
-    #[tokio::test(start_paused = true)]
-    async fn nodes_that_ask_at_once_are_all_admitted_at_the_first_attempt() {
-        let node = LoneNode::controller().await;
-        let (raft, turn) = (node.raft.handle(), tokio::sync::Mutex::default());
-        let learner = |n: u64| Member {
-            raft_id: RaftNodeId::new(n),
-            name: NodeName::new(format!("node-{n}")).unwrap(),
-            address: "127.0.0.1:1".parse().unwrap(),
-        };
-        let added = join_all((2..=5).map(|n| add_in_turn(&raft, &turn, learner(n)))).await;
-        assert!(
-            added.iter().all(|added| matches!(added, Ok(true))),
-            "{added:?}"
-        );
-        assert_eq!(raft.membership().unwrap().learners.len(), 4);
-        assert!(!add_in_turn(&raft, &turn, learner(2)).await.unwrap());
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_replacement_that_never_registered_can_be_removed() {

@@ -1,9 +1,13 @@
 //! The health of the cluster as this node sees it.
 
+use std::sync::Mutex;
+
+use rivven_core_types::LogIndex;
 use rivven_metadata::ClusterState;
 use rivven_raft_store::{RaftState, RaftStatus};
 
 use crate::broker::session::SessionStatus;
+use crate::sync::lock;
 
 /// The overall health of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,23 +49,40 @@ pub struct ClusterHealth {
     pub failed_local_logs: usize,
 }
 
+/// The numbers of under-replicated partitions and of those below their min ISR, at a log index.
+#[derive(Default)]
+pub(crate) struct ShortIsrs(Mutex<(LogIndex, (usize, usize))>);
+
+impl ShortIsrs {
+    /// Visits the partitions only if the metadata has changed.
+    fn of(&self, state: &ClusterState) -> (usize, usize) {
+        let (counted_at, counts) = *lock(&self.0);
+        if counted_at == state.applied() {
+            return counts;
+        }
+        let mut counts = (0, 0);
+        for partition in state.partitions() {
+            counts.0 += usize::from(partition.isr.len() < partition.replicas.len());
+            counts.1 += usize::from(partition.is_under_min_isr());
+        }
+        *lock(&self.0) = (state.applied(), counts);
+        counts
+    }
+}
+
 impl ClusterHealth {
     pub(crate) fn new(
         state: &ClusterState,
         raft: &RaftStatus,
         session: SessionStatus,
         failed_local_logs: usize,
+        short_isrs: &ShortIsrs,
     ) -> Self {
         let removed = rivven_core_types::FencedState::Removed;
         let node_count = state.brokers().filter(|b| b.state != removed).count();
         let healthy_nodes = state.brokers().filter(|b| b.is_active()).count();
         let offline_partitions = state.leaderless().count();
-        let (mut under_replicated_partitions, mut under_min_isr_partitions) = (0, 0);
-        for partition in state.partitions() {
-            under_replicated_partitions +=
-                usize::from(partition.isr.len() < partition.replicas.len());
-            under_min_isr_partitions += usize::from(partition.is_under_min_isr());
-        }
+        let (under_replicated_partitions, under_min_isr_partitions) = short_isrs.of(state);
         // A restarted node remembers a leader and active brokers. Only its registration shows that
         // it has reached them.
         let has_controller = raft.leader.is_some() && session.local.is_some() && !session.is_lost;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use rivven_core_types::{NodeName, RaftNodeId};
-use rivven_raft_store::{RaftHandle, RaftStoreError, Voter};
+use rivven_raft_store::{RaftHandle, RaftState, RaftStoreError, Voter};
 
 use super::voters::{self, FollowStep};
 
@@ -36,7 +36,12 @@ impl SecondaryGroup {
 
     /// While this node leads the group, keeps its voters equal to those of the metadata group.
     pub(crate) async fn follow_voters(&self, metadata: &RaftHandle) {
-        loop {
+        let mut status = self.raft.watch_status();
+        while status
+            .wait_for(|now| now.state == RaftState::Leader)
+            .await
+            .is_ok()
+        {
             tokio::time::sleep(VOTERS_INTERVAL).await;
             while self.raft.is_leader() {
                 match self.match_voters(metadata).await {

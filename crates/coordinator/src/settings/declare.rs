@@ -13,7 +13,7 @@
 //! - `sets` is the option in [`Tuning`] and [`Resolved`] that takes the value. What the option holds
 //!   before is the default, and what it holds in the end is the effective value.
 //! - `shows` replaces both if a rule in `tuning.rs` checks the value and sets the option.
-//! - `preset` names a preset that changes the default.
+//! - `preset` names the presets that change the default.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -64,7 +64,7 @@ macro_rules! rows {
         $(, within $range:expr)?
         $(, sets $($set:ident).+)?
         $(, shows $($shown:ident).+)?
-        $(, preset $preset:ident)?;
+        $(, preset $($preset:ident)+)?;
     )*) => {
         #[allow(unused, reason = "not every row has every part")]
         const _: () = {
@@ -80,7 +80,7 @@ macro_rules! rows {
                         name: concat!($prefix, stringify!($field)),
                         kind: Kind::$kind $(($($argument),*))?,
                         help: $help,
-                        presets: &[$(Preset::$preset)?],
+                        presets: &[$($(Preset::$preset),+)?],
                     }),*];
                     $(keys.extend(<$section_type>::keys());)*
                     keys
@@ -168,7 +168,7 @@ macro_rules! fields {
         $(, within $range:expr)?
         $(, sets $($set:ident).+)?
         $(, shows $($shown:ident).+)?
-        $(, preset $preset:ident)?;
+        $(, preset $($preset:ident)+)?;
     )*) => {
         $(#[$attribute])*
         $visibility struct $name {

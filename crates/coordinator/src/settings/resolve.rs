@@ -146,6 +146,8 @@ impl ClusterConfig {
             ..coordinator.swim
         };
         let mut transport_limits = TransportLimits::default();
+        let preset = self.preset.unwrap_or_default();
+        preset.complete(&mut coordinator, &mut transport_limits);
         lower(&mut transport_limits.max_node_bytes, memory_bytes / 8);
         // Each of the two Raft groups has its own cache of recent log entries of this size.
         let cache = &mut coordinator.raft.limits.tail_cache_bytes;

@@ -32,16 +32,9 @@ pub enum Preset {
     Lan,
     /// For nodes up to 300 ms of round trip apart. Failures take longer to detect.
     Wan,
-}
-
-impl Preset {
-    /// The defaults of a section, given the function that sets its `wan` preset.
-    pub(super) fn defaults<T: Default>(self, wan: fn(T) -> T) -> T {
-        match self {
-            Self::Lan => T::default(),
-            Self::Wan => wan(T::default()),
-        }
-    }
+    /// For more than about 30 nodes in one region. Idle nodes exchange fewer messages, and failures
+    /// take longer to detect.
+    Large,
 }
 
 /// Compression of large messages between nodes.
@@ -219,10 +212,10 @@ section! {
     SwimSettings "swim" {
         /// The time between two probes: 10 to 60,000.
         ping_interval_ms: Option<u64>, MILLIS, "Time between probes",
-            within 10..=60_000, sets coordinator.swim.ping_interval, preset Wan;
+            within 10..=60_000, sets coordinator.swim.ping_interval, preset Wan Large;
         /// The time to wait for a direct reply. Must be below `ping_interval_ms`.
         ping_timeout_ms: Option<u64>, MILLIS, "Wait for the ack of a direct ping",
-            within 1..=60_000, sets coordinator.swim.ping_timeout, preset Wan;
+            within 1..=60_000, sets coordinator.swim.ping_timeout, preset Wan Large;
         /// How many members are asked to probe a member that did not reply: 0 to 16. Default: 3.
         indirect_probes: Option<u32>, Count, "Members asked to probe indirectly",
             within 0..=16, sets coordinator.swim.indirect_probes;
@@ -238,13 +231,13 @@ section! {
     RaftConfig "raft" {
         /// The interval of the leader's heartbeats: 10 to 10,000. Default: 50.
         heartbeat_interval_ms: Option<u64>, MILLIS, "The Raft leader's heartbeat interval",
-            within 10..=10_000, sets coordinator.raft.heartbeat_interval_ms, preset Wan;
+            within 10..=10_000, sets coordinator.raft.heartbeat_interval_ms, preset Wan Large;
         /// The lower bound of the random election timeout: 20 to 60,000. Default: 150.
         election_timeout_min_ms: Option<u64>, MILLIS, "Shortest election timeout",
-            within 20..=60_000, sets coordinator.raft.election_timeout_min_ms, preset Wan;
+            within 20..=60_000, sets coordinator.raft.election_timeout_min_ms, preset Wan Large;
         /// The upper bound of the random election timeout: 30 to 60,000. Default: 300.
         election_timeout_max_ms: Option<u64>, MILLIS, "Longest election timeout",
-            within 30..=60_000, sets coordinator.raft.election_timeout_max_ms, preset Wan;
+            within 30..=60_000, sets coordinator.raft.election_timeout_max_ms, preset Wan Large;
         /// Log entries between snapshots: 100 to 1,000,000,000. Default: 10,000.
         snapshot_threshold: Option<u64>, Count, "Log entries between snapshots",
             within 100..=1_000_000_000, sets coordinator.raft.snapshot_threshold;
@@ -268,10 +261,10 @@ section! {
             within 1..=u64::MAX, sets coordinator.replication.replica_lag_max_messages;
         /// How long a replica may lag before it leaves the ISR: 1 to 3,600.
         replica_lag_max_time_secs: Option<u64>, SECONDS, "Lag after which a follower leaves the ISR",
-            within 1..=3_600, sets coordinator.replication.replica_lag_max_time, preset Wan;
+            within 1..=3_600, sets coordinator.replication.replica_lag_max_time, preset Wan Large;
         /// A follower's pause after a failed fetch: 1 to 60,000.
         fetch_interval_ms: Option<u64>, MILLIS, "A follower's pause after a failed fetch",
-            within 1..=60_000, sets coordinator.replication.fetch_interval;
+            within 1..=60_000, sets coordinator.replication.fetch_interval, preset Large;
         /// The rate limit on the records that this node sends to replicas that are catching up outside
         /// the ISR (KIP-73): at least 1,024. Default: none.
         leader_throttled_bytes_per_second: Option<u64>, Bytes, "Rate of sending to replicas outside the ISR",
@@ -303,6 +296,14 @@ section! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cleaner_io_max_bytes_per_second: Option<u64>, Bytes, "Rate of the log cleaner's reads and writes",
             within 1_024..=u64::MAX, sets state_limits.cleaner_io_max_bytes_per_second;
+        /// The rate at which the scrubber reads the logs to find corruption: at least 1,024.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        scrub_bytes_per_second: Option<u64>, Bytes, "Rate at which logs are read to find corruption",
+            within 1_024..=u64::MAX, sets coordinator.replication.scrub_bytes_per_second;
+        /// The record bytes of one partition in a follower's fetch: 1,024 to 8 MiB.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        fetch_partition_max_bytes: Option<usize>, Bytes, "Bytes of one partition in a follower's fetch",
+            within 1_024..=8 << 20, sets coordinator.replication.fetch_partition_max_bytes, preset Wan;
     }
 }
 
@@ -349,10 +350,10 @@ section! {
         /// intervals and twice `election_timeout_max_ms`, and at most 600,000. Default: 3,000, or that
         /// minimum if higher.
         timeout_ms: Option<u64>, MILLIS, "Silence after which the controller fences a broker",
-            shows coordinator.session.timeout, preset Wan;
+            shows coordinator.session.timeout, preset Wan Large;
         /// The interval of a broker's heartbeats to the controller: 10 to 60,000. Default: 250.
         heartbeat_interval_ms: Option<u64>, MILLIS, "A broker's heartbeat interval",
-            within 10..=60_000, sets coordinator.session.heartbeat_interval, preset Wan;
+            within 10..=60_000, sets coordinator.session.heartbeat_interval, preset Wan Large;
     }
 }
 

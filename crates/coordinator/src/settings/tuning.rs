@@ -84,12 +84,12 @@ impl ClusterConfig {
             mode: self.mode,
             data_dir: data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
             members: Vec::new(),
-            raft: preset.defaults(RaftTiming::wan),
-            swim: preset.defaults(SwimConfig::wan),
-            replication: preset.defaults(ReplicationConfig::wan),
+            raft: RaftTiming::default(),
+            swim: SwimConfig::default(),
+            replication: ReplicationConfig::default(),
             max_open_log_files: None,
             log_journal_bytes: None,
-            session: preset.defaults(SessionConfig::wan),
+            session: SessionConfig::default(),
             groups: GroupConfig::default(),
             topic_defaults,
             placement: PlacementConfig::default(),
@@ -104,7 +104,7 @@ impl ClusterConfig {
         let limits = StateLimits::default();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Tuning {
-            coordinator,
+            coordinator: preset.defaults(coordinator),
             memory_bytes: memory,
             // One core is left to the control runtime.
             data_threads: (cores - 1).clamp(1, MAX_DATA_THREADS),

@@ -64,20 +64,18 @@ fn the_table_has_every_key_of_the_schema() {
 }
 
 #[test]
-fn the_wan_preset_changes_defaults_and_is_named_as_their_source() {
+fn a_preset_changes_defaults_and_is_named_as_their_source() {
     let shown = |more: &str| {
         let text = format!("cluster: {{ node_id: a, mode: standalone, {more} }}");
         Effective::new(&layered(&text, &[], &[]).unwrap())
     };
-    let (lan, wan) = (shown("preset: lan"), shown("preset: wan"));
-    for key in Key::all().iter().filter(|key| key.name != "preset") {
-        let differs = lookup(&lan.cluster, key.name) != lookup(&wan.cluster, key.name);
-        assert_eq!(
-            differs,
-            wan.sources[key.name] == "preset wan",
-            "{}",
-            key.name
-        );
+    for name in ["wan", "large"] {
+        let (lan, other) = (shown("preset: lan"), shown(&format!("preset: {name}")));
+        for key in Key::all().iter().filter(|key| key.name != "preset") {
+            let differs = lookup(&lan.cluster, key.name) != lookup(&other.cluster, key.name);
+            let is_named = other.sources[key.name] == format!("preset {name}");
+            assert_eq!(differs, is_named, "{name}: {}", key.name);
+        }
     }
     let mixed = shown("preset: wan, raft: { election_timeout_max_ms: 5000 }");
     assert_eq!(mixed.cluster["raft"]["election_timeout_min_ms"], 1000);
