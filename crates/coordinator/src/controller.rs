@@ -135,13 +135,12 @@ impl Controller {
             // it is trusted again only after a full session timeout. Raft followers track this too,
             // because they may become the controller in the meantime.
             let now = self.clock.now();
-            if was_paused || is_swim_stale(&self.raft.status().voters, |name| self.is_dead(name)) {
+            if was_paused || is_swim_stale(&status.borrow().voters, |name| self.is_dead(name)) {
                 distrusts_swim_until = now + self.config.timeout;
             }
             self.act(now >= distrusts_swim_until).await;
-            let metadata = self.raft.status();
-            let tick = if metadata.state == RaftState::Leader {
-                self.groups.form(&metadata, &self.rpc).await;
+            let tick = if self.raft.is_leader() {
+                self.groups.form(&self.raft.status(), &self.rpc).await;
                 self.config.paced(TICK)
             } else {
                 self.config.paced(STANDBY_TICK).min(self.quorum_timeout / 2)
@@ -158,9 +157,12 @@ impl Controller {
     /// Resets or drops the session table as leadership changes. `was_paused` is true if this
     /// process was paused.
     fn follow_leadership(&self, was_paused: bool) {
-        let status = self.raft.status();
         let mut sessions = lock(&self.sessions);
         let held = sessions.as_ref().map(|(term, _)| *term);
+        if held.is_none() && !self.raft.is_leader() {
+            return;
+        }
+        let status = self.raft.status();
         if status.state != RaftState::Leader {
             if held.is_some() {
                 tracing::info!(term = %status.term, "no longer the controller");

@@ -41,7 +41,7 @@ impl Preset {
         // A node long-polls, and pings, nearly every other node.
         let replication = &mut options.replication;
         replication.fetch_max_wait =
-            Duration::from_secs(10).min(replication.replica_lag_max_time / 3);
+            Duration::from_secs(20).min(replication.replica_lag_max_time / 3);
         transport.ping_interval = Duration::from_secs(20);
         transport.dead_after = Duration::from_secs(60);
         // All nodes dial a new controller at once, and many may share an address.
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn the_long_poll_of_the_large_preset_stays_below_any_allowed_lag() {
-        for (lag, wait_ms) in [(None, 10_000), (Some(1), 333), (Some(3_600), 10_000)] {
+        for (lag, wait_ms) in [(None, 10_000), (Some(1), 333), (Some(3_600), 20_000)] {
             let mut config = ClusterConfig {
                 node_id: "a".into(),
                 mode: crate::ClusterMode::Standalone,

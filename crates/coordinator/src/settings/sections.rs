@@ -304,6 +304,10 @@ section! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         fetch_partition_max_bytes: Option<usize>, Bytes, "Bytes of one partition in a follower's fetch",
             within 1_024..=8 << 20, sets coordinator.replication.fetch_partition_max_bytes, preset Wan;
+        /// The size of the journal that all partition logs share: 1 MiB to 1 GiB. Default: 32 MiB.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        journal_bytes: Option<usize>, Bytes, "Size of the journal that all partition logs share",
+            within 1 << 20..=1 << 30, sets coordinator.log_journal_bytes;
     }
 }
 

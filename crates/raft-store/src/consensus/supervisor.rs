@@ -109,7 +109,7 @@ fn translate(group: RaftGroupId, restarts: u64, metrics: &RaftMetrics<TypeConfig
 type MetricsWatch = WatchReceiver<RaftMetrics<TypeConfig>>;
 
 /// The parts of the status whose changes are published immediately.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct KeyState {
     term: u64,
     leader: Option<u64>,
@@ -193,18 +193,17 @@ impl Shared {
 
     /// The core's current status, or the last published one if no core is running.
     pub(crate) fn status_now(&self) -> RaftStatus {
-        let published = self.status.borrow().clone();
+        let restarts = self.status.borrow().restarts;
         match self.instance.load().as_ref() {
             Some(instance) => {
                 let metrics = instance.raft.metrics();
-                let mut now =
-                    translate(self.group(), published.restarts, &metrics.borrow_watched());
+                let mut now = translate(self.group(), restarts, &metrics.borrow_watched());
                 if self.is_removed() {
                     (now.state, now.leader) = (RaftState::Removed, None);
                 }
                 now
             }
-            None => published,
+            None => self.status.borrow().clone(),
         }
     }
 
@@ -365,12 +364,20 @@ impl Shared {
         let election = Duration::from_millis(self.context.config.election_timeout_min_ms);
         let disk_check = election.clamp(DISK_CHECK, DISK_STALL);
         let mut next_disk_check = RaftInstant::after(DISK_CHECK);
+        let mut last = None;
         loop {
             let published = {
                 let now = metrics.borrow_watched();
                 (KeyState::of(&now), progress_of(&now))
             };
-            self.publish();
+            // Publishing copies all members.
+            let now = Some((published, self.is_removed()));
+            if std::mem::replace(&mut last, now) == now {
+                let status = self.status.borrow();
+                telemetry::status(&status, &status);
+            } else {
+                self.publish();
+            }
             trigger.snapshot_if_due(self, instance).await;
             let not_before = RaftInstant::after(PROGRESS_INTERVAL);
             tokio::select! {

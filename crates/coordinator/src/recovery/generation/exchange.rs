@@ -170,6 +170,9 @@ impl Generations {
     /// The peers that store this node's generation.
     fn witnesses(&self) -> BTreeSet<NodeName> {
         let mut witnesses = self.other_voters();
+        if witnesses.len() >= MIN_WITNESSES {
+            return witnesses;
+        }
         for learner in self.rafts.metadata().status().learners {
             if witnesses.len() < MIN_WITNESSES && learner.name != self.name {
                 witnesses.insert(learner.name);
@@ -442,10 +445,11 @@ impl Generations {
     fn tidy_record(&self) {
         let status = self.rafts.metadata().status();
         let members = status.voters.iter().chain(&status.learners);
-        let members: BTreeSet<&NodeName> = members.map(|member| &member.name).collect();
         let state = self.state.current();
         let mut record = self.file.record();
-        record.peers.retain(|name, _| members.contains(name));
+        record
+            .peers
+            .retain(|name, _| members.clone().any(|m| m.name == *name));
         if record.condition == Condition::Restored
             && lock(&self.progress).is_registering
             && let Some(own) = state.broker_by_name(&self.name)
