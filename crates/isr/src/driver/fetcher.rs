@@ -193,7 +193,8 @@ impl FetchLoop {
         let is_open = session
             .open
             .is_some_and(|(_, opened_in)| opened_in == node_epoch);
-        let is_poll = session.again.len() <= MAX_REPEATED_IN_POLL;
+        // Abandoning the fetch that opens a session would make the leader refuse the next one.
+        let is_poll = is_open && session.again.len() <= MAX_REPEATED_IN_POLL;
         let wanted = if is_open {
             Wanted::Session(std::mem::take(&mut session.again))
         } else {

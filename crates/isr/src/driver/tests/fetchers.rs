@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::pacing::{burst, cluster};
 use super::support::*;
 use crate::core::Acks;
+use crate::driver::fetcher::{Signals, signal};
 
 /// Writes 20 MB to each partition, and checks that all replicas have them.
 async fn load(cluster: &Cluster, partitions: &[PartitionId]) {
@@ -79,4 +80,21 @@ async fn lost_responses_cost_several_fetchers_only_time() {
     };
     tokio::join!(load(&cluster, &partitions), lose);
     assert_eq!(world().lose_responses, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_opens_although_the_metadata_keeps_changing() {
+    let (cluster, _) = cluster(1, [100_000_000; 2]).await;
+    let world = || cluster.net.0.lock().unwrap();
+    world().isolated.insert(broker(2));
+    cluster.produce(1, batch("x"), Acks::Leader).await.unwrap();
+    rest(1).await;
+    world().request_delay = Some(Duration::from_millis(5));
+    world().isolated.clear();
+    let signals = &cluster.node(2).inner.signals;
+    until("the record is replicated", || {
+        signal(signals, broker(1), Signals::notify_change);
+        !cluster.contents(2).is_empty()
+    })
+    .await;
 }

@@ -61,6 +61,8 @@ pub(super) struct World {
     /// The fetches of further fetchers, and whether leaders refuse them as older ones do.
     pub(super) further_fetches: u64,
     pub(super) knows_one_fetcher: bool,
+    /// How long a request is on its way.
+    pub(super) request_delay: Option<Duration>,
     /// The brokers whose syncs hang.
     pub(super) hanging_disks: tokio::sync::watch::Sender<BTreeSet<BrokerId>>,
 }
@@ -109,6 +111,11 @@ impl PeerRpc for Side {
         let side = self.clone();
         let peer = peer.clone();
         Box::pin(async move {
+            let delay = side.net.0.lock().unwrap().request_delay;
+            if let Some(delay) = delay {
+                // sleep-ok: on the paused clock.
+                tokio::time::sleep(delay).await;
+            }
             let target = {
                 let mut world = side.net.0.lock().unwrap();
                 world.fetches += 1;
