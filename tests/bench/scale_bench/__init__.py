@@ -1,0 +1,1 @@
+"""`cargo xtask bench scale`: many nodes, many topics, and the one group coordinator."""
