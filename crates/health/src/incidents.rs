@@ -128,8 +128,8 @@ impl Incidents {
     /// Says that this node has removed a corrupt replica, to fetch it again.
     pub fn corruption_repaired(&self, partition: PartitionId) {
         let (what, detail) = (
-            "stored records were corrupt",
-            "the replica is fetched again from its leader",
+            "a replica was corrupt",
+            "its log was taken away, to be fetched again",
         );
         self.repaired(Cause::CorruptionFound, what, partition, detail);
     }

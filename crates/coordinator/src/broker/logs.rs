@@ -109,6 +109,11 @@ impl NodeLogs {
         }
     }
 
+    /// The built-in store. It has no logs if the application has its own.
+    pub(super) fn segments(&self) -> SegmentLogStore {
+        self.segments.clone()
+    }
+
     /// Whether any call to a log may block.
     pub(super) fn may_block(&self) -> bool {
         self.external.as_ref().is_some_and(|e| e.may_block())

@@ -35,12 +35,25 @@ const STEP_PAUSE_FACTOR: u32 = 3;
 
 /// Sends ISR proposals to the controller, with this broker's id and epoch.
 pub(crate) struct AlterPartitions {
+    pub(super) segments: rivven_segment_log::SegmentLogStore,
+    pub(super) clock: Arc<dyn rivven_core_types::Clock>,
     pub(crate) proposer: MetadataProposer,
     pub(crate) state: StateWatch,
     pub(crate) local: watch::Receiver<Option<LocalBroker>>,
 }
 
 impl PartitionController for AlterPartitions {
+    /// The reconciler deletes the log once the metadata shows that it is not needed.
+    fn before_repair(&self, partition: PartitionId) {
+        if let Err(error) = self
+            .segments
+            .kept()
+            .keep_corrupt(partition, self.clock.wall())
+        {
+            tracing::warn!(%partition, %error, "a corrupt log is not kept during its repair");
+        }
+    }
+
     fn unclean_elections(&self, partition: PartitionId) -> UncleanElections {
         let state = self.state.current();
         let local = *self.local.borrow();

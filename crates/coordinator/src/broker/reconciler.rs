@@ -3,7 +3,8 @@
 //!
 //! Replication removes a log when it sees the topic or the replica go. This task handles the rest:
 //! what was deleted or moved while the node was down, removals that failed, and logs that the
-//! metadata does not know. It also deletes old copies of truncated records.
+//! metadata does not know. It also deletes old copies of truncated records, and corrupt logs that
+//! have been replaced.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -80,6 +81,15 @@ fn fate(
     })
 }
 
+/// Whether the corrupt log that a repair has kept may be deleted.
+fn is_replaced(id: PartitionId, me: BrokerId, state: &ClusterState, is_expired: bool) -> bool {
+    let Some(partition) = state.partition(&id).filter(|p| p.leader.is_some()) else {
+        return false;
+    };
+    let is_copied = partition.isr.contains(&me) || !partition.is_replica(me);
+    is_expired || is_copied && state.last_unclean_election(&id).is_none()
+}
+
 #[derive(Clone)]
 pub(super) struct Reconciler {
     pub(super) logs: NodeLogs,
@@ -109,8 +119,7 @@ impl Reconciler {
                 }
                 Err(error) => outcome = Err(error),
             }
-            let state = self.fed.lock().await.clone().unwrap_or_default();
-            let kept = self.blocking(move |this| this.expire_kept(&state)).await;
+            let kept = self.expire_kept().await;
             let noted = kept.map(|kept| lock(&self.leftovers).kept = kept);
             let outcome = outcome.and(noted);
             let failure = outcome.err().map(|error| error.to_string());
@@ -183,17 +192,32 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Deletes old copies of truncated records and all that is kept of deleted topics. Returns the
-    /// rest.
-    fn expire_kept(&self, state: &ClusterState) -> Result<Vec<KeptLog>, LogError> {
+    /// Deletes the kept records that are no longer needed, and returns the rest.
+    async fn expire_kept(&self) -> Result<Vec<KeptLog>, CoordinatorError> {
+        let kept = self.blocking(|this| this.logs.kept().list()).await?;
+        if kept.is_empty() {
+            return Ok(kept);
+        }
+        // Metadata from before the listing could show a corrupt replica as in sync.
+        let state = self.fed.lock().await.clone().unwrap_or_default();
+        self.blocking(move |this| this.delete_due(kept, &state))
+            .await
+    }
+
+    fn delete_due(
+        &self,
+        mut kept: Vec<KeptLog>,
+        state: &ClusterState,
+    ) -> Result<Vec<KeptLog>, LogError> {
         let oldest = self.clock.wall().0.saturating_sub(TRUNCATED_RETENTION_MS);
         let is_disk_full = !self.replication.takes_records();
         let is_due = |log: &mut KeptLog| {
+            let is_expired = is_disk_full || log.since.is_some_and(|since| since.0 < oldest);
             state.is_deleted_topic(&log.partition.topic)
-                || log.reason == KeptReason::Truncated
-                    && (is_disk_full || log.since.is_some_and(|since| since.0 < oldest))
+                || log.reason == KeptReason::Truncated && is_expired
+                || log.reason == KeptReason::Corrupt
+                    && is_replaced(log.partition, self.replication.node_id(), state, is_expired)
         };
-        let mut kept = self.logs.kept().list()?;
         for log in kept.extract_if(.., is_due) {
             self.logs.kept().delete(&log)?;
             tracing::warn!(path = %log.path.display(), is_disk_full, "deleted records that were kept for an operator");
@@ -267,6 +291,22 @@ mod tests {
             builds.apply(&Command::DeleteTopic { name });
             assert_eq!(fate_of(&builds, id, 0), expected);
         }
+    }
+
+    #[test]
+    fn a_corrupt_log_stays_while_it_may_have_the_last_copy_of_a_record() {
+        let (mut builds, id) = cluster(6);
+        let goes = |builds: &Builds| {
+            [false, true].map(|is_expired| is_replaced(id, ME, builds.state(), is_expired))
+        };
+        assert_eq!(goes(&builds), [true, true], "in sync");
+        set_active(&mut builds, ME, false);
+        assert_eq!(goes(&builds), [false, true], "still copying");
+        set_active(&mut builds, OTHER, false);
+        assert_eq!(goes(&builds), [false, false], "no leader");
+        set_active(&mut builds, ME, true);
+        builds.apply(&Command::ElectUnclean { partition: id });
+        assert_eq!(goes(&builds), [false, true], "records were lost");
     }
 
     #[test]

@@ -75,6 +75,8 @@ impl Replicas {
             logs: logs.shared_store(),
             rpc: context.rpc(),
             controller: Arc::new(AlterPartitions {
+                segments: logs.segments(),
+                clock: Arc::clone(&self.clock),
                 proposer: context.proposer.clone(),
                 state: context.state.clone(),
                 local: session.watch_registration(),

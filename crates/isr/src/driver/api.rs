@@ -52,6 +52,10 @@ pub trait PartitionController: Send + Sync + 'static {
     fn unclean_elections(&self, _partition: PartitionId) -> UncleanElections {
         UncleanElections::Unknown
     }
+
+    /// Called before a corrupt log is removed and fetched again. The log is closed, and may be moved
+    /// elsewhere, in case the leader's turns out to be corrupt too. The call may block.
+    fn before_repair(&self, _partition: PartitionId) {}
 }
 
 /// The interfaces that a manager depends on.

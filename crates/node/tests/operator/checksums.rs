@@ -4,6 +4,7 @@
 use std::os::unix::fs::FileExt as _;
 
 use rivven_harness::process::{ClusterOptions, ProcessCluster};
+use rivven_harness::{Failure, wait};
 
 use crate::topics::{LIMIT, Topics};
 use crate::transactions::served;
@@ -42,4 +43,14 @@ async fn records_are_sent_without_a_copy_and_their_corruption_is_repaired_and_re
     assert!(overview.contains("in orders-0"), "{overview}");
     served(admin, "/metrics", "rivven_isr_scrub_failures_total 1").await;
     assert!(topics.feed("consume orders --until-end", "") == input);
+    let is_empty = async || match std::fs::read_dir(leader.data_dir().join("logs/corrupt")) {
+        Ok(mut kept) => kept
+            .next()
+            .map_or(Ok(()), |log| Err(Failure::new(format!("{log:?}")))),
+        // A disk that is nearly full keeps nothing.
+        Err(_) => Ok(()),
+    };
+    wait::until("the corrupt log is deleted", LIMIT, is_empty)
+        .await
+        .unwrap();
 }

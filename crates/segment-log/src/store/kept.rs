@@ -1,10 +1,10 @@
 //! Records that no log holds any longer, and that are kept for an operator: logs that were set
-//! aside, and committed records that a replica had to truncate.
+//! aside, corrupt logs, and committed records that a replica had to truncate.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rivven_core_types::{LogError, Offset, PartitionId, UnixMillis, Vfs};
+use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, UnixMillis, Vfs};
 
 use super::SegmentLogStore;
 use crate::disk::errors::classify_retryable;
@@ -13,8 +13,9 @@ use crate::segment::Segment;
 use crate::state_files::stored_logs::Entry;
 
 const SET_ASIDE: &str = "set-aside";
+const CORRUPT: &str = "corrupt";
 const TRUNCATED: &str = "truncated";
-/// Truncated records are kept only if `1 / FREE_SPACE_DIVISOR` of the disk stays free.
+/// Truncated records and corrupt logs are kept only if `1 / FREE_SPACE_DIVISOR` of the disk stays free.
 const FREE_SPACE_DIVISOR: u64 = 10;
 
 /// Why records were kept.
@@ -25,6 +26,8 @@ pub enum KeptReason {
     SetAside,
     /// See [`LogStore::keep_truncated`](rivven_core_types::LogStore::keep_truncated).
     Truncated,
+    /// See [`KeptLogs::keep_corrupt`].
+    Corrupt,
 }
 
 /// A directory of segment files that belong to no log.
@@ -56,12 +59,46 @@ impl KeptLogs<'_> {
         partition: PartitionId,
         since: Option<UnixMillis>,
     ) -> Result<Option<PathBuf>, LogError> {
+        self.move_to(SET_ASIDE, partition, since)
+    }
+
+    /// Durably moves a corrupt log that is not open into the folder `corrupt`, and returns its new
+    /// path. Its intact records may turn out to be the last copy.
+    ///
+    /// # Errors
+    /// Also if the disk has no room for the log's replacement beside it.
+    pub fn keep_corrupt(
+        self,
+        partition: PartitionId,
+        now: UnixMillis,
+    ) -> Result<Option<PathBuf>, LogError> {
+        let (vfs, dir) = (self.0.vfs(), self.0.dir());
+        if self.0.is_stored(partition)?
+            && let Some(room) = vfs.room(dir)?
+        {
+            let mut needed = room.total / FREE_SPACE_DIVISOR;
+            for (_, path) in Segment::list(vfs, &partition_dir(dir, partition))? {
+                needed += vfs.open(&path, OpenMode::Read)?.len()?;
+            }
+            if room.free < needed {
+                return Err(io::Error::other("too little of the disk is free").into());
+            }
+        }
+        self.move_to(CORRUPT, partition, Some(now))
+    }
+
+    fn move_to(
+        self,
+        folder: &str,
+        partition: PartitionId,
+        since: Option<UnixMillis>,
+    ) -> Result<Option<PathBuf>, LogError> {
         let store = self.0;
         if !store.is_stored(partition)? {
             return Ok(None);
         }
         let _stale = store.recovered().remove(&partition);
-        let folder = store.dir().join(SET_ASIDE);
+        let folder = store.dir().join(folder);
         let mut target = folder.join(name(partition, since));
         if since.is_none() && store.vfs().exists(&target)? {
             // Another copy of this log is there already.
@@ -83,6 +120,7 @@ impl KeptLogs<'_> {
         for (folder, reason) in [
             (SET_ASIDE, KeptReason::SetAside),
             (TRUNCATED, KeptReason::Truncated),
+            (CORRUPT, KeptReason::Corrupt),
         ] {
             let folder = self.0.dir().join(folder);
             if vfs.exists(&folder)? {

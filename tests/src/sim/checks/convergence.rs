@@ -15,7 +15,7 @@ use crate::sim::state::context::{Node, RECOVERY_LIMIT, RunContext};
 use crate::sim::world::cluster::LOGS;
 
 /// The directories of records that are kept for an operator.
-const KEPT: [&str; 2] = ["truncated", "set-aside"];
+const KEPT: [&str; 3] = ["corrupt", "truncated", "set-aside"];
 const POLL: Duration = Duration::from_millis(250);
 
 /// Waits until `check` passes, and reports what it still finds after the recovery limit.

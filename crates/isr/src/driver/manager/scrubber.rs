@@ -39,6 +39,7 @@ pub(super) async fn run(manager: Weak<Inner>) {
             idle_shards += 1;
         }
         let all_idle = idle_shards >= count;
+        idle_shards %= count;
         tokio::time::sleep(match pause {
             Some(pause) => pause.max(MIN_PAUSE),
             None if all_idle => IDLE,

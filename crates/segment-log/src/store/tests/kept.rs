@@ -70,3 +70,22 @@ fn the_committed_offsets_are_not_rolled_back_with_the_directory_of_the_logs() {
     assert_eq!(logs.load_checkpoint().unwrap(), [(partition(), o(2))]);
     assert_eq!(logs.committed_offsets().unwrap()[&partition()], o(18));
 }
+
+#[test]
+fn a_corrupt_log_is_kept_beside_its_replacement() {
+    let vfs = MemVfs::new();
+    let (logs, records) = written(&vfs);
+    logs.kept()
+        .keep_corrupt(partition(), UnixMillis(7))
+        .unwrap();
+    logs.remove(partition()).unwrap();
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    assert_eq!(open(&vfs).0.log_end(), o(0));
+    let [kept] = store(&vfs).kept().list().unwrap().try_into().unwrap();
+    assert_eq!(kept.reason, KeptReason::Corrupt);
+    let segments = crate::segment::Segment::list(&vfs, &kept.path).unwrap();
+    let bytes = segments
+        .iter()
+        .flat_map(|(_, path)| vfs.read_file(path, 1 << 20).unwrap());
+    assert!(bytes.eq(records));
+}

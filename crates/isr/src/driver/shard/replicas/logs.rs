@@ -240,7 +240,8 @@ impl Logs {
     /// Deletes a corrupt log, so that it reopens empty.
     pub(super) fn discard_corrupt(&mut self, context: &ShardContext, partition: PartitionId) {
         self.rebuilds += 1;
-        let _closed = self.close(partition);
+        drop(self.close(partition));
+        context.controller.before_repair(partition);
         match context.logs.remove(partition) {
             Ok(()) => {
                 let _failure = self.failed.remove(&partition);
