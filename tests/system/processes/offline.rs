@@ -87,6 +87,8 @@ async fn the_last_of_three_is_inspected_made_the_only_voter_and_serves_again() {
     assert_eq!(report["last"], forced["only_voter_from"]);
     assert_eq!(report["voters"], json!([report["node"]]));
     cluster.spawn(last).unwrap();
+    // Until the lost brokers are fenced, a new topic may be placed on one of them.
+    cluster.wait_ready(LIMIT).await.unwrap();
     pass(&cluster, client.create_topic("after", 1, 1, 1, LIMIT).await);
     pass(&cluster, client.led_topic("before", LIMIT).await);
     pass(&cluster, client.group_coordinator(LIMIT).await);
