@@ -447,6 +447,12 @@ impl ProducerTable {
         }
     }
 
+    /// The sequence number that follows the producer's last batch.
+    pub(crate) fn next_sequence(&self, id: ProducerId) -> i32 {
+        let newest = self.known().producers.get(&id).and_then(|p| p.newest());
+        newest.map_or(0, |newest| advance(newest.last, 1))
+    }
+
     /// Whether the table has a batch of this producer and epoch.
     pub(crate) fn has_sequence(&self, producer: transaction::Producer) -> bool {
         let known = self.known().producers.get(&producer.id);

@@ -208,6 +208,19 @@ impl PartitionReplica {
             return invalid("a transactional batch needs a transactional id and a producer id");
         }
         let check = self.producers.check(header, knows_all)?;
+        // After an abort, librdkafka may give new records the sequence numbers of a batch whose
+        // acknowledgement was lost. As a duplicate they would be missing from their transaction.
+        if let (Some(producer), SequenceCheck::Duplicate { end, .. }) = (producer, check)
+            && header.is_transactional()
+            && let Some(marker) = self.producers.transactions().last_marker(producer.id)
+            && end <= marker.offset
+        {
+            let (expected, found) = (
+                self.producers.next_sequence(producer.id),
+                header.base_sequence,
+            );
+            return Err(ReplicationError::OutOfOrderSequence { expected, found });
+        }
         let (Some(producer), SequenceCheck::Fresh) = (producer, check) else {
             return Ok(check);
         };

@@ -447,3 +447,18 @@ fn a_control_batch_without_a_marker_is_no_corruption() {
     .unwrap();
     assert_eq!(seen, [None, Some(valid)]);
 }
+
+#[test]
+fn a_batch_of_an_ended_transaction_makes_no_later_one_a_duplicate() {
+    let mut node = alone();
+    node.write(P, 0, 1);
+    let retry = node.write(P, 0, 1);
+    node.flush();
+    assert_eq!(node.result(retry), Some(Ok(())));
+    node.mark(abort(P, 1));
+    let reused = node.write(P, 0, 2);
+    node.flush();
+    let (expected, found) = (1, 0);
+    let refusal = ReplicationError::OutOfOrderSequence { expected, found };
+    assert_eq!(node.result(reused), Some(Err(refusal)));
+}
