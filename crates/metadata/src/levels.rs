@@ -46,6 +46,9 @@ impl MetadataLevel {
     /// The eighth level, which allows transactions. It adds no metadata command: it gates their
     /// commands in Raft group 1, and their batches in the partitions.
     pub const EIGHTH: Self = Self(8);
+    /// The ninth level, which allows share groups, and quotas on request time, on partition
+    /// changes and on new connections.
+    pub const NINTH: Self = Self(9);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -84,7 +87,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::EIGHTH,
+        max: MetadataLevel::NINTH,
     };
 
     /// Returns whether the level is in the range.

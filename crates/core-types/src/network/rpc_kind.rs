@@ -89,6 +89,8 @@ rpc_kinds! {
     GROUP_LEADER = 0x0401, "group_leader";
     /// Calls to the transaction coordinator, or its markers for a partition leader.
     TRANSACTIONS = 0x0402, "transactions";
+    /// A partition leader loads or stores the delivery state of share groups, or a node reads it.
+    SHARE_GROUPS = 0x0403, "share_groups";
     /// An in-process client calls the group coordinator on another node.
     CLIENT_GROUP = 0x0501, "client_group";
     /// An in-process client appends to a partition that another node leads.
