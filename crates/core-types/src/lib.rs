@@ -75,4 +75,5 @@ pub use storage::replica_log::{
 #[doc(hidden)]
 pub use storage::sector_journal::{JournalError, SectorJournal};
 pub use storage::transactions::{AbortedIndex, aborted_transactions, scan_with_markers};
+pub use storage::trim::{BackgroundTrim, TrimJob};
 pub use storage::vfs::{DiskRoom, OpenMode, OsVfs, Shortage, Vfs, VfsFile};

@@ -6,4 +6,5 @@ pub(crate) mod region;
 pub(crate) mod replica_log;
 pub(crate) mod sector_journal;
 pub(crate) mod transactions;
+pub(crate) mod trim;
 pub(crate) mod vfs;

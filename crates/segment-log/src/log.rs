@@ -16,6 +16,7 @@ mod retention;
 mod scrub;
 #[cfg(test)]
 mod tests;
+mod trim;
 mod unfinished;
 mod write;
 
@@ -122,7 +123,7 @@ impl SegmentLog {
     /// # Errors
     /// Fails if the sync fails, which poisons the log, or if the log is already poisoned.
     pub fn flush(&mut self) -> Result<Offset, LogError> {
-        self.begin_change()?;
+        self.begin_append()?;
         if let Some(ticket) = self.begin_flush() {
             self.finish_flush(ticket.end, ticket.generation, ticket.job.run())?;
         }
@@ -450,21 +451,5 @@ impl SegmentLog {
         self.appender.forget_preallocated();
         self.hints.clear();
         self.hints.checked.revoke();
-    }
-
-    /// Advances the log start and removes the segments that are entirely below it. The caller has
-    /// made everything below `start` durable.
-    fn delete_below(&mut self, start: Offset) -> Result<(), LogError> {
-        self.hints.clear();
-        let committed = self.dir.commit_meta(Meta {
-            log_start: start,
-            ..*self.dir.meta()
-        });
-        self.poison_on_error(committed, self.log_end())?;
-        let deletion = Steps::Deletion {
-            segments: paths(self.segments.drain_below(start).as_slice()),
-            trims_epochs: self.epochs.change(|epochs| epochs.trim(start)),
-        };
-        self.finish(deletion.into())
     }
 }

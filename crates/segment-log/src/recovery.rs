@@ -399,8 +399,8 @@ fn reconcile_epochs(
     }
     let mut epochs = stored.unwrap_or(rebuilt);
     let lost = epochs.drop_beyond(end);
-    let trimmed = epochs.trim(log_start);
-    if missing || lost || trimmed {
+    epochs.trim(log_start);
+    if missing || lost {
         epochs.save(vfs, dir)?;
     }
     Ok(epochs)

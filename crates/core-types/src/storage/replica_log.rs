@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::region::RegionReader;
 use super::transactions::AbortedIndex;
+use super::trim::BackgroundTrim;
 use crate::batch::{BatchHeader, RecordBatch};
 use crate::cluster::epochs::{LeaderEpoch, Offset};
 use crate::cluster::partition_state::{Durability, LogConfig};
@@ -325,6 +326,11 @@ pub trait ReplicaLog: Debug + Send {
 
     /// Advances the log start to `start`, and keeps the records from there on.
     fn trim_start(&mut self, start: Offset) -> Result<(), LogError>;
+
+    /// The log's deletions that do not wait for the disk, if it has them.
+    fn background_trim(&mut self) -> Option<&mut dyn BackgroundTrim> {
+        None
+    }
 
     /// Reads complete batches below `limit`, starting with the one that contains `from`, up to
     /// `max_bytes`. The first batch is returned even if it is larger. Every returned header is

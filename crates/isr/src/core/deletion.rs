@@ -121,13 +121,9 @@ impl PartitionReplica {
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> bool {
-        let limit = match self.role {
-            Role::Leader(_) if may_delete && self.has_authority => self.last_stable_offset(log),
-            Role::Leader(_) if may_delete => self.high_watermark,
-            Role::Leader(_) | Role::Follower(_) => log.log_start(),
-            Role::Idle | Role::Offline(_) => return false,
+        let Some(limit) = self.begin_retention(may_delete, now, log) else {
+            return false;
         };
-        self.producers.forget_silent(now, log.log_end());
         let before = log.log_start();
         match log.apply_retention(wall, limit) {
             Ok(start) if start > before => {
@@ -140,6 +136,55 @@ impl PartitionReplica {
                 false
             }
         }
+    }
+
+    /// Expires idle producers, and returns the offset below which retention may delete.
+    pub(crate) fn begin_retention(
+        &mut self,
+        may_delete: bool,
+        now: MonoTime,
+        log: &dyn ReplicaLog,
+    ) -> Option<Offset> {
+        let limit = match self.role {
+            Role::Leader(_) if may_delete && self.has_authority => self.last_stable_offset(log),
+            Role::Leader(_) if may_delete => self.high_watermark,
+            Role::Leader(_) | Role::Follower(_) => log.log_start(),
+            Role::Idle | Role::Offline(_) => return None,
+        };
+        self.producers.forget_silent(now, log.log_end());
+        Some(limit)
+    }
+
+    /// Handles the end of a trim that the driver has made through [`ReplicaLog::background_trim`].
+    #[cfg(feature = "tokio")]
+    pub(crate) fn trimmed(
+        &mut self,
+        result: Result<(), LogError>,
+        log: &dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) {
+        self.high_watermark = self.high_watermark.max(log.log_start());
+        match (result, &self.role) {
+            (Ok(()), Role::Leader(_)) => out.push(Output::Appended),
+            (Ok(()), _) => {}
+            // A follower must not report a log start that may not be durable.
+            (Err(error), Role::Follower(_)) => {
+                let _mapped = self.delay_or_fail(&error, super::shortage::Delay::Log, log, out);
+            }
+            (Err(error), _) => {
+                let _mapped = self.on_log_error(&error, out);
+            }
+        }
+    }
+
+    /// Whether [`PartitionReplica::fetched`] would adopt the log start in a response to `asked`.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn adopts_log_start(
+        &self,
+        asked: &super::FetchPosition,
+        log: &dyn ReplicaLog,
+    ) -> bool {
+        self.is_current(asked, log) && self.claim().is_none()
     }
 
     /// Handles the result of a scrub job, which checks a range of the log for corruption.

@@ -368,6 +368,11 @@ pub(super) enum Command {
     },
     AlterResults(Vec<(AlterPartitionProposal, Option<AlterResult>)>),
     Flushed(Vec<FlushDone>),
+    /// The job of the trim with this number has ended.
+    Trimmed {
+        partition: PartitionId,
+        number: u64,
+    },
     Tick,
     Shutdown {
         reply: oneshot::Sender<()>,

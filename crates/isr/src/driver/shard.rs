@@ -225,6 +225,7 @@ impl Shard {
                     replicas.flushed(done);
                 }
             }
+            Command::Trimmed { partition, number } => replicas.trimmed(partition, number),
             Command::Tick => self.tick(),
             // Handled by `run_round`, which then returns.
             Command::Shutdown { .. } => {}
@@ -257,12 +258,15 @@ impl Shard {
             | Command::Remove { .. }
             | Command::OpenLogs { .. }
             | Command::DeleteRecords { .. }
+            | Command::Trimmed { .. }
             | Command::NextScrub { .. }
             | Command::Cleaning(_)
             | Command::Producers { .. }
             | Command::Shutdown { .. } => true,
             Command::Tick => {
-                self.retention.is_due(self.now()) || self.writes.held_may_block(replicas)
+                self.retention.is_due(self.now())
+                    || replicas.trims().overdue(self.now()).is_some()
+                    || self.writes.held_may_block(replicas)
             }
             Command::ReplicaRead(_) => self.writes.held_may_block(replicas),
             Command::Produce { partition, .. } => produce::may_block(replicas, *partition),

@@ -32,6 +32,9 @@ struct Shared {
     /// examined. A file with unsynced writes leaves the queue when it is examined and returns once
     /// it is synced, so that it is not examined repeatedly.
     open: Mutex<VecDeque<Weak<PooledFile>>>,
+    /// The files that only regions still use; `None` unless the store's owner runs the removal job.
+    /// Closing a deleted file frees its blocks, which is too slow for the thread that sends a region.
+    lent: Mutex<Option<Vec<Arc<dyn VfsFile>>>>,
     /// The locked file that keeps other stores out of the data directory. It is here because every
     /// log, journal and job that can write to the directory holds the pool.
     lock: Option<File>,
@@ -54,6 +57,8 @@ pub(crate) struct PooledFile {
     used: AtomicBool,
     /// Whether the file is in the pool's eviction queue. Changes only while that queue is locked.
     queued: AtomicBool,
+    /// Whether a region has had the open file.
+    is_lent: AtomicBool,
     /// The number of writes that need a sync, and how many of them have been synced.
     written: AtomicU64,
     synced: AtomicU64,
@@ -105,6 +110,7 @@ impl OpenFiles {
             vfs,
             limit,
             open: Mutex::default(),
+            lent: Mutex::default(),
             lock,
         }))
     }
@@ -126,6 +132,7 @@ impl OpenFiles {
             open: Mutex::default(),
             used: AtomicBool::new(true),
             queued: AtomicBool::new(false),
+            is_lent: AtomicBool::new(false),
             written: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             this: this.clone(),
@@ -137,6 +144,23 @@ impl OpenFiles {
         let mut queue = self.queue();
         queue.retain(|file| file.strong_count() > 0);
         queue.shrink_to_fit();
+    }
+
+    /// Whether [`Self::close_returned`] has work. From the first call on, files are kept for it.
+    pub(crate) fn has_returned(&self) -> bool {
+        let mut lent = self.0.lent.lock().unpoisoned();
+        lent.get_or_insert_default()
+            .iter()
+            .any(|file| Arc::strong_count(file) == 1)
+    }
+
+    /// Closes the files whose last region has ended.
+    pub(crate) fn close_returned(&self) {
+        let mut lent = self.0.lent.lock().unpoisoned();
+        let files = lent.get_or_insert_default();
+        let returned = Vec::from_iter(files.extract_if(.., |file| Arc::strong_count(file) == 1));
+        drop(lent);
+        drop(returned);
     }
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>> {
@@ -234,6 +258,22 @@ impl PooledFile {
         Ok(file)
     }
 
+    /// Like [`Self::opened`], for a region.
+    pub(crate) fn lend(&self) -> io::Result<Arc<dyn VfsFile>> {
+        self.is_lent.store(true, Ordering::Relaxed);
+        self.opened()
+    }
+
+    /// Closes `file`, or leaves that to [`OpenFiles::close_returned`] if a region may have it.
+    fn close(&self, file: Option<Arc<dyn VfsFile>>) {
+        if let Some(file) = file.filter(|file| Arc::strong_count(file) > 1)
+            && self.is_lent.load(Ordering::Relaxed)
+            && let Some(lent) = &mut *self.files.0.lent.lock().unpoisoned()
+        {
+            lent.push(file);
+        }
+    }
+
     /// Makes reads use `file` instead of the path, until this is called with `None`. The pool does
     /// not close it.
     pub(crate) fn substitute(&self, file: Option<Arc<dyn VfsFile>>) {
@@ -289,9 +329,15 @@ impl PooledFile {
         if self.used.swap(false, Ordering::Relaxed) && !even_if_used {
             return false;
         }
-        *slot = None;
+        self.close(slot.take());
         self.queued.store(false, Ordering::SeqCst);
         true
+    }
+}
+
+impl Drop for PooledFile {
+    fn drop(&mut self) {
+        self.close(self.slot().take());
     }
 }
 

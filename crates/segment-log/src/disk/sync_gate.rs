@@ -16,6 +16,8 @@ pub(crate) struct SyncGate(Arc<Gate>);
 #[derive(Debug, Default)]
 struct Gate {
     mutex: Mutex<()>,
+    /// Held during a sync of the directory. It is locked after `mutex`.
+    dir_mutex: Mutex<()>,
     has_failed: AtomicBool,
     /// The number of directory entries that the log has created, and how many of them are durable.
     dir_entries: AtomicU64,
@@ -25,7 +27,20 @@ struct Gate {
 impl SyncGate {
     /// Runs a sync of the log's files.
     pub(crate) fn run(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let _guard = self.0.mutex.lock().unpoisoned();
+        self.run_under(&self.0.mutex, sync)
+    }
+
+    /// Runs a sync of the log's directory. Syncs of its files need not wait for it.
+    pub(crate) fn sync_dir(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.run_under(&self.0.dir_mutex, sync)
+    }
+
+    fn run_under(
+        &self,
+        mutex: &Mutex<()>,
+        sync: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let _guard = mutex.lock().unpoisoned();
         if self.has_failed() {
             return Err(io::Error::other("an earlier sync of this log failed"));
         }
@@ -57,7 +72,7 @@ impl SyncGate {
         sync: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         if self.0.durable_dir_entries.load(Ordering::Acquire) < dir_entries {
-            sync()?;
+            self.sync_dir(sync)?;
             let _before = self
                 .0
                 .durable_dir_entries

@@ -138,7 +138,7 @@ impl SegmentLog {
 
     pub(super) fn plan_cleaning(&mut self, request: &CleaningRequest) -> Option<Plan> {
         let (config, now) = (&request.config, request.now);
-        if !config.compact || self.begin_change().is_err() {
+        if !config.compact || self.begin_append().is_err() {
             return None;
         }
         self.roll_if_old(request);

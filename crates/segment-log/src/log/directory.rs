@@ -89,6 +89,11 @@ impl LogDir {
         Ok(())
     }
 
+    /// Takes note of the log start that a trim has written to `meta`.
+    pub(super) const fn adopt_log_start(&mut self, start: Offset) {
+        self.meta.log_start = start;
+    }
+
     /// Durably deletes segment files in the given order. Those that are gone already are skipped.
     pub(super) fn delete(&self, segments: &[PathBuf]) -> io::Result<()> {
         self.discard(segments)?;
@@ -123,7 +128,8 @@ impl LogDir {
         synced.map_err(irreversible)
     }
 
-    fn discard(&self, segments: &[PathBuf]) -> io::Result<()> {
+    /// Like [`LogDir::delete`], but a crash may bring the files back.
+    pub(super) fn discard(&self, segments: &[PathBuf]) -> io::Result<()> {
         let discard = |path: &PathBuf| self.trash.discard_segment(self.files.vfs(), path);
         segments.iter().try_for_each(discard)
     }

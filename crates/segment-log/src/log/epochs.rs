@@ -76,10 +76,13 @@ impl LeaderEpochs {
     }
 
     /// Changes the table in memory. `change` returns whether it has changed anything.
-    pub(super) fn change(&mut self, change: impl FnOnce(&mut EpochTable) -> bool) -> bool {
-        let has_changed = change(&mut self.table);
-        self.is_unsaved |= has_changed;
-        has_changed
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut EpochTable) -> bool) {
+        self.is_unsaved |= change(&mut self.table);
+    }
+
+    /// Drops the epochs below the log start. The file may keep them, because recovery does the same.
+    pub(super) fn trim(&mut self, log_start: Offset) {
+        self.table.trim(log_start);
     }
 
     /// Durably saves the table if its file may differ.

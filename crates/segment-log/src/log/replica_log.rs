@@ -5,15 +5,14 @@ use std::io;
 use std::ops::ControlFlow;
 
 use rivven_core_types::{
-    AbortedIndex, Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest,
-    Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError, LogRegion, LogSlice,
-    Offset, ReadAheadJob, RecordBatch, RegionReader, ReplicaLog, ScrubOutcome, ScrubTicket,
-    TimestampedOffset, UnixMillis,
+    AbortedIndex, Appended, BackgroundTrim, BatchHeader, CleaningJob, CleaningProgress,
+    CleaningRequest, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError,
+    LogRegion, LogSlice, Offset, ReadAheadJob, RecordBatch, RegionReader, ReplicaLog, ScrubOutcome,
+    ScrubTicket, TimestampedOffset, UnixMillis,
 };
 
 use super::SegmentLog;
 use super::checkpoint::{self, Checkpoint};
-use super::read::batches::BatchChecker;
 use super::read::read_ahead;
 use super::read::reader::LogReader;
 use super::retention::Retention;
@@ -65,7 +64,7 @@ impl ReplicaLog for SegmentLog {
         epoch: LeaderEpoch,
         batches: &[RecordBatch],
     ) -> Result<(), LogError> {
-        self.begin_change()?;
+        self.begin_append()?;
         match self.last_epoch() {
             Some(last) if last == epoch => {}
             Some(last) if last > epoch => {
@@ -131,7 +130,7 @@ impl ReplicaLog for SegmentLog {
             if let Some(epoch) = epoch
                 && !run.is_empty()
             {
-                self.begin_change()?;
+                self.begin_append()?;
                 self.write(end, epoch, run)?;
                 batches = rest;
             } else {
@@ -202,26 +201,13 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
-        self.begin_change()?;
-        self.hints.checked.expire(now);
-        let limit = limit.min(self.durable_end());
-        let checker = BatchChecker::new(self.epochs.table(), self.log_start());
-        self.retention
-            .determine_ages(&mut self.segments, checker, now, limit);
-        if self.retention.should_roll(&self.segments, now, limit) {
-            self.roll()?;
-        }
-        let start = self
-            .retention
-            .retained_start(&self.segments, self.log_start(), now, limit);
-        if start > self.log_start() {
-            self.delete_below(start)?;
-        }
+        let start = self.plan_retention(now, limit)?;
+        self.trim_start(start)?;
         Ok(self.log_start())
     }
 
     fn begin_scrub(&mut self, max_bytes: usize) -> Option<ScrubTicket> {
-        if self.health.is_poisoned() || !self.unfinished.is_empty() {
+        if self.health.is_poisoned() || self.unfinished.is_interrupted() {
             return None;
         }
         let (dir, segments, epochs) = (&self.dir, &self.segments, self.epochs.table());
@@ -245,24 +231,12 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn trim_start(&mut self, start: Offset) -> Result<(), LogError> {
-        self.begin_change()?;
-        if start <= self.log_start() {
-            return Ok(());
-        }
-        if start > self.log_end() {
-            return Err(self.out_of_range(start));
-        }
-        if start > self.durable_end() {
-            let end = self.log_end();
-            let job = self.flusher.job(&self.dir, &self.segments, &self.evictor);
-            self.poison_on_error(job.run(), self.durable_end())?;
-            self.advance_durable_end(end)?;
-        }
-        if start == self.log_end() && self.segments.last().is_some_and(|s| s.length > 0) {
-            // No record of the active segment is kept. Roll it so that it can be deleted.
-            self.roll()?;
-        }
-        self.delete_below(start)
+        let _left_to_finish = self.begin_trim(start)?;
+        self.finish_trim()
+    }
+
+    fn background_trim(&mut self) -> Option<&mut dyn BackgroundTrim> {
+        Some(self)
     }
 
     fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Result<LogSlice, LogError> {
@@ -324,7 +298,7 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn checkpoint(&mut self, committed: Offset, producers: &[u8]) {
-        if !self.unfinished.is_empty() {
+        if self.unfinished.is_interrupted() {
             return;
         }
         self.checkpoint = Checkpoint::at_end(&self.segments);

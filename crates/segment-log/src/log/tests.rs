@@ -19,3 +19,4 @@ mod retention_timestamps;
 mod scrub;
 mod shortages;
 mod transactions;
+mod trim;

@@ -8,8 +8,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use rivven_core_types::{LogError, Offset, ReplicaLog, VfsFile};
+use rivven_core_types::{BackgroundTrim as _, LogError, Offset, ReplicaLog, VfsFile};
 
+use super::trim::Trim;
 use super::{SegmentLog, checkpoint};
 use crate::disk::errors::is_out_of_descriptors;
 use crate::segment::list::SegmentList;
@@ -22,7 +23,7 @@ pub(super) enum Steps {
     /// `meta` has a new log start, and these segments lie below it.
     Deletion {
         segments: Vec<PathBuf>,
-        trims_epochs: bool,
+        is_durable: bool,
     },
     /// The log was truncated. `Some` if its files have yet to be, with the segments to delete,
     /// newest first.
@@ -43,11 +44,17 @@ pub(super) struct Unfinished {
     pub(super) steps: Option<Box<Steps>>,
     /// The value that [`Meta::lazy`] has to get.
     pub(super) lazy: Option<bool>,
+    /// Unlike the others, this does not hold up appends.
+    pub(super) trim: Option<Trim>,
 }
 
 impl Unfinished {
     pub(super) const fn is_empty(&self) -> bool {
-        self.steps.is_none() && self.lazy.is_none()
+        !self.is_interrupted() && self.trim.is_none()
+    }
+
+    pub(super) const fn is_interrupted(&self) -> bool {
+        self.steps.is_some() || self.lazy.is_some()
     }
 
     pub(super) fn is_truncating(&self) -> bool {
@@ -78,9 +85,19 @@ impl SegmentLog {
         self.poison_on_error(done, readable_end)
     }
 
+    /// Like [`Self::begin_change`], for a change that syncs nothing and can run beside a trim.
+    pub(super) fn begin_append(&mut self) -> Result<(), LogError> {
+        if self.unfinished.is_interrupted() || self.epochs.is_unsaved() {
+            self.begin_change()
+        } else {
+            self.check_writable()
+        }
+    }
+
     /// Fails if the log has failed, or cannot complete its previous change yet.
     pub(super) fn begin_change(&mut self) -> Result<(), LogError> {
         self.check_writable()?;
+        self.finish_trim()?;
         if let Some(steps) = self.unfinished.steps.take() {
             self.finish(steps)?;
         }
@@ -99,13 +116,12 @@ impl SegmentLog {
         match steps {
             Steps::Deletion {
                 segments,
-                trims_epochs,
+                is_durable,
             } => {
-                self.dir.sync()?;
-                self.dir.delete(segments)?;
-                if *trims_epochs {
-                    self.epochs.save_if_needed(&self.dir)?;
+                if !*is_durable {
+                    self.dir.sync()?;
                 }
+                self.dir.discard(segments)?;
             }
             Steps::Truncation(files) => {
                 let end = self.log_end();

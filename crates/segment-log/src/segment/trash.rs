@@ -76,16 +76,21 @@ impl Trash {
     /// Removes a segment and its index from their directory. The removal is durable once that
     /// directory is synced.
     pub(crate) fn discard_segment(&self, vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
-        index::remove(vfs, segment)?;
+        // Even a small file's unlink can wait for the disk, to discard its blocks.
+        self.discard(vfs, &index::path(segment))?;
+        self.discard(vfs, segment)
+    }
+
+    fn discard(&self, vfs: &dyn Vfs, path: &Path) -> io::Result<()> {
         // A rename can fail on a full disk, which is when deletion matters most. Fall back to
         // unlinking.
         if let Some(target) = self.next_name()
-            && vfs.rename(segment, &target).is_ok()
+            && vfs.rename(path, &target).is_ok()
         {
             self.state().files.push_back(target);
             return Ok(());
         }
-        frame::remove_if_present(vfs, segment)
+        frame::remove_if_present(vfs, path)
     }
 
     fn next_name(&self) -> Option<PathBuf> {

@@ -16,10 +16,10 @@ use std::ops::ControlFlow;
 
 use rivven_core_types::transaction::AbortedTransaction;
 use rivven_core_types::{
-    AbortedIndex, Appended, BatchHeader, CleaningJob, CleaningProgress, CleaningRequest,
-    CompactionState, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig, LogError,
-    LogRegion, LogSlice, Offset, PartitionId, ReadAheadJob, RecordBatch, RegionReader, ReplicaLog,
-    ScrubOutcome, ScrubTicket, TimestampedOffset, UnixMillis,
+    AbortedIndex, Appended, BackgroundTrim, BatchHeader, CleaningJob, CleaningProgress,
+    CleaningRequest, CompactionState, Durability, EpochEnd, FlushTicket, LeaderEpoch, LogConfig,
+    LogError, LogRegion, LogSlice, Offset, PartitionId, ReadAheadJob, RecordBatch, RegionReader,
+    ReplicaLog, ScrubOutcome, ScrubTicket, TimestampedOffset, TrimJob, UnixMillis,
 };
 
 use crate::disk::errors::classify_retryable;
@@ -113,6 +113,11 @@ impl LogOnDemand {
             (None, Unloaded::Idle(log)) => log.compaction.as_deref(),
             (None, Unloaded::Unwritten(_)) => None,
         }
+    }
+
+    /// Whether retention is known to have nothing to do. This does not load the log.
+    fn retains_all(&self, now: UnixMillis) -> bool {
+        self.by_state(|_| false, |log| now <= log.retention_deadline, true)
     }
 
     /// Whether a cleaning has nothing to do. This does not load the log.
@@ -254,6 +259,28 @@ impl RegionReader for LogOnDemand {
     }
 }
 
+impl BackgroundTrim for LogOnDemand {
+    fn plan_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
+        if self.retains_all(now) {
+            return Ok(self.log_start());
+        }
+        self.change(|log| log.plan_retention(now, limit))
+    }
+
+    fn begin_trim(&mut self, start: Offset) -> Result<Option<TrimJob>, LogError> {
+        if self.is_unwritten() {
+            return self.at_end(start).map(|()| None);
+        }
+        self.change(|log| log.begin_trim(start))
+    }
+
+    fn finish_trim(&mut self) -> Result<(), LogError> {
+        self.loaded
+            .get_mut()
+            .map_or(Ok(()), |log| log.finish_trim())
+    }
+}
+
 // A default method would bypass the wrapped log.
 #[deny(clippy::missing_trait_methods)]
 impl ReplicaLog for LogOnDemand {
@@ -378,7 +405,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn apply_retention(&mut self, now: UnixMillis, limit: Offset) -> Result<Offset, LogError> {
-        if self.by_state(|_| false, |log| now <= log.retention_deadline, true) {
+        if self.retains_all(now) {
             return Ok(self.log_start());
         }
         self.change(|log| log.apply_retention(now, limit))
@@ -405,6 +432,10 @@ impl ReplicaLog for LogOnDemand {
             return Ok(LogSlice { bytes, next: from });
         }
         self.load_for_reading()?.read(from, limit, max_bytes)
+    }
+
+    fn background_trim(&mut self) -> Option<&mut dyn BackgroundTrim> {
+        Some(self)
     }
 
     fn region_reader(&self) -> Option<&dyn RegionReader> {

@@ -117,7 +117,8 @@ impl Removals {
     /// See [`rivven_core_types::LogStore::removal_job`].
     pub(crate) fn job(&self, context: &LogContext) -> Option<RemovalJob> {
         context.trash.enable();
-        if self.logs().is_empty() && context.trash.is_empty() {
+        if !context.open_files.has_returned() && self.logs().is_empty() && context.trash.is_empty()
+        {
             return None;
         }
         if self.0.has_job.swap(true, Ordering::AcqRel) {
@@ -127,6 +128,7 @@ impl Removals {
         let (removals, context) = (self.clone(), context.clone());
         Some(Box::new(move || {
             let _guard = job;
+            context.open_files.close_returned();
             let removed: Vec<PartitionId> = removals.logs().keys().copied().collect();
             let purge = || Ok(context.trash.purge(context.vfs())?);
             let mut outcome = purge();

@@ -28,7 +28,7 @@ pub(super) fn apply(
         let epoch = BatchHeader::parse(bytes).ok()?.epoch()?;
         (core.follows() == Some(leader) && epoch <= core.record().leader_epoch).then_some(epoch)
     });
-    for (partition, reported, reply) in replies {
+    for (partition, reported, mut reply) in replies {
         // A response in a fetch session is matched to the position that was last sent to the
         // current leader. A late response from a deposed leader must not be matched to that
         // position (KIP-320).
@@ -43,6 +43,7 @@ pub(super) fn apply(
         if reported.is_some() && asks_to_copy_again(&reply) {
             continue;
         }
+        defer_trim(replicas, partition, &sent, reported.is_none(), &mut reply);
         let Verdict::Handle { is_kept } = committed_tail::check(replicas, partition, &sent, &reply)
         else {
             continue;
@@ -73,6 +74,34 @@ pub(super) fn apply(
         if may_request_position {
             report_if_throttled(replicas, leader, partition);
         }
+    }
+}
+
+/// Takes a new log start out of the response, if the log can adopt it in the background.
+fn defer_trim(
+    replicas: &mut Replicas,
+    partition: PartitionId,
+    sent: &FetchPosition,
+    is_in_session: bool,
+    reply: &mut FetchReply,
+) {
+    match reply {
+        FetchReply::Fetched(ReplicaFetched::Data {
+            log_start, bytes, ..
+        }) => {
+            if let Some(replica) = replicas.logs_mut().get_mut(partition)
+                && *log_start > replica.log.log_start()
+                && replica.log.background_trim().is_some()
+                && replica.core.adopts_log_start(sent, &*replica.log)
+            {
+                let start = std::mem::replace(log_start, replica.log.log_start());
+                replicas.request_trim(partition, start, is_in_session && bytes.is_empty());
+            }
+        }
+        FetchReply::Fetched(ReplicaFetched::Diverging { .. }) | FetchReply::OutOfRange { .. } => {
+            replicas.end_trims(partition);
+        }
+        FetchReply::Refused => {}
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    /// Whether a tick may delete records, which syncs files.
+    /// Whether a tick may delete records, which may wait for the disk.
     pub(super) fn is_due(&self, now: MonoTime) -> bool {
         now >= self.next_due()
     }
@@ -88,11 +88,7 @@ impl Retention {
         if self.rolled_due.is_some_and(|due| now >= due)
             && let Some(partition) = self.rolled.pop_first()
         {
-            let wall = replicas.context().clock.wall();
-            let may_delete = replicas.context().cleanup.of(partition.topic).delete;
-            let _open = replicas.drive(partition, |core, log, _view, now, out| {
-                core.apply_retention_if(may_delete, now, wall, log, out)
-            });
+            replicas.apply_retention(partition);
             self.rolled_due = (!self.rolled.is_empty()).then_some(now + AFTER_ROLL / 10);
         }
     }
@@ -126,16 +122,12 @@ impl Retention {
         }
         let remaining = replicas.logs_mut().iter_mut_after(self.resume_after.take());
         let partitions: Vec<_> = remaining.map(|(p, _)| p).take(RETENTION_PER_TICK).collect();
-        let wall = replicas.context().clock.wall();
         let mut trimmed = 0;
         for (index, partition) in partitions.iter().copied().enumerate() {
-            let may_delete = replicas.context().cleanup.of(partition.topic).delete;
-            let has_deleted = replicas.drive(partition, |core, log, _view, now, out| {
-                let has_deleted = core.apply_retention_if(may_delete, now, wall, log, out);
-                log.close_if_idle();
-                has_deleted
-            });
-            trimmed += usize::from(has_deleted == Ok(true));
+            trimmed += usize::from(replicas.apply_retention(partition));
+            if let Some(replica) = replicas.logs_mut().get_mut(partition) {
+                replica.log.close_if_idle();
+            }
             if trimmed >= TRIMS_PER_TICK || index + 1 == RETENTION_PER_TICK {
                 self.resume_after = Some(partition);
                 return;

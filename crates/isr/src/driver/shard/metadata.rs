@@ -31,6 +31,7 @@ pub(super) fn apply(replicas: &mut Replicas, update: &ShardUpdate) -> ShardUpdat
     let only_adds = !update.changed.is_empty() && update.changed.iter().all(is_new);
     for record in &update.changed {
         let partition = record.id;
+        replicas.end_trims(partition);
         if !replicas.logs().is_open(partition) && !record.is_replica(me) {
             // Its log may have failed to open.
             replicas.remove(partition);

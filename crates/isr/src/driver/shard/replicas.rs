@@ -31,6 +31,7 @@ use pacing::Pacer;
 use positions::FetchPositions;
 use replica::Replica;
 use tails::Tails;
+use trims::Trims;
 pub(crate) use write::Write;
 use write::count_markers;
 
@@ -45,6 +46,7 @@ mod pacing;
 mod positions;
 pub(super) mod replica;
 mod tails;
+mod trims;
 mod write;
 
 /// A log with fewer bytes than this since its last recovery checkpoint gets no new one at shutdown,
@@ -64,6 +66,7 @@ pub(crate) struct Replicas {
     consumers: WaitingConsumers,
     readers: FollowerReaders,
     flushes: FlushQueue,
+    trims: Trims,
     deadlines: Deadlines,
     positions: FetchPositions,
     inquiries: Inquiries,
@@ -82,6 +85,7 @@ impl Replicas {
             consumers: WaitingConsumers::default(),
             readers: FollowerReaders::default(),
             flushes: FlushQueue::default(),
+            trims: Trims::default(),
             deadlines: Deadlines::default(),
             positions: FetchPositions::default(),
             inquiries: Inquiries::default(),
@@ -287,6 +291,7 @@ impl Replicas {
     }
 
     fn retire(&mut self, partition: PartitionId) {
+        self.end_trims(partition);
         if self.logs.is_open(partition) {
             let _open = self.drive(partition, |core, _log, _view, _now, out| core.retire(out));
         }
@@ -428,14 +433,10 @@ impl Replicas {
         wanted: &Wanted,
         limit: usize,
     ) -> Positions {
-        self.positions.take(
-            &self.context,
-            &mut self.logs,
-            &self.flushes,
-            leader,
-            wanted,
-            limit,
-        )
+        let now = self.context.now();
+        let waits = |p| self.flushes.is_paced(&self.context, p) || self.trims.is_resting(p, now);
+        self.positions
+            .take(&self.context, &mut self.logs, waits, leader, wanted, limit)
     }
 
     /// Updates and returns the followed leaders; see [`FetchPositions::update_leaders`].
@@ -513,6 +514,7 @@ impl Replicas {
     /// flushes that are due.
     pub(crate) fn end_tick(&mut self, now: MonoTime) {
         self.tails.expire(now);
+        self.expire_trims(now);
         self.flushes
             .schedule_lazy(now, self.context.config.lazy_flush_interval);
     }
@@ -529,8 +531,9 @@ impl Replicas {
         times.into_iter().flatten()
     }
 
-    /// Starts the requested flushes and publishes the changed statuses.
+    /// Starts the requested trims and flushes, and publishes the changed statuses.
     pub(crate) fn end_round(&mut self) {
+        self.start_trims();
         self.flushes.start(&self.context, &mut self.logs);
         self.logs.publish(&self.context.statuses);
     }
@@ -538,6 +541,7 @@ impl Replicas {
     /// Fails all waiting requests and flushes every log.
     pub(crate) fn shut_down(&mut self) {
         for partition in self.logs.partitions() {
+            self.end_trims(partition);
             let _open = self.drive(partition, |core, log, view, now, out| {
                 core.fail_waiting(&ReplicationError::Shutdown, out);
                 if let Some(ticket) = log.begin_flush() {

@@ -19,6 +19,7 @@ use crate::driver::fetch::throttle::Throttles;
 use crate::driver::tests::support::{batch, epoch_of};
 use crate::mem_log::MemLogStore;
 
+mod on_disk;
 mod positions;
 mod tails;
 mod throttle;
@@ -54,15 +55,19 @@ fn shard(store: &MemLogStore) -> Shard {
 }
 
 fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
+    Shard::new(context(Arc::new(store.clone()), config))
+}
+
+fn context(logs: Arc<dyn LogStore>, config: &ReplicationConfig) -> ShardContext {
     // No test here waits for a flush or for the controller.
     let (flusher, _) = mpsc::channel(1);
     let (alters, _) = mpsc::channel(1);
-    Shard::new(ShardContext {
+    ShardContext {
         index: 0,
         count: 1,
         me: ME,
         config: config.clone(),
-        logs: Arc::new(store.clone()) as Arc<dyn LogStore>,
+        logs,
         controller: Arc::new(crate::driver::api::defaults::NoController),
         clock: Arc::new(StoppedClock),
         mailbox: Arc::new(Mailbox::default()),
@@ -78,7 +83,7 @@ fn shard_with(store: &MemLogStore, config: &ReplicationConfig) -> Shard {
         disk: Arc::new(NoDisk),
         queue: mpsc::channel(1).0.downgrade(),
         ticker: Arc::default(),
-    })
+    }
 }
 
 fn partition(index: u32) -> PartitionId {

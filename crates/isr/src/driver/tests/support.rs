@@ -514,7 +514,7 @@ pub(super) fn idempotent(sequence: i32) -> RecordBatch {
         .unwrap()
 }
 
-pub(super) fn at(offset: i64) -> Offset {
+pub(crate) fn at(offset: i64) -> Offset {
     Offset::new(offset).unwrap()
 }
 

@@ -218,7 +218,7 @@ impl<'a> LogReader<'a> {
             return None;
         }
         let (file, most) = (
-            segment.file.opened().ok()?,
+            segment.file.lend().ok()?,
             start.position + wanted.min(checked),
         );
         if !file.is_at_hand(start.position) || !file.is_at_hand(most - 1) {

@@ -4,7 +4,7 @@ use std::io::{self, Read, Seek};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 
-use rivven_core_types::{LogRegion, OsVfs, RegionReader, UnixMillis};
+use rivven_core_types::{LogRegion, LogStore, OsVfs, RegionReader, UnixMillis};
 use tempfile::TempDir;
 
 use crate::tests::*;
@@ -106,4 +106,22 @@ fn a_file_that_shrinks_fails_its_region_and_lends_no_further_one() {
     assert_eq!(log.region(o(0), o(20), ALL), None);
     assert!(sent(region).is_err());
     assert_eq!(log.region(o(0), o(8), ALL), None);
+}
+
+#[test]
+fn the_removal_job_and_not_a_region_closes_a_deleted_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SegmentLogStore::open_dir(dir.path()).unwrap();
+    let run_job = || store.removal_job().map(|job| job().unwrap()).is_some();
+    assert!(!run_job());
+    let (mut log, _) = store.open_log(partition()).unwrap();
+    log.append_batch(&batch(1, &vec![1; 300_000], 0)).unwrap();
+    let file = Arc::downgrade(&log.segments()[0].file.opened().unwrap());
+    let region = log.region(o(0), o(1), ALL).unwrap();
+    log.trim_start(o(1)).unwrap();
+    assert!(run_job() && !run_job());
+    sent(region).unwrap();
+    assert_eq!(file.strong_count(), 1);
+    assert!(run_job());
+    assert_eq!(file.strong_count(), 0);
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rivven_core_types::{BrokerId, MonoTime, PartitionId, PartitionMap};
 
-use super::flushes::FlushQueue;
 use super::logs::Logs;
 use super::replica::Replica;
 use crate::core::FetchPosition;
@@ -17,7 +16,7 @@ use crate::driver::fetch::throttle::PerQuota;
 use crate::driver::shard::context::ShardContext;
 
 /// How soon a replica that waits for the disk is looked at again.
-const PACED_RETRY: Duration = Duration::from_millis(5);
+pub(super) const PACED_RETRY: Duration = Duration::from_millis(5);
 
 /// The positions that one replica has sent to its leader.
 #[derive(Debug, Default)]
@@ -114,7 +113,7 @@ impl FetchPositions {
         &mut self,
         context: &ShardContext,
         logs: &mut Logs,
-        flushes: &FlushQueue,
+        waits_for_disk: impl Fn(PartitionId) -> bool,
         leader: BrokerId,
         wanted: &Wanted,
         limit: usize,
@@ -191,7 +190,7 @@ impl FetchPositions {
             if last == Some(position) {
                 continue;
             }
-            if !is_report && flushes.is_paced(context, partition) {
+            if !is_report && waits_for_disk(partition) {
                 positions.throttled_until = Some(now + PACED_RETRY);
                 unsent.insert(partition, ());
                 continue;

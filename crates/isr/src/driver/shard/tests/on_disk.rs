@@ -1,0 +1,164 @@
+//! The syncs of a shard whose logs are segment files.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use rivven_core_types::test_util::MemVfs;
+use rivven_core_types::{LogConfig, ReplicaLog};
+use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
+
+use super::*;
+use crate::driver::command::Command;
+use crate::driver::tests::support::at;
+
+/// Keeps the background jobs until a test runs them.
+#[derive(Default)]
+struct Jobs(Mutex<Vec<BoxFuture<'static, ()>>>);
+
+impl IoExecutor for Jobs {
+    fn spawn(&self, _name: &str, task: BoxFuture<'static, ()>) {
+        self.0.lock().unwrap().push(task);
+    }
+}
+
+struct Node {
+    shard: Shard,
+    vfs: MemVfs,
+    jobs: Arc<Jobs>,
+    queue: (mpsc::Sender<Command>, mpsc::Receiver<Command>),
+}
+
+impl Node {
+    fn new() -> Self {
+        let (vfs, jobs, queue) = (MemVfs::new(), Arc::<Jobs>::default(), mpsc::channel(ALL));
+        let config = SegmentLogConfig::default();
+        let store = SegmentLogStore::open("/data/logs", Arc::new(vfs.clone()), config).unwrap();
+        store.remember_stored().unwrap();
+        let shard = Shard::new(ShardContext {
+            disk: jobs.clone(),
+            queue: queue.0.downgrade(),
+            ..context(Arc::new(store), &ReplicationConfig::default())
+        });
+        Self {
+            shard,
+            vfs,
+            jobs,
+            queue,
+        }
+    }
+
+    /// Follows `count` partitions. Each has three durable records, each in its own segment.
+    fn following(count: u32) -> Self {
+        let mut node = Self::new();
+        for index in 0..count {
+            lead(&mut node.shard, partition(index), FIRST, 0);
+            node.keep_one_record(index);
+            for base in 0..3 {
+                node.respond(index, records(base, 0));
+            }
+            let log = node.log(index);
+            let flush = log.begin_flush().unwrap();
+            log.finish_flush(flush.end, flush.generation, flush.job.run())
+                .unwrap();
+        }
+        node
+    }
+
+    fn keep_one_record(&mut self, index: u32) {
+        let config = LogConfig {
+            segment_bytes: 1,
+            retention_bytes: Some(1),
+            ..LogConfig::default()
+        };
+        self.log(index)
+            .configure(&config, Durability::Fsync)
+            .unwrap();
+    }
+
+    fn log(&mut self, index: u32) -> &mut dyn ReplicaLog {
+        let logs = self.shard.replicas.logs_mut();
+        &mut *logs.get_mut(partition(index)).unwrap().log
+    }
+
+    /// The log starts in the next fetch.
+    fn fetch(&mut self) -> Vec<i64> {
+        let positions = named(&mut self.shard, FIRST, &Wanted::Session(Vec::new()));
+        positions.iter().map(|(_, p)| p.log_start.get()).collect()
+    }
+
+    fn respond(&mut self, index: u32, reply: FetchReply) {
+        self.fetch();
+        self.shard.run_round(&mut vec![response(index, reply)]);
+    }
+
+    /// Runs the waiting jobs, and returns their number.
+    async fn run_jobs(&mut self) -> usize {
+        let jobs = std::mem::take(&mut *self.jobs.0.lock().unwrap());
+        let count = jobs.len();
+        for job in jobs {
+            job.await;
+            let syncs = self.vfs.syncs();
+            self.shard
+                .run_round(&mut vec![self.queue.1.try_recv().unwrap()]);
+            assert_eq!(self.vfs.syncs(), syncs);
+        }
+        count
+    }
+}
+
+fn response(index: u32, reply: FetchReply) -> Command {
+    Command::Fetched {
+        leader: FIRST,
+        replies: vec![(partition(index), None, reply)],
+    }
+}
+
+fn new_start() -> FetchReply {
+    FetchReply::Fetched(ReplicaFetched::Data {
+        high_watermark: at(3),
+        log_start: at(2),
+        bytes: bytes::Bytes::new(),
+    })
+}
+
+#[tokio::test]
+async fn a_follower_syncs_a_new_log_start_off_the_shard_and_reports_it_afterwards() {
+    let mut node = Node::following(3);
+    let syncs = node.vfs.syncs();
+    (0..3).for_each(|index| node.respond(index, new_start()));
+    assert_eq!((node.vfs.syncs(), node.log(0).log_start()), (syncs, at(0)));
+    assert!(node.fetch().is_empty(), "the leader would respond at once");
+    assert_eq!((node.run_jobs().await, node.fetch()), (2, vec![2, 2]));
+    assert_eq!((node.run_jobs().await, node.fetch()), (1, vec![2]));
+}
+
+#[tokio::test]
+async fn a_leader_syncs_for_retention_off_the_shard() {
+    let mut node = Node::following(1);
+    lead(&mut node.shard, partition(0), ME, 1);
+    node.keep_one_record(0);
+    let syncs = node.vfs.syncs();
+    node.shard.run_round(&mut vec![Command::Tick]);
+    assert_eq!((node.vfs.syncs(), node.log(0).log_start()), (syncs, at(0)));
+    assert_eq!((node.run_jobs().await, node.log(0).log_start()), (1, at(2)));
+}
+
+#[tokio::test]
+async fn no_trim_outlives_the_leader_that_asked_for_it() {
+    let mut node = Node::following(3);
+    (0..3).for_each(|index| node.respond(index, new_start()));
+    (0..3).for_each(|index| lead(&mut node.shard, partition(index), SECOND, 1));
+    for jobs in [2, 0] {
+        assert_eq!([0, 1, 2].map(|i| node.log(i).log_start().get()), [2, 2, 0]);
+        assert_eq!(node.run_jobs().await, jobs);
+    }
+}
+
+#[test]
+fn the_shard_completes_a_trim_whose_job_never_runs() {
+    let mut node = Node::following(1);
+    node.respond(0, new_start());
+    let later = node.shard.now() + Duration::from_secs(5);
+    node.shard.replicas.end_tick(later);
+    assert_eq!(node.log(0).log_start(), at(2));
+}
