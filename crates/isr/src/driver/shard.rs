@@ -61,6 +61,7 @@ impl Shard {
     fn run_round(&mut self, round: &mut Vec<Command>) -> bool {
         self.replicas.context().mailbox.progress.step();
         metadata::adopt(&mut self.replicas);
+        fetch_response::prepare_new_logs(&self.replicas, round);
         for command in round.drain(..) {
             let is_write = match &command {
                 Command::Transaction(command) => transactions::is_write(command),

@@ -8,7 +8,29 @@ use super::replicas::Replicas;
 use crate::core::compaction::COPY_AGAIN;
 use crate::core::{FetchPosition, FetchReply, ReplicaFetched};
 use crate::driver::api::events::{ReplicaEvent, TruncationReason};
+use crate::driver::command::Command;
 use crate::driver::fetcher::signal;
+
+/// Creates the logs together that get their first records in this round. In a large cluster, each
+/// leader's response has only one or two of them.
+pub(super) fn prepare_new_logs(replicas: &Replicas, round: &[Command]) {
+    let responses = round.iter().filter_map(|command| match command {
+        Command::Fetched { leader, replies } => Some(replies.iter().map(move |r| (*leader, r))),
+        _ => None,
+    });
+    let records = responses
+        .flatten()
+        .filter_map(|(leader, (partition, _, reply))| match reply {
+            FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if !bytes.is_empty() => {
+                Some((*partition, (leader, bytes)))
+            }
+            _ => None,
+        });
+    replicas.prepare_new_logs(records, |core, (leader, bytes)| {
+        let epoch = BatchHeader::parse(bytes).ok()?.epoch()?;
+        (core.follows() == Some(leader) && epoch <= core.record().leader_epoch).then_some(epoch)
+    });
+}
 
 /// Handles `leader`'s responses to this node's fetch.
 pub(super) fn apply(
@@ -16,18 +38,6 @@ pub(super) fn apply(
     leader: BrokerId,
     replies: Vec<(PartitionId, Option<FetchPosition>, FetchReply)>,
 ) {
-    let records = replies
-        .iter()
-        .filter_map(|(partition, _, reply)| match reply {
-            FetchReply::Fetched(ReplicaFetched::Data { bytes, .. }) if !bytes.is_empty() => {
-                Some((*partition, bytes))
-            }
-            _ => None,
-        });
-    replicas.prepare_new_logs(records, |core, bytes| {
-        let epoch = BatchHeader::parse(bytes).ok()?.epoch()?;
-        (core.follows() == Some(leader) && epoch <= core.record().leader_epoch).then_some(epoch)
-    });
     for (partition, reported, mut reply) in replies {
         // A response in a fetch session is matched to the position that was last sent to the
         // current leader. A late response from a deposed leader must not be matched to that

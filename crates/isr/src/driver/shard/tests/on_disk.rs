@@ -162,3 +162,15 @@ fn the_shard_completes_a_trim_whose_job_never_runs() {
     node.shard.replicas.end_tick(later);
     assert_eq!(node.log(0).log_start(), at(2));
 }
+
+#[test]
+fn the_new_logs_of_all_responses_in_a_round_share_their_syncs() {
+    let mut node = Node::new();
+    (0..10).for_each(|index| lead(&mut node.shard, partition(index), FIRST, 0));
+    node.fetch();
+    let syncs = node.vfs.syncs();
+    let mut round = Vec::from_iter((0..10).map(|index| response(index, records(0, 0))));
+    node.shard.run_round(&mut round);
+    assert!((0..10).all(|index| node.log(index).log_end() == at(1)));
+    assert_eq!(node.vfs.syncs() - syncs, 3 * 10 + 3);
+}
