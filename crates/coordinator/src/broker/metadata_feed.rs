@@ -44,14 +44,9 @@ pub(crate) struct AlterPartitions {
 
 impl PartitionController for AlterPartitions {
     /// The reconciler deletes the log once the metadata shows that it is not needed.
-    fn before_repair(&self, partition: PartitionId) {
-        if let Err(error) = self
-            .segments
-            .kept()
-            .keep_corrupt(partition, self.clock.wall())
-        {
-            tracing::warn!(%partition, %error, "a corrupt log is not kept during its repair");
-        }
+    fn before_repair(&self, partition: PartitionId) -> Result<(), rivven_core_types::LogError> {
+        let kept = self.segments.kept();
+        kept.keep_corrupt(partition, self.clock.wall()).map(drop)
     }
 
     fn unclean_elections(&self, partition: PartitionId) -> UncleanElections {

@@ -81,13 +81,26 @@ fn fate(
     })
 }
 
-/// Whether the corrupt log that a repair has kept may be deleted.
-fn is_replaced(id: PartitionId, me: BrokerId, state: &ClusterState, is_expired: bool) -> bool {
+/// How much of the corrupt log that a repair has kept is no longer needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Replaced {
+    Nothing,
+    /// The records that the new log has so far. The leader may yet fail to read the others.
+    Copied,
+    All,
+}
+
+fn replaced(id: PartitionId, me: BrokerId, state: &ClusterState, is_expired: bool) -> Replaced {
     let Some(partition) = state.partition(&id).filter(|p| p.leader.is_some()) else {
-        return false;
+        return Replaced::Nothing;
     };
-    let is_copied = partition.isr.contains(&me) || !partition.is_replica(me);
-    is_expired || is_copied && state.last_unclean_election(&id).is_none()
+    if state.last_unclean_election(&id).is_some() && !is_expired {
+        Replaced::Nothing
+    } else if partition.isr.contains(&me) || !partition.is_replica(me) {
+        Replaced::All
+    } else {
+        Replaced::Copied
+    }
 }
 
 #[derive(Clone)]
@@ -130,7 +143,10 @@ impl Reconciler {
                 );
             }
             lock(&self.leftovers).failure = failure;
-            tokio::time::sleep(pause).await;
+            // A repair may be waiting for the space of the log that it replaces.
+            let is_corrupt = |log: &KeptLog| log.reason == KeptReason::Corrupt;
+            let repairs = lock(&self.leftovers).kept.iter().any(is_corrupt);
+            tokio::time::sleep(if repairs { MIN_PAUSE } else { pause }).await;
         }
     }
 
@@ -211,16 +227,30 @@ impl Reconciler {
     ) -> Result<Vec<KeptLog>, LogError> {
         let oldest = self.clock.wall().0.saturating_sub(TRUNCATED_RETENTION_MS);
         let is_disk_full = !self.replication.takes_records();
+        let is_expired =
+            |log: &KeptLog| is_disk_full || log.since.is_some_and(|since| since.0 < oldest);
+        let me = self.replication.node_id();
+        let replaced = |log: &KeptLog| match log.reason {
+            KeptReason::Corrupt => replaced(log.partition, me, state, is_expired(log)),
+            _ => Replaced::Nothing,
+        };
         let is_due = |log: &mut KeptLog| {
-            let is_expired = is_disk_full || log.since.is_some_and(|since| since.0 < oldest);
             state.is_deleted_topic(&log.partition.topic)
-                || log.reason == KeptReason::Truncated && is_expired
-                || log.reason == KeptReason::Corrupt
-                    && is_replaced(log.partition, self.replication.node_id(), state, is_expired)
+                || log.reason == KeptReason::Truncated && is_expired(log)
+                || replaced(log) == Replaced::All
         };
         for log in kept.extract_if(.., is_due) {
             self.logs.kept().delete(&log)?;
             tracing::warn!(path = %log.path.display(), is_disk_full, "deleted records that were kept for an operator");
+        }
+        for log in kept.iter().filter(|log| replaced(log) == Replaced::Copied) {
+            // An offline status may still be that of the corrupt log itself.
+            let status = self.replication.status(log.partition);
+            if let Some(new) = status.filter(|status| status.offline_reason.is_none()) {
+                self.logs
+                    .kept()
+                    .make_room(log, new.durable_end.min(new.high_watermark))?;
+            }
         }
         Ok(kept)
     }
@@ -295,18 +325,19 @@ mod tests {
 
     #[test]
     fn a_corrupt_log_stays_while_it_may_have_the_last_copy_of_a_record() {
+        use Replaced::{All, Copied, Nothing};
         let (mut builds, id) = cluster(6);
         let goes = |builds: &Builds| {
-            [false, true].map(|is_expired| is_replaced(id, ME, builds.state(), is_expired))
+            [false, true].map(|is_expired| replaced(id, ME, builds.state(), is_expired))
         };
-        assert_eq!(goes(&builds), [true, true], "in sync");
+        assert_eq!(goes(&builds), [All, All], "in sync");
         set_active(&mut builds, ME, false);
-        assert_eq!(goes(&builds), [false, true], "still copying");
+        assert_eq!(goes(&builds), [Copied, Copied], "still copying");
         set_active(&mut builds, OTHER, false);
-        assert_eq!(goes(&builds), [false, false], "no leader");
+        assert_eq!(goes(&builds), [Nothing, Nothing], "no leader");
         set_active(&mut builds, ME, true);
         builds.apply(&Command::ElectUnclean { partition: id });
-        assert_eq!(goes(&builds), [false, true], "records were lost");
+        assert_eq!(goes(&builds), [Nothing, All], "records were lost");
     }
 
     #[test]

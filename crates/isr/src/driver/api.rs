@@ -55,7 +55,10 @@ pub trait PartitionController: Send + Sync + 'static {
 
     /// Called before a corrupt log is removed and fetched again. The log is closed, and may be moved
     /// elsewhere, in case the leader's turns out to be corrupt too. The call may block.
-    fn before_repair(&self, _partition: PartitionId) {}
+    /// After an error the log stays where it is, and offline.
+    fn before_repair(&self, _partition: PartitionId) -> Result<(), rivven_core_types::LogError> {
+        Ok(())
+    }
 }
 
 /// The interfaces that a manager depends on.

@@ -9,13 +9,14 @@ use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, UnixMillis, Vfs
 use super::SegmentLogStore;
 use crate::disk::errors::classify_retryable;
 use crate::disk::layout::{make_directory, parse_dir, partition_dir, partitions};
-use crate::segment::Segment;
+use crate::segment::{Segment, index, swap};
 use crate::state_files::stored_logs::Entry;
 
 const SET_ASIDE: &str = "set-aside";
 const CORRUPT: &str = "corrupt";
 const TRUNCATED: &str = "truncated";
-/// Truncated records and corrupt logs are kept only if `1 / FREE_SPACE_DIVISOR` of the disk stays free.
+/// Truncated records, and the replaced part of a corrupt log, are kept only if
+/// `1 / FREE_SPACE_DIVISOR` of the disk stays free.
 const FREE_SPACE_DIVISOR: u64 = 10;
 
 /// Why records were kept.
@@ -64,27 +65,32 @@ impl KeptLogs<'_> {
 
     /// Durably moves a corrupt log that is not open into the folder `corrupt`, and returns its new
     /// path. Its intact records may turn out to be the last copy.
-    ///
-    /// # Errors
-    /// Also if the disk has no room for the log's replacement beside it.
     pub fn keep_corrupt(
         self,
         partition: PartitionId,
         now: UnixMillis,
     ) -> Result<Option<PathBuf>, LogError> {
-        let (vfs, dir) = (self.0.vfs(), self.0.dir());
-        if self.0.is_stored(partition)?
-            && let Some(room) = vfs.room(dir)?
-        {
-            let mut needed = room.total / FREE_SPACE_DIVISOR;
-            for (_, path) in Segment::list(vfs, &partition_dir(dir, partition))? {
-                needed += vfs.open(&path, OpenMode::Read)?.len()?;
-            }
-            if room.free < needed {
-                return Err(io::Error::other("too little of the disk is free").into());
+        self.move_to(CORRUPT, partition, Some(now))
+    }
+
+    /// Deletes the segments of a kept log that end at or below `replaced_to`, unless the disk has
+    /// room for a second copy of the log. A repair thereby needs space for only one more segment.
+    pub fn make_room(self, log: &KeptLog, replaced_to: Offset) -> Result<(), LogError> {
+        let vfs = self.0.vfs();
+        let Some(room) = vfs.room(self.0.dir())? else {
+            return Ok(());
+        };
+        let segments = swap::list_segments(vfs, &log.path)?;
+        let mut needed = room.total / FREE_SPACE_DIVISOR;
+        for (_, path) in &segments {
+            needed += vfs.open(path, OpenMode::Read)?.len()?;
+        }
+        for ((_, path), (end, _)) in segments.iter().zip(segments.iter().skip(1)) {
+            if room.free < needed && *end <= replaced_to {
+                index::remove_segment(vfs, path)?;
             }
         }
-        self.move_to(CORRUPT, partition, Some(now))
+        Ok(())
     }
 
     fn move_to(

@@ -125,3 +125,18 @@ async fn a_corrupt_last_replica_is_left_alone() {
         assert_eq!(cluster.contents(1), before);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_corrupt_log_that_cannot_be_moved_aside_is_not_deleted() {
+    let cluster = with_a_corrupt_third().await;
+    let third = |s: &PartitionStatus| s.isr.contains(&broker(3));
+    cluster.until("shrunk", 1, |s| !third(s)).await;
+    let before = cluster.contents(3);
+    cluster.net.0.lock().unwrap().cannot_keep = true;
+    cluster.register_again(3).await;
+    assert_eq!(cluster.node(3).failed_logs(), [(cluster.partition, true)]);
+    assert_eq!(cluster.contents(3), before);
+    cluster.net.0.lock().unwrap().cannot_keep = false;
+    cluster.apply(broker(3)).await;
+    cluster.until("back in sync", 1, third).await;
+}

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BatchBuilder, BoxFuture,
-    BrokerId, Clock, Durability, Incarnation, IsrMember, LeaderEpoch, MonoTime, NodeEpoch,
-    NodeName, Offset, PartitionEpoch, PartitionId, PartitionState, PeerIdentity, PeerRpc,
-    ProducerEpoch, ProducerId, RecordBatch, RecoveryState, Reply, RpcError, RpcRequest,
+    BrokerId, Clock, Durability, Incarnation, IsrMember, LeaderEpoch, LogError, MonoTime,
+    NodeEpoch, NodeName, Offset, PartitionEpoch, PartitionId, PartitionState, PeerIdentity,
+    PeerRpc, ProducerEpoch, ProducerId, RecordBatch, RecoveryState, Reply, RpcError, RpcRequest,
     RpcResponse, TopicId, UnixMillis,
 };
 
@@ -63,6 +63,8 @@ pub(super) struct World {
     pub(super) knows_one_fetcher: bool,
     /// How long a request is on its way.
     pub(super) request_delay: Option<Duration>,
+    /// Whether a corrupt log cannot be moved aside.
+    pub(super) cannot_keep: bool,
     /// The brokers whose syncs hang.
     pub(super) hanging_disks: tokio::sync::watch::Sender<BTreeSet<BrokerId>>,
 }
@@ -193,6 +195,13 @@ impl rivven_core_types::IoExecutor for Side {
 }
 
 impl PartitionController for Side {
+    fn before_repair(&self, _partition: PartitionId) -> Result<(), LogError> {
+        match self.net.0.lock().unwrap().cannot_keep {
+            true => Err(LogError::NoSpace(std::io::ErrorKind::StorageFull.into())),
+            false => Ok(()),
+        }
+    }
+
     fn unclean_elections(&self, _partition: PartitionId) -> UncleanElections {
         let recorded = self.net.0.lock().unwrap().unclean;
         recorded.unwrap_or(UncleanElections::Unknown)

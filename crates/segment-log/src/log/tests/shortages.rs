@@ -263,3 +263,26 @@ fn a_full_disk_is_cleaned_from_the_segments_whose_remainder_fits() {
     request.committed = log.flush().unwrap();
     assert!(log.cleaning_due(&request).is_some(), "whatever the ratio");
 }
+
+#[test]
+fn a_corrupt_log_on_a_full_disk_loses_only_the_segments_that_were_replaced() {
+    let disk = Scarce::default();
+    let store = disk.store();
+    fill(&mut store.open_log(partition()).unwrap().0, 0, 12);
+    let set_free = |free| *disk.capacity.lock().unwrap() = Some(disk.used() + free);
+    set_free(100);
+    let now = rivven_core_types::UnixMillis(7);
+    store.kept().keep_corrupt(partition(), now).unwrap();
+    let _replacement = store.open_log(partition()).unwrap();
+    let [kept] = store.kept().list().unwrap().try_into().unwrap();
+    let left = |free, replaced_to| {
+        set_free(free);
+        store.kept().make_room(&kept, o(replaced_to)).unwrap();
+        let segments = crate::segment::Segment::list(&disk.vfs, &kept.path).unwrap();
+        Vec::from_iter(segments.iter().map(|(base, _)| base.get()))
+    };
+    assert_eq!(left(1 << 20, 24), [0, 8, 16]);
+    assert_eq!(left(100, 7), [0, 8, 16]);
+    assert_eq!(left(100, 15), [8, 16]);
+    assert_eq!(left(100, 24), [16]);
+}

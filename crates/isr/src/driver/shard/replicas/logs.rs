@@ -241,8 +241,8 @@ impl Logs {
     pub(super) fn discard_corrupt(&mut self, context: &ShardContext, partition: PartitionId) {
         self.rebuilds += 1;
         drop(self.close(partition));
-        context.controller.before_repair(partition);
-        match context.logs.remove(partition) {
+        let kept = context.controller.before_repair(partition);
+        match kept.and_then(|()| context.logs.remove(partition)) {
             Ok(()) => {
                 let _failure = self.failed.remove(&partition);
                 crate::metrics::HEALED_REPLICAS.get().increment(1);
