@@ -21,6 +21,18 @@ pub(super) fn conflict(node: &NodeFacts) -> Option<Finding> {
     ))
 }
 
+/// What to do about a node's storage fault. Nodes of all versions report it only as text.
+pub(super) fn storage_action(name: &str, fault: &str) -> String {
+    if !fault.contains("corrupt log at offset") {
+        return format!("Check the disk and the log of {name}, then restart it.");
+    }
+    format!(
+        "Start the other replicas: the log is fetched again once one of them leads. If none can, \
+         stop {name}, find the corrupt segment with `rivven-node log verify`, replace it with the \
+         file of the same name and size from `logs/corrupt` on another node, and start {name}."
+    )
+}
+
 pub(super) fn findings(node: &NodeFacts) -> Vec<Finding> {
     let (name, Some(report)) = (&node.name, node.contact.report()) else {
         return Vec::new();
@@ -87,4 +99,25 @@ fn notice(
     };
     let message = format!("{what} {}: {on}{remark}.", list(&names));
     Some(finding(cause, Severity::Warning, &names, message, action))
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::types::{LogError, Offset};
+
+    use super::*;
+
+    #[test]
+    fn a_corrupt_log_is_to_be_salvaged_and_only_a_failed_one_restarted() {
+        let advice = |error: LogError| {
+            let action = storage_action("a", &format!("the log of t-0 has failed: {error}"));
+            (
+                action.contains("`logs/corrupt`"),
+                action.contains("restart"),
+            )
+        };
+        let (at, what) = (Offset::ZERO, "wrong CRC".to_owned());
+        assert_eq!(advice(LogError::Corrupt { at, what }), (true, false));
+        assert_eq!(advice(std::io::Error::other("EIO").into()), (false, true));
+    }
 }

@@ -72,7 +72,7 @@ fn storage(node: &NodeFacts, report: &NodeReport) -> Option<Finding> {
     let name = &node.name;
     let failed = report.storage_fault.as_ref().map(|fault| {
         let message = format!("The storage of {name} has failed: {fault}.");
-        let action = format!("Check the disk and the log of {name}, then restart it.");
+        let action = super::logs::storage_action(name, fault);
         let (cause, severity) = (Cause::StorageFailed, Severity::Critical);
         finding(cause, severity, &[name], message, action)
     });
