@@ -53,17 +53,44 @@ impl Preset {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{ClusterConfig, Host};
+    use crate::settings::{ClusterConfig, ConfigError, Host};
+
+    fn large() -> ClusterConfig {
+        ClusterConfig {
+            node_id: "a".into(),
+            mode: crate::ClusterMode::Standalone,
+            preset: Some(Preset::Large),
+            ..ClusterConfig::default()
+        }
+    }
+
+    #[test]
+    fn a_conflict_with_the_preset_is_reported_at_the_key_that_is_set() {
+        type Change = fn(&mut ClusterConfig);
+        let cases: [(&str, Change); 6] = [
+            ("heartbeat_interval_ms", |c| {
+                c.raft.heartbeat_interval_ms = Some(501)
+            }),
+            ("min_ms", |c| c.raft.election_timeout_min_ms = Some(150)),
+            ("min_ms", |c| c.raft.election_timeout_min_ms = Some(2_000)),
+            ("max_ms", |c| c.raft.election_timeout_max_ms = Some(300)),
+            ("interval_ms", |c| c.swim.ping_interval_ms = Some(100)),
+            ("timeout_ms", |c| c.swim.ping_timeout_ms = Some(1_000)),
+        ];
+        for (name, change) in cases {
+            let mut config = large();
+            change(&mut config);
+            let error = config.resolve(Host::Broker, None).map(drop).unwrap_err();
+            let is_named =
+                matches!(&error, ConfigError::Invalid { key, .. } if key.ends_with(name));
+            assert!(is_named && error.to_string().contains("preset"), "{error}");
+        }
+    }
 
     #[test]
     fn the_long_poll_of_the_large_preset_stays_below_any_allowed_lag() {
         for (lag, wait_ms) in [(None, 10_000), (Some(1), 333), (Some(3_600), 20_000)] {
-            let mut config = ClusterConfig {
-                node_id: "a".into(),
-                mode: crate::ClusterMode::Standalone,
-                preset: Some(Preset::Large),
-                ..ClusterConfig::default()
-            };
+            let mut config = large();
             config.replication.replica_lag_max_time_secs = lag;
             let resolved = config.resolve(Host::Broker, None).unwrap();
             resolved.transport_limits.validate().unwrap();

@@ -6,7 +6,6 @@ use rivven_consumer_groups::GroupConfig;
 use rivven_core_types::{Address, NodeInfo, NodeName, RackId};
 use rivven_isr::ReplicationConfig;
 use rivven_placement::{Limits, PlacementConfig, PlacementStrategy};
-use rivven_raft_store::RaftNodeConfig;
 use rivven_swim::SwimConfig;
 
 use super::checker::Checker;
@@ -48,7 +47,7 @@ impl ClusterConfig {
         self.apply(check, &mut tuning);
         let options = &mut tuning.coordinator;
         raft(check, &self.raft, &mut options.raft);
-        swim(check, self.swim.ping_timeout_ms, &options.swim);
+        swim(check, self, &options.swim);
         session(check, self.session.timeout_ms, options);
         groups(check, &self.groups, &mut options.groups);
         if let Some(name) = &self.placement.strategy {
@@ -136,24 +135,62 @@ fn raft(check: &Checker<'_>, given: &RaftConfig, timing: &mut RaftTiming) {
         Some(Ok(voters @ (1 | 3 | 5 | 7))) => timing.voters = voters.into(),
         Some(_) => check.conflict(given.voters, "cluster.raft.voters", "must be 1, 3, 5 or 7"),
     }
-    let together = RaftNodeConfig {
-        heartbeat_interval_ms: timing.heartbeat_interval_ms,
-        election_timeout_min_ms: timing.election_timeout_min_ms,
-        election_timeout_max_ms: timing.election_timeout_max_ms,
-        snapshot_threshold: timing.snapshot_threshold,
-        ..RaftNodeConfig::default()
-    };
-    if let (Err(e), false) = (together.validate(), check.has_refused("cluster.raft.")) {
-        let key = "cluster.raft.election_timeout_max_ms";
-        check.conflict(given.election_timeout_max_ms, key, e);
+    if check.has_refused("cluster.raft.") {
+        return;
+    }
+    let heartbeat = timing.heartbeat_interval_ms;
+    let (min, max) = (
+        timing.election_timeout_min_ms,
+        timing.election_timeout_max_ms,
+    );
+    let min_key = (
+        given.election_timeout_min_ms,
+        "cluster.raft.election_timeout_min_ms",
+    );
+    if min < heartbeat * 2 {
+        let other = (
+            given.heartbeat_interval_ms,
+            "cluster.raft.heartbeat_interval_ms",
+        );
+        let rule = format!(
+            "election_timeout_min_ms, {min}, must be at least twice heartbeat_interval_ms, {heartbeat}"
+        );
+        conflict(check, min_key, other, &rule);
+    }
+    if max <= min {
+        let max_key = (
+            given.election_timeout_max_ms,
+            "cluster.raft.election_timeout_max_ms",
+        );
+        let rule =
+            format!("election_timeout_max_ms, {max}, must be above election_timeout_min_ms, {min}");
+        conflict(check, max_key, min_key, &rule);
     }
 }
 
-fn swim(check: &Checker<'_>, given_timeout: Option<u64>, swim: &SwimConfig) {
+fn swim(check: &Checker<'_>, given: &ClusterConfig, swim: &SwimConfig) {
     let (interval, timeout) = (millis(swim.ping_interval), millis(swim.ping_timeout));
     if timeout >= interval && !check.has_refused("cluster.swim.ping_") {
-        let reason = format!("{timeout} must be below ping_interval_ms, {interval}");
-        check.conflict(given_timeout, "cluster.swim.ping_timeout_ms", reason);
+        conflict(
+            check,
+            (given.swim.ping_timeout_ms, "cluster.swim.ping_timeout_ms"),
+            (given.swim.ping_interval_ms, "cluster.swim.ping_interval_ms"),
+            &format!("ping_timeout_ms, {timeout}, must be below ping_interval_ms, {interval}"),
+        );
+    }
+}
+
+/// A key's value if it is set, and its name.
+type Given = (Option<u64>, &'static str);
+
+/// Reports a broken rule between two keys at one that is set.
+fn conflict(check: &Checker<'_>, first: Given, second: Given, rule: &str) {
+    match (first, second) {
+        (set, (None, unset)) | ((None, unset), set) => {
+            let reason = format!("{rule}; {unset} has the preset's value, so set both or neither");
+            check.conflict(set.0, set.1, reason);
+        }
+        ((value, key), _) => check.conflict(value, key, rule),
     }
 }
 
