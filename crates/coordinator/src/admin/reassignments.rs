@@ -172,6 +172,17 @@ impl ClusterCoordinator {
         assignment: Option<Vec<Vec<BrokerId>>>,
         deadline: Duration,
     ) -> Result<(), CoordinatorError> {
+        let attempt = |left| self.try_add_partitions(topic, total, assignment.clone(), left);
+        super::topic_creation::place_until_accepted(assignment.is_none(), deadline, attempt).await
+    }
+
+    async fn try_add_partitions(
+        &self,
+        topic: &TopicName,
+        total: u32,
+        assignment: Option<Vec<Vec<BrokerId>>>,
+        deadline: Duration,
+    ) -> Result<(), CoordinatorError> {
         let end = self.now() + deadline;
         let (id, partitions_now) =
             record(&self.cluster_state(), topic).map(|record| (record.id, record.partitions))?;

@@ -23,6 +23,9 @@ const MAX_PLACED_INLINE: usize = 1_000;
 /// How long a creation waits for the first active broker.
 const MAX_ACTIVE_WAIT: Duration = Duration::from_secs(10);
 
+/// The pause before a second placement, in which this node's metadata catches up. It then doubles.
+const FIRST_PLACEMENT_PAUSE: Duration = Duration::from_millis(20);
+
 /// The topic id of a dry run. No created topic has it.
 const DRY_RUN_ID: TopicId = TopicId::from_bytes([0; 16]);
 
@@ -66,8 +69,8 @@ impl ClusterCoordinator {
                 deadline = self.wait_for_due_overrides(deadline).await;
             }
             if let Some((topic, options)) = self.below_level_4(topic, &configs)? {
-                let command = Box::new(|spec: TopicSpec| spec.into_command(options));
-                let id = self.create(&topic, deadline, command).await?;
+                let command = |spec: TopicSpec| spec.into_command(options.clone());
+                let id = self.create(&topic, deadline, &command).await?;
                 // If the level has risen meanwhile, overrides that equal the default can be kept.
                 if !configs.is_empty() && self.cluster_state().level() >= MetadataLevel::FOURTH {
                     let (topic, change) =
@@ -82,8 +85,8 @@ impl ClusterCoordinator {
                     .entry(MIN_ISR.to_owned())
                     .or_insert_with(|| min_isr.to_string());
             }
-            let command = Box::new(|spec| Command::CreateTopicWithConfigs(spec, configs));
-            let id = self.create(topic, deadline, command).await?;
+            let command = |spec| Command::CreateTopicWithConfigs(spec, configs.clone());
+            let id = self.create(topic, deadline, &command).await?;
             self.warn_of_capped_min_isr(id);
             Ok(id)
         })
@@ -122,10 +125,26 @@ impl ClusterCoordinator {
         &self,
         topic: &NewTopic,
         deadline: Duration,
-        command: Box<dyn FnOnce(TopicSpec) -> Command + Send>,
+        command: &(dyn Fn(TopicSpec) -> Command + Sync),
     ) -> Result<TopicId, CoordinatorError> {
         let end = self.now() + deadline;
         let reserved = self.reserve_topic(topic)?;
+        let id = TopicId::random(self.ports().entropy.as_ref());
+        let attempt = |left| self.place_and_commit(topic, id, left, command);
+        let id = place_until_accepted(topic.assignment.is_none(), deadline, attempt).await?;
+        drop(reserved);
+        self.wait_for_leaders(id, 0, end.since(self.now())).await;
+        Ok(id)
+    }
+
+    async fn place_and_commit(
+        &self,
+        topic: &NewTopic,
+        id: TopicId,
+        deadline: Duration,
+        command: &(dyn Fn(TopicSpec) -> Command + Sync),
+    ) -> Result<TopicId, CoordinatorError> {
+        let end = self.now() + deadline;
         let replicas = self.place_once_active(topic, MAX_ACTIVE_WAIT.min(deadline / 2));
         let replicas = tokio::time::timeout(deadline, replicas)
             .await
@@ -136,16 +155,15 @@ impl ClusterCoordinator {
             state.check_collision(&topic.name)?;
         }
         drop(state);
-        let id = TopicId::random(self.ports().entropy.as_ref());
         let command = command(self.topic_spec(topic, id, replicas));
         let committed = self
             .proposer()
             .commit(&command, end.since(self.now()))
             .await;
-        let id = match committed.map(|committed| committed.result) {
+        match committed.map(|committed| committed.result) {
             Ok(CommandResult::TopicCreated { id }) => Ok(id),
             Ok(other) => Err(CoordinatorError::UnexpectedAnswer(format!("{other:?}"))),
-            // The topic has the id chosen above, so an earlier attempt of this call created it and
+            // The topic has this call's id, so an earlier attempt of this call created it and
             // its response was lost.
             Err(CoordinatorError::Rejected(Rejection::TopicExists { .. }))
                 if self.cluster_state().topic_by_id(&id).is_some() =>
@@ -153,10 +171,7 @@ impl ClusterCoordinator {
                 Ok(id)
             }
             Err(error) => Err(error),
-        }?;
-        drop(reserved);
-        self.wait_for_leaders(id, 0, end.since(self.now())).await;
-        Ok(id)
+        }
     }
 
     /// Places `topic`. While no broker is active, as just after a start, it tries again for up to
@@ -293,5 +308,53 @@ impl ClusterCoordinator {
             place(&this)
         });
         placed.await?
+    }
+}
+
+/// Runs `attempt`, which places partitions and commits them within the time that it is given. If the
+/// placement `is_automatic`, it is repeated when its brokers were fenced or removed meanwhile.
+pub(super) async fn place_until_accepted<T, F: Future<Output = Result<T, CoordinatorError>>>(
+    is_automatic: bool,
+    deadline: Duration,
+    mut attempt: impl FnMut(Duration) -> F,
+) -> Result<T, CoordinatorError> {
+    let (began, mut pause) = (tokio::time::Instant::now(), FIRST_PLACEMENT_PAUSE);
+    loop {
+        match attempt(deadline.saturating_sub(began.elapsed())).await {
+            Err(CoordinatorError::Rejected(
+                Rejection::NoActiveReplica { .. } | Rejection::UnknownBroker { .. },
+            )) if is_automatic => {}
+            outcome => return outcome,
+        }
+        if began.elapsed() + pause >= deadline {
+            return Err(CoordinatorError::NotYet);
+        }
+        tokio::time::sleep(pause).await;
+        pause *= 2;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_automatic_placement_is_repeated_when_its_brokers_are_fenced() {
+        let run = |is_automatic, refusals| {
+            let mut attempts = 0;
+            place_until_accepted(is_automatic, Duration::from_secs(5), move |_left| {
+                attempts += 1;
+                std::future::ready(match attempts > refusals {
+                    true => Ok(attempts),
+                    false => Err(Rejection::NoActiveReplica { index: 0 }.into()),
+                })
+            })
+        };
+        assert!(matches!(run(true, 2).await, Ok(3)));
+        assert!(matches!(run(true, 20).await, Err(CoordinatorError::NotYet)));
+        assert!(matches!(
+            run(false, 1).await,
+            Err(CoordinatorError::Rejected(_))
+        ));
     }
 }
