@@ -58,7 +58,7 @@ pub(crate) struct PooledFile {
     /// Whether the file is in the pool's eviction queue. Changes only while that queue is locked.
     queued: AtomicBool,
     /// Whether a region has had the open file.
-    is_lent: AtomicBool,
+    was_lent: AtomicBool,
     /// The number of writes that need a sync, and how many of them have been synced.
     written: AtomicU64,
     synced: AtomicU64,
@@ -132,7 +132,7 @@ impl OpenFiles {
             open: Mutex::default(),
             used: AtomicBool::new(true),
             queued: AtomicBool::new(false),
-            is_lent: AtomicBool::new(false),
+            was_lent: AtomicBool::new(false),
             written: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             this: this.clone(),
@@ -260,14 +260,18 @@ impl PooledFile {
 
     /// Like [`Self::opened`], for a region.
     pub(crate) fn lend(&self) -> io::Result<Arc<dyn VfsFile>> {
-        self.is_lent.store(true, Ordering::Relaxed);
+        self.was_lent.store(true, Ordering::Relaxed);
         self.opened()
+    }
+
+    pub(crate) fn was_lent(&self) -> bool {
+        self.was_lent.load(Ordering::Relaxed)
     }
 
     /// Closes `file`, or leaves that to [`OpenFiles::close_returned`] if a region may have it.
     fn close(&self, file: Option<Arc<dyn VfsFile>>) {
         if let Some(file) = file.filter(|file| Arc::strong_count(file) > 1)
-            && self.is_lent.load(Ordering::Relaxed)
+            && self.was_lent()
             && let Some(lent) = &mut *self.files.0.lent.lock().unpoisoned()
         {
             lent.push(file);

@@ -128,8 +128,7 @@ impl LogDir {
         synced.map_err(irreversible)
     }
 
-    /// Like [`LogDir::delete`], but a crash may bring the files back.
-    pub(super) fn discard(&self, segments: &[PathBuf]) -> io::Result<()> {
+    fn discard(&self, segments: &[PathBuf]) -> io::Result<()> {
         let discard = |path: &PathBuf| self.trash.discard_segment(self.files.vfs(), path);
         segments.iter().try_for_each(discard)
     }

@@ -14,7 +14,7 @@ use rivven_core_types::{
 
 use super::SegmentLog;
 use super::read::batches::BatchChecker;
-use super::unfinished::{Steps, paths};
+use super::unfinished::Steps;
 use crate::disk::errors::{irreversible, is_out_of_descriptors};
 use crate::disk::open_files::OpenFiles;
 use crate::disk::sync_gate::SyncGate;
@@ -140,8 +140,17 @@ impl BackgroundTrim for SegmentLog {
         self.dir.adopt_log_start(trim.start);
         self.epochs.trim(trim.start);
         self.hints.clear();
+        let segments = self.segments.drain_below(trim.start).map(|segment| {
+            // Even after its region has ended, a socket may refer to the file's pages.
+            let bytes = if segment.file.was_lent() {
+                0
+            } else {
+                segment.length
+            };
+            (segment.file.path().to_owned(), bytes)
+        });
         let deletion = Steps::Deletion {
-            segments: paths(self.segments.drain_below(trim.start).as_slice()),
+            segments: segments.collect(),
             is_durable,
         };
         self.finish(deletion.into())

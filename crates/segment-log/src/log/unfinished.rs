@@ -22,7 +22,8 @@ use crate::state_files::meta::Meta;
 pub(super) enum Steps {
     /// `meta` has a new log start, and these segments lie below it.
     Deletion {
-        segments: Vec<PathBuf>,
+        /// Each with the number of bytes that may be freed in steps.
+        segments: Vec<(PathBuf, u64)>,
         is_durable: bool,
     },
     /// The log was truncated. `Some` if its files have yet to be, with the segments to delete,
@@ -121,7 +122,10 @@ impl SegmentLog {
                 if !*is_durable {
                     self.dir.sync()?;
                 }
-                self.dir.discard(segments)?;
+                let (trash, vfs) = (self.dir.trash(), self.dir.files().vfs());
+                for (path, bytes) in segments {
+                    trash.discard_gradually(vfs, path, *bytes)?;
+                }
             }
             Steps::Truncation(files) => {
                 let end = self.log_end();

@@ -4,19 +4,28 @@
 //! other logs. A segment is therefore renamed to `deleted-<n>.tmp` in the store's directory, and
 //! [`rivven_core_types::LogStore::removal_job`] unlinks it later. If the store's owner has never
 //! requested that job, segments are unlinked immediately.
+//!
+//! A file system that discards freed blocks holds up all syncs while it frees a large file. The job
+//! therefore shrinks such a file in steps, where nothing can miss its contents.
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use rivven_core_types::{Unpoisoned, Vfs};
+use rivven_core_types::{OpenMode, Unpoisoned, Vfs};
 
 use crate::disk::frame;
 use crate::segment::index;
 
 const PREFIX: &str = "deleted-";
 const SUFFIX: &str = ".tmp";
+/// Files shrink to multiples of this.
+const STEP_BYTES: u64 = 4 << 20;
+/// The steps grow so that the waiting files take about this many. Deletions thus keep up with writes.
+const STEPS_PER_PURGE: u64 = 128;
+/// Files are freed at once if less than `1 / FREE_SPACE_DIVISOR` of the disk would stay free.
+const FREE_SPACE_DIVISOR: u64 = 10;
 
 /// The files waiting to be unlinked. Clones share the queue.
 #[derive(Debug, Clone)]
@@ -33,7 +42,8 @@ struct State {
     is_enabled: bool,
     is_paused: bool,
     next: u64,
-    files: VecDeque<PathBuf>,
+    /// Each with the number of bytes that may be freed in steps.
+    files: VecDeque<(PathBuf, u64)>,
 }
 
 impl Trash {
@@ -44,7 +54,7 @@ impl Trash {
         for path in vfs.read_dir(&dir)? {
             if let Some(number) = parse_name(&path) {
                 state.next = state.next.max(number.saturating_add(1));
-                state.files.push_back(path);
+                state.files.push_back((path, 0));
             }
         }
         let state = Mutex::new(state);
@@ -76,18 +86,29 @@ impl Trash {
     /// Removes a segment and its index from their directory. The removal is durable once that
     /// directory is synced.
     pub(crate) fn discard_segment(&self, vfs: &dyn Vfs, segment: &Path) -> io::Result<()> {
-        // Even a small file's unlink can wait for the disk, to discard its blocks.
-        self.discard(vfs, &index::path(segment))?;
-        self.discard(vfs, segment)
+        self.discard_gradually(vfs, segment, 0)
     }
 
-    fn discard(&self, vfs: &dyn Vfs, path: &Path) -> io::Result<()> {
+    /// Like [`Self::discard_segment`], and frees the first `bytes` in steps. Neither a region nor
+    /// recovery may need them, because a crash can bring back a shortened file.
+    pub(crate) fn discard_gradually(
+        &self,
+        vfs: &dyn Vfs,
+        segment: &Path,
+        bytes: u64,
+    ) -> io::Result<()> {
+        // Even a small file's unlink can wait for the disk, to discard its blocks.
+        self.discard(vfs, &index::path(segment), 0)?;
+        self.discard(vfs, segment, bytes)
+    }
+
+    fn discard(&self, vfs: &dyn Vfs, path: &Path, bytes: u64) -> io::Result<()> {
         // A rename can fail on a full disk, which is when deletion matters most. Fall back to
         // unlinking.
         if let Some(target) = self.next_name()
             && vfs.rename(path, &target).is_ok()
         {
-            self.state().files.push_back(target);
+            self.state().files.push_back((target, bytes));
             return Ok(());
         }
         frame::remove_if_present(vfs, path)
@@ -105,15 +126,39 @@ impl Trash {
     pub(crate) fn purge(&self, vfs: &dyn Vfs) -> io::Result<()> {
         let waiting = std::mem::take(&mut self.state().files);
         let mut outcome = Ok(());
-        for path in waiting {
+        let backlog = waiting.iter().map(|(_, bytes)| bytes).sum();
+        for (path, bytes) in waiting {
             if self.is_paused() {
-                self.state().files.push_back(path);
-            } else if let Err(error) = frame::remove_if_present(vfs, &path) {
-                self.state().files.push_back(path);
+                self.state().files.push_back((path, bytes));
+            } else if let Err(error) = self.free(vfs, &path, bytes, backlog) {
+                self.state().files.push_back((path, bytes));
                 outcome = Err(error);
             }
         }
         outcome
+    }
+
+    fn free(&self, vfs: &dyn Vfs, path: &Path, bytes: u64, backlog: u64) -> io::Result<()> {
+        let step = (backlog / STEPS_PER_PURGE / STEP_BYTES).max(1) * STEP_BYTES;
+        let is_short = || {
+            let room = vfs.room(&self.0.dir).ok().flatten();
+            room.is_some_and(|room| room.free < room.total / FREE_SPACE_DIVISOR + backlog)
+        };
+        let file = (bytes > step && !is_short()).then(|| vfs.open(path, OpenMode::ReadWrite));
+        // Only a link count that falls to zero shows that no backup has a link to the file.
+        let file = file
+            .and_then(Result::ok)
+            .filter(|file| matches!(file.linked_len(), Ok(Some(_))));
+        frame::remove_if_present(vfs, path)?;
+        if let Some(file) = file.filter(|file| matches!(file.linked_len(), Ok(None))) {
+            for steps in (1..bytes.div_ceil(step)).rev() {
+                // Closing the file frees the rest.
+                if self.is_paused() || file.set_len(steps * step).is_err() {
+                    break;
+                }
+            }
+        }
+        Ok(())
     }
 }
 

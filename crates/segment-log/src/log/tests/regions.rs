@@ -125,3 +125,30 @@ fn the_removal_job_and_not_a_region_closes_a_deleted_segment() {
     assert!(run_job());
     assert_eq!(file.strong_count(), 0);
 }
+
+#[test]
+fn a_deleted_segment_shrinks_in_steps_unless_it_was_lent_or_has_another_link() {
+    for (is_lent, is_linked) in [(false, false), (true, false), (false, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = SegmentLogStore::open_dir(dir.path()).unwrap();
+        assert!(store.removal_job().is_none());
+        let (mut log, _) = store.open_log(partition()).unwrap();
+        let batch = batch(1, &vec![1; 900_000], 0);
+        for _ in 0..5 {
+            log.append_batch(&batch).unwrap();
+        }
+        let (file, whole) = (segment(&log), log.size_bytes());
+        if is_lent {
+            log.region(o(0), o(1), ALL).unwrap();
+        }
+        if is_linked {
+            std::fs::hard_link(log.segments()[0].file.path(), dir.path().join("copy")).unwrap();
+        }
+        log.trim_start(o(5)).unwrap();
+        let room = store.room().unwrap().unwrap();
+        store.removal_job().unwrap()().unwrap();
+        let stays_whole = is_lent || is_linked || room.free < room.total / 10 + whole;
+        let expected = if stays_whole { whole } else { 4 << 20 };
+        assert_eq!(file.metadata().unwrap().len(), expected);
+    }
+}
