@@ -60,9 +60,18 @@ impl SecurityCommand {
             Self::CreateAcls(_)
             | Self::DeleteAcls(_)
             | Self::AlterUser { .. }
-            | Self::AlterQuotas(_)
             | Self::SetEndpoints { .. }
             | Self::Bootstrap { .. } => 5,
+            Self::AlterQuotas(changes) => {
+                let (mut level, mut rest) = (5, changes.as_slice());
+                while let [change, others @ ..] = rest {
+                    if change.key().level() > level {
+                        level = change.key().level();
+                    }
+                    rest = others;
+                }
+                level
+            }
         }
     }
 

@@ -1,6 +1,8 @@
-//! Client quotas: byte rates by user and client id (KIP-13, KIP-55, KIP-546).
+//! Client quotas: rates by user and client id (KIP-13, KIP-55, KIP-124, KIP-546, KIP-599), and by
+//! IP address (KIP-612).
 
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -14,7 +16,7 @@ use crate::limits::check_name;
 /// The highest rate: Kafka stores rates as signed 64-bit numbers.
 const MAX_RATE: u64 = i64::MAX.unsigned_abs();
 
-/// What a quota limits, in bytes per second on each broker.
+/// What a quota limits on each broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum QuotaKey {
@@ -22,17 +24,51 @@ pub enum QuotaKey {
     ProducerByteRate,
     /// `consumer_byte_rate`.
     ConsumerByteRate,
+    /// `request_percentage`: the share of one thread's time that requests may take.
+    RequestPercentage,
+    /// `controller_mutation_rate`: the partitions that may be created or deleted per second.
+    ControllerMutationRate,
+    /// `connection_creation_rate`: new connections per second. It is the only key of an address.
+    ConnectionCreationRate,
 }
 
 impl QuotaKey {
     /// All keys.
-    pub const VARIANTS: &[Self] = &[Self::ProducerByteRate, Self::ConsumerByteRate];
+    pub const VARIANTS: &[Self] = &[
+        Self::ProducerByteRate,
+        Self::ConsumerByteRate,
+        Self::RequestPercentage,
+        Self::ControllerMutationRate,
+        Self::ConnectionCreationRate,
+    ];
+
+    /// Returns the rate that stands for Kafka's value 1. A key that takes fractions counts in
+    /// millionths.
+    pub const fn scale(self) -> u64 {
+        match self {
+            Self::RequestPercentage | Self::ControllerMutationRate => 1_000_000,
+            Self::ProducerByteRate | Self::ConsumerByteRate | Self::ConnectionCreationRate => 1,
+        }
+    }
+
+    /// Returns the number of the metadata level that introduces the key.
+    pub const fn level(self) -> u16 {
+        match self {
+            Self::ProducerByteRate | Self::ConsumerByteRate => 5,
+            Self::RequestPercentage
+            | Self::ControllerMutationRate
+            | Self::ConnectionCreationRate => 9,
+        }
+    }
 
     /// Returns the key's name in Kafka.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ProducerByteRate => "producer_byte_rate",
             Self::ConsumerByteRate => "consumer_byte_rate",
+            Self::RequestPercentage => "request_percentage",
+            Self::ControllerMutationRate => "controller_mutation_rate",
+            Self::ConnectionCreationRate => "connection_creation_rate",
         }
     }
 }
@@ -52,7 +88,7 @@ impl FromStr for QuotaKey {
     }
 }
 
-/// The user or the client id of a [`QuotaEntity`].
+/// The user, the client id or the address of a [`QuotaEntity`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum QuotaName {
     /// The entity does not distinguish by this part: all values share one quota.
@@ -65,9 +101,61 @@ pub enum QuotaName {
 
 /// The clients to which a quota applies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "StoredEntity", into = "StoredEntity")]
 pub struct QuotaEntity {
+    ip: QuotaName,
     user: QuotaName,
     client_id: QuotaName,
+}
+
+/// The encoding of an entity. An address takes the place of the user, so that the other entities
+/// keep the encoding of metadata level 5.
+#[derive(Serialize, Deserialize)]
+struct StoredEntity {
+    user: StoredUser,
+    client_id: QuotaName,
+}
+
+#[derive(Serialize, Deserialize)]
+enum StoredUser {
+    Absent,
+    Default,
+    Named(Arc<str>),
+    Ip(QuotaName),
+}
+
+impl From<QuotaEntity> for StoredEntity {
+    fn from(
+        QuotaEntity {
+            ip,
+            user,
+            client_id,
+        }: QuotaEntity,
+    ) -> Self {
+        let user = match user {
+            _ if ip != QuotaName::Absent => StoredUser::Ip(ip),
+            QuotaName::Absent => StoredUser::Absent,
+            QuotaName::Default => StoredUser::Default,
+            QuotaName::Named(name) => StoredUser::Named(name),
+        };
+        Self { user, client_id }
+    }
+}
+
+impl From<StoredEntity> for QuotaEntity {
+    fn from(StoredEntity { user, client_id }: StoredEntity) -> Self {
+        let (ip, user) = match user {
+            StoredUser::Ip(ip) => (ip, QuotaName::Absent),
+            StoredUser::Absent => (QuotaName::Absent, QuotaName::Absent),
+            StoredUser::Default => (QuotaName::Absent, QuotaName::Default),
+            StoredUser::Named(name) => (QuotaName::Absent, QuotaName::Named(name)),
+        };
+        Self {
+            ip,
+            user,
+            client_id,
+        }
+    }
 }
 
 impl QuotaEntity {
@@ -76,8 +164,31 @@ impl QuotaEntity {
     /// # Errors
     /// [`SecurityError::Invalid`] if both parts are absent, or a name is empty or too long.
     pub fn new(user: QuotaName, client_id: QuotaName) -> Result<Self, SecurityError> {
-        let entity = Self { user, client_id };
+        let entity = Self {
+            ip: QuotaName::Absent,
+            user,
+            client_id,
+        };
         entity.validate().map(|()| entity)
+    }
+
+    /// Creates the entity of an IP address. `None` stands for each address without a quota of its own.
+    pub fn of_ip(ip: Option<IpAddr>) -> Self {
+        let named = |ip: IpAddr| QuotaName::Named(ip.to_canonical().to_string().into());
+        Self {
+            ip: ip.map_or(QuotaName::Default, named),
+            user: QuotaName::Absent,
+            client_id: QuotaName::Absent,
+        }
+    }
+
+    /// Returns the IP address. An entity that has one has neither a user nor a client id.
+    pub const fn ip(&self) -> &QuotaName {
+        &self.ip
+    }
+
+    const fn is_ip(&self) -> bool {
+        !matches!(self.ip, QuotaName::Absent)
     }
 
     /// Returns the user.
@@ -90,13 +201,18 @@ impl QuotaEntity {
         &self.client_id
     }
 
-    const fn parts(&self) -> [(&'static str, &QuotaName); 2] {
-        [("user", &self.user), ("client-id", &self.client_id)]
+    const fn parts(&self) -> [(&'static str, &QuotaName); 3] {
+        [
+            ("user", &self.user),
+            ("client-id", &self.client_id),
+            ("ip", &self.ip),
+        ]
     }
 
     fn validate(&self) -> Result<(), SecurityError> {
-        if self.user == QuotaName::Absent && self.client_id == QuotaName::Absent {
-            let reason = "a quota needs a user, a client id or both".to_owned();
+        let is_client = self.user != QuotaName::Absent || self.client_id != QuotaName::Absent;
+        if is_client == self.is_ip() {
+            let reason = "a quota needs a user, a client id or both, or else an address".to_owned();
             return Err(SecurityError::invalid(reason));
         }
         for (what, part) in self.parts() {
@@ -133,10 +249,12 @@ pub struct QuotaChange {
 }
 
 impl QuotaChange {
-    /// Sets the quota to `rate` bytes per second, or removes it if `rate` is `None`.
+    /// Sets the quota to `rate`, in the key's [scale](QuotaKey::scale), or removes it if `rate` is
+    /// `None`.
     ///
     /// # Errors
-    /// [`SecurityError::Invalid`] if the rate is 0 or above `i64::MAX`.
+    /// [`SecurityError::Invalid`] if the rate is 0 or above `i64::MAX`, or the key does not fit
+    /// the entity.
     pub fn new(
         entity: QuotaEntity,
         key: QuotaKey,
@@ -162,6 +280,16 @@ impl QuotaChange {
     }
 
     pub(crate) fn validate(&self) -> Result<(), SecurityError> {
+        if self.entity.is_ip() != (self.key == QuotaKey::ConnectionCreationRate) {
+            let whom = match self.entity.is_ip() {
+                true => "users and client ids",
+                false => "IP addresses",
+            };
+            return Err(SecurityError::invalid(format!(
+                "{} applies only to {whom}",
+                self.key
+            )));
+        }
         match self.rate {
             None | Some(1..=MAX_RATE) => self.entity.validate(),
             Some(rate) => Err(SecurityError::invalid(format!(
@@ -172,9 +300,9 @@ impl QuotaChange {
     }
 }
 
-/// The quotas of one entity, in bytes per second.
+/// The quotas of one entity, each in its key's [scale](QuotaKey::scale).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct QuotaRates([Option<u64>; 2]);
+pub struct QuotaRates([Option<u64>; QuotaKey::VARIANTS.len()]);
 
 impl QuotaRates {
     /// Returns one quota, if it is set.
@@ -244,6 +372,7 @@ impl<T> ByName<T> {
 pub struct Quotas {
     /// By user, then by client id.
     entities: ByName<ByName<(QuotaEntity, QuotaRates)>>,
+    addresses: ByName<(QuotaEntity, QuotaRates)>,
     len: usize,
 }
 
@@ -261,13 +390,17 @@ impl Quotas {
     /// Iterates over the entities that have a quota, in order.
     pub fn iter(&self) -> impl Iterator<Item = (&QuotaEntity, QuotaRates)> {
         let entries = self.entities.values().flat_map(ByName::values);
+        let entries = entries.chain(self.addresses.values());
         entries.map(|(entity, rates)| (entity, *rates))
     }
 
     /// Returns the quotas of exactly this entity.
     pub fn get(&self, entity: &QuotaEntity) -> QuotaRates {
         let clients = self.entities.get(&entity.user);
-        let entry = clients.and_then(|clients| clients.get(&entity.client_id));
+        let entry = match entity.is_ip() {
+            true => self.addresses.get(&entity.ip),
+            false => clients.and_then(|clients| clients.get(&entity.client_id)),
+        };
         entry.map(|(_, rates)| *rates).unwrap_or_default()
     }
 
@@ -284,6 +417,15 @@ impl Quotas {
         let users = self.entities.candidates(user);
         let mut entries = users.flat_map(|clients| clients.candidates(client_id));
         entries.find_map(|(entity, rates)| Some((entity, rates.get(key)?)))
+    }
+
+    /// Returns how many connections per second an address may open, if that is limited.
+    pub fn connection_rate(&self, ip: IpAddr) -> Option<u64> {
+        let (_, rates) = self
+            .addresses
+            .candidates(&ip.to_canonical().to_string())
+            .next()?;
+        rates.get(QuotaKey::ConnectionCreationRate)
     }
 
     /// Iterates over the changes that build these quotas from none.
@@ -305,12 +447,16 @@ impl Quotas {
         new.0[*key as usize] = *rate;
         let is_set = |rates| rates != QuotaRates::default();
         self.len = self.len + usize::from(is_set(new)) - usize::from(is_set(old));
-        let mut clients = self.entities.get(&entity.user).cloned().unwrap_or_default();
         let entry = is_set(new).then(|| (entity.clone(), new));
-        clients.set(&entity.client_id, entry);
-        let has_quotas = clients.values().next().is_some();
-        self.entities
-            .set(&entity.user, has_quotas.then_some(clients));
+        if entity.is_ip() {
+            self.addresses.set(&entity.ip, entry);
+        } else {
+            let mut clients = self.entities.get(&entity.user).cloned().unwrap_or_default();
+            clients.set(&entity.client_id, entry);
+            let has_quotas = clients.values().next().is_some();
+            self.entities
+                .set(&entity.user, has_quotas.then_some(clients));
+        }
         QuotaChange {
             rate: old.get(*key),
             ..change.clone()
