@@ -63,7 +63,7 @@ pub use rivven_core_types::{
 pub use shared::Shared;
 pub use state::{
     ClassicGroup, CommittedOffset, ConsumerGroup, ConsumerMember, Group, GroupPhase, GroupsState,
-    MAX_GROUPS, MAX_OFFSET_METADATA_BYTES, MemberState,
+    MAX_GROUPS, MAX_OFFSET_METADATA_BYTES, MemberState, Removal,
 };
 pub use state_machine::{GroupsStateMachine, GroupsWatch, Publisher};
 pub use static_catalog::StaticCatalog;

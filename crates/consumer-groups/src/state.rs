@@ -4,6 +4,7 @@ mod apply;
 mod classic;
 mod consumer;
 mod group;
+mod removals;
 mod staged;
 mod subscriptions;
 
@@ -20,6 +21,8 @@ pub use classic::ClassicGroup;
 pub use consumer::{ConsumerGroup, ConsumerMember, MemberState};
 pub use group::{CommittedOffset, Group, GroupPhase};
 pub(crate) use group::{Head, Kind};
+pub use removals::Removal;
+use removals::Removals;
 pub(crate) use {consumer::AssignmentEpochs, staged::StagedOffset};
 
 /// The protocol type of classic groups whose members are consumers.
@@ -41,6 +44,7 @@ pub struct GroupsState {
     groups: RedBlackTreeMapSync<GroupId, Group>,
     tally: Tally,
     staged_offsets: usize,
+    removals: Removals,
 }
 
 impl Default for GroupsState {
@@ -52,6 +56,7 @@ impl Default for GroupsState {
             groups: RedBlackTreeMapSync::new_sync(),
             tally: Tally::default(),
             staged_offsets: 0,
+            removals: Removals::new(),
         }
     }
 }
@@ -87,6 +92,12 @@ impl GroupsState {
         self.staged_offsets
     }
 
+    /// Iterates over about the last 10,000 removals, the oldest first. What they name may exist again.
+    /// They are neither hashed nor stored, so a restored state knows only those after its snapshot.
+    pub fn removals(&self) -> impl Iterator<Item = &(GroupId, Removal)> {
+        self.removals.iter()
+    }
+
     /// Returns a hash of everything except [`GroupsState::applied`] and the clock. Equal states
     /// have equal hashes on every node.
     pub const fn hash(&self) -> u64 {
@@ -117,10 +128,16 @@ impl GroupsState {
         }
     }
 
-    pub(crate) fn put(&mut self, group: Group) {
+    pub(crate) fn put(&mut self, mut group: Group) {
+        if let Kind::Consumer(consumer) = &mut group.kind {
+            for member in std::mem::take(&mut consumer.departed) {
+                self.removals.push(&group.id, Removal::Member(member));
+            }
+        }
         self.tally = self.tally.plus(group.digest());
         self.staged_offsets += group.staged_offset_count();
         if let Some(old) = self.groups.get(&group.id) {
+            self.removals.compare(old, Some(&group));
             self.staged_offsets -= old.staged_offset_count();
             self.tally = self.tally.minus(old.digest());
         }
@@ -129,6 +146,7 @@ impl GroupsState {
 
     pub(crate) fn remove(&mut self, id: &GroupId) {
         if let Some(old) = self.groups.get(id) {
+            self.removals.compare(old, None);
             self.tally = self.tally.minus(old.digest());
             self.staged_offsets -= old.staged_offset_count();
             self.epoch_floor = self.epoch_floor.max(old.epoch);

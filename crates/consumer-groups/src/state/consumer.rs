@@ -112,6 +112,8 @@ pub struct ConsumerGroup {
     /// Empty, or has an entry for each member.
     granted: RedBlackTreeMapSync<MemberId, AssignmentEpochs>,
     subscriptions: Subscriptions,
+    /// The members that the current operation has removed.
+    pub(super) departed: Vec<MemberId>,
 }
 
 impl ConsumerGroup {
@@ -127,6 +129,7 @@ impl ConsumerGroup {
             owners: RedBlackTreeMapSync::new_sync(),
             granted: RedBlackTreeMapSync::new_sync(),
             subscriptions: Subscriptions::default(),
+            departed: Vec::new(),
         }
     }
 
@@ -252,6 +255,7 @@ impl ConsumerGroup {
             self.instances.remove_mut(instance);
         }
         self.members.remove_mut(id);
+        self.departed.push(id.clone());
         let tally = old.tally(group).plus(self.take_classic(group, id));
         Some(tally.plus(self.take_epochs(group, id)))
     }
