@@ -69,6 +69,8 @@ tests:
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="offset_out_of_range",group="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="internal_topic_hidden",topic="c"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="settings_differ",node="c"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="listener_mismatch",node="c"}'
@@ -123,6 +125,7 @@ tests:
           - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenMoveStuck", cause="move_stuck", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenOffsetOutOfRange", cause="offset_out_of_range", group="c"}', value: 1 }
+          - { labels: '{alertname="RivvenInternalTopicHidden", cause="internal_topic_hidden", topic="c"}', value: 1 }
           - { labels: '{alertname="RivvenTransactionBlocking", cause="transaction_blocking", transaction="t"}', value: 1 }
           - { labels: '{alertname="RivvenTransactionMarkersStuck", cause="transaction_markers_stuck", transaction="t"}', value: 1 }
           - { labels: '{alertname="RivvenOrphanAborted", cause="orphan_aborted", node="c"}', value: 1 }

@@ -281,6 +281,15 @@ groups:
           description: "A committed offset lies outside the log. Reset the offsets, or delete the group."
           runbook: docs/operate/troubleshooting.md#offset-out-of-range
 
+      - alert: RivvenInternalTopicHidden
+        expr: max by (job, cause, topic) (rivven_health_finding{cause="internal_topic_hidden"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "An ordinary topic is named {{ $labels.topic }}"
+          description: "Lag monitors that read it see no commits. Delete the topic."
+          runbook: docs/operate/troubleshooting.md#internal-topic-hidden
+
       - alert: RivvenTransactionBlocking
         expr: max by (job, cause, transaction) (rivven_health_finding{cause="transaction_blocking"})
         for: 5m

@@ -23,6 +23,7 @@ mod membership;
 mod messages;
 mod metrics;
 mod node;
+pub mod offsets_topic;
 mod raft;
 mod recovery;
 pub mod reports;

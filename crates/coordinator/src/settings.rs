@@ -36,7 +36,7 @@ use crate::config::ClusterMode;
 pub use addresses::{DEFAULT_CLIENT_ADDR, parse_address, parse_peer_address};
 pub use client_access::{
     AccessSettings, AclMode, AdminSettings, AuditSettings, ClientAuthKind, ListenerProtocol,
-    ListenerSettings, TlsSettings,
+    ListenerSettings, OauthSettings, TlsSettings,
 };
 #[cfg(feature = "yaml")]
 #[doc(hidden)]
@@ -154,6 +154,9 @@ declare::cluster_config! {
         /// The audit log of `rivven-node`. An embedded node ignores it.
         #[serde(skip_serializing_if = "is_default")]
         audit: AuditSettings;
+        /// The tokens that `rivven-node` accepts. An embedded node ignores it.
+        #[serde(skip_serializing_if = "is_default")]
+        oauth: OauthSettings;
         /// SWIM failure detection.
         swim: SwimSettings;
         /// Raft consensus.

@@ -49,6 +49,8 @@ pub(super) struct Facts<'a> {
     pub(super) strays: &'a [Stray],
     pub(super) stuck: &'a [Stuck],
     pub(super) transactions: &'a [Transaction],
+    /// Whether an ordinary topic is named `__consumer_offsets`.
+    pub(super) hides_offsets_topic: bool,
 }
 
 impl<'a> Facts<'a> {
@@ -284,6 +286,11 @@ fn with_effects(facts: &Facts<'_>, found: Vec<Root<'_>>) -> Vec<Finding> {
         }
     }
     findings.extend(lag(facts.groups));
+    findings.extend(
+        facts
+            .hides_offsets_topic
+            .then(cluster::hidden_offsets_topic),
+    );
     findings.extend(progress::offsets(facts.strays));
     findings
 }

@@ -265,6 +265,8 @@ causes! {
     OrphanAborted = "orphan_aborted",
     /// A node has found a corrupt replica and fetches it again. Later it is a notice.
     CorruptionFound = "corruption_found",
+    /// An ordinary topic has the name `__consumer_offsets`, so lag monitors read no offsets there.
+    InternalTopicHidden = "internal_topic_hidden",
 }
 
 /// What the subjects of a finding are.
@@ -282,9 +284,10 @@ pub enum SubjectKind {
 impl Cause {
     pub const fn subject_kind(self) -> SubjectKind {
         match self {
-            Self::PartitionOffline | Self::UnderMinIsr | Self::UnderReplicated => {
-                SubjectKind::Partition
-            }
+            Self::PartitionOffline
+            | Self::UnderMinIsr
+            | Self::UnderReplicated
+            | Self::InternalTopicHidden => SubjectKind::Partition,
             Self::ConsumerLagGrowing | Self::OffsetOutOfRange => SubjectKind::Group,
             Self::TransactionMarkersStuck | Self::TransactionBlocking => SubjectKind::Transaction,
             _ => SubjectKind::Node,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rivven_cluster::coordinator::ClusterCoordinator;
+use rivven_cluster::coordinator::offsets_topic;
 use rivven_cluster::coordinator::reports::{ClusterReport, FaultReport};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::{Member, RaftStatus};
@@ -114,6 +115,7 @@ impl Observer {
             strays: &self.strays,
             stuck: &stuck,
             transactions: &transactions,
+            hides_offsets_topic: state.topic(&offsets_topic::NAME).is_some(),
         };
         let findings = diagnosis::diagnose(&facts);
         let history = self.history.samples();

@@ -8,6 +8,7 @@ use rivven_core_types::{RackId, TopicId, TopicName};
 use rivven_metadata::security::{Operation, Principal, ResourceType};
 use rivven_metadata::{MetadataLevel, TopicRecord};
 
+use crate::offsets_topic;
 use crate::raft::state_watch::StateWatch;
 
 /// The topic catalog, backed by the cluster metadata.
@@ -22,17 +23,30 @@ fn shape(topic: &TopicRecord) -> TopicShape {
     }
 }
 
+impl Catalog {
+    /// A group can read this topic by its name, but no pattern matches it.
+    fn offsets_topic(&self) -> Option<TopicShape> {
+        offsets_topic::is_served(&self.0.current()).then(|| TopicShape {
+            id: offsets_topic::ID,
+            name: offsets_topic::NAME.clone(),
+            partitions: 1,
+        })
+    }
+}
+
 impl TopicCatalog for Catalog {
     fn version(&self) -> u64 {
         self.0.current().applied().get()
     }
 
     fn by_name(&self, name: &TopicName) -> Option<TopicShape> {
-        self.0.current().topic(name).map(shape)
+        let found = self.0.current().topic(name).map(shape);
+        found.or_else(|| self.offsets_topic().filter(|topic| topic.name == *name))
     }
 
     fn by_id(&self, id: TopicId) -> Option<TopicShape> {
-        self.0.current().topic_by_id(&id).map(shape)
+        let found = self.0.current().topic_by_id(&id).map(shape);
+        found.or_else(|| self.offsets_topic().filter(|topic| topic.id == id))
     }
 
     fn all(&self) -> Vec<TopicShape> {

@@ -74,6 +74,10 @@ pub struct ListenerSettings {
     /// The SASL mechanisms. Default: all that the protocol allows.
     #[serde(default, deserialize_with = "lenient::addresses")]
     pub sasl_mechanisms: Vec<String>,
+    /// Whether `sasl_plaintext` may offer PLAIN and OAUTHBEARER, which show the password or the token
+    /// to the network. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_cleartext: Option<bool>,
     /// The time after which a SASL client must log in again (KIP-368). Default: unlimited.
     pub session_lifetime_ms: Option<u64>,
     /// The certificate chain, in PEM. Default: that of the `tls` section.
@@ -108,6 +112,7 @@ impl ListenerSettings {
             advertised_addr: None,
             protocol,
             sasl_mechanisms: Vec::new(),
+            allow_cleartext: None,
             session_lifetime_ms: None,
             certificate_file: None,
             key_file: None,
@@ -226,5 +231,33 @@ section! {
         file: Option<PathBuf>, Path, "The file of the audit log; without it, the node's log takes the events";
         /// The size at which the file is rotated: at least 64 KiB, or 0 for never. Default: 256 MiB.
         max_bytes: Option<u64>, Bytes, "Size at which the audit file is rotated; 0 is never";
+    }
+}
+
+section! {
+    /// The `oauth` section: the identity provider whose tokens `rivven-node` accepts.
+    #[derive(Default)]
+    OauthSettings "oauth" {
+        /// The URL of the provider's public keys, a JSON Web Key Set.
+        jwks_url: Option<String>, Text, "The URL of the identity provider's public keys";
+        /// A file with those keys, in place of the URL.
+        jwks_file: Option<PathBuf>, Path, "A file with those keys, in place of the URL";
+        /// The CAs that may sign the provider's certificate, in PEM. Default: those of the system.
+        ca_file: Option<PathBuf>, Path, "The CAs of the provider's certificate, in PEM";
+        /// Whether the URL may use `http` for a host other than this one. Default: false.
+        allow_http: Option<bool>, Switch, "Whether keys may come from another host without TLS";
+        /// The value that a token's `iss` must have.
+        issuer: Option<String>, Text, "The issuer that a token must name";
+        /// A token's `aud` must have one of these values.
+        #[serde(default, deserialize_with = "lenient::addresses")]
+        audience: Vec<String>, List("NAME,...", &[',']), "The audiences of which a token must name one";
+        /// The claim that holds the user's name. Default: `sub`.
+        principal_claim: Option<String>, Text, "The claim that holds the user's name";
+        /// By how much the provider's clock may differ: 0 to 3,600. Default: 30.
+        clock_skew_secs: Option<u64>, SECONDS, "By how much the provider's clock may differ",
+            within 0..=3_600;
+        /// The time between two reads of the keys: 2 to 86,400. Default: 300, and 5 for a file.
+        refresh_secs: Option<u64>, SECONDS, "Time between two reads of the keys",
+            within 2..=86_400;
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rivven_cluster::coordinator::offsets_topic;
+
 use super::{Facts, NodeFacts, Standing, finding, list};
 use crate::contact::Contact;
 use crate::model::{Cause, Finding, Severity};
@@ -120,4 +122,21 @@ pub(super) fn version_skew(facts: &Facts<'_>) -> Option<Finding> {
     let action = "Finish the rolling upgrade, one node at a time.";
     let (cause, severity) = (Cause::VersionSkew, Severity::Warning);
     Some(finding(cause, severity, &odd, message, action))
+}
+
+pub(super) fn hidden_offsets_topic() -> Finding {
+    let name = &*offsets_topic::NAME;
+    let message =
+        format!("An ordinary topic is named {name}, so lag monitors that read it see no commits.");
+    let action = format!(
+        "Copy its records if you need them, and run `rivven-node topic delete {name}`. The internal \
+         topic then takes its place."
+    );
+    finding(
+        Cause::InternalTopicHidden,
+        Severity::Warning,
+        &[format!("{name}-0")],
+        message,
+        action,
+    )
 }

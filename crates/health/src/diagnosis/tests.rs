@@ -85,6 +85,7 @@ impl Scene {
             strays: &self.strays,
             stuck: &self.stuck,
             transactions: &self.transactions,
+            hides_offsets_topic: false,
         }
     }
 

@@ -130,3 +130,15 @@ fn growing_lag_names_the_worst_group_first_and_quotes_its_name() {
     let expected = r#"Consumer lag is growing in groups $'b\x0a' (9 records) and "a" (5 records)."#;
     assert_eq!(scene.findings()[0].message, expected);
 }
+
+#[test]
+fn a_topic_that_hides_the_offsets_topic_is_a_warning() {
+    let scene = Scene::healthy();
+    let facts = Facts {
+        hides_offsets_topic: true,
+        ..scene.facts()
+    };
+    let [found] = diagnose(&facts).try_into().unwrap();
+    assert_eq!(found.cause, Cause::InternalTopicHidden);
+    assert!(found.action.contains("topic delete __consumer_offsets"));
+}
