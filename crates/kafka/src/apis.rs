@@ -138,6 +138,24 @@ macro_rules! for_all_apis {
                 ListConfigResourcesRequest::decode => immediate admin::config_resources::list;
             DescribeTopicPartitions = 75, "describe_topic_partitions", 0..=0, 0,
                 requests::cluster::topic_partitions => deferred cluster::topic_partitions::describe;
+            AddRaftVoter = 80, "add_raft_voter", 0..=1, 0,
+                requests::declined::no_fields => deferred declined::voters;
+            RemoveRaftVoter = 81, "remove_raft_voter", 0..=0, 0,
+                requests::declined::no_fields => deferred declined::voters;
+            InitializeShareGroupState = 83, "initialize_share_group_state", 0..=0, 0,
+                requests::declined::initialize_state => deferred declined::share_state;
+            ReadShareGroupState = 84, "read_share_group_state", 0..=0, 0,
+                requests::declined::read_state => deferred declined::share_state;
+            WriteShareGroupState = 85, "write_share_group_state", 0..=1, 0,
+                requests::declined::write_state => deferred declined::share_state;
+            DeleteShareGroupState = 86, "delete_share_group_state", 0..=0, 0,
+                requests::declined::delete_state => deferred declined::share_state;
+            ReadShareGroupStateSummary = 87, "read_share_group_state_summary", 0..=1, 0,
+                requests::declined::read_state => deferred declined::share_state;
+            StreamsGroupHeartbeat = 88, "streams_group_heartbeat", 0..=0, 0,
+                requests::declined::no_fields => deferred declined::streams_heartbeat;
+            StreamsGroupDescribe = 89, "streams_group_describe", 0..=0, 0,
+                GroupIdsRequest::consumer_describe => deferred declined::streams_describe;
         }
     };
 }

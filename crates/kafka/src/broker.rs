@@ -54,6 +54,12 @@ pub trait Broker: Send + Sync + 'static {
         self.cluster()
     }
 
+    /// Called before the server describes `__consumer_offsets`, so that [`Broker::latest_cluster`]
+    /// names its current leader. The future must complete within a fraction of a second.
+    fn locate_offsets_topic(&self) -> BoxFuture<'static, ()> {
+        Box::pin(ready(()))
+    }
+
     /// Appends one batch, whose CRC and records have been validated.
     ///
     /// The append must be *queued when this method returns*, before the future is first polled. The

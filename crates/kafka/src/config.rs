@@ -5,11 +5,15 @@ use std::time::Duration;
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 
 use crate::error::KafkaError;
+use crate::protocol::reader::MAX_ITEMS_PER_REQUEST;
 
 /// The space that a frame needs in addition to one batch of the maximum size.
 const FRAME_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The largest frame that Kafka's signed 32-bit length prefix can describe.
 const MAX_FRAME_BYTES: usize = 0x7fff_ffff;
+
+/// A request may have one item for this much of the request budget. Its response needs memory too.
+const BUDGET_BYTES_PER_ITEM: usize = 512;
 
 /// The server's limits and timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +74,11 @@ impl Default for KafkaConfig {
 }
 
 impl KafkaConfig {
+    /// Maximum number of array items and tagged fields in one request.
+    pub(crate) fn max_items(&self) -> usize {
+        MAX_ITEMS_PER_REQUEST.max(self.request_memory_bytes / BUDGET_BYTES_PER_ITEM)
+    }
+
     /// Checks that every value is in range and consistent with the others.
     pub fn validate(&self) -> Result<(), KafkaError> {
         let check = |ok: bool, field, reason| {

@@ -3,6 +3,7 @@
 mod configs;
 mod listing;
 mod offset_lookup;
+mod offsets_topic;
 mod records;
 mod snapshots;
 pub(crate) mod traffic;
@@ -37,6 +38,7 @@ use crate::broker::{
     TopicFailure,
 };
 
+use offsets_topic::OffsetsTopic;
 use snapshots::Snapshots;
 use traffic::Traffic;
 
@@ -49,7 +51,8 @@ const MIN_ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct CoordinatorBroker {
     coordinator: ClusterCoordinator,
-    snapshots: Snapshots,
+    snapshots: Arc<Snapshots>,
+    offsets_topic: Arc<OffsetsTopic>,
     traffic: Option<Traffic>,
     lookups: offset_lookup::Lookups,
 }
@@ -57,8 +60,9 @@ pub struct CoordinatorBroker {
 impl CoordinatorBroker {
     /// Serves clients from `coordinator`.
     pub fn new(coordinator: ClusterCoordinator) -> Self {
-        let snapshots = Snapshots::new(coordinator.clone());
+        let snapshots = Arc::new(Snapshots::new(coordinator.clone()));
         Self {
+            offsets_topic: OffsetsTopic::new(coordinator.clone(), Arc::clone(&snapshots)),
             coordinator,
             snapshots,
             traffic: None,
@@ -87,6 +91,10 @@ impl Broker for CoordinatorBroker {
 
     fn latest_cluster(&self) -> Arc<ClusterSnapshot> {
         self.snapshots.latest()
+    }
+
+    fn locate_offsets_topic(&self) -> BoxFuture<'static, ()> {
+        Box::pin(Arc::clone(&self.offsets_topic).locate())
     }
 
     fn node(&self) -> Option<&ClusterCoordinator> {
@@ -159,6 +167,9 @@ impl Broker for CoordinatorBroker {
         asked: LeaderEpoch,
         current_leader_epoch: Option<LeaderEpoch>,
     ) -> BoxFuture<'static, Result<Option<EpochEnd>, BrokerError>> {
+        if offsets_topic::has(partition) {
+            return Box::pin(async { Ok(None) });
+        }
         let replication = self.replication();
         let coordinator = self.coordinator.clone();
         Box::pin(async move {

@@ -27,9 +27,9 @@ pub fn decodes(mut frame: Bytes) -> bool {
     reader.is_ok_and(|mut reader| crate::handlers::decode(call, &mut reader).is_ok())
 }
 
-/// Whether `token` is a valid message of SCRAM or PLAIN, from either side.
+/// Whether `token` is a valid message of SCRAM, PLAIN or OAUTHBEARER, from either side.
 pub fn decodes_sasl(token: &[u8]) -> bool {
-    rivven_auth::scram::decodes(token)
+    rivven_auth::scram::decodes(token) || crate::token::decode(token).is_some()
 }
 
 /// Whether `name` is the content of a certificate's subject.

@@ -12,6 +12,7 @@ mod api_versions;
 mod authorized;
 mod cluster;
 mod credentials;
+mod declined;
 mod fetch;
 mod groups;
 mod init_producer_id;
@@ -137,10 +138,12 @@ impl Context {
         if bytes <= SMALL_RESPONSE_BYTES {
             return build();
         }
+        let client = Arc::clone(&self.client);
         let permit = self.admission.builder().await;
         // Hold the permit until the response is returned, so that its memory is charged to the
         // response budget before the next large response is built.
-        let built = tokio::task::spawn_blocking(move || (build(), permit)).await;
+        let built =
+            tokio::task::spawn_blocking(move || (client.throttles.timed(build), permit)).await;
         built
             .map_err(|error| EncodeError::Message(error.to_string()))?
             .0

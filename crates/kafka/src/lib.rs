@@ -23,6 +23,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod token;
 
 pub use self::metrics::METRICS;
 pub use access::{AccessControl, CLUSTER_RESOURCE};
@@ -62,3 +63,4 @@ pub use rivven_core_types::{
 pub use server::{KafkaServer, ReservedAddress};
 pub use tls::principal_rules::PrincipalRules;
 pub use tls::{ClientAuth, ServerTls, ServerTlsBuilder};
+pub use token::{TokenError, TokenVerifier, VerifiedToken};

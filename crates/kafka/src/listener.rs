@@ -10,12 +10,13 @@ use rivven_auth::{DEFAULT_LISTENER, ScramMechanism};
 use crate::error::KafkaError;
 use crate::quote::Quoted;
 use crate::tls::ServerTls;
+use crate::token::TokenVerifier;
 
 /// The range of a session lifetime.
 const MIN_SESSION_LIFETIME: Duration = Duration::from_secs(1);
 const MAX_SESSION_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 
-/// A way to log in with a user name and a password. All use the stored SCRAM credentials.
+/// A way to log in. Those with a password use the stored SCRAM credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum SaslMechanism {
@@ -23,12 +24,20 @@ pub enum SaslMechanism {
     ScramSha256,
     /// `SCRAM-SHA-512`.
     ScramSha512,
-    /// `PLAIN`. The client sends the password itself, so the listener must have TLS.
+    /// `PLAIN`. The client sends the password itself, so the listener must have TLS or
+    /// [allow clear text](Listener::allow_cleartext).
     Plain,
+    /// `OAUTHBEARER`. It needs what PLAIN needs, and [`Listener::with_tokens`].
+    OauthBearer,
 }
 
 impl SaslMechanism {
-    const ALL: [Self; 3] = [Self::ScramSha256, Self::ScramSha512, Self::Plain];
+    const ALL: [Self; 4] = [
+        Self::ScramSha256,
+        Self::ScramSha512,
+        Self::Plain,
+        Self::OauthBearer,
+    ];
 
     /// The name, as in a client's `sasl.mechanism`.
     pub const fn name(self) -> &'static str {
@@ -36,15 +45,16 @@ impl SaslMechanism {
             Self::ScramSha256 => "SCRAM-SHA-256",
             Self::ScramSha512 => "SCRAM-SHA-512",
             Self::Plain => "PLAIN",
+            Self::OauthBearer => "OAUTHBEARER",
         }
     }
 
-    /// The kind of SCRAM, or `None` for PLAIN.
+    /// The kind of SCRAM, or `None` for another mechanism.
     pub const fn scram(self) -> Option<ScramMechanism> {
         match self {
             Self::ScramSha256 => Some(ScramMechanism::Sha256),
             Self::ScramSha512 => Some(ScramMechanism::Sha512),
-            Self::Plain => None,
+            Self::Plain | Self::OauthBearer => None,
         }
     }
 }
@@ -63,7 +73,7 @@ impl FromStr for SaslMechanism {
         all.find(|mechanism| mechanism.name().eq_ignore_ascii_case(text))
             .ok_or_else(|| {
                 KafkaError::Security(format!(
-                    "{} is no SASL mechanism; use SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN",
+                    "{} is no SASL mechanism; use SCRAM-SHA-256, SCRAM-SHA-512, PLAIN or OAUTHBEARER",
                     Quoted(text)
                 ))
             })
@@ -82,6 +92,8 @@ pub struct Listener {
     /// `Some` if SASL was asked for, so that an empty list is an error and not an open port.
     sasl: Option<Vec<SaslMechanism>>,
     session_lifetime: Option<Duration>,
+    pub(crate) tokens: Option<Arc<dyn TokenVerifier>>,
+    allows_cleartext: bool,
 }
 
 impl Default for Listener {
@@ -100,6 +112,8 @@ impl Listener {
             tls: None,
             sasl: None,
             session_lifetime: None,
+            tokens: None,
+            allows_cleartext: false,
         }
     }
 
@@ -129,6 +143,20 @@ impl Listener {
     #[must_use]
     pub const fn with_session_lifetime(mut self, lifetime: Duration) -> Self {
         self.session_lifetime = Some(lifetime);
+        self
+    }
+
+    /// Sets who verifies the tokens of [`SaslMechanism::OauthBearer`].
+    #[must_use]
+    pub fn with_tokens(mut self, verifier: Arc<dyn TokenVerifier>) -> Self {
+        self.tokens = Some(verifier);
+        self
+    }
+
+    /// Allows PLAIN and OAUTHBEARER without TLS. Whoever can read the network can then log in.
+    #[must_use]
+    pub const fn allow_cleartext(mut self) -> Self {
+        self.allows_cleartext = true;
         self
     }
 
@@ -182,12 +210,21 @@ impl Listener {
     /// [`KafkaError::Security`], which names the listener.
     pub fn validate(&self) -> Result<(), KafkaError> {
         let lifetimes = MIN_SESSION_LIFETIME..=MAX_SESSION_LIFETIME;
+        let is_exposed = self.tls.is_none() && !self.allows_cleartext;
+        let has_tokens = self.mechanisms().contains(&SaslMechanism::OauthBearer);
         let reason = if self.name.is_empty() {
             "the name is empty".to_owned()
         } else if self.has_sasl() && self.mechanisms().is_empty() {
             "SASL needs at least one mechanism".to_owned()
-        } else if self.tls.is_none() && self.mechanisms().contains(&SaslMechanism::Plain) {
-            "PLAIN sends the password itself, so it needs TLS; add TLS or use SCRAM".to_owned()
+        } else if is_exposed && self.mechanisms().contains(&SaslMechanism::Plain) {
+            "PLAIN sends the password itself, so it needs TLS; add TLS, use SCRAM, or set \
+             allow_cleartext"
+                .to_owned()
+        } else if is_exposed && has_tokens {
+            "OAUTHBEARER sends the token itself, so it needs TLS; add TLS or set allow_cleartext"
+                .to_owned()
+        } else if has_tokens && self.tokens.is_none() {
+            "OAUTHBEARER needs a verifier of tokens".to_owned()
         } else if self.session_lifetime.is_some() && !self.has_sasl() {
             "a session lifetime needs SASL".to_owned()
         } else if let Some(time) = self.session_lifetime.filter(|t| !lifetimes.contains(t)) {

@@ -22,17 +22,23 @@ declare_metrics! {
         "Time from the end of a Kafka request until its response is ready";
     BYTES: Counter = "rivven_kafka_bytes_total", [DIRECTION], "Bytes on the Kafka port";
     THROTTLED_REQUESTS: Counter = "rivven_kafka_throttled_requests_total", [API],
-        "Produce and Fetch requests that exceeded a quota";
+        "Requests that exceeded a quota";
+    THROTTLED_CONNECTIONS: Counter = "rivven_kafka_throttled_connections_total", [],
+        "New connections that the quota of their address has delayed";
+    OFFSETS_TOPIC_RECORDS: Gauge = "rivven_kafka_offsets_topic_records", [],
+        "Records of __consumer_offsets that this node holds for readers";
+    OFFSETS_TOPIC_BUILDS: Counter = "rivven_kafka_offsets_topic_builds_total", [],
+        "Times that this node has built __consumer_offsets from the state of the groups";
     THROTTLE_SECONDS: Histogram = "rivven_kafka_throttle_seconds", [API],
         "Throttle time given to clients that exceeded a quota";
     REJECTED: Counter = "rivven_kafka_rejected_total",
         [Label::of("reason", "accept connections connections_per_source frame_length slow_frame \
             memory evicted isolated overloaded malformed unsupported_version slow_reader encode \
             wrong_protocol tls_handshake unauthenticated login_timeout login_too_long login_displaced \
-            session_expired user_deleted certificate_revoked")],
+            session_expired user_deleted certificate_revoked connection_rate token_unchecked")],
         "Kafka connections that were refused or closed";
     LOGINS: Counter = "rivven_kafka_logins_total",
-        [Label::of("mechanism", "SCRAM-SHA-256 SCRAM-SHA-512 PLAIN certificate none"),
+        [Label::of("mechanism", "SCRAM-SHA-256 SCRAM-SHA-512 PLAIN OAUTHBEARER certificate none"),
             Label::of("outcome", "ok failed")],
         "Logins and re-authentications of Kafka clients";
     PENDING_LOGINS: Gauge = "rivven_kafka_pending_logins", [],

@@ -273,15 +273,17 @@ async fn listen(listener: TcpListener, shared: Shared, mut stop: watch::Receiver
     connections.shutdown().await;
 }
 
-fn admit(shared: &Shared, host: IpAddr, pace: &mut Pace) -> Result<Entry, Refused> {
+fn admit(shared: &Shared, host: IpAddr, pace: &mut Pace) -> Result<(Entry, Duration), Refused> {
     let admission = &shared.admission;
+    let rate = shared.broker.security().quotas().connection_rate(host);
+    let delay = rate.map_or(Ok(Duration::ZERO), |rate| admission.pace(host, rate))?;
     if shared.listener.is_plaintext() {
-        return admission.admit(host).map(Entry::Admitted);
+        return Ok((Entry::Admitted(admission.admit(host)?), delay));
     }
     pace.accepted += 1;
     let (place, has_displaced) = admission.logins.enter(host, admission.room(host)?);
     pace.has_displaced |= has_displaced;
-    Ok(Entry::Pending(place))
+    Ok((Entry::Pending(place), delay))
 }
 
 /// The current burst of connections that have yet to authenticate.

@@ -242,6 +242,7 @@ async fn serves_all(mut cluster: ProcessCluster, contents: &Value) {
         let request = MetadataRequest::default().with_topics(None);
         let listed = KafkaClient::call(node.ports.client, &request, 12).await;
         let listed = pass(&cluster, listed).topics.into_iter();
+        let listed = listed.filter(|topic| !topic.is_internal);
         let mut names: Vec<String> = listed.map(|t| t.name.unwrap().to_string()).collect();
         names.sort();
         assert!(names.iter().eq(topics.keys()), "{names:?}");

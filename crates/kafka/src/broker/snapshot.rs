@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::broker::compat::TopicSettings;
 use rivven_coordinator::metadata::{BrokerRecord, ConfigStore, TopicOptions};
+use rivven_coordinator::offsets_topic;
 use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
 use rpds::RedBlackTreeMapSync;
 
@@ -45,6 +46,13 @@ pub struct TopicInfo {
     pub settings: TopicSettings,
 }
 
+impl TopicInfo {
+    /// Whether this is the read-only view of the consumer groups.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.id == offsets_topic::ID
+    }
+}
+
 /// A partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionInfo {
@@ -80,6 +88,9 @@ pub struct ClusterSnapshot {
     options: RedBlackTreeMapSync<TopicId, TopicOptions>,
     configs: ConfigStore,
     stores_overrides: bool,
+    /// `__consumer_offsets`, which is found by its name and id but is not among `topics`.
+    internal: Option<Arc<TopicInfo>>,
+    lists_internal: bool,
 }
 
 impl ClusterSnapshot {
@@ -130,6 +141,35 @@ impl ClusterSnapshot {
         self.ids.insert_mut(topic.id, Arc::clone(&topic));
         self.topics
             .insert_mut(Box::from(topic.name.as_str()), topic);
+    }
+
+    /// Sets the one partition of `__consumer_offsets`, or removes that topic.
+    pub(crate) fn set_offsets_topic(&mut self, partition: Option<PartitionInfo>, is_listed: bool) {
+        let mut options = TopicOptions::default();
+        (options.cleanup.compact, options.cleanup.delete) = (true, false);
+        self.options.insert_mut(offsets_topic::ID, options);
+        self.lists_internal = is_listed;
+        self.internal = partition.map(|partition| {
+            Arc::new(TopicInfo {
+                name: offsets_topic::NAME.clone(),
+                id: offsets_topic::ID,
+                partitions: vec![Arc::new(partition)],
+                settings: TopicSettings {
+                    min_isr: 1,
+                    ..TopicSettings::default()
+                },
+            })
+        });
+    }
+
+    /// What a client gets that asks for all topics, by name.
+    pub(crate) fn listed_topics(&self) -> impl Iterator<Item = &Arc<TopicInfo>> {
+        let mut internal = self.internal.as_ref().filter(|_| self.lists_internal);
+        let mut others = self.topics().peekable();
+        std::iter::from_fn(move || {
+            let other = others.next_if(|other| internal.is_none_or(|own| other.name < own.name));
+            other.or_else(|| internal.take())
+        })
     }
 
     pub(crate) fn remove_topic(&mut self, id: &TopicId) {
@@ -183,15 +223,17 @@ impl ClusterSnapshot {
 
     /// The topic `name`.
     pub fn topic(&self, name: &str) -> Option<&Arc<TopicInfo>> {
-        self.topics.get(name)
+        let internal = || self.internal.as_ref().filter(|t| t.name.as_str() == name);
+        self.topics.get(name).or_else(internal)
     }
 
     /// The topic with `id`.
     pub fn topic_by_id(&self, id: &TopicId) -> Option<&Arc<TopicInfo>> {
-        self.ids.get(id)
+        let internal = || self.internal.as_ref().filter(|t| t.id == *id);
+        self.ids.get(id).or_else(internal)
     }
 
-    /// All topics, by name.
+    /// All topics except the internal one, by name.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<TopicInfo>> {
         self.topics.values()
     }

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_coordinator::TransactionService;
 use rivven_coordinator::replication::{
     self, OffsetRequest, Produce, ProduceOptions, ReadBudget, ReadRequest, ReplicationError,
 };
-use rivven_core_types::{BoxFuture, PartitionId, RecordBatch};
+use rivven_coordinator::{ClusterCoordinator, TransactionService};
+use rivven_core_types::{BoxFuture, Offset, PartitionId, RecordBatch};
 
-use super::{CoordinatorBroker, partition_error};
+use super::offsets_topic::OffsetsTopic;
+use super::traffic::Traffic;
+use super::{CoordinatorBroker, offsets_topic, partition_error};
 use crate::broker::error::BrokerError;
 use crate::broker::reader::{ListedOffset, PartitionReader, ReadOutcome};
 use crate::broker::transactions::{TransactionBroker, TransactionalWrite};
@@ -96,27 +98,21 @@ impl PartitionReader for CoordinatorBroker {
         request: ReadRequest,
         budget: Option<Arc<dyn ReadBudget>>,
     ) -> BoxFuture<'static, Vec<ReadOutcome>> {
-        let replication = match self.replication() {
-            Ok(replication) => replication,
-            Err(error) => {
-                return Box::pin(async move { vec![Err(error); request.partitions.len()] });
-            }
+        let logs = Logs {
+            coordinator: self.coordinator.clone(),
+            traffic: self.traffic.clone(),
         };
-        let coordinator = self.coordinator.clone();
-        let traffic = self.traffic.clone();
-        Box::pin(async move {
-            let results = replication.read_batches(&request, budget.as_deref()).await;
-            let results = results.into_iter().zip(&request.partitions);
-            let results = results.map(|(result, asked)| {
-                let read =
-                    result.map_err(|e| partition_error(&e, asked.partition, &coordinator))?;
-                if let Some(traffic) = &traffic {
-                    traffic.fetched(asked.partition.topic, read.record_bytes());
-                }
-                Ok(read)
-            });
-            results.collect()
-        })
+        if request
+            .partitions
+            .iter()
+            .any(|asked| offsets_topic::has(asked.partition))
+        {
+            let topic = Arc::clone(&self.offsets_topic);
+            return Box::pin(
+                async move { logs.read_beside(&topic, request, budget.as_deref()).await },
+            );
+        }
+        Box::pin(async move { logs.read(&request, budget.as_deref()).await })
     }
 
     fn lends_regions(&self) -> bool {
@@ -128,6 +124,87 @@ impl PartitionReader for CoordinatorBroker {
         partition: PartitionId,
         request: OffsetRequest,
     ) -> BoxFuture<'static, Result<Option<ListedOffset>, BrokerError>> {
+        if offsets_topic::has(partition) {
+            return Box::pin(Arc::clone(&self.offsets_topic).find_offset(request.target));
+        }
         self.look_up(partition, request)
+    }
+}
+
+/// Reads the partitions that have a log.
+struct Logs {
+    coordinator: ClusterCoordinator,
+    traffic: Option<Traffic>,
+}
+
+impl Logs {
+    async fn read(
+        &self,
+        request: &ReadRequest,
+        budget: Option<&dyn ReadBudget>,
+    ) -> Vec<ReadOutcome> {
+        let Some(replication) = self.coordinator.replication() else {
+            return vec![Err(BrokerError::Unavailable); request.partitions.len()];
+        };
+        let results = replication.read_batches(request, budget).await;
+        let results = results.into_iter().zip(&request.partitions);
+        let results = results.map(|(result, asked)| {
+            let read =
+                result.map_err(|e| partition_error(&e, asked.partition, &self.coordinator))?;
+            if let Some(traffic) = &self.traffic {
+                traffic.fetched(asked.partition.topic, read.record_bytes());
+            }
+            Ok(read)
+        });
+        results.collect()
+    }
+
+    /// Serves a request that also names `__consumer_offsets`. A record on either side ends the wait.
+    async fn read_beside(
+        &self,
+        topic: &Arc<OffsetsTopic>,
+        request: ReadRequest,
+        budget: Option<&dyn ReadBudget>,
+    ) -> Vec<ReadOutcome> {
+        let mut others = request.clone();
+        let internal = others
+            .partitions
+            .extract_if(.., |asked| offsets_topic::has(asked.partition));
+        let from = internal
+            .map(|asked| asked.offset)
+            .min()
+            .unwrap_or(Offset::ZERO);
+        let has_others = !others.partitions.is_empty();
+        let polled = tokio::select! {
+            biased;
+            () = topic.wait_for(from, request.max_wait) => None,
+            results = self.read(&others, budget), if has_others => Some(results),
+        };
+        let results = match polled {
+            None if has_others => {
+                // Half, so that busy logs leave room for the internal topic.
+                (others.max_wait, others.max_bytes) =
+                    (Duration::ZERO, request.max_bytes.div_ceil(2));
+                self.read(&others, budget).await
+            }
+            polled => polled.unwrap_or_default(),
+        };
+        let mut used: usize = results.iter().flatten().map(|r| r.record_bytes()).sum();
+        let memory = budget.and_then(ReadBudget::reserve);
+        let max_bytes = request.max_bytes.min(memory.unwrap_or(usize::MAX));
+        let (mut results, mut all) = (results.into_iter(), Vec::new());
+        for asked in &request.partitions {
+            if !offsets_topic::has(asked.partition) {
+                all.extend(results.next());
+                continue;
+            }
+            let room = asked.max_bytes.min(max_bytes.saturating_sub(used));
+            let read = topic
+                .read(asked.offset, room, used == 0 && memory.is_none())
+                .await;
+            used += read.as_ref().map_or(0, |read| read.record_bytes());
+            all.push(read);
+        }
+        all
     }
 }

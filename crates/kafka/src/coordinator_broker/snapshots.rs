@@ -1,12 +1,14 @@
 //! Converts the coordinator's metadata into the snapshots that clients are served from.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
-use rivven_coordinator::ClusterCoordinator;
 use rivven_coordinator::metadata::{ClusterState, MetadataLevel, TopicRecord};
-use rivven_core_types::{BrokerId, MonoTime, NodeName, PartitionState, TopicId, Unpoisoned};
+use rivven_coordinator::{ClusterCoordinator, offsets_topic};
+use rivven_core_types::{
+    BrokerId, LeaderEpoch, MonoTime, NodeName, PartitionState, TopicId, TopicName, Unpoisoned,
+};
 
 use super::listing::Listing;
 use crate::broker::compat::TopicSettings;
@@ -36,6 +38,40 @@ const SNAPSHOT_SHARE: u32 = 10;
 /// Maximum staleness of a snapshot given to a caller.
 const MAX_SNAPSHOT_AGE: Duration = Duration::from_millis(500);
 
+/// The number of deleted topics whose names are remembered.
+const MAX_DELETED_TOPICS: usize = 10_000;
+
+/// Where the consumer groups are, and with them `__consumer_offsets`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct GroupsLocation {
+    pub(super) coordinator: Option<BrokerId>,
+    pub(super) voters: Vec<BrokerId>,
+    /// As in Kafka, the list of all topics has the topic only once groups are used.
+    pub(super) is_used: bool,
+}
+
+impl GroupsLocation {
+    fn partition(&self, state: &ClusterState) -> PartitionInfo {
+        let others = self
+            .voters
+            .iter()
+            .copied()
+            .filter(|id| Some(*id) != self.coordinator);
+        let replicas: Vec<_> = self.coordinator.into_iter().chain(others).collect();
+        let (isr, offline_replicas) = replicas
+            .iter()
+            .partition(|id| state.is_active(**id) || Some(**id) == self.coordinator);
+        // Without an epoch, clients do not look for a truncation, which cannot happen.
+        PartitionInfo {
+            leader: self.coordinator,
+            leader_epoch: LeaderEpoch::new(-1),
+            replicas,
+            isr,
+            offline_replicas,
+        }
+    }
+}
+
 /// The last snapshot, and the state that it was built from.
 #[derive(Debug, Default)]
 struct Published {
@@ -45,6 +81,10 @@ struct Published {
     build_time: Duration,
     controller: Option<BrokerId>,
     listing: Listing,
+    groups: GroupsLocation,
+    have_groups_moved: bool,
+    /// The oldest first.
+    deleted: VecDeque<(TopicId, TopicName)>,
     snapshot: Arc<ClusterSnapshot>,
 }
 
@@ -71,6 +111,24 @@ impl Snapshots {
     pub(super) fn latest(&self) -> Arc<ClusterSnapshot> {
         self.refresh(true);
         Arc::clone(&self.snapshot().cluster)
+    }
+
+    pub(super) fn set_groups(&self, mut groups: GroupsLocation) {
+        let mut published = self.published.lock().unpoisoned();
+        groups.is_used |= published.groups.is_used;
+        published.have_groups_moved |= published.groups != groups;
+        published.groups = groups;
+    }
+
+    /// The names of recently deleted topics.
+    pub(super) fn deleted_topics(&self) -> BTreeMap<TopicId, TopicName> {
+        self.published
+            .lock()
+            .unpoisoned()
+            .deleted
+            .iter()
+            .cloned()
+            .collect()
     }
 
     /// Builds a new snapshot if the metadata has changed. Unless `latest` is set, it does nothing
@@ -129,11 +187,14 @@ impl Published {
         }
         // A broker can leave the list without any metadata change.
         let has_left = self.listing.expire(state, now, seems_alive);
-        if same_state && self.controller == controller && !has_left {
+        let have_moved = std::mem::take(&mut self.have_groups_moved);
+        if same_state && self.controller == controller && !has_left && !have_moved {
             return false;
         }
         let mut snapshot = ClusterSnapshot::clone(&self.snapshot);
         self.refresh_topics(&mut snapshot, state);
+        let internal = offsets_topic::is_served(state).then(|| self.groups.partition(state));
+        snapshot.set_offsets_topic(internal, self.groups.is_used);
         if state.level() >= MetadataLevel::FOURTH {
             snapshot.set_configs(state.configs().clone());
         }
@@ -152,7 +213,7 @@ impl Published {
         true
     }
 
-    fn refresh_topics(&self, snapshot: &mut ClusterSnapshot, state: &ClusterState) {
+    fn refresh_topics(&mut self, snapshot: &mut ClusterSnapshot, state: &ClusterState) {
         let availability_changed = self.state.as_ref().is_none_or(|before| {
             let active = |s: &ClusterState| -> Vec<BrokerId> {
                 s.brokers()
@@ -174,7 +235,14 @@ impl Published {
                 Some(topic) => {
                     snapshot.put_topic(Arc::new(topic_info(topic, state)), state.topic_options(id));
                 }
-                None => snapshot.remove_topic(id),
+                None => {
+                    let old = self.snapshot.topic_by_id(id);
+                    self.deleted.extend(old.map(|old| (*id, old.name.clone())));
+                    if self.deleted.len() > MAX_DELETED_TOPICS {
+                        self.deleted.pop_front();
+                    }
+                    snapshot.remove_topic(id);
+                }
             }
         }
     }

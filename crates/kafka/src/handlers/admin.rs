@@ -21,7 +21,10 @@ use super::authorized::Refused;
 use super::bounded_timeout;
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
-use crate::protocol::requests::MAX_TOPICS;
+use crate::broker::snapshot::TopicInfo;
+
+/// Maximum number of topics or resources that one request changes.
+const MAX_TOPICS: usize = 10_000;
 
 /// How long a request without a timeout is worked on before it is answered.
 const UNSPECIFIED_TIMEOUT: Duration = Duration::from_secs(20);
@@ -56,4 +59,13 @@ fn creation_code(code: i16, timeout_ms: i32) -> i16 {
 /// The error message of one item of a response.
 fn message(refused: Refused) -> Option<StrBytes> {
     Some(StrBytes::from_string(refused.message))
+}
+
+/// Refuses any change of the internal topic.
+fn changeable(topic: &TopicInfo) -> Result<(), TopicFailure> {
+    if !topic.is_internal() {
+        return Ok(());
+    }
+    let message = format!("{} is internal and read-only", topic.name);
+    Err(TopicFailure::new(BrokerError::InvalidTopic, message))
 }

@@ -1,5 +1,6 @@
 //! Fetch: resolves the partitions, reads them, and assembles the response.
 
+mod empty_batches;
 mod reading;
 
 use std::collections::BTreeMap;
@@ -351,7 +352,7 @@ fn reply(version: i16, index: i32, fetched: ReadOutcome) -> PartitionResponse {
             log_start: read.log_start.get(),
             leader: None,
             preferred_read_replica: read.preferred_read_replica,
-            records: read.bytes,
+            records: empty_batches::removed(read.bytes),
             region: read.region,
         },
         Err(error) => {

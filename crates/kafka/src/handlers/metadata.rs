@@ -9,11 +9,13 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
 use rivven_coordinator::metadata::Configs;
+use rivven_coordinator::offsets_topic;
 use rivven_core_types::{BrokerId, TopicId, TopicName};
 use uuid::Uuid;
 
 use super::addresses::Addresses;
-use super::admin::create_topics::call_broker;
+use super::admin::create_topics::{RESERVED_NAMES, call_broker};
+use super::throttle::Mutations;
 use super::{Context, DEFAULT_TIMEOUT, Handled, Outcome, Reply, SMALL_RESPONSE_BYTES, authorized};
 use crate::access::{Resource, Rights};
 use crate::broker::compat::NewTopic;
@@ -47,6 +49,13 @@ struct View<'a> {
 pub(super) async fn start(context: Context, call: Call, request: MetadataRequest) -> Handled {
     let rights = context.rights(call);
     let failures = auto_create(&context, &rights, &request).await;
+    let is_internal = |topic: &MetadataTopicRequest| {
+        topic.id == *offsets_topic::ID.as_bytes()
+            || topic.name.as_deref() == Some(offsets_topic::NAME.as_str())
+    };
+    if (request.topics.as_ref()).is_none_or(|asked| asked.iter().any(is_internal)) {
+        context.broker.locate_offsets_topic().await;
+    }
     let cluster = context.broker.latest_cluster();
     let size = |topic: &Arc<TopicInfo>| TOPIC_BYTES + topic.partitions.len() * PARTITION_BYTES;
     let bytes = match &request.topics {
@@ -90,7 +99,7 @@ fn respond(
     let mut topics = match &request.topics {
         None => {
             let visible = cluster
-                .topics()
+                .listed_topics()
                 .filter(|t| rights.sees_topic(t.name.as_str()));
             visible.map(|topic| describe(&view, topic)).collect()
         }
@@ -145,6 +154,7 @@ async fn auto_create(
     let asked = request.topics.iter().flatten();
     let unknown = asked
         .filter_map(|topic| topic.name.as_ref())
+        .filter(|name| !RESERVED_NAMES.contains(&name.as_str()))
         .filter(|name| cluster.topic(name).is_none() && rights.sees_topic(name));
     let (mut missing, mut failures) = (BTreeSet::new(), Vec::new());
     for name in unknown {
@@ -155,13 +165,20 @@ async fn auto_create(
         }
     }
     if !missing.is_empty() {
-        failures.extend(create(context, &missing).await);
+        // Metadata has no code for a quota. The client asks again for a topic that stays unknown.
+        let mut quota = Mutations::new(context, Some(&request.client_id), true);
+        missing.retain(|name| quota.admit(name.as_str(), None).is_ok());
+        failures.extend(create(context, &missing, &mut quota).await);
     }
     failures.sort_unstable_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
     failures
 }
 
-async fn create(context: &Context, missing: &BTreeSet<TopicName>) -> Vec<(StrBytes, i16)> {
+async fn create(
+    context: &Context,
+    missing: &BTreeSet<TopicName>,
+    quota: &mut Mutations<'_>,
+) -> Vec<(StrBytes, i16)> {
     let detail = "created by a Metadata request";
     let begin = |name| context.begin_change("create_topic", format_args!("Topic:{name}"), detail);
     let changes: Vec<_> = missing.iter().map(begin).collect();
@@ -180,6 +197,9 @@ async fn create(context: &Context, missing: &BTreeSet<TopicName>) -> Vec<(StrByt
             let result = results
                 .next()
                 .unwrap_or_else(|| Err(TopicFailure::timed_out()));
+            if result.is_err() {
+                quota.refund(name.as_str());
+            }
             let code = match authorized::audited(Some(change), result) {
                 Err(failure) if !may_exist_later(failure.error) => failure.error.code(),
                 _ => ResponseError::LeaderNotAvailable.code(),
@@ -274,6 +294,7 @@ fn describe(view: &View<'_>, topic: &TopicInfo) -> MetadataResponseTopic {
     MetadataResponseTopic::default()
         .with_name(Some(text(topic.name.as_str()).into()))
         .with_topic_id(Uuid::from_bytes(*topic.id.as_bytes()))
+        .with_is_internal(view.version >= 1 && topic.is_internal())
         .with_partitions(partitions.map(|(i, p)| partition(view, i, p)).collect())
 }
 

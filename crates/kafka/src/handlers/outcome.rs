@@ -166,6 +166,7 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::RecordListTooLarge
         | Kafka::ResourceNotFound
         | Kafka::SecurityDisabled
+        | Kafka::ThrottlingQuotaExceeded
         | Kafka::TopicAuthorizationFailed
         | Kafka::TransactionAbortable
         | Kafka::TransactionalIdAuthorizationFailed

@@ -252,6 +252,12 @@ fn resolve(
     if topic.is_none() && call.version >= FIRST_PRODUCE_WITH_IDS {
         return Err(Refusal::new(Kafka::UnknownTopicId, "unknown topic id"));
     }
+    if topic.is_some_and(TopicInfo::is_internal) {
+        return Err(Refusal::new(
+            Kafka::InvalidTopicException,
+            "the topic is internal and read-only",
+        ));
+    }
     let found = topic
         .zip(u32::try_from(index).ok())
         .and_then(|(topic, index)| {

@@ -7,8 +7,8 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_auth::{Operation, QuotaChange, QuotaEntity, QuotaKey, QuotaName, SecurityCommand};
 
 use super::authorized::Refused;
-use super::security_change;
 use super::{Context, Handled, Outcome, Reply};
+use super::{security_change, throttle};
 use crate::access::Resource;
 use crate::protocol::api::Call;
 use crate::protocol::requests::{AlterQuotasRequest, DescribeQuotasRequest, QuotaEntry};
@@ -17,7 +17,6 @@ use crate::quote::Quoted;
 
 const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
-/// An entity type of Kafka for connection rates. Filters may name it, and find nothing.
 const IP: &str = "ip";
 const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
@@ -49,6 +48,12 @@ impl Filter {
                 return Err(Refused::new(code, unknown_type(asked)));
             };
             let name = match (component.match_type, &component.name) {
+                (MATCH_EXACT, Some(name)) if entity_type == IP => {
+                    Some(address(Some(name)).map_or_else(
+                        |_| QuotaName::Named(name.as_str().into()),
+                        |entity| entity.ip().clone(),
+                    ))
+                }
                 (MATCH_EXACT, Some(name)) => Some(QuotaName::Named(name.as_str().into())),
                 (MATCH_DEFAULT, None) => Some(QuotaName::Default),
                 (MATCH_ANY, None) => None,
@@ -79,12 +84,16 @@ impl Filter {
             Some(None) => *name != QuotaName::Absent,
             None => !self.strict || *name == QuotaName::Absent,
         };
-        !self.types.contains_key(IP) && parts(entity).into_iter().all(fits)
+        parts(entity).into_iter().all(fits)
     }
 }
 
-const fn parts(entity: &QuotaEntity) -> [(&'static str, &QuotaName); 2] {
-    [(USER, entity.user()), (CLIENT_ID, entity.client_id())]
+const fn parts(entity: &QuotaEntity) -> [(&'static str, &QuotaName); 3] {
+    [
+        (USER, entity.user()),
+        (CLIENT_ID, entity.client_id()),
+        (IP, entity.ip()),
+    ]
 }
 
 /// The entity as the protocol writes it, where `None` is the default.
@@ -100,7 +109,7 @@ fn named_parts(entity: &QuotaEntity) -> Vec<(&str, Option<&str>)> {
 
 fn unknown_type(entity_type: &str) -> String {
     let entity_type = Quoted(entity_type);
-    format!("the entity type {entity_type} is not supported; use {USER} or {CLIENT_ID}")
+    format!("the entity type {entity_type} is not supported; use {USER}, {CLIENT_ID} or {IP}")
 }
 
 pub(super) async fn describe(
@@ -141,8 +150,8 @@ pub(super) async fn describe(
                 out.string(entity_type).nullable_string(name);
             });
             out.structs(Vec::from_iter(rates.iter()), |out, (key, rate)| {
-                #[expect(clippy::cast_precision_loss, reason = "the protocol has only doubles")]
-                out.string(key.name()).raw(&(rate as f64).to_be_bytes());
+                out.string(key.name())
+                    .raw(&throttle::value(key, rate).to_be_bytes());
             });
         });
         Ok(Reply::write(out.finish()?, Outcome::Ok))
@@ -186,7 +195,7 @@ async fn apply(context: &Context, request: &AlterQuotasRequest) -> Vec<Result<()
             if repeated.contains(entity) {
                 return Err(invalid("the request names this entity twice".to_owned()));
             }
-            Ok((entity, changes(entity, entry)?))
+            Ok((entity, storable(context, changes(entity, entry)?)?))
         });
         results.push(checked.map(|(entity, changes)| {
             if !request.validate_only && !changes.is_empty() {
@@ -205,12 +214,45 @@ async fn apply(context: &Context, request: &AlterQuotasRequest) -> Vec<Result<()
         .collect()
 }
 
+/// Leaves out removals of what the metadata level cannot store yet, and refuses to set it.
+fn storable(context: &Context, mut changes: Vec<QuotaChange>) -> Result<Vec<QuotaChange>, Refused> {
+    let active = context
+        .broker
+        .node()
+        .map_or(u16::MAX, |node| node.cluster_state().level().get());
+    // The node itself waits for the level of the first quotas.
+    let is_early = |key: QuotaKey| key.level() > active.max(QuotaKey::ProducerByteRate.level());
+    changes.retain(|change| change.rate().is_some() || !is_early(change.key()));
+    let Some(key) = changes
+        .iter()
+        .map(QuotaChange::key)
+        .find(|key| is_early(*key))
+    else {
+        return Ok(changes);
+    };
+    let message = format!(
+        "{key} needs metadata level {}; upgrade all nodes first",
+        key.level()
+    );
+    Err(Refused::new(Kafka::UnsupportedVersion, message))
+}
+
+fn address(name: Option<&StrBytes>) -> Result<QuotaEntity, Refused> {
+    let parse = |name: &StrBytes| {
+        name.parse()
+            .map_err(|_| invalid(format!("{} is not an IP address", Quoted(name))))
+    };
+    Ok(QuotaEntity::of_ip(name.map(parse).transpose()?))
+}
+
 fn entity(parts: &[(StrBytes, Option<StrBytes>)]) -> Result<QuotaEntity, Refused> {
     let (mut user, mut client_id) = (QuotaName::Absent, QuotaName::Absent);
     for (entity_type, name) in parts {
         let part = match entity_type.as_str() {
             USER => &mut user,
             CLIENT_ID => &mut client_id,
+            IP if parts.len() == 1 => return address(name.as_ref()),
+            IP => return Err(invalid("an entity with ip has no other part".to_owned())),
             other => return Err(invalid(unknown_type(other))),
         };
         if *part != QuotaName::Absent {
@@ -240,14 +282,18 @@ fn changes(entity: &QuotaEntity, entry: &QuotaEntry) -> Result<Vec<QuotaChange>,
         ) {
             (Some(&key), value) => {
                 let rate = value.map(|value| rate(key, value)).transpose()?;
-                changes.push(QuotaChange::new(entity.clone(), key, rate)?);
+                match QuotaChange::new(entity.clone(), key, rate) {
+                    Err(_) if rate.is_none() => {}
+                    change => changes.push(change?),
+                }
             }
             // As in Kafka, removing what is not set succeeds.
             (None, None) => {}
             (None, Some(_)) => {
                 return Err(invalid(format!(
-                    "the quota {} is not supported; use producer_byte_rate or consumer_byte_rate",
-                    Quoted(name)
+                    "the quota {} is not supported; the keys are {}",
+                    Quoted(name),
+                    Vec::from_iter(QuotaKey::VARIANTS.iter().map(|key| key.name())).join(", ")
                 )));
             }
         }
@@ -255,18 +301,25 @@ fn changes(entity: &QuotaEntity, entry: &QuotaEntry) -> Result<Vec<QuotaChange>,
     Ok(changes)
 }
 
-/// Converts a value to a whole number, with Kafka's tolerance.
+/// Converts a value to the key's scale. A whole number has Kafka's tolerance.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_precision_loss,
     reason = "the conversion saturates, and is checked by converting back"
 )]
 fn rate(key: QuotaKey, value: f64) -> Result<u64, Refused> {
-    let whole = value.round() as i64;
-    if whole >= 1 && (whole as f64 - value).abs() <= 1e-6 {
+    let whole = (value * key.scale() as f64).round() as i64;
+    if key.scale() > 1 {
+        let rate = (value > 0.0).then_some(whole.max(1).unsigned_abs());
+        return rate.ok_or_else(|| invalid(format!("{key} must be above 0, not {value:?}")));
+    }
+    let max = match key {
+        QuotaKey::ConnectionCreationRate => i32::MAX.into(),
+        _ => i64::MAX,
+    };
+    if (1..=max).contains(&whole) && (whole as f64 - value).abs() <= 1e-6 {
         return Ok(whole.unsigned_abs());
     }
-    let max = i64::MAX;
     Err(invalid(format!(
         "{key} must be a whole number from 1 to {max}, not {value:?}"
     )))
@@ -274,7 +327,11 @@ fn rate(key: QuotaKey, value: f64) -> Result<u64, Refused> {
 
 fn detail(changes: &[QuotaChange]) -> String {
     let texts = changes.iter().map(|change| match change.rate() {
-        Some(rate) => format!("set {}={rate}", change.key()),
+        Some(rate) => format!(
+            "set {}={}",
+            change.key(),
+            throttle::value(change.key(), rate)
+        ),
         None => format!("delete {}", change.key()),
     });
     Vec::from_iter(texts).join(", ")

@@ -1,9 +1,12 @@
-//! Applies the byte rate quotas to Produce and Fetch.
+//! Applies the byte rate quotas to Produce and Fetch. The submodules apply the other quotas.
 //!
 //! As in Kafka, a client pays afterwards: its request is served, and its connection is then muted
 //! for the throttle time (KIP-219). That alone would let a client go on with a new connection. So
 //! while a tracker is in debt, only a connection that has waited out a throttle time is served at
 //! once. Other fetches get an empty response, and other writes are delayed but never refused.
+
+mod mutations;
+mod request_time;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,7 +20,10 @@ use rivven_coordinator::reports::{Blame, ClientEvent, Service};
 use rivven_core_types::BoxFuture;
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::mutations::Mutations;
+pub(crate) use self::request_time::Meter;
 use super::{Context, DEFAULT_TIMEOUT};
+use crate::protocol::api::ApiKey;
 use crate::resources::memory::Progress;
 use crate::resources::rates::{BURST, Quota};
 
@@ -133,31 +139,39 @@ pub(super) async fn produce(
     throttle(context, quota, true, left).throttle_time_ms
 }
 
-/// The time that `bytes` take at the quota's rate.
-fn cost(quota: &Quota, bytes: usize) -> Duration {
-    let nanos = (bytes as u128 * 1_000_000_000).div_ceil(u128::from(quota.rate.max(1)));
+/// The time that `count` bytes or partitions take at the quota's rate.
+fn cost(quota: &Quota, count: usize) -> Duration {
+    let scaled = count as u128 * u128::from(quota.key.scale());
+    let nanos = (scaled * 1_000_000_000).div_ceil(u128::from(quota.rate.max(1)));
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// Mutes the connection for `time`, which may be zero.
 fn throttle(context: &Context, quota: &Quota, is_served: bool, time: Duration) -> Verdict {
+    let api = match quota.key {
+        QuotaKey::ProducerByteRate => ApiKey::Produce,
+        _ => ApiKey::Fetch,
+    };
+    Verdict {
+        is_served,
+        throttle_time_ms: mute(context, quota, api, time),
+    }
+}
+
+/// Mutes the connection for `time`, which may be zero. Returns it in milliseconds.
+fn mute(context: &Context, quota: &Quota, api: ApiKey, time: Duration) -> i32 {
     context.client.throttles.record(quota, time);
     // Rounded up, because clients take an empty fetch without a throttle time for an error.
     let millis = u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
     if millis > 0 {
         context.client.mute_for(time.min(MAX_MUTE));
-        let is_produce = quota.key == QuotaKey::ProducerByteRate;
-        let api = if is_produce { "produce" } else { "fetch" };
+        let api = api.name();
         crate::metrics::THROTTLED_REQUESTS.with([api]).increment(1);
         crate::metrics::THROTTLE_SECONDS
             .with([api])
             .record(time.as_secs_f64());
         report(context, quota, api, time);
     }
-    Verdict {
-        is_served,
-        throttle_time_ms: i32::try_from(millis).unwrap_or(i32::MAX),
-    }
+    i32::try_from(millis).unwrap_or(i32::MAX)
 }
 
 /// Tells the observer of a pause that a client notices.
@@ -167,6 +181,11 @@ fn report(context: &Context, quota: &Quota, api: &str, pause: Duration) {
         _ if pause >= NOTICEABLE_PAUSE => Blame::Client,
         _ => return,
     };
+    let unit = match quota.key {
+        QuotaKey::RequestPercentage => "percent of a thread",
+        QuotaKey::ControllerMutationRate => "partitions per second",
+        _ => "bytes per second",
+    };
     context.admission.observer.tell(ClientEvent::Refused {
         blame,
         what: &format!("a quota holds back {api} requests"),
@@ -174,12 +193,17 @@ fn report(context: &Context, quota: &Quota, api: &str, pause: Duration) {
         service: Service::Other,
         subject: "",
         detail: &format!(
-            "a pause of {} s at {} bytes per second",
+            "a pause of {} s at {} {unit}",
             pause.as_secs(),
-            quota.rate
+            value(quota.key, quota.rate)
         ),
         pause: pause.min(MAX_MUTE),
     });
+}
+
+/// A rate as Kafka states it.
+pub(super) fn value(key: QuotaKey, rate: u64) -> f64 {
+    rate as f64 / key.scale() as f64
 }
 
 /// Waits until `quota` no longer applies.

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::Encodable;
 use rivven_core_types::LogRegion;
 
-use crate::protocol::api::Call;
+use crate::protocol::api::{ApiKey, Call};
 
 /// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
@@ -86,6 +86,26 @@ impl Frame {
         self.remaining() + rest.sum::<usize>()
     }
 
+    /// Raises the `throttle_time_ms` of the response to `call`, if it has one. A response that ends
+    /// with that field must have no tagged fields after it.
+    pub(crate) fn raise_throttle_time(&mut self, call: Call, millis: i32) {
+        let Some(mut at) = throttle_time_position(call, self.remaining()) else {
+            return;
+        };
+        for (index, part) in self.parts.iter_mut().enumerate() {
+            if let Some(old) = part.get(at..).and_then(<[u8]>::first_chunk) {
+                let new = millis.max(i32::from_be_bytes(*old)).to_be_bytes();
+                let after = part.slice(at + new.len()..);
+                *part = [&part[..at], &new].concat().into();
+                if !after.is_empty() {
+                    self.parts.insert(index + 1, after);
+                }
+                return;
+            }
+            at = at.saturating_sub(part.len());
+        }
+    }
+
     pub(crate) fn has_regions(&self) -> bool {
         !self.rest.is_empty()
     }
@@ -96,6 +116,36 @@ impl Frame {
         self.parts = parts;
         Some(region)
     }
+}
+
+/// Where a response of `length` bytes has its throttle time. Most begin with it.
+fn throttle_time_position(call: Call, length: usize) -> Option<usize> {
+    use ApiKey::*;
+    let tags = usize::from(call.api.is_flexible(call.version));
+    let body = LENGTH_BYTES + size_of_val(&call.correlation) + tags;
+    let first_version = match call.api {
+        Produce
+        | CreateDelegationToken
+        | RenewDelegationToken
+        | ExpireDelegationToken
+        | DescribeDelegationToken => return length.checked_sub(size_of::<i32>() + tags),
+        OffsetDelete => return Some(body + size_of::<i16>()),
+        ApiVersions
+        | SaslHandshake
+        | SaslAuthenticate
+        | WriteTxnMarkers
+        | DescribeQuorum
+        | InitializeShareGroupState
+        | ReadShareGroupState
+        | WriteShareGroupState
+        | DeleteShareGroupState
+        | ReadShareGroupStateSummary => return None,
+        Metadata | OffsetCommit | OffsetFetch => 3,
+        ListOffsets | JoinGroup => 2,
+        FindCoordinator | Heartbeat | LeaveGroup | SyncGroup | DescribeGroups | ListGroups => 1,
+        _ => 0,
+    };
+    (call.version >= first_version).then_some(body)
 }
 
 fn failed(error: impl ToString) -> EncodeError {

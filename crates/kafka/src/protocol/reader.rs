@@ -2,17 +2,32 @@
 //!
 //! Memory for an array is allocated only after its count has been validated. The array must fit in
 //! the rest of the frame and within its own maximum count. All arrays of a request together must
-//! not exceed `MAX_ITEMS_PER_REQUEST` items.
+//! not exceed its budget of items.
 //! As in Kafka, bytes after the last field of a request are ignored.
 
 use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::StrBytes;
 
-/// Maximum total number of array items in one request. It bounds the memory for decoding a frame,
-/// regardless of the counts in it.
+/// Maximum total number of array items and tagged fields in one request, unless the server has the
+/// memory for more. It bounds the memory for decoding a frame, regardless of the counts in it.
 pub(crate) const MAX_ITEMS_PER_REQUEST: usize = 200_000;
-/// Maximum number of tagged fields in one structure. Clients send at most one.
-pub(crate) const MAX_TAGGED_FIELDS: usize = 64;
+/// Maximum length of a string in Kafka, in bytes.
+pub(crate) const MAX_STRING_BYTES: usize = i16::MAX.unsigned_abs() as usize;
+
+/// Decodes a string. As in Kafka, bytes that are not UTF-8 become U+FFFD.
+pub(crate) fn lossy(bytes: Bytes) -> StrBytes {
+    if str::from_utf8(&bytes).is_ok() {
+        return StrBytes::from_utf8(bytes).unwrap_or_default();
+    }
+    // The replacements are longer, and the text must still fit into a response.
+    StrBytes::from_string(within_limit(&String::from_utf8_lossy(&bytes)).to_owned())
+}
+
+/// The first [`MAX_STRING_BYTES`] of `text`, in whole characters.
+pub(crate) fn within_limit(text: &str) -> &str {
+    let mut ends = (0..=text.len().min(MAX_STRING_BYTES)).rev();
+    ends.find_map(|end| text.get(..end)).unwrap_or_default()
+}
 
 /// Why a request cannot be decoded. The connection is closed, and nothing else changes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,8 +48,6 @@ pub(crate) enum DecodeError {
     BadLength { what: &'static str, length: i64 },
     #[error("{what} must not be null")]
     Null { what: &'static str },
-    #[error("{what} is not UTF-8")]
-    NotUtf8 { what: &'static str },
     #[error("{what} is a varint beyond 32 bits")]
     BadVarint { what: &'static str },
     #[error("tagged field {tag} has {size} bytes, of which {unread} were not read")]
@@ -53,6 +66,7 @@ pub(crate) struct Reader {
     bytes: Bytes,
     flexible: bool,
     items_left: usize,
+    max_items: usize,
     client_id: Option<StrBytes>,
 }
 
@@ -63,30 +77,26 @@ impl Reader {
             bytes,
             flexible,
             items_left: MAX_ITEMS_PER_REQUEST,
+            max_items: MAX_ITEMS_PER_REQUEST,
             client_id: None,
         }
     }
 
     /// How many array items have been read.
     pub(crate) const fn items_read(&self) -> usize {
-        MAX_ITEMS_PER_REQUEST - self.items_left
+        self.max_items - self.items_left
     }
 
-    /// Reads the header's client id. As in Kafka, bytes that are not UTF-8 become U+FFFD.
+    /// Raises the budget of items to `max`.
+    pub(crate) const fn allow_items(&mut self, max: usize) {
+        let more = max.saturating_sub(self.max_items);
+        self.items_left += more;
+        self.max_items += more;
+    }
+
+    /// Reads the header's client id.
     pub(crate) fn read_client_id(&mut self) -> Result<()> {
-        let what = "client id";
-        let Some(length) = self.length(what, false)? else {
-            return Ok(());
-        };
-        let bytes = self.take(what, length)?;
-        self.client_id = Some(StrBytes::from_utf8(bytes.clone()).unwrap_or_else(|_| {
-            let mut text = String::from_utf8_lossy(&bytes).into_owned();
-            // The replacements are longer, and the id must still fit into a response.
-            while i16::try_from(text.len()).is_err() {
-                text.pop();
-            }
-            StrBytes::from_string(text)
-        }));
+        self.client_id = self.nullable_string("client id")?;
         Ok(())
     }
 
@@ -187,10 +197,7 @@ impl Reader {
         let Some(length) = self.length(what, false)? else {
             return Ok(None);
         };
-        let bytes = self.take(what, length)?;
-        StrBytes::from_utf8(bytes)
-            .map(Some)
-            .map_err(|_| DecodeError::NotUtf8 { what })
+        self.take(what, length).map(lossy).map(Some)
     }
 
     pub(crate) fn string(&mut self, what: &'static str) -> Result<StrBytes> {
@@ -276,13 +283,10 @@ impl Reader {
         }
         let what = "tagged fields";
         let count = usize::try_from(self.varint(what)?).unwrap_or(usize::MAX);
-        if count > MAX_TAGGED_FIELDS {
-            return Err(DecodeError::TooMany {
-                what,
-                count,
-                max: MAX_TAGGED_FIELDS,
-            });
-        }
+        let max = self.items_left;
+        self.items_left =
+            max.checked_sub(count)
+                .ok_or(DecodeError::TooMany { what, count, max })?;
         for _ in 0..count {
             let tag = self.varint(what)?;
             let size = usize::try_from(self.varint(what)?).unwrap_or(usize::MAX);
@@ -290,6 +294,7 @@ impl Reader {
                 bytes: self.take(what, size)?,
                 flexible: true,
                 items_left: self.items_left,
+                max_items: self.max_items,
                 client_id: None,
             };
             if field(tag, &mut inner)? && !inner.bytes.is_empty() {

@@ -9,6 +9,7 @@ mod configs;
 mod create_partitions;
 mod create_topics;
 mod credentials;
+pub(crate) mod declined;
 mod delete_records;
 mod delete_topics;
 mod elect_leaders;
@@ -64,12 +65,6 @@ pub(crate) use transactions::{
     TxnOffsetCommitRequest, transactional_ids,
 };
 
-/// Maximum number of topics in one request.
-pub(crate) const MAX_TOPICS: usize = 10_000;
-/// Maximum number of topics or resources that an admin request is decoded with. Its handler gives
-/// a proper error for those that it does not serve.
-pub(crate) const MAX_NAMED: usize = 100_000;
-/// Maximum number of partitions of one topic in one request.
-pub(crate) const MAX_PARTITIONS: usize = 100_000;
-/// Maximum number of config entries of one resource.
-pub(crate) const MAX_CONFIGS: usize = 256;
+/// The limit of an array that only the request's budget of items bounds. A decoder's error ends the
+/// connection, so a narrower limit belongs in the handler, which can answer with a code.
+pub(crate) const ANY_COUNT: usize = usize::MAX;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::protocol::api::Call;
 use crate::protocol::frame::{EncodeError, Frame, put_header};
@@ -32,6 +32,21 @@ impl Writer {
             overflow: None,
             tagged: None,
         }
+    }
+
+    /// Starts a structure that is no response. Its lengths must fit their fields.
+    pub(crate) fn bare(flexible: bool) -> Self {
+        Self {
+            bytes: BytesMut::with_capacity(64),
+            flexible,
+            overflow: None,
+            tagged: None,
+        }
+    }
+
+    /// Ends what [`Self::bare`] has started.
+    pub(crate) fn into_bytes(self) -> Bytes {
+        self.bytes.freeze()
     }
 
     /// Writes bytes of a fixed size, such as a UUID.

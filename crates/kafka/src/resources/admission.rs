@@ -24,6 +24,7 @@ use crate::resources::sessions::Sessions;
 pub(crate) enum Refused {
     Total,
     Source,
+    Rate,
 }
 
 impl Refused {
@@ -32,6 +33,7 @@ impl Refused {
         match self {
             Self::Total => "connections",
             Self::Source => "connections_per_source",
+            Self::Rate => "connection_rate",
         }
     }
 
@@ -42,10 +44,13 @@ impl Refused {
                 "the limit `clients.max_connections` is reached, which the limit on open files may lower"
             }
             Self::Source => "the limit `clients.max_connections_per_address` is reached",
+            Self::Rate => "the address exceeds its quota `connection_creation_rate`",
         }
     }
 }
 
+/// As in Kafka, a new connection waits at most this long for its quota.
+const MAX_CONNECTION_DELAY: Duration = Duration::from_secs(1);
 /// The response memory pool is this many times as large as the request pool.
 const RESPONSE_MEMORY_FACTOR: usize = 4;
 /// Lower bound on a client's share of record bytes per fetch.
@@ -129,6 +134,22 @@ impl Admission {
         let permit = Arc::clone(&self.builder).acquire_owned().await.ok();
         self.responses.wait_for_space().await;
         permit
+    }
+
+    /// Counts a new connection of a source that may open `rate` per second (KIP-612), and returns how
+    /// long it must wait.
+    pub(crate) fn pace(&self, source: IpAddr, rate: u64) -> Result<Duration, Refused> {
+        let name = (source.to_canonical(), rate);
+        let cost = Duration::from_nanos(1_000_000_000 / rate.max(1));
+        let charge = self.rates.charge(
+            self.rates.id(name, name),
+            cost,
+            MAX_CONNECTION_DELAY.saturating_sub(cost),
+        );
+        charge
+            .is_counted
+            .then_some(charge.debt)
+            .ok_or(Refused::Rate)
     }
 
     /// How many more connections the server may have, if one from `source` could be admitted now.

@@ -21,9 +21,11 @@ use tokio::time::Instant;
 
 use self::session::Session;
 use crate::protocol::fetch_response::FetchResponse;
-use crate::protocol::requests::{FetchRequest, MAX_PARTITIONS};
+use crate::protocol::requests::FetchRequest;
 use crate::resources::memory::{Account, Grant, MemoryPool};
 
+/// Maximum number of partitions in one session.
+const MAX_PARTITIONS: usize = 100_000;
 /// Maximum number of sessions.
 pub(crate) const MAX_SESSIONS: usize = 10_000;
 /// The sessions may take this fraction of the response budget.

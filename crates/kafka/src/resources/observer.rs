@@ -58,6 +58,7 @@ impl Observer {
     pub(crate) fn closed(&self, listener: &str, reason: &str, detail: &dyn Display) {
         let blame = match reason {
             "certificate_revoked"
+            | "connection_rate"
             | "frame_length"
             | "login_failed"
             | "login_timeout"

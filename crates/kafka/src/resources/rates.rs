@@ -1,11 +1,11 @@
-//! Tracks how far clients are ahead of their byte rate quotas.
+//! Tracks how far clients are ahead of their quotas.
 //!
 //! A tracker is a token bucket stored as one instant: the time at which the bytes counted so far
 //! are paid for at the quota's rate. Whatever lies more than [`BURST`] ahead is the client's debt.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -63,6 +63,14 @@ impl RateTrackers {
         }
     }
 
+    /// Takes back a charge.
+    pub(crate) fn refund(&self, id: TrackerId, cost: Duration) {
+        let now = Instant::now();
+        let mut table = self.table.lock().unpoisoned();
+        let paid_at = table.tracker(id, now);
+        *paid_at = now + paid_at.saturating_duration_since(now).saturating_sub(cost);
+    }
+
     /// Counts bytes that take `cost` at the quota's rate, unless the debt exceeds `max_debt`.
     pub(crate) fn charge(&self, id: TrackerId, cost: Duration, max_debt: Duration) -> Charge {
         let now = Instant::now();
@@ -102,7 +110,7 @@ impl Table {
 pub(crate) struct Quota {
     pub(crate) key: QuotaKey,
     pub(crate) client_id: StrBytes,
-    /// In bytes per second.
+    /// In the key's scale.
     pub(crate) rate: u64,
     pub(crate) tracker: TrackerId,
 }
@@ -112,11 +120,27 @@ pub(crate) struct Quota {
 pub(crate) struct Throttles {
     /// Whether the cluster is known to have no quota at all.
     has_no_quotas: AtomicBool,
+    /// The time that threads have worked for the connection and that is not charged yet.
+    work_nanos: AtomicU64,
     /// The latest throttle time of each key, with its end.
     latest: Mutex<Vec<(Quota, Instant)>>,
 }
 
 impl Throttles {
+    /// Runs `work`, and notes its time for the quota `request_percentage`.
+    pub(crate) fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
+        let began = std::time::Instant::now();
+        let result = work();
+        let nanos = u64::try_from(began.elapsed().as_nanos()).unwrap_or(0);
+        self.work_nanos.fetch_add(nanos, Ordering::Relaxed);
+        result
+    }
+
+    /// Returns the noted time and forgets it.
+    pub(crate) fn take_work(&self) -> Duration {
+        Duration::from_nanos(self.work_nanos.swap(0, Ordering::Relaxed))
+    }
+
     pub(crate) fn has_no_quotas(&self) -> bool {
         self.has_no_quotas.load(Ordering::Relaxed)
     }

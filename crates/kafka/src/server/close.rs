@@ -65,6 +65,8 @@ pub(crate) enum Close {
     Displaced,
     #[error("the login failed; the audit log has the reason")]
     LoginFailed,
+    #[error("{}", crate::token::TokenError::Unavailable)]
+    TokenUnchecked,
     #[error("the SASL session has expired, and the client did not authenticate again")]
     SessionExpired,
     #[error("the client's user was deleted")]
@@ -123,6 +125,7 @@ impl Close {
             Self::LoginTimeout(_) => Some("login_timeout"),
             Self::LoginTooLong => Some("login_too_long"),
             Self::Displaced => Some("login_displaced"),
+            Self::TokenUnchecked => Some("token_unchecked"),
             Self::SessionExpired => Some("session_expired"),
             Self::UserDeleted => Some("user_deleted"),
             Self::CertificateRevoked(_) => Some("certificate_revoked"),

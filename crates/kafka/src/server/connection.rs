@@ -27,7 +27,7 @@ use super::sasl::Sasl;
 use crate::access::AccessControl;
 use crate::broker::Broker;
 use crate::config::KafkaConfig;
-use crate::handlers::throttle::Gate;
+use crate::handlers::throttle::{Gate, Meter};
 use crate::handlers::{self, Context, Outcome, Pending};
 use crate::identity::Identity;
 use crate::listener::Listener;
@@ -101,13 +101,17 @@ pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     }
 }
 
-/// Serves one connection until it closes.
+/// Serves one connection until it closes. It first waits for the `delay` that a quota asks for.
 pub(super) async fn serve(
     shared: Shared,
     (stream, peer): (TcpStream, SocketAddr),
-    entry: Entry,
+    (entry, delay): (Entry, Duration),
     mut stop: watch::Receiver<bool>,
 ) {
+    if !delay.is_zero() {
+        metrics::THROTTLED_CONNECTIONS.get().increment(1);
+        tokio::time::sleep(delay).await;
+    }
     // Without `TCP_NODELAY`, a small response may wait 40 ms for the client's delayed ACK.
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
@@ -170,7 +174,7 @@ async fn run_logged_in(
         Err(refused) => return Close::Refused(refused),
     };
     let (context, sasl) = (shared.context(login.principal, host), login.sasl);
-    let user = sasl.as_ref().and_then(|sasl| sasl.user().cloned());
+    let user = sasl.as_ref().and_then(|sasl| sasl.stored_user().cloned());
     let revocation = match (&login.stream, shared.listener.tls()) {
         (Stream::Tls(stream), Some(tls)) => tls.revocation(stream.get_ref().1.peer_certificates()),
         _ => None,
@@ -321,8 +325,10 @@ async fn start(
     let (api, reply) = match frame.large {
         Some((call, request)) => {
             sasl.map_or(Ok(()), |sasl| sasl.permit(call.api))?;
-            let reply = handlers::produce::queue(context, call, request).await;
-            (call.api, reply)
+            let meter = Meter::of(context, call, Some(&request.client_id));
+            let queued = pin!(handlers::produce::queue(context, call, request));
+            let reply = Meter::timed(meter.as_ref(), queued).await;
+            (call.api, Meter::finish(meter, reply))
         }
         None => dispatch(context, sasl, frame.bytes, Some(&mut memory)).await?,
     };
@@ -375,11 +381,17 @@ pub(super) async fn dispatch(
         let reply = Box::pin(sasl.request(call, &mut reader)).await?;
         return Ok((api, Box::pin(std::future::ready(Ok(reply)))));
     }
-    let reply = handlers::start(context, call, &mut reader).await;
+    reader.allow_items(context.config.max_items());
+    let meter = Meter::of(context, call, reader.client_id());
+    let reply = Meter::timed(
+        meter.as_ref(),
+        pin!(handlers::start(context, call, &mut reader)),
+    )
+    .await;
     if let Some(memory) = memory {
         memory.add(reader.items_read() * ITEM_BYTES);
     }
-    Ok((api, reply.map_err(malformed)?))
+    Ok((api, Meter::finish(meter, reply.map_err(malformed)?)))
 }
 
 /// Awaits and writes the responses in order, until the queue closes or a write fails. Small

@@ -9,7 +9,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use rivven_auth::scram::{self, ServerExchange};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 use zeroize::Zeroizing;
 
 use super::close::Close;
@@ -23,6 +23,7 @@ use crate::protocol::requests::SaslRequest;
 use crate::quote::Quoted;
 use crate::resources::logins::Threads;
 use crate::resources::sessions::SessionUser;
+use crate::token::{self, TokenError};
 use crate::{audit, metrics};
 
 /// A failure is reported this long after its request, like Kafka's
@@ -30,6 +31,11 @@ use crate::{audit, metrics};
 pub(crate) const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// As in Kafka, a client can start to authenticate again at most once in this time.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the check of a bearer token may take.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A session with a bearer token lasts at most this long, whatever the token says.
+const MAX_TOKEN_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 
 enum State {
     /// No exchange is under way.
@@ -47,6 +53,7 @@ struct Granted {
     user: SessionUser,
     mechanism: SaslMechanism,
     expires: Option<Instant>,
+    lifetime: Option<Duration>,
 }
 
 /// Why a token was refused.
@@ -86,6 +93,8 @@ pub(crate) struct Sasl {
     state: State,
     /// After version 0 of SaslHandshake, tokens travel in bare frames.
     has_raw_tokens: bool,
+    /// Whether a bearer token could be neither accepted nor refused.
+    is_unchecked: bool,
     granted: Option<Granted>,
     renewed: Option<Instant>,
     /// The user as whom a login has failed, if that user exists. Any other name may be a password.
@@ -106,6 +115,7 @@ impl Sasl {
             threads,
             state: State::Idle,
             has_raw_tokens: false,
+            is_unchecked: false,
             granted: None,
             renewed: None,
             refused_user: None,
@@ -115,6 +125,12 @@ impl Sasl {
     /// The user who has logged in.
     pub(super) fn user(&self) -> Option<&SessionUser> {
         self.granted.as_ref().map(|granted| &granted.user)
+    }
+
+    /// Like [`Self::user`], if the cluster stores that user. It does not store those of tokens.
+    pub(super) fn stored_user(&self) -> Option<&SessionUser> {
+        let granted = self.granted.as_ref()?;
+        (granted.mechanism != SaslMechanism::OauthBearer).then_some(&granted.user)
     }
 
     /// Whether the next frame is a token without a request header.
@@ -168,11 +184,16 @@ impl Sasl {
             Ok(token) => {
                 response.auth_bytes = token;
                 if let (State::Idle, 1..) = (&self.state, call.version) {
-                    let lifetime = self.listener.session_lifetime().unwrap_or_default();
+                    let lifetime = self
+                        .granted
+                        .as_ref()
+                        .and_then(|g| g.lifetime)
+                        .unwrap_or_default();
                     response.session_lifetime_ms = lifetime.as_millis().try_into().unwrap_or(0);
                 }
                 response.error_message = None;
             }
+            Err(_) if self.is_unchecked => return Err(Close::TokenUnchecked),
             Err((error, message)) => {
                 response.error_code = error.code();
                 response.error_message = Some(StrBytes::from_string(message));
@@ -232,7 +253,8 @@ impl Sasl {
                 let proven = exchange.finish(&self.broker.security(), token);
                 let proven = proven.map_err(|reason| Refusal::of(user, reason));
                 let granted = proven.and_then(|(id, signature)| {
-                    self.grant(mechanism, user, id).map(|()| signature.into())
+                    self.grant(mechanism, user, id, None)
+                        .map(|()| signature.into())
                 });
                 (mechanism, granted)
             }
@@ -277,6 +299,9 @@ impl Sasl {
             self.state = State::Challenged(mechanism, Box::new(exchange));
             return Ok(challenge.into());
         }
+        if mechanism == SaslMechanism::OauthBearer {
+            return self.bearer(token).await.map(|()| Bytes::new());
+        }
         let (user, password) = scram::decode_plain(token).map_err(Refusal::public)?;
         let (name, password) = (user.to_owned(), Zeroizing::new(password.to_owned()));
         let broker = Arc::clone(&self.broker);
@@ -284,11 +309,52 @@ impl Sasl {
         let check = move || scram::check_password(&broker.security(), &name, &password);
         let checked = self.threads.run(check).await;
         let checked = checked.unwrap_or(Err("the password could not be checked"));
-        self.grant(mechanism, user, checked.map_err(|r| Refusal::of(user, r))?)?;
+        self.grant(
+            mechanism,
+            user,
+            checked.map_err(|r| Refusal::of(user, r))?,
+            None,
+        )?;
         Ok(Bytes::new())
     }
 
-    fn grant(&mut self, mechanism: SaslMechanism, name: &str, id: u64) -> Result<(), Refusal> {
+    /// A refusal is reported at once with its reason. The challenge that Kafka sends first holds
+    /// only a status.
+    async fn bearer(&mut self, message: &[u8]) -> Result<(), Refusal> {
+        let Some(((acts_as, token), verifier)) =
+            token::decode(message).zip(self.listener.tokens.as_ref())
+        else {
+            return Err(Refusal::public("the message does not follow RFC 7628"));
+        };
+        let verified = timeout(TOKEN_TIMEOUT, self.threads.drive(verifier.verify(token))).await;
+        let token = match verified.ok().flatten() {
+            Some(Ok(token)) => token,
+            Some(Err(TokenError::Invalid(reason))) => return Err(Refusal::public(reason)),
+            Some(Err(TokenError::Unavailable)) | None => {
+                self.is_unchecked = true;
+                return Err(Refusal::public("the token could not be checked"));
+            }
+        };
+        if acts_as.is_some_and(|name| name != token.user) {
+            return Err(Refusal::public(
+                "the authorization id is not the token's user",
+            ));
+        }
+        // To a client, a lifetime of 0 means none.
+        let lifetime = token
+            .lifetime
+            .clamp(Duration::from_millis(1), MAX_TOKEN_LIFETIME);
+        self.grant(SaslMechanism::OauthBearer, &token.user, 0, Some(lifetime))
+    }
+
+    /// Starts a session, which lasts no longer than `limit`.
+    fn grant(
+        &mut self,
+        mechanism: SaslMechanism,
+        name: &str,
+        id: u64,
+        limit: Option<Duration>,
+    ) -> Result<(), Refusal> {
         let user = SessionUser {
             name: name.to_owned(),
             id,
@@ -299,8 +365,12 @@ impl Sasl {
                 ..Refusal::of(name, "the user of a connection cannot change")
             });
         }
-        let lifetime = self.listener.session_lifetime();
+        let lifetime = limit
+            .into_iter()
+            .chain(self.listener.session_lifetime())
+            .min();
         self.granted = Some(Granted {
+            lifetime,
             user,
             mechanism,
             expires: lifetime.map(|lifetime| Instant::now() + lifetime),

@@ -3,6 +3,7 @@
 mod acls;
 mod addresses;
 mod audit;
+mod every_request;
 mod leaks;
 pub(super) mod rules;
 mod table;

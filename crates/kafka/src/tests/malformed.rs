@@ -8,7 +8,7 @@ use super::fake::{FakeBroker, context};
 use super::handlers::{fetch, produce};
 use crate::handlers;
 use crate::protocol::api::{ApiKey, Call};
-use crate::protocol::reader::{DecodeError, MAX_ITEMS_PER_REQUEST, MAX_TAGGED_FIELDS, Reader};
+use crate::protocol::reader::{DecodeError, MAX_ITEMS_PER_REQUEST, Reader};
 
 fn decode(api: ApiKey, version: i16, rest: Bytes) -> Result<(), DecodeError> {
     let call = Call {
@@ -106,8 +106,11 @@ fn tagged_fields_are_skipped_and_bounded() {
         read(&[1, 99, 3, 7, 7]),
         Err(DecodeError::Truncated { .. })
     ));
-    let many = u8::try_from(MAX_TAGGED_FIELDS + 1).unwrap();
-    assert!(matches!(read(&[many]), Err(DecodeError::TooMany { .. })));
+    assert_eq!(read(&[&[100][..], &[0; 200]].concat()), Ok(()));
+    assert!(matches!(
+        read(&[0xff, 0xff, 0x7f]),
+        Err(DecodeError::TooMany { .. })
+    ));
     assert!(matches!(
         read(&[0xff; 6]),
         Err(DecodeError::BadVarint { .. })
@@ -175,13 +178,7 @@ fn a_client_id_need_not_be_utf8() {
 }
 
 #[test]
-fn strings_must_be_utf8_and_present() {
-    let refused = decode(
-        ApiKey::Metadata,
-        1,
-        framed(ApiKey::Metadata, 1, &[0, 0, 0, 1, 0, 1, 0xff]),
-    );
-    assert!(matches!(refused, Err(DecodeError::NotUtf8 { .. })));
+fn strings_must_be_present() {
     let refused = decode(
         ApiKey::Metadata,
         1,
@@ -212,4 +209,34 @@ proptest! {
             let _either = decode(api, version, framed(api, version, &body));
         }
     }
+}
+
+#[tokio::test]
+async fn a_long_list_is_served_or_refused_with_a_code() {
+    use kafka_protocol::messages as kp;
+
+    use super::fake::call;
+    use super::handlers::text;
+
+    let topic = |n: i32| {
+        kp::metadata_request::MetadataRequestTopic::default()
+            .with_name(Some(text(&n.to_string()).into()))
+    };
+    let request =
+        kp::MetadataRequest::default().with_topics(Some((0..10_001).map(topic).collect()));
+    assert_eq!(
+        call(
+            &FakeBroker::new(),
+            9,
+            &request.with_allow_auto_topic_creation(false)
+        )
+        .await
+        .topics
+        .len(),
+        10_001
+    );
+    let join = kp::JoinGroupRequest::default()
+        .with_group_id(text("g").into())
+        .with_protocols(vec![Default::default(); 65]);
+    assert_eq!(call(&FakeBroker::new(), 9, &join).await.error_code, 42);
 }

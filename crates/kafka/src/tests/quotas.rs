@@ -143,12 +143,13 @@ async fn an_invalid_entry_is_explained_changes_nothing_and_spares_the_others() {
         (entry("", &[valid]), "needs a user"),
         (entry("user=", &[valid]), "empty"),
         (entry("user=a user=b", &[valid]), "twice"),
-        (entry("ip=127.0.0.1", &[valid]), "\"ip\" is not supported"),
+        (entry("ip=127.0.0.1", &[valid]), "only to users"),
+        (entry("ip=localhost", &[valid]), "not an IP address"),
+        (entry("ip user", &[valid]), "no other part"),
+        (with(("connection_creation_rate", Some(5.0))), "only to IP"),
+        (with(("request_percentage", Some(0.0))), "above 0"),
         (with(valid), "twice"),
-        (
-            with(("request_percentage", Some(5.0))),
-            "\"request_percentage\" is not supported",
-        ),
+        (with(("speed", Some(5.0))), "\"speed\" is not supported"),
         (with((FETCH, Some(0.0))), "not 0.0"),
         (with((FETCH, Some(-1.0))), "not -1.0"),
         (with((FETCH, Some(1.5))), "not 1.5"),
@@ -202,5 +203,43 @@ async fn quotas_need_the_config_rights_on_the_cluster() {
         assert_eq!(describe(&alice, 1, &[], false).await, described);
         let entries = vec![entry("user", &[(FETCH, Some(1.0))])];
         assert_eq!(alter(&alice, 1, entries).await, [altered]);
+    }
+}
+
+#[tokio::test]
+async fn fractions_and_addresses_survive_a_snapshot_and_need_level_9() {
+    use rivven_core_types::wire;
+
+    use crate::security::{QuotaChange, SecurityCommand, SecurityState};
+
+    let client = context(&FakeBroker::new());
+    let connections = |rate| [("connection_creation_rate", Some(rate))];
+    let entries = vec![
+        entry("user", &[("request_percentage", Some(0.1))]),
+        entry("ip", &connections(9.0)),
+        entry("ip=::ffff:192.0.2.7", &connections(2.0)),
+    ];
+    assert_eq!(alter(&client, 1, entries).await, [0; 3]);
+    assert_eq!(
+        describe(&client, 1, &[], false).await.unwrap(),
+        ["user r:0.1", "ip c:9", "ip=192.0.2.7 c:2"]
+    );
+    let (state, mut restored) = (client.broker.security(), SecurityState::default());
+    for record in state.records() {
+        let bytes = wire::encode(1, &record, 1_000).unwrap();
+        restored
+            .restore(wire::decode(1, &bytes, 1_000).unwrap())
+            .unwrap();
+    }
+    assert_eq!(restored.hash(), state.hash());
+    assert_eq!(
+        [7, 8].map(|host| restored.quotas().connection_rate([192, 0, 2, host].into())),
+        [Some(2), Some(9)]
+    );
+    for (entity, rates) in restored.quotas().iter() {
+        let changes = rates
+            .iter()
+            .map(|(key, _)| QuotaChange::new(entity.clone(), key, None).unwrap());
+        assert_eq!(SecurityCommand::AlterQuotas(changes.collect()).level(), 9);
     }
 }

@@ -1,4 +1,4 @@
-//! Produce and Fetch under byte rate quotas, on a paused clock.
+//! Requests and connections under quotas, on a paused clock.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use super::fake::{FakeBroker, TOPIC, batch, call_in, context, decode, encode, op
 use super::handlers::{fetch, produce, produce_to};
 use super::pipe::Pipe;
 use super::server::{Client as Socket, serve};
+use super::topic_creation::create;
 use crate::handlers::throttle::{Gate, MAX_HOLD};
 use crate::handlers::{self, Context, Reply};
 use crate::resources::client::Client;
@@ -317,4 +318,69 @@ async fn an_open_connection_obeys_a_new_quota_also_above_the_frame_limit() {
     let response = socket.receive::<kp::ProduceRequest>(9, 3).await;
     assert_eq!(response.throttle_time_ms, 0);
     assert_eq!(broker.values(0), ["first", "pipelined"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn partitions_beyond_the_quota_are_refused_or_for_old_clients_paid_later() {
+    let (broker, key) = (FakeBroker::new(), QuotaKey::ControllerMutationRate);
+    let client = connect(&context(&broker), "alice");
+    set(&client, (Any, Absent), key, Some(key.scale() / 2)).await;
+    let two = async |version, names: [&str; 2], is_dry| {
+        let request = kp::CreateTopicsRequest::default()
+            .with_topics(names.map(|name| create(name, 10, 1)).into());
+        let response = ask(&client, "", version, &request.with_validate_only(is_dry)).await;
+        (
+            [0, 1].map(|at| response.topics[at].error_code),
+            response.throttle_time_ms,
+        )
+    };
+    assert_eq!(two(7, ["a", "b"], true).await, ([0, 0], 0));
+    broker.fail(Some(crate::BrokerError::PolicyViolation));
+    assert_eq!(two(5, ["c", "d"], false).await, ([44, 44], 0));
+    broker.fail(None);
+    assert_eq!(two(7, ["e", "f"], false).await, ([0, 89], 9_000));
+    assert_eq!(two(5, ["g", "h"], false).await, ([0, 0], 40_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_time_beyond_the_quota_pauses_only_its_user_for_a_second() {
+    let server = context(&FakeBroker::new());
+    set(
+        &server,
+        (Named("alice".into()), Absent),
+        QuotaKey::RequestPercentage,
+        Some(1),
+    )
+    .await;
+    for (user, millis) in [("alice", 1_000), ("bob", 0)] {
+        let (mut pipe, began) = (Pipe::open(&server, user, 1 << 20), Instant::now());
+        for _ in 0..2 {
+            pipe.send(&kp::MetadataRequest::default()).await;
+            assert_eq!(
+                pipe.receive::<kp::MetadataRequest>()
+                    .await
+                    .unwrap()
+                    .throttle_time_ms,
+                millis
+            );
+        }
+        assert_eq!(began.elapsed() >= SECOND, millis > 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_beyond_the_quota_wait_up_to_a_second_and_are_then_refused() {
+    let admission = context(&FakeBroker::new()).admission;
+    let open = |host| {
+        admission
+            .pace([192, 0, 2, host].into(), 2)
+            .ok()
+            .map(|delay| delay.as_millis())
+    };
+    assert_eq!(
+        [1, 1, 1, 1, 1, 2].map(open),
+        [Some(0), Some(0), Some(500), Some(1_000), None, Some(0)]
+    );
+    advance(2 * SECOND).await;
+    assert_eq!(open(1), Some(0));
 }

@@ -167,6 +167,7 @@ fn alter_topic(
     change: ConfigChange,
     validate_only: bool,
 ) -> Result<Altering, TopicFailure> {
+    super::changeable(topic)?;
     let (target, current) = (ConfigResource::Topic(topic.id), view.topic(topic));
     let store = view.cluster.configs();
     let checked = store.changed(&target, current.overrides.clone(), &change);

@@ -127,7 +127,10 @@ impl View {
             self.default_min_isr.min(replicas).max(1),
         );
         let default_min_isr = store.default_min_isr(topic.id, &config, of_node);
-        let overrides = store.topic_overrides(topic.id, &config, default_min_isr);
+        let mut overrides = store.topic_overrides(topic.id, &config, default_min_isr);
+        if topic.is_internal() {
+            overrides.insert("cleanup.policy".to_owned(), "compact".to_owned());
+        }
         TopicView {
             config,
             overrides,

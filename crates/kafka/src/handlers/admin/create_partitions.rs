@@ -12,10 +12,14 @@ use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{MorePartitions, TopicFailure};
 use crate::handlers::authorized::{Refused, audited};
+use crate::handlers::throttle::Mutations;
 use crate::handlers::{Context, Handled, Outcome, Reply, within};
 use crate::protocol::api::Call;
 use crate::protocol::requests::{CreatePartitionsRequest, PartitionsRequest};
 use crate::quote::Quoted;
+
+/// The first version whose clients retry after exceeding a quota (KIP-599).
+const FIRST_WITH_QUOTA: i16 = 3;
 
 pub(in crate::handlers) async fn start(
     context: Context,
@@ -28,13 +32,15 @@ pub(in crate::handlers) async fn start(
     }
     let timeout = topic_timeout(request.timeout_ms);
     let cluster = context.broker.latest_cluster();
+    let payer = (!request.validate_only).then_some(&request.client_id);
+    let mut quota = Mutations::new(&context, payer, call.version >= FIRST_WITH_QUOTA);
     let mut slots = Vec::with_capacity(request.topics.len());
     let (mut topics, rights) = (Vec::new(), context.rights(call));
     for topic in &request.topics {
         let repeated = repeats.get(&topic.name).is_some_and(|count| *count > 1);
         let checked = too_many(request.topics.len(), "topics")
             .map_err(Refused::from)
-            .and_then(|()| check(&cluster, &rights, topic, repeated));
+            .and_then(|()| check(&cluster, &rights, topic, repeated, &mut quota));
         slots.push(checked.map(|more| {
             let resource = format!("Topic:{}", more.topic);
             let detail = format!("to {} partitions", more.total);
@@ -63,6 +69,9 @@ pub(in crate::handlers) async fn start(
                 .unwrap_or_else(|| Err(TopicFailure::timed_out()));
             Ok(audited(change, added)?)
         });
+        if result.is_err() {
+            quota.refund(&topic.name);
+        }
         outcome.add_refused(result.as_ref().err());
         let response = CreatePartitionsTopicResult::default().with_name(topic.name.into());
         results.push(match result {
@@ -72,7 +81,9 @@ pub(in crate::handlers) async fn start(
                 .with_error_message(message(refused)),
         });
     }
-    let response = CreatePartitionsResponse::default().with_results(results);
+    let response = CreatePartitionsResponse::default()
+        .with_throttle_time_ms(quota.finish(call.api))
+        .with_results(results);
     Reply::encode(call, &response, outcome)
 }
 
@@ -83,6 +94,7 @@ fn check(
     rights: &Rights,
     topic: &PartitionsRequest,
     repeated: bool,
+    quota: &mut Mutations<'_>,
 ) -> Result<MorePartitions, Refused> {
     if repeated {
         return Err(TopicFailure::new(
@@ -101,6 +113,11 @@ fn check(
         let message = format!("{} is not a valid number of partitions", topic.count);
         TopicFailure::new(BrokerError::InvalidPartitions, message)
     })?;
+    super::changeable(found)?;
+    quota.admit(
+        &topic.name,
+        Some((total as usize).saturating_sub(found.partitions.len())),
+    )?;
     let ids = |brokers: &Vec<i32>| brokers.iter().map(|id| BrokerId::new(*id)).collect();
     let assignments = topic.assignments.as_ref();
     Ok(MorePartitions {

@@ -21,6 +21,7 @@ use crate::broker::error_mapping::{Operation, admin_failure};
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::broker::{CreateTopics, CreatedTopic, TopicFailure};
 use crate::handlers::authorized::{Refused, audited};
+use crate::handlers::throttle::Mutations;
 use crate::handlers::{Context, Handled, Outcome, Reply, within};
 use crate::protocol::api::Call;
 use crate::protocol::requests::{CreateTopicsRequest, TopicRequest};
@@ -28,6 +29,15 @@ use crate::quote::Quoted;
 
 /// The partition count or replication factor that selects the cluster's default (KIP-464).
 const DEFAULT: i32 = -1;
+/// The first version whose clients retry after exceeding a quota (KIP-599).
+const FIRST_WITH_QUOTA: i16 = 6;
+/// Kafka's internal topics. Tools would misread an ordinary topic of such a name.
+pub(in crate::handlers) const RESERVED_NAMES: [&str; 4] = [
+    "__cluster_metadata",
+    "__consumer_offsets",
+    "__share_group_state",
+    "__transaction_state",
+];
 
 pub(in crate::handlers) async fn start(
     context: Context,
@@ -40,6 +50,8 @@ pub(in crate::handlers) async fn start(
         *repeats.entry(&topic.name).or_default() += 1;
     }
     let rights = context.rights(call);
+    let payer = (!request.validate_only).then_some(&request.client_id);
+    let mut quota = Mutations::new(&context, payer, call.version >= FIRST_WITH_QUOTA);
     let read = |topic: &TopicRequest| -> Result<Checked, Refused> {
         too_many(request.topics.len(), "topics")?;
         if repeats.get(topic.name.as_str()) != Some(&1) {
@@ -54,11 +66,27 @@ pub(in crate::handlers) async fn start(
                 name: taken.name.clone(),
             }),
             None => failure,
-        });
-        Ok(checked?)
+        })?;
+        if cluster.topic(&topic.name).is_none() {
+            let assigned = Some(topic.assignments.len()).filter(|count| *count > 0);
+            quota.admit(
+                &topic.name,
+                assigned.or_else(|| topic.num_partitions.try_into().ok()),
+            )?;
+        }
+        Ok(checked)
     };
     let checked: Vec<_> = request.topics.iter().map(read).collect();
     let results = create(&context, &rights, &request, checked).await;
+    for (topic, _) in request
+        .topics
+        .iter()
+        .zip(&results)
+        .filter(|(_, r)| r.is_err())
+    {
+        quota.refund(&topic.name);
+    }
+    let throttle_time_ms = quota.finish(call.api);
     let (bytes, min_isr) = (
         results.len() * RESOURCE_BYTES,
         context.broker.default_min_isr(),
@@ -93,7 +121,9 @@ pub(in crate::handlers) async fn start(
                         .with_error_message(message(refused)),
                 }
             });
-        let response = CreateTopicsResponse::default().with_topics(topics.collect());
+        let response = CreateTopicsResponse::default()
+            .with_throttle_time_ms(throttle_time_ms)
+            .with_topics(topics.collect());
         Reply::encode(call, &response, outcome)
     };
     context.respond(bytes, build).await
@@ -237,6 +267,10 @@ fn check(topic: &TopicRequest) -> Result<NewTopic, TopicFailure> {
         };
         TopicFailure::new(BrokerError::InvalidTopic, message)
     })?;
+    if RESERVED_NAMES.contains(&name.as_str()) {
+        let message = format!("the name {name} is reserved for an internal topic");
+        return Err(TopicFailure::new(BrokerError::InvalidRequest, message));
+    }
     let assignments = assignments(topic)?;
     let partitions = count(
         topic.num_partitions,

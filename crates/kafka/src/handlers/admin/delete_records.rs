@@ -6,6 +6,7 @@ use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use rivven_auth::Operation;
+use rivven_coordinator::offsets_topic;
 use rivven_core_types::{BoxFuture, Offset};
 
 use crate::access::Resource;
@@ -80,6 +81,9 @@ fn delete(
     timeout: Duration,
 ) -> Result<Deletion, BrokerError> {
     let id = partition_id(cluster, name, index).ok_or(BrokerError::UnknownPartition)?;
+    if id.topic == offsets_topic::ID {
+        return Err(BrokerError::InvalidTopic);
+    }
     let policy = cluster.topic_options(&id.topic).cleanup;
     // As in Kafka, a topic that is only compacted keeps the last value of each key.
     if policy.compact && !policy.delete {

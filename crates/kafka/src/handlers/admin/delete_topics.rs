@@ -12,10 +12,14 @@ use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::authorized::{Refused, audited};
+use crate::handlers::throttle::Mutations;
 use crate::handlers::{Context, Handled, Outcome, Reply, all_within};
 use crate::protocol::api::Call;
 use crate::protocol::requests::{DeleteTopic, DeleteTopicsRequest};
 use crate::quote::Quoted;
+
+/// The first version whose clients retry after exceeding a quota (KIP-599).
+const FIRST_WITH_QUOTA: i16 = 5;
 
 pub(in crate::handlers) async fn start(
     context: Context,
@@ -29,10 +33,15 @@ pub(in crate::handlers) async fn start(
     let mut named = Vec::with_capacity(request.topics.len());
     let allowed = too_many(request.topics.len(), "topics").map_err(Refused::from);
     let rights = context.rights(call);
+    let mut quota = Mutations::new(
+        &context,
+        Some(&request.client_id),
+        call.version >= FIRST_WITH_QUOTA,
+    );
     for topic in request.topics {
         let found = allowed
             .clone()
-            .and_then(|()| find(&cluster, &rights, &topic));
+            .and_then(|()| find(&cluster, &rights, &topic, &mut quota));
         let (name, id) = match &found {
             Ok((name, id)) => (Some(name.to_string()), *id.as_bytes()),
             Err(_) => (visible_name(&cluster, &rights, &topic), topic.id),
@@ -62,7 +71,9 @@ pub(in crate::handlers) async fn start(
                 .with_error_message(message(refused)),
         }
     });
-    let response = DeleteTopicsResponse::default().with_responses(responses.collect());
+    let response = DeleteTopicsResponse::default()
+        .with_throttle_time_ms(quota.finish(call.api))
+        .with_responses(responses.collect());
     Reply::encode(call, &response, outcome)
 }
 
@@ -81,6 +92,7 @@ fn find(
     cluster: &ClusterSnapshot,
     rights: &Rights,
     topic: &DeleteTopic,
+    quota: &mut Mutations<'_>,
 ) -> Result<(TopicName, TopicId), Refused> {
     let found = match &topic.name {
         Some(_) if topic.id != [0; 16] => {
@@ -110,5 +122,7 @@ fn find(
         }
     };
     rights.require_on_cluster_or(Operation::Delete, found.name.as_str())?;
+    super::changeable(found)?;
+    quota.admit(found.name.as_str(), Some(found.partitions.len()))?;
     Ok((found.name.clone(), found.id))
 }

@@ -13,7 +13,8 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
-use rivven_core_types::limits::MAX_PARTITIONS_PER_REQUEST;
+use rivven_coordinator::offsets_topic;
+use rivven_core_types::limits::{MAX_BROKERS, MAX_PARTITIONS_PER_REQUEST};
 use rivven_core_types::{BrokerId, PartitionId, TopicId};
 
 use super::message;
@@ -155,11 +156,21 @@ fn check(
         let message = "there is no such partition";
         TopicFailure::new(BrokerError::UnknownPartition, message)
     })?;
+    if partition.topic == offsets_topic::ID {
+        let message = "this internal topic is always on the Raft voters";
+        return Err(TopicFailure::new(
+            BrokerError::InvalidReplicaAssignment,
+            message,
+        ));
+    }
     if let Some(brokers) = target {
         let invalid =
             |message: &str| TopicFailure::new(BrokerError::InvalidReplicaAssignment, message);
         if brokers.is_empty() {
             return Err(invalid("a partition needs a replica"));
+        }
+        if brokers.len() > MAX_BROKERS {
+            return Err(invalid("more brokers are named than a cluster can have"));
         }
         let distinct: HashSet<&i32> = brokers.iter().collect();
         if distinct.len() != brokers.len() {

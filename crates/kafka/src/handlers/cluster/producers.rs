@@ -2,6 +2,7 @@
 
 use kafka_protocol::ResponseError;
 use rivven_auth::Operation;
+use rivven_coordinator::offsets_topic;
 use rivven_coordinator::replication::ActiveProducer;
 use rivven_core_types::{Offset, PartitionId, TopicName};
 use tokio::time::{Instant, timeout_at};
@@ -45,6 +46,7 @@ pub(in crate::handlers) async fn describe(
             let found = match partition_id(&cluster, name, *index) {
                 None if is_valid => Err(BrokerError::UnknownPartition),
                 None => Err(BrokerError::InvalidTopic),
+                Some(id) if id.topic == offsets_topic::ID => Ok(Vec::new()),
                 Some(_) if count >= MAX_PRODUCERS => Err(BrokerError::PolicyViolation),
                 Some(_) if Instant::now() >= deadline => Err(BrokerError::TimedOut),
                 Some(id) => {

@@ -7,6 +7,7 @@ use std::ops::Range;
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
 use rivven_coordinator::metadata::ClusterState;
+use rivven_coordinator::offsets_topic;
 use rivven_core_types::{BrokerId, PartitionId, PartitionState, TopicName};
 
 use super::{NO_BROKER, reply};
@@ -31,6 +32,10 @@ pub(in crate::handlers) async fn describe(
     call: Call,
     request: Request,
 ) -> Handled {
+    let is_internal = |name: &StrBytes| name.as_str() == offsets_topic::NAME.as_str();
+    if request.topics.is_empty() || request.topics.iter().any(is_internal) {
+        context.broker.locate_offsets_topic().await;
+    }
     let cluster = context.broker.latest_cluster();
     let state = context.broker.node().map(|node| node.cluster_state());
     // A page of partitions is built quickly, but each unknown topic adds an entry to it.
@@ -74,7 +79,7 @@ fn page<'a>(
         let refused = |name| (name, Err(BrokerError::InvalidRequest.code()));
         return (named.into_iter().map(refused).collect(), None);
     };
-    let all = cluster.topics().take_while(|_| named.is_empty());
+    let all = cluster.listed_topics().take_while(|_| named.is_empty());
     let all = all.map(|topic| topic.name.as_str());
     let names = all
         .filter(|name| rights.sees_topic(name))
@@ -120,8 +125,8 @@ fn write_topic(
 ) {
     out.i16(found.as_ref().err().map_or(0, |code| *code));
     let id = found.as_ref().map_or(&[0; 16], |(t, _)| t.id.as_bytes());
-    // No topic is internal.
-    out.string(name).raw(id).bool(false);
+    out.string(name).raw(id);
+    out.bool(found.as_ref().is_ok_and(|(t, _)| t.is_internal()));
     match found {
         Err(_) => out.count(0),
         Ok((topic, range)) => {

@@ -9,19 +9,31 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use rivven_coordinator::consumer_groups::{
     ClassicHeartbeat, ClientInfo, Epoch, GroupError, JoinRequest, Joined, LeaveRequest, Leaving,
-    MemberId, Request, Response, SyncRequest, Synced,
+    MAX_GROUP_MEMBERS, MemberId, Request, Response, SyncRequest, Synced,
 };
 use rivven_core_types::BoxFuture;
 
 use super::{client, done, fresh_id, group_id, instance_id, member_id, refuse, require_read, text};
 use crate::handlers::{Context, Outcome, Pending, Reply};
 use crate::protocol::api::Call;
+use crate::protocol::reader::MAX_STRING_BYTES;
 use crate::protocol::requests::{
     HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest,
 };
 
 /// Maximum rebalance timeout, regardless of the member's request: one day.
 const MAX_REBALANCE_TIMEOUT_MS: u32 = 86_400_000;
+/// Maximum number of assignors of a member. The coordinator compares each with all others.
+const MAX_PROTOCOLS: usize = 64;
+
+fn at_most(max: usize, count: usize, what: &str) -> Result<(), GroupError> {
+    if count <= max {
+        return Ok(());
+    }
+    Err(GroupError::InvalidRequest(format!(
+        "{count} {what}; at most {max} are allowed"
+    )))
+}
 
 /// Sends a valid request to the coordinator, or passes on its validation error.
 fn call_if_valid(
@@ -65,6 +77,16 @@ fn join_request(
     random: [u8; 16],
     version: i16,
 ) -> Result<JoinRequest, GroupError> {
+    at_most(MAX_PROTOCOLS, request.protocols.len(), "assignors")?;
+    // The older versions of other clients' responses could not hold a longer name.
+    for name in request
+        .protocols
+        .iter()
+        .map(|(name, _)| name)
+        .chain([&request.protocol_type])
+    {
+        at_most(MAX_STRING_BYTES, name.len(), "bytes in a protocol name")?;
+    }
     let ms = |value: i32| u32::try_from(value).unwrap_or(0);
     let protocols = request.protocols.into_iter();
     Ok(JoinRequest {
@@ -197,6 +219,7 @@ fn keep_topics(assignment: &[u8], keeps: impl Fn(&str) -> bool) -> Option<Bytes>
 }
 
 fn sync_request(request: SyncGroupRequest) -> Result<SyncRequest, GroupError> {
+    at_most(MAX_GROUP_MEMBERS, request.assignments.len(), "assignments")?;
     let assignments = request.assignments.into_iter();
     Ok(SyncRequest {
         group: group_id(&request.group)?,
@@ -274,6 +297,7 @@ pub(in crate::handlers) fn leave(
         return refuse(call, &response, denied, &request.group);
     }
     let asked = || {
+        at_most(MAX_GROUP_MEMBERS, request.members.len(), "members")?;
         let leaving = |(member, instance): &(StrBytes, Option<StrBytes>)| {
             Ok(Leaving {
                 member: member_id(member)?,

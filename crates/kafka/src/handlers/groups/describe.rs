@@ -61,7 +61,10 @@ pub(in crate::handlers) fn list(
                 Err(error) => response.with_error_code(error.code()),
                 Ok(state) => {
                     let matches = |filter: &[StrBytes], is: &str| {
-                        filter.is_empty() || filter.iter().any(|f| f.eq_ignore_ascii_case(is))
+                        filter.is_empty()
+                            || filter
+                                .binary_search(&is.to_ascii_lowercase().into())
+                                .is_ok()
                     };
                     let listed = state.groups().filter(is_visible).filter_map(|group| {
                         let phase = groups.phase(group).name();

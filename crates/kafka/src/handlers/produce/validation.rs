@@ -101,9 +101,10 @@ impl<'a> Validator<'a> {
         if matches!(done, Err(CompressionError::TooLong(tried)) if is_unfinished(tried)) {
             let shares = max_plain.div_ceil(MAX_DECOMPRESSED_BYTES);
             let permit = self.context.admission.decompressor(shares).await;
+            let client = self.context.client.clone();
             let task = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                work(max_plain)
+                client.throttles.timed(|| work(max_plain))
             });
             done = task.await.map_err(|_| BrokerError::Unavailable)?;
         }

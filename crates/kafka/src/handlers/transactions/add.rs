@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kafka_protocol::ResponseError as Kafka;
 use rivven_auth::Operation;
+use rivven_coordinator::offsets_topic;
 use rivven_coordinator::transactions::TransactionsState;
 use rivven_core_types::PartitionId;
 use rivven_core_types::transaction::TransactionError;
@@ -78,7 +79,13 @@ fn resolve(
         };
         for index in indexes {
             let id = partition_id(&cluster, name, *index);
-            let id = id.ok_or(Kafka::UnknownTopicOrPartition.code());
+            let id = match id {
+                None => Err(Kafka::UnknownTopicOrPartition.code()),
+                Some(id) if id.topic == offsets_topic::ID => {
+                    Err(Kafka::InvalidTopicException.code())
+                }
+                Some(id) => Ok(id),
+            };
             let id = allowed.map_err(Denied::code).and(id);
             outcome.add(id.err().unwrap_or(0), subject, &"");
             found.push(id);

@@ -90,7 +90,7 @@ fn passes(request: &ListTransactionsRequest, record: &ProducerRecord, now: i64) 
     let (states, producers) = (&request.states, &request.producer_ids);
     // As in Kafka, an id whose transaction has ended keeps getting older.
     let age = now.saturating_sub(started_at(record).unwrap_or(record.updated_at.0));
-    (states.is_empty() || states.iter().any(|s| s.as_str() == state_name(record)))
+    (states.is_empty() || states.binary_search(&state_name(record).into()).is_ok())
         && (producers.is_empty() || producers.binary_search(&record.producer.id.get()).is_ok())
         && (request.older_than_ms < 0 || age > request.older_than_ms)
 }

@@ -1,6 +1,6 @@
 //! The requests about delegation tokens, which this broker lacks. No field is kept.
 
-use super::MAX_TOPICS as MAX_ENTRIES;
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 type Result<T> = std::result::Result<T, DecodeError>;
@@ -42,7 +42,7 @@ fn structs<T>(
     what: &'static str,
     fields: fn(&mut Reader) -> Result<T>,
 ) -> Result<Vec<T>> {
-    let items = reader.nullable_array(what, MAX_ENTRIES, 2, |reader| {
+    let items = reader.nullable_array(what, ANY_COUNT, 2, |reader| {
         let item = fields(reader)?;
         reader.end(item)
     });

@@ -2,7 +2,7 @@
 
 use kafka_protocol::protocol::StrBytes;
 
-use super::MAX_NAMED;
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// The size of an entry without its strings, in bytes.
@@ -29,7 +29,7 @@ impl AclFields {
 
     /// Decodes CreateAcls or DeleteAcls.
     pub(crate) fn list(reader: &mut Reader, _version: i16) -> Result<Vec<Self>, DecodeError> {
-        let entries = reader.array("ACLs", MAX_NAMED, MIN_ENTRY_BYTES, fields)?;
+        let entries = reader.array("ACLs", ANY_COUNT, MIN_ENTRY_BYTES, fields)?;
         reader.end(entries)
     }
 }

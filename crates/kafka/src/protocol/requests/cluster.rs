@@ -2,11 +2,9 @@
 
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_CONFIGS, MAX_NAMED, MAX_PARTITIONS, MAX_TOPICS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
-/// Maximum number of log directories in one request.
-const MAX_LOG_DIRS: usize = 1_000;
 /// The endpoint type of a broker (KIP-919).
 pub(crate) const BROKER_ENDPOINT: i8 = 1;
 /// Our own tagged field of DescribeCluster. It asks for the names of the nodes, and holds them in
@@ -64,7 +62,7 @@ pub(crate) fn alter_log_dirs(
     reader: &mut Reader,
     _version: i16,
 ) -> Result<Vec<(StrBytes, TopicPartitions)>> {
-    let dirs = reader.array("directories", MAX_LOG_DIRS, 3, |reader| {
+    let dirs = reader.array("directories", ANY_COUNT, 3, |reader| {
         let dir = (reader.string("directory")?, topics(reader)?);
         reader.end(dir)
     })?;
@@ -84,9 +82,9 @@ pub(crate) fn unregister(reader: &mut Reader, _version: i16) -> Result<i32> {
 }
 
 fn nullable_topics(reader: &mut Reader) -> Result<Option<TopicPartitions>> {
-    reader.nullable_array("topics", MAX_NAMED, 3, |reader| {
+    reader.nullable_array("topics", ANY_COUNT, 3, |reader| {
         let name = reader.string("topic name")?;
-        let partitions = reader.array("partitions", MAX_PARTITIONS, 4, |r| r.i32("partition"))?;
+        let partitions = reader.array("partitions", ANY_COUNT, 4, |r| r.i32("partition"))?;
         reader.end((name, partitions))
     })
 }
@@ -97,9 +95,9 @@ pub(super) fn topics(reader: &mut Reader) -> Result<TopicPartitions> {
 
 /// DescribeQuorum (KIP-595).
 pub(crate) fn quorum(reader: &mut Reader, _version: i16) -> Result<TopicPartitions> {
-    let topics = reader.array("topics", MAX_TOPICS, 3, |reader| {
+    let topics = reader.array("topics", ANY_COUNT, 3, |reader| {
         let name = reader.string("topic name")?;
-        let partitions = reader.array("partitions", MAX_PARTITIONS, 5, |reader| {
+        let partitions = reader.array("partitions", ANY_COUNT, 5, |reader| {
             let index = reader.i32("partition")?;
             reader.end(index)
         })?;
@@ -113,7 +111,7 @@ pub(crate) fn topic_partitions(
     reader: &mut Reader,
     _version: i16,
 ) -> Result<DescribeTopicPartitionsRequest> {
-    let topics = reader.array("topics", MAX_NAMED, 2, |reader| {
+    let topics = reader.array("topics", ANY_COUNT, 2, |reader| {
         let name = reader.string("topic name")?;
         reader.end(name)
     })?;
@@ -134,7 +132,7 @@ pub(crate) fn topic_partitions(
 /// timeout, the upgrade type and `validate_only` are ignored.
 pub(crate) fn features(reader: &mut Reader, version: i16) -> Result<Vec<(StrBytes, i16)>> {
     reader.i32("timeout_ms")?;
-    let updates = reader.array("features", MAX_CONFIGS, 5, |reader| {
+    let updates = reader.array("features", ANY_COUNT, 5, |reader| {
         let update = (reader.string("feature")?, reader.i16("level")?);
         reader.i8("upgrade type")?;
         reader.end(update)

@@ -2,7 +2,7 @@
 
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_CONFIGS, MAX_NAMED};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// A resource whose configs are requested. Without keys, all of them are.
@@ -23,10 +23,10 @@ pub(crate) struct DescribeConfigsRequest {
 
 impl DescribeConfigsRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let resources = reader.array("resources", MAX_NAMED, 3, |reader| {
+        let resources = reader.array("resources", ANY_COUNT, 3, |reader| {
             let kind = reader.i8("resource type")?;
             let name = reader.string("resource name")?;
-            let keys = reader.nullable_array("configuration keys", MAX_CONFIGS, 1, |reader| {
+            let keys = reader.nullable_array("configuration keys", ANY_COUNT, 1, |reader| {
                 reader.string("configuration key")
             })?;
             reader.skip_tags()?;
@@ -75,10 +75,10 @@ impl AlterConfigsRequest {
     }
 
     fn read(reader: &mut Reader, replace: bool) -> Result<Self, DecodeError> {
-        let resources = reader.array("resources", MAX_NAMED, 3, |reader| {
+        let resources = reader.array("resources", ANY_COUNT, 3, |reader| {
             let kind = reader.i8("resource type")?;
             let name = reader.string("resource name")?;
-            let changes = reader.array("configurations", MAX_CONFIGS, 2, |reader| {
+            let changes = reader.array("configurations", ANY_COUNT, 2, |reader| {
                 let key = reader.string("configuration key")?;
                 let operation = if replace { 0 } else { reader.i8("operation")? };
                 let value = reader.nullable_string("configuration value")?;
@@ -113,7 +113,7 @@ impl ListConfigResourcesRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut kinds = Vec::new();
         if version >= 1 {
-            kinds = reader.array("resource types", MAX_CONFIGS, 1, |reader| {
+            kinds = reader.array("resource types", ANY_COUNT, 1, |reader| {
                 reader.i8("resource type")
             })?;
         }

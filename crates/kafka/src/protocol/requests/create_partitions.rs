@@ -1,7 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
-use rivven_core_types::limits::MAX_BROKERS;
 
-use super::{MAX_NAMED, MAX_PARTITIONS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One topic to add partitions to.
@@ -17,6 +16,7 @@ pub(crate) struct PartitionsRequest {
 /// CreatePartitions (KIP-195).
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CreatePartitionsRequest {
+    pub(crate) client_id: StrBytes,
     pub(crate) topics: Vec<PartitionsRequest>,
     pub(crate) timeout_ms: i32,
     pub(crate) validate_only: bool,
@@ -24,16 +24,15 @@ pub(crate) struct CreatePartitionsRequest {
 
 impl CreatePartitionsRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
-        let topics = reader.array("topics", MAX_NAMED, 6, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 6, |reader| {
             let name = reader.string("topic name")?;
             let count = reader.i32("count")?;
-            let assignments =
-                reader.nullable_array("assignments", MAX_PARTITIONS, 1, |reader| {
-                    let brokers =
-                        reader.array("brokers", MAX_BROKERS, 4, |reader| reader.i32("broker"))?;
-                    reader.skip_tags()?;
-                    Ok(brokers)
-                })?;
+            let assignments = reader.nullable_array("assignments", ANY_COUNT, 1, |reader| {
+                let brokers =
+                    reader.array("brokers", ANY_COUNT, 4, |reader| reader.i32("broker"))?;
+                reader.skip_tags()?;
+                Ok(brokers)
+            })?;
             reader.skip_tags()?;
             Ok(PartitionsRequest {
                 name,
@@ -45,6 +44,7 @@ impl CreatePartitionsRequest {
         let validate_only = reader.bool("validate_only")?;
         reader.skip_tags()?;
         Ok(Self {
+            client_id: reader.client_id().cloned().unwrap_or_default(),
             topics,
             timeout_ms,
             validate_only,

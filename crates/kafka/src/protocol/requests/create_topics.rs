@@ -1,7 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
-use rivven_core_types::limits::MAX_BROKERS;
 
-use super::{MAX_CONFIGS, MAX_NAMED, MAX_PARTITIONS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One topic to be created.
@@ -18,6 +17,7 @@ pub(crate) struct TopicRequest {
 /// CreateTopics.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CreateTopicsRequest {
+    pub(crate) client_id: StrBytes,
     pub(crate) topics: Vec<TopicRequest>,
     pub(crate) timeout_ms: i32,
     pub(crate) validate_only: bool,
@@ -25,11 +25,12 @@ pub(crate) struct CreateTopicsRequest {
 
 impl CreateTopicsRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
-        let topics = reader.array("topics", MAX_NAMED, 10, topic)?;
+        let topics = reader.array("topics", ANY_COUNT, 10, topic)?;
         let timeout_ms = reader.i32("timeout_ms")?;
         let validate_only = reader.bool("validate_only")?;
         reader.skip_tags()?;
         Ok(Self {
+            client_id: reader.client_id().cloned().unwrap_or_default(),
             topics,
             timeout_ms,
             validate_only,
@@ -41,13 +42,13 @@ fn topic(reader: &mut Reader) -> Result<TopicRequest, DecodeError> {
     let name = reader.string("topic name")?;
     let num_partitions = reader.i32("num_partitions")?;
     let replication_factor = reader.i16("replication_factor")?;
-    let assignments = reader.array("assignments", MAX_PARTITIONS, 6, |reader| {
+    let assignments = reader.array("assignments", ANY_COUNT, 6, |reader| {
         let index = reader.i32("partition")?;
-        let brokers = reader.array("brokers", MAX_BROKERS, 4, |reader| reader.i32("broker"))?;
+        let brokers = reader.array("brokers", ANY_COUNT, 4, |reader| reader.i32("broker"))?;
         reader.skip_tags()?;
         Ok((index, brokers))
     })?;
-    let configs = reader.array("configs", MAX_CONFIGS, 3, |reader| {
+    let configs = reader.array("configs", ANY_COUNT, 3, |reader| {
         let name = reader.string("config name")?;
         let value = reader.nullable_string("config value")?;
         reader.skip_tags()?;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
-use super::MAX_TOPICS as MAX_ENTRIES;
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// DescribeUserScramCredentials.
@@ -15,7 +15,7 @@ pub(crate) struct DescribeCredentialsRequest {
 
 impl DescribeCredentialsRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
-        let users = reader.nullable_array("users", MAX_ENTRIES, 2, |reader| {
+        let users = reader.nullable_array("users", ANY_COUNT, 2, |reader| {
             let user = reader.string("user")?;
             reader.end(user)
         })?;
@@ -48,8 +48,8 @@ pub(crate) struct AlterCredentialsRequest {
 
 impl AlterCredentialsRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
-        let mut changes = reader.array("deletions", MAX_ENTRIES, 3, |r| change(r, false))?;
-        changes.extend(reader.array("upsertions", MAX_ENTRIES, 9, |r| change(r, true))?);
+        let mut changes = reader.array("deletions", ANY_COUNT, 3, |r| change(r, false))?;
+        changes.extend(reader.array("upsertions", ANY_COUNT, 9, |r| change(r, true))?);
         reader.skip_tags()?;
         Ok(Self { changes })
     }

@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_NAMED, MAX_PARTITIONS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One topic's partitions, each with the first offset to keep. `-1` means the high watermark.
@@ -19,9 +19,9 @@ pub(crate) struct DeleteRecordsRequest {
 
 impl DeleteRecordsRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
-        let topics = reader.array("topics", MAX_NAMED, 2, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 2, |reader| {
             let name = reader.string("topic name")?;
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
+            let partitions = reader.array("partitions", ANY_COUNT, 12, |reader| {
                 let partition = (reader.i32("partition")?, reader.i64("offset")?);
                 reader.skip_tags()?;
                 Ok(partition)

@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::MAX_NAMED;
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// A topic to be deleted, by its name or, from version 6 on, by its id.
@@ -13,6 +13,7 @@ pub(crate) struct DeleteTopic {
 /// DeleteTopics.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct DeleteTopicsRequest {
+    pub(crate) client_id: StrBytes,
     pub(crate) topics: Vec<DeleteTopic>,
     pub(crate) timeout_ms: i32,
 }
@@ -20,20 +21,24 @@ pub(crate) struct DeleteTopicsRequest {
 impl DeleteTopicsRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let topics = if version >= 6 {
-            reader.array("topics", MAX_NAMED, 18, |reader| {
+            reader.array("topics", ANY_COUNT, 18, |reader| {
                 let name = reader.nullable_string("topic name")?;
                 let id = reader.uuid("topic id")?;
                 reader.skip_tags()?;
                 Ok(DeleteTopic { name, id })
             })?
         } else {
-            reader.array("topic names", MAX_NAMED, 1, |reader| {
+            reader.array("topic names", ANY_COUNT, 1, |reader| {
                 let name = Some(reader.string("topic name")?);
                 Ok(DeleteTopic { name, id: [0; 16] })
             })?
         };
         let timeout_ms = reader.i32("timeout_ms")?;
         reader.skip_tags()?;
-        Ok(Self { topics, timeout_ms })
+        Ok(Self {
+            client_id: reader.client_id().cloned().unwrap_or_default(),
+            topics,
+            timeout_ms,
+        })
     }
 }

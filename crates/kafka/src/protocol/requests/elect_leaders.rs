@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// ElectLeaders (KIP-460).
@@ -20,11 +20,10 @@ impl ElectLeadersRequest {
         } else {
             0
         };
-        let topics = reader.nullable_array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.nullable_array("topics", ANY_COUNT, 2, |reader| {
             let name = reader.string("topic name")?;
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 4, |reader| {
-                reader.i32("partition")
-            })?;
+            let partitions =
+                reader.array("partitions", ANY_COUNT, 4, |reader| reader.i32("partition"))?;
             reader.skip_tags()?;
             Ok((name, partitions))
         })?;

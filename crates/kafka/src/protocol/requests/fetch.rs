@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_NAMED, MAX_PARTITIONS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One requested partition.
@@ -63,9 +63,9 @@ impl FetchRequest {
         } else {
             (0, -1)
         };
-        let topics = reader.array("topics", MAX_NAMED, 3, |reader| topic(reader, version))?;
+        let topics = reader.array("topics", ANY_COUNT, 3, |reader| topic(reader, version))?;
         let forgotten = if version >= 7 {
-            reader.array("forgotten topics", MAX_NAMED, 3, |reader| {
+            reader.array("forgotten topics", ANY_COUNT, 3, |reader| {
                 forgotten_topic(reader, version)
             })?
         } else {
@@ -116,7 +116,7 @@ fn name_or_id(reader: &mut Reader, version: i16) -> Result<(StrBytes, [u8; 16]),
 
 fn topic(reader: &mut Reader, version: i16) -> Result<FetchTopicRequest, DecodeError> {
     let (name, id) = name_or_id(reader, version)?;
-    let partitions = reader.array("partitions", MAX_PARTITIONS, 16, |reader| {
+    let partitions = reader.array("partitions", ANY_COUNT, 16, |reader| {
         let partition = FetchPartitionRequest {
             index: reader.i32("partition")?,
             current_leader_epoch: if version >= 9 {
@@ -150,7 +150,7 @@ fn topic(reader: &mut Reader, version: i16) -> Result<FetchTopicRequest, DecodeE
 
 fn forgotten_topic(reader: &mut Reader, version: i16) -> Result<ForgottenTopic, DecodeError> {
     let (name, id) = name_or_id(reader, version)?;
-    let partitions = reader.array("forgotten partitions", MAX_PARTITIONS, 4, |reader| {
+    let partitions = reader.array("forgotten partitions", ANY_COUNT, 4, |reader| {
         reader.i32("partition")
     })?;
     reader.skip_tags()?;

@@ -5,17 +5,8 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
-
-/// Maximum number of groups in one request.
-const MAX_GROUPS: usize = 10_000;
-/// Maximum number of members in one request.
-const MAX_MEMBERS: usize = 10_000;
-/// Maximum number of assignors in one JoinGroup request.
-const MAX_PROTOCOLS: usize = 64;
-/// Maximum number of states or types to filter by.
-const MAX_FILTERS: usize = 32;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -49,7 +40,7 @@ impl FindCoordinatorRequest {
             0
         };
         if version >= 4 {
-            keys = reader.array("keys", MAX_GROUPS, 1, |r| r.string("key"))?;
+            keys = reader.array("keys", ANY_COUNT, 1, |r| r.string("key"))?;
         }
         reader.skip_tags()?;
         Ok(Self { key_type, keys })
@@ -81,7 +72,7 @@ impl JoinGroupRequest {
         let member = reader.string("member id")?;
         let instance = since(reader, version >= 5, "group instance id")?;
         let protocol_type = reader.string("protocol type")?;
-        let protocols = reader.array("protocols", MAX_PROTOCOLS, 2, |reader| {
+        let protocols = reader.array("protocols", ANY_COUNT, 2, |reader| {
             let name = reader.string("protocol name")?;
             let metadata = reader.nullable_bytes("protocol metadata")?;
             reader.skip_tags()?;
@@ -123,7 +114,7 @@ impl SyncGroupRequest {
             instance: since(reader, version >= 3, "group instance id")?,
             protocol_type: since(reader, version >= 5, "protocol type")?,
             protocol: since(reader, version >= 5, "protocol name")?,
-            assignments: reader.array("assignments", MAX_MEMBERS, 2, |reader| {
+            assignments: reader.array("assignments", ANY_COUNT, 2, |reader| {
                 let member = reader.string("member id")?;
                 let assignment = reader.nullable_bytes("assignment")?;
                 reader.skip_tags()?;
@@ -170,7 +161,7 @@ impl LeaveGroupRequest {
         let members = if version < 3 {
             vec![(reader.string("member id")?, None)]
         } else {
-            reader.array("members", MAX_MEMBERS, 2, |reader| {
+            reader.array("members", ANY_COUNT, 2, |reader| {
                 let member = reader.string("member id")?;
                 let instance = reader.nullable_string("group instance id")?;
                 since(reader, version >= 5, "reason")?;
@@ -247,9 +238,9 @@ impl OffsetCommitRequest {
             reader.i64("retention time")?;
         }
         let instance = since(reader, version >= 7, "group instance id")?;
-        let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 2, |reader| {
             let topic = OffsetTopic::decode(reader, version)?;
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
+            let partitions = reader.array("partitions", ANY_COUNT, 12, |reader| {
                 CommitPartition::decode(reader, version >= 6)
             })?;
             reader.skip_tags()?;
@@ -270,9 +261,9 @@ impl OffsetCommitRequest {
 pub(crate) type NamedPartitions = Vec<(OffsetTopic, Vec<i32>)>;
 
 fn named_partitions(reader: &mut Reader, version: i16) -> Decoded<Option<NamedPartitions>> {
-    reader.nullable_array("topics", MAX_TOPICS, 2, |reader| {
+    reader.nullable_array("topics", ANY_COUNT, 2, |reader| {
         let topic = OffsetTopic::decode(reader, version)?;
-        let partitions = reader.array("partitions", MAX_PARTITIONS, 4, |r| r.i32("partition"))?;
+        let partitions = reader.array("partitions", ANY_COUNT, 4, |r| r.i32("partition"))?;
         reader.skip_tags()?;
         Ok((topic, partitions))
     })
@@ -292,7 +283,7 @@ impl OffsetFetchRequest {
             let group = reader.string("group id")?;
             vec![(group, named_partitions(reader, version)?)]
         } else {
-            reader.array("groups", MAX_GROUPS, 2, |reader| {
+            reader.array("groups", ANY_COUNT, 2, |reader| {
                 let group = reader.string("group id")?;
                 if version >= 9 {
                     reader.nullable_string("member id")?;
@@ -338,7 +329,7 @@ impl OffsetDeleteRequest {
     }
 }
 
-/// ListGroups.
+/// ListGroups. The filters are in lower case and sorted.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ListGroupsRequest {
     pub(crate) states: Vec<StrBytes>,
@@ -348,11 +339,16 @@ pub(crate) struct ListGroupsRequest {
 impl ListGroupsRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Decoded<Self> {
         let mut filter = |is: bool, what| {
+            let mut names = Vec::new();
             if is {
-                reader.array(what, MAX_FILTERS, 1, |r| r.string("filter"))
-            } else {
-                Ok(Vec::new())
+                names = reader.array(what, ANY_COUNT, 1, |r| {
+                    Ok(StrBytes::from_string(
+                        r.string("filter")?.to_ascii_lowercase(),
+                    ))
+                })?;
             }
+            names.sort_unstable();
+            Ok(names)
         };
         let states = filter(version >= 4, "states filter")?;
         let types = filter(version >= 5, "types filter")?;
@@ -386,7 +382,7 @@ impl GroupIdsRequest {
 
     /// `authorized` says whether the request has the authorized operations flag.
     fn read(reader: &mut Reader, authorized: bool) -> Decoded<Self> {
-        let mut groups = reader.array("groups", MAX_GROUPS, 1, |r| r.string("group id"))?;
+        let mut groups = reader.array("groups", ANY_COUNT, 1, |r| r.string("group id"))?;
         // Deduplicate the groups, because one group's description may take megabytes.
         let mut named = HashSet::new();
         groups.retain(|group| named.insert(group.clone()));
@@ -425,15 +421,14 @@ impl ConsumerHeartbeatRequest {
             instance: reader.nullable_string("instance id")?,
             rack: reader.nullable_string("rack id")?,
             rebalance_timeout_ms: reader.i32("rebalance timeout")?,
-            topics: reader.nullable_array("subscribed topics", MAX_TOPICS, 1, |r| {
+            topics: reader.nullable_array("subscribed topics", ANY_COUNT, 1, |r| {
                 r.string("topic name")
             })?,
             pattern: since(reader, version >= 1, "subscribed topic regex")?,
             assignor: reader.nullable_string("server assignor")?,
-            owned: reader.nullable_array("topic partitions", MAX_TOPICS, 17, |reader| {
+            owned: reader.nullable_array("topic partitions", ANY_COUNT, 17, |reader| {
                 let id = reader.uuid("topic id")?;
-                let indexes =
-                    reader.array("partitions", MAX_PARTITIONS, 4, |r| r.i32("partition"))?;
+                let indexes = reader.array("partitions", ANY_COUNT, 4, |r| r.i32("partition"))?;
                 reader.skip_tags()?;
                 Ok((id, indexes))
             })?,

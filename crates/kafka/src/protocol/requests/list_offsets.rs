@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_NAMED, MAX_PARTITIONS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One requested partition.
@@ -36,9 +36,9 @@ impl ListOffsetsRequest {
         } else {
             0
         };
-        let topics = reader.array("topics", MAX_NAMED, 3, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 3, |reader| {
             let name = reader.string("topic name")?;
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
+            let partitions = reader.array("partitions", ANY_COUNT, 12, |reader| {
                 let partition = ListOffsetsPartitionRequest {
                     index: reader.i32("partition")?,
                     current_leader_epoch: if version >= 4 {

@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::MAX_TOPICS;
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One requested topic, identified by name or, from version 12, by id.
@@ -13,6 +13,7 @@ pub(crate) struct MetadataTopicRequest {
 /// Metadata.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MetadataRequest {
+    pub(crate) client_id: StrBytes,
     /// `None` asks for all topics.
     pub(crate) topics: Option<Vec<MetadataTopicRequest>>,
     pub(crate) allow_auto_topic_creation: bool,
@@ -22,7 +23,7 @@ pub(crate) struct MetadataRequest {
 
 impl MetadataRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let topics = reader.nullable_array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.nullable_array("topics", ANY_COUNT, 2, |reader| {
             let id = if version >= 10 {
                 reader.uuid("topic id")?
             } else {
@@ -52,6 +53,7 @@ impl MetadataRequest {
         // topics with a four-byte count in versions that use a one-byte count, which leaves three
         // extra bytes.
         Ok(Self {
+            client_id: reader.client_id().cloned().unwrap_or_default(),
             topics,
             allow_auto_topic_creation,
             include_cluster_authorized_operations,

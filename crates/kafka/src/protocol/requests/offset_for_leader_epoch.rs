@@ -1,6 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_NAMED, MAX_PARTITIONS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One requested partition.
@@ -25,9 +25,9 @@ impl OffsetForLeaderEpochRequest {
             // Rivven followers do not use this API, so the caller is always a client.
             let _replica_id = reader.i32("replica id")?;
         }
-        let topics = reader.array("topics", MAX_NAMED, 2, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 2, |reader| {
             let name = reader.string("topic name")?;
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
+            let partitions = reader.array("partitions", ANY_COUNT, 12, |reader| {
                 let partition = EpochPartition {
                     index: reader.i32("partition")?,
                     current_leader_epoch: reader.i32("current leader epoch")?,

@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_NAMED, MAX_PARTITIONS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// The first version that names topics by id (KIP-516).
@@ -49,13 +49,13 @@ impl ProduceRequest {
         let transactional_id = reader.nullable_string("transactional id")?;
         let acks = reader.i16("acks")?;
         let timeout_ms = reader.i32("timeout_ms")?;
-        let topics = reader.array("topics", MAX_NAMED, 3, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 3, |reader| {
             let (name, id) = if version >= FIRST_PRODUCE_WITH_IDS {
                 (StrBytes::default(), reader.uuid("topic id")?)
             } else {
                 (reader.string("topic name")?, [0; 16])
             };
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 6, |reader| {
+            let partitions = reader.array("partitions", ANY_COUNT, 6, |reader| {
                 let index = reader.i32("partition")?;
                 let records = reader.nullable_bytes("records")?;
                 reader.skip_tags()?;

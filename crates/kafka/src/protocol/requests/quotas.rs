@@ -2,7 +2,7 @@
 
 use kafka_protocol::protocol::StrBytes;
 
-use super::{MAX_CONFIGS, MAX_TOPICS as MAX_ENTRIES};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// One condition of DescribeClientQuotas.
@@ -23,7 +23,7 @@ pub(crate) struct DescribeQuotasRequest {
 
 impl DescribeQuotasRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
-        let components = reader.array("components", MAX_CONFIGS, 3, |reader| {
+        let components = reader.array("components", ANY_COUNT, 3, |reader| {
             let component = QuotaComponent {
                 entity_type: reader.string("entity type")?,
                 match_type: reader.i8("match type")?,
@@ -55,13 +55,13 @@ pub(crate) struct AlterQuotasRequest {
 
 impl AlterQuotasRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
-        let entries = reader.array("entries", MAX_ENTRIES, 3, |reader| {
-            let entity = reader.array("entity", MAX_CONFIGS, 3, |reader| {
+        let entries = reader.array("entries", ANY_COUNT, 3, |reader| {
+            let entity = reader.array("entity", ANY_COUNT, 3, |reader| {
                 let entity_type = reader.string("entity type")?;
                 let name = reader.nullable_string("entity name")?;
                 reader.end((entity_type, name))
             })?;
-            let values = reader.array("operations", MAX_CONFIGS, 10, |reader| {
+            let values = reader.array("operations", ANY_COUNT, 10, |reader| {
                 let key = reader.string("quota key")?;
                 let value = f64::from_bits(reader.i64("quota value")?.cast_unsigned());
                 let value = (!reader.bool("remove")?).then_some(value);

@@ -1,7 +1,6 @@
 use kafka_protocol::protocol::StrBytes;
-use rivven_core_types::limits::MAX_BROKERS;
 
-use super::{MAX_PARTITIONS, MAX_TOPICS};
+use super::ANY_COUNT;
 use crate::protocol::reader::{DecodeError, Reader};
 
 /// A partition index and its target replicas. `None` cancels the reassignment.
@@ -22,12 +21,12 @@ impl AlterPartitionReassignmentsRequest {
         let timeout_ms = reader.i32("timeout_ms")?;
         let allow_replication_factor_change =
             version < 1 || reader.bool("allow_replication_factor_change")?;
-        let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 2, |reader| {
             let name = reader.string("topic name")?;
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 5, |reader| {
+            let partitions = reader.array("partitions", ANY_COUNT, 5, |reader| {
                 let index = reader.i32("partition")?;
                 let target = reader
-                    .nullable_array("replicas", MAX_BROKERS, 4, |reader| reader.i32("replica"))?;
+                    .nullable_array("replicas", ANY_COUNT, 4, |reader| reader.i32("replica"))?;
                 reader.skip_tags()?;
                 Ok((index, target))
             })?;
@@ -54,11 +53,10 @@ impl ListPartitionReassignmentsRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self, DecodeError> {
         // The timeout is ignored, because the response needs no waiting.
         reader.i32("timeout_ms")?;
-        let topics = reader.nullable_array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.nullable_array("topics", ANY_COUNT, 2, |reader| {
             let name = reader.string("topic name")?;
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 4, |reader| {
-                reader.i32("partition")
-            })?;
+            let partitions =
+                reader.array("partitions", ANY_COUNT, 4, |reader| reader.i32("partition"))?;
             reader.skip_tags()?;
             Ok((name, partitions))
         })?;

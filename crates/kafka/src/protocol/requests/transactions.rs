@@ -6,15 +6,10 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::transaction::{Outcome, Producer};
 use rivven_core_types::{ProducerEpoch, ProducerId};
 
+use super::ANY_COUNT;
 use super::cluster::{TopicPartitions, topics};
 use super::groups::{CommitPartition, OffsetCommitRequest, OffsetTopic};
-use super::{MAX_NAMED, MAX_PARTITIONS, MAX_TOPICS};
 use crate::protocol::reader::{DecodeError, Reader};
-
-/// Maximum number of transactions that one request changes.
-const MAX_TRANSACTIONS: usize = 1_000;
-/// Maximum number of states to filter by.
-const MAX_STATES: usize = 256;
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
@@ -58,7 +53,7 @@ impl AddPartitionsRequest {
         if !is_batched {
             return Ok(vec![one(reader)?]);
         }
-        let all = reader.array("transactions", MAX_TRANSACTIONS, 14, one)?;
+        let all = reader.array("transactions", ANY_COUNT, 14, one)?;
         reader.end(all)
     }
 }
@@ -123,9 +118,9 @@ impl TxnOffsetCommitRequest {
                 reader.nullable_string("group instance id")?,
             ),
         };
-        let topics = reader.array("topics", MAX_TOPICS, 2, |reader| {
+        let topics = reader.array("topics", ANY_COUNT, 2, |reader| {
             let topic = OffsetTopic::Name(reader.string("topic name")?);
-            let partitions = reader.array("partitions", MAX_PARTITIONS, 12, |reader| {
+            let partitions = reader.array("partitions", ANY_COUNT, 12, |reader| {
                 CommitPartition::decode(reader, version >= 2)
             })?;
             reader.end((topic, partitions))
@@ -155,7 +150,7 @@ pub(crate) struct MarkerRequest {
 
 impl MarkerRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Vec<Self>> {
-        let markers = reader.array("markers", MAX_TRANSACTIONS, 17, |reader| {
+        let markers = reader.array("markers", ANY_COUNT, 17, |reader| {
             let marker = Self {
                 producer: producer(reader)?,
                 outcome: outcome(reader)?,
@@ -174,6 +169,7 @@ impl MarkerRequest {
 /// ListTransactions. An empty or negative filter matches everything.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ListTransactionsRequest {
+    /// Sorted.
     pub(crate) states: Vec<StrBytes>,
     /// Sorted.
     pub(crate) producer_ids: Vec<i64>,
@@ -186,8 +182,8 @@ pub(crate) struct ListTransactionsRequest {
 impl ListTransactionsRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Result<Self> {
         let mut request = Self {
-            states: reader.array("states", MAX_STATES, 1, |r| r.string("state"))?,
-            producer_ids: reader.array("producer ids", MAX_NAMED, 8, |r| r.i64("producer id"))?,
+            states: reader.array("states", ANY_COUNT, 1, |r| r.string("state"))?,
+            producer_ids: reader.array("producer ids", ANY_COUNT, 8, |r| r.i64("producer id"))?,
             older_than_ms: match version {
                 0 => -1,
                 _ => reader.i64("duration")?,
@@ -197,6 +193,7 @@ impl ListTransactionsRequest {
                 _ => reader.nullable_string("id pattern")?.unwrap_or_default(),
             },
         };
+        request.states.sort_unstable();
         request.producer_ids.sort_unstable();
         reader.end(request)
     }
@@ -205,7 +202,7 @@ impl ListTransactionsRequest {
 /// DescribeTransactions. Repeated ids are removed, because each may expand to thousands of
 /// partitions in the response.
 pub(crate) fn transactional_ids(reader: &mut Reader, _version: i16) -> Result<Vec<StrBytes>> {
-    let mut ids = reader.array("transactional ids", MAX_NAMED, 1, |r| r.string("id"))?;
+    let mut ids = reader.array("transactional ids", ANY_COUNT, 1, |r| r.string("id"))?;
     let mut seen = HashSet::new();
     ids.retain(|id| seen.insert(id.clone()));
     reader.end(ids)

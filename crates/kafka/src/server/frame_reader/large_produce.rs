@@ -9,14 +9,13 @@
 use bytes::{Buf, Bytes};
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::HEADER_BYTES;
-use rivven_core_types::limits::MAX_TOPIC_NAME_BYTES;
 use tokio::io::AsyncRead;
 
 use super::{CHUNK_BYTES, FrameReader, LENGTH_BYTES, ReadError, RequestFrame};
 use crate::handlers::produce::validation::max_batch_bytes;
 use crate::handlers::produce::{find_topic, may_write};
 use crate::protocol::api::{ApiKey, Call};
-use crate::protocol::reader::{DecodeError, MAX_ITEMS_PER_REQUEST, MAX_TAGGED_FIELDS};
+use crate::protocol::reader::{DecodeError, MAX_STRING_BYTES, lossy};
 use crate::protocol::requests::{
     FIRST_PRODUCE_WITH_IDS, ProducePartition, ProduceRequest, ProduceTopic,
 };
@@ -27,8 +26,6 @@ use crate::resources::memory::{Grant, ITEM_BYTES, Progress};
 const MAX_REQUEST_BYTES: usize = 1 << 30;
 /// Maximum total size of the batches that are kept: Kafka's `socket.request.max.bytes`.
 const MAX_KEPT_BYTES: usize = 100 << 20;
-/// Maximum length of a client id or a transactional id, in bytes, as for any string in Kafka.
-const MAX_ID_BYTES: usize = i16::MAX.unsigned_abs() as usize;
 
 /// Reads a frame of `size` bytes. Returns `None` if it is not a Produce request that may be so large.
 pub(super) async fn read<R: AsyncRead + Unpin>(
@@ -90,7 +87,7 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
             progress: Progress::new(),
             flexible: false,
             remaining: size,
-            items_left: MAX_ITEMS_PER_REQUEST,
+            items_left: frames.config.max_items(),
             room: MAX_KEPT_BYTES.min(frames.config.request_memory_bytes),
             frames,
         }
@@ -113,10 +110,10 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
             version,
             correlation,
         };
-        let client_id = self.lossy_string("client id").await?.unwrap_or_default();
+        let client_id = self.string("client id").await?.unwrap_or_default();
         self.flexible = api.is_flexible(version);
         self.skip_tags().await?;
-        let transactional_id = self.string("transactional id", MAX_ID_BYTES).await?;
+        let transactional_id = self.string("transactional id").await?;
         let mut request = ProduceRequest {
             client_id,
             transactional_id,
@@ -155,7 +152,7 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
             return Ok(topic);
         }
         let what = "topic name";
-        let name = self.string(what, MAX_TOPIC_NAME_BYTES).await?;
+        let name = self.string(what).await?;
         topic.name = name.ok_or(DecodeError::Null { what })?;
         Ok(topic)
     }
@@ -270,41 +267,26 @@ impl<'a, R: AsyncRead + Unpin> Decoder<'a, R> {
         Ok(count)
     }
 
-    /// Reads a nullable string of at most `max` bytes.
-    async fn string(
-        &mut self,
-        what: &'static str,
-        max: usize,
-    ) -> Result<Option<StrBytes>, ReadError> {
-        let Some(count) = self.length(what, false).await? else {
+    /// Reads a nullable string.
+    async fn string(&mut self, what: &'static str) -> Result<Option<StrBytes>, ReadError> {
+        let (Some(count), max) = (self.length(what, false).await?, MAX_STRING_BYTES) else {
             return Ok(None);
         };
         if count > max {
             return Err(DecodeError::TooMany { what, count, max }.into());
         }
-        let text = StrBytes::from_utf8(self.take(what, count).await?);
-        Ok(Some(text.map_err(|_| DecodeError::NotUtf8 { what })?))
-    }
-
-    /// Reads a nullable string up to [`MAX_ID_BYTES`]. Bytes that are not UTF-8 become U+FFFD.
-    async fn lossy_string(&mut self, what: &'static str) -> Result<Option<StrBytes>, ReadError> {
-        let Some(length) = self.length(what, false).await? else {
-            return Ok(None);
-        };
-        let kept = self.take(what, length.min(MAX_ID_BYTES)).await?;
-        self.skip(what, length - kept.len()).await?;
-        Ok(Some(String::from_utf8_lossy(&kept).into_owned().into()))
+        Ok(Some(lossy(self.take(what, count).await?)))
     }
 
     async fn skip_tags(&mut self) -> Result<(), ReadError> {
         if !self.flexible {
             return Ok(());
         }
-        let (what, max) = ("tagged fields", MAX_TAGGED_FIELDS);
+        let (what, max) = ("tagged fields", self.items_left);
         let count = self.varint(what).await? as usize;
-        if count > max {
-            return Err(DecodeError::TooMany { what, count, max }.into());
-        }
+        self.items_left =
+            max.checked_sub(count)
+                .ok_or(DecodeError::TooMany { what, count, max })?;
         for _ in 0..count {
             let (_tag, size) = (self.varint(what).await?, self.varint(what).await?);
             self.skip(what, size as usize).await?;

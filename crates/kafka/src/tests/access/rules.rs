@@ -31,6 +31,8 @@ pub(super) struct Probe {
     pub(super) frame: Bytes,
     /// Decodes the response, and returns its error codes.
     pub(super) errors: fn(i16, Bytes) -> Vec<i16>,
+    /// Decodes the response, and prints it.
+    pub(super) shown: fn(i16, Bytes) -> String,
 }
 
 /// A request is denied with `code` unless the client has one of these rights.
@@ -55,6 +57,7 @@ where
         version,
         frame: frame(api, version, &request(version)),
         errors: |version, frame| errors(&decode::<M>(version, 1, frame)),
+        shown: |version, frame| format!("{:?}", decode::<M>(version, 1, frame)),
     };
     let versions = api.versions().filter(|version| versions.contains(version));
     Rule {
@@ -82,6 +85,32 @@ fn frame(api: ApiKey, version: i16, request: &impl Request) -> Bytes {
 
 fn all<M: Request<Response: Debug> + Clone>(request: M) -> Rule {
     at(.., |_| request.clone())
+}
+
+/// `kafka-protocol` lacks the streams requests. Both take the body of a ConsumerGroupDescribe here.
+fn streams(api: ApiKey, errors: fn(i16, Bytes) -> Vec<i16>) -> Rule {
+    let like = encode(
+        0,
+        1,
+        &ConsumerGroupDescribeRequest::default().with_group_ids(vec![group()]),
+    );
+    let frame = [&api.key().to_be_bytes(), &like[2..]].concat().into();
+    let shown = |_, frame: Bytes| {
+        format!(
+            "throttle_time_ms: {}",
+            i16::from_be_bytes([frame[7], frame[8]])
+        )
+    };
+    Rule {
+        probes: vec![Probe {
+            name: api.name(),
+            version: 0,
+            frame,
+            errors,
+            shown,
+        }],
+        needs: Vec::new(),
+    }
 }
 
 impl Rule {
@@ -276,6 +305,30 @@ pub(super) fn rules(api: ApiKey) -> Vec<Rule> {
         }
         ApiKey::DescribeQuorum => all(m!(DescribeQuorumRequest)).needs((Describe, Cluster)),
         ApiKey::UpdateFeatures => all(m!(UpdateFeaturesRequest)).needs((Alter, Cluster)),
+        ApiKey::AddRaftVoter => all(m!(AddRaftVoterRequest)).needs((Alter, Cluster)),
+        ApiKey::RemoveRaftVoter => all(m!(RemoveRaftVoterRequest)).needs((Alter, Cluster)),
+        ApiKey::InitializeShareGroupState => {
+            let asked = m!(initialize_share_group_state_request::InitializeStateData, partitions: vec![Default::default()]);
+            at(..1, |_| m!(InitializeShareGroupStateRequest, topics: vec![asked.clone()])).needs((ClusterAction, Cluster))
+        }
+        ApiKey::ReadShareGroupState => {
+            let asked = m!(read_share_group_state_request::ReadStateData, partitions: vec![Default::default()]);
+            at(..1, |_| m!(ReadShareGroupStateRequest, topics: vec![asked.clone()])).needs((ClusterAction, Cluster))
+        }
+        ApiKey::WriteShareGroupState => {
+            let asked = m!(write_share_group_state_request::WriteStateData, partitions: vec![Default::default()]);
+            at(..1, |_| m!(WriteShareGroupStateRequest, topics: vec![asked.clone()])).needs((ClusterAction, Cluster))
+        }
+        ApiKey::DeleteShareGroupState => {
+            let asked = m!(delete_share_group_state_request::DeleteStateData, partitions: vec![Default::default()]);
+            at(..1, |_| m!(DeleteShareGroupStateRequest, topics: vec![asked.clone()])).needs((ClusterAction, Cluster))
+        }
+        ApiKey::ReadShareGroupStateSummary => {
+            let asked = m!(read_share_group_state_summary_request::ReadStateSummaryData, partitions: vec![Default::default()]);
+            at(..1, |_| m!(ReadShareGroupStateSummaryRequest, topics: vec![asked.clone()])).needs((ClusterAction, Cluster))
+        }
+        ApiKey::StreamsGroupHeartbeat => streams(api, |_, frame| vec![i16::from_be_bytes([frame[9], frame[10]])]),
+        ApiKey::StreamsGroupDescribe => streams(api, |_, frame| vec![i16::from_be_bytes([frame[10], frame[11]])]),
         ApiKey::DescribeCluster => all(m!(DescribeClusterRequest)),
         ApiKey::DescribeProducers => {
             let asked = m!(describe_producers_request::TopicRequest, name: topic(), partition_indexes: vec![0]);
