@@ -213,6 +213,7 @@ impl AdminClient {
 fn without_login(connector: &Connector) -> Connector {
     let mut connector = connector.clone();
     connector.login = None;
+    connector.token = None;
     connector
 }
 
@@ -232,6 +233,10 @@ fn ask(
     let has_certificate =
         (connector.tls.as_ref()).is_some_and(|tls| tls.client_auth_cert_resolver.has_certs());
     match (head.status, &connector.login) {
+        (StatusCode::UNAUTHORIZED, _) if connector.token.is_some() => Err(Fault::Login(format!(
+            "{address} refuses the token: {}",
+            body.trim_end()
+        ))),
         (StatusCode::UNAUTHORIZED, Some(login)) => Err(Fault::Login(format!(
             "{address} refuses the login of {}: the user is unknown or the password is wrong",
             login.user
@@ -240,7 +245,9 @@ fn ask(
             "{address} requires a login; {HOW_TO_LOG_IN}"
         ))),
         // A node that has not loaded its users can check no password, but it can check a certificate.
-        (StatusCode::SERVICE_UNAVAILABLE, Some(_)) if reads && has_certificate => {
+        (StatusCode::SERVICE_UNAVAILABLE, login)
+            if reads && has_certificate && (login.is_some() || connector.token.is_some()) =>
+        {
             let again = exchange(
                 &without_login(connector),
                 address,
@@ -264,8 +271,11 @@ fn basic(login: &Login) -> Result<HeaderValue, Fault> {
         )));
     }
     let pair = Zeroizing::new(format!("{}:{}", login.user, login.password.as_str()));
-    let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair.as_bytes())));
-    let mut value = value.map_err(broken)?;
+    sensitive(format!("Basic {}", STANDARD.encode(pair.as_bytes())))
+}
+
+fn sensitive(text: String) -> Result<HeaderValue, Fault> {
+    let mut value = HeaderValue::try_from(text).map_err(broken)?;
     value.set_sensitive(true);
     Ok(value)
 }
@@ -299,7 +309,12 @@ fn exchange(
         let name = tls::server_name(address).map_err(broken)?;
         let stream = TlsConnector::from(config).connect(name, stream).await;
         let stream = stream.map_err(|e| tls::fault(address, &e).unwrap_or_else(|| broken(e)))?;
-        if let Some(login) = &connector.login {
+        if let Some(source) = &connector.token {
+            let value = format!("Bearer {}", *source.token().map_err(Fault::Login)?);
+            request
+                .headers_mut()
+                .insert(AUTHORIZATION, sensitive(value)?);
+        } else if let Some(login) = &connector.login {
             request.headers_mut().insert(AUTHORIZATION, basic(login)?);
         }
         converse(stream, address, request).await

@@ -6,6 +6,7 @@
 pub(super) mod password;
 mod settings;
 mod tls;
+mod token;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use rivven_server::config::Environment;
 
 use self::password::Password;
 use self::settings::{PasswordSource, Settings};
+use self::token::Token;
 use super::failure::Failure;
 
 /// The variable that replaces `--client-config`.
@@ -34,6 +36,8 @@ TLS and login:
   --user NAME              Log in as this user (default: $RIVVEN_USER)
   --password-file FILE     The file with that user's password (default: $RIVVEN_PASSWORD, or ask)
   --mechanism NAME         SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN, for the Kafka port
+  --token-file FILE        Log in with the bearer token in this file (default: $RIVVEN_TOKEN)
+  --allow-cleartext        Allow PLAIN or a token on a Kafka port without TLS
 "
     };
 }
@@ -112,6 +116,13 @@ pub(super) struct SecurityArgs {
     #[arg(value_parser = PossibleValuesParser::new(Mechanism::ALL.map(Mechanism::name))
         .try_map(|name| mechanism(&name).ok_or("unknown mechanism")))]
     mechanism: Option<Mechanism>,
+    /// Log in with the bearer token in this file [default: $RIVVEN_TOKEN]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    #[arg(conflicts_with_all = ["user", "password_file", "mechanism"])]
+    token_file: Option<PathBuf>,
+    /// Allow PLAIN or a token on a Kafka port without TLS
+    #[arg(long, help_heading = HEADING)]
+    allow_cleartext: bool,
 }
 
 const HEADING: &str = "TLS and login";
@@ -126,6 +137,8 @@ static NO_FLAGS: SecurityArgs = SecurityArgs {
     user: None,
     password_file: None,
     mechanism: None,
+    token_file: None,
+    allow_cleartext: false,
 };
 
 /// The mechanism of this name, in any case.
@@ -222,6 +235,8 @@ impl<'a> Target<'a> {
             user: args.user.clone(),
             password: args.password_file.clone().map(PasswordSource::File),
             mechanism: args.mechanism,
+            token: args.token_file.clone().map(Token::File),
+            allow_cleartext: args.allow_cleartext.then_some(true),
         }];
         let mut node_ca_file = None;
         if let Some(path) = self.node_file {
@@ -261,6 +276,14 @@ fn connector(settings: &Settings, port: Port) -> Result<Connector, String> {
     let tls = || tls::config(settings.ca_file.as_deref(), settings.identity.as_ref());
     let mut connector = Connector::default();
     connector.tls = has_tls.then(tls).transpose()?;
+    connector.allows_cleartext = settings.allow_cleartext == Some(true);
+    if let Some(token) = settings
+        .token
+        .as_ref()
+        .filter(|_| has_tls || port == Port::Kafka)
+    {
+        connector.token = Some(Arc::new(token.checked()?));
+    }
     let Some(user) = settings
         .user
         .clone()
@@ -268,9 +291,10 @@ fn connector(settings: &Settings, port: Port) -> Result<Connector, String> {
     else {
         return Ok(connector);
     };
-    if settings.mechanism == Some(Mechanism::Plain) && !has_tls {
+    if settings.mechanism == Some(Mechanism::Plain) && !has_tls && !connector.allows_cleartext {
         return Err(
-            "PLAIN would send the password in clear; add --ca-file or --tls, or use SCRAM"
+            "PLAIN would send the password in clear; add --ca-file or --tls, use SCRAM, or pass \
+             --allow-cleartext"
                 .to_owned(),
         );
     }
@@ -373,6 +397,29 @@ mod tests {
         assert_eq!(source("", &[user]), "none");
         assert_eq!(source("--user alice", &[password]), "variable");
         assert_eq!(source("--user alice", &[user, password]), "none");
+    }
+
+    #[test]
+    fn the_first_source_with_a_user_or_a_token_decides_the_login() {
+        let login = |file, flags, token| {
+            let variables = [("RIVVEN_TOKEN", token), ("RIVVEN_PASSWORD", "p")];
+            let found = connector(
+                &resolve(file, Port::Kafka, flags, &variables).unwrap().0,
+                Port::Kafka,
+            )?;
+            assert!(!format!("{found:?}").contains(token));
+            Ok::<_, String>((found.login.is_some(), found.token.is_some()))
+        };
+        assert_eq!(login("user: a", "", "x.y.z"), Ok((false, true)));
+        assert_eq!(
+            login("", "--user a --mechanism plain --allow-cleartext", "x.y.z"),
+            Ok((true, false))
+        );
+        assert!(
+            login("", "", "Bearer x")
+                .unwrap_err()
+                .contains("token alone")
+        );
     }
 
     #[test]

@@ -45,10 +45,12 @@ pub(crate) fn client_of(target: Target<'_>) -> Result<Client, Failure> {
     }))
 }
 
-/// The metadata of all topics that the client may describe.
+/// The metadata of all topics that the client may describe, except the internal one.
 pub(crate) fn all_topics(client: &mut Client) -> Result<MetadataResponse> {
     let request = MetadataRequest::default().with_topics(None);
-    client.any(METADATA_VERSION, &request)
+    let mut metadata = client.any(METADATA_VERSION, &request)?;
+    metadata.topics.retain(|topic| !topic.is_internal);
+    Ok(metadata)
 }
 
 impl From<ClientError> for Failure {

@@ -113,6 +113,7 @@ Environment:
   RIVVEN_CLIENT_CONFIG
                      A file with the addresses, TLS files and login for commands (docs/use/commands.md)
   RIVVEN_USER        The user that commands log in as; RIVVEN_PASSWORD holds the password
+  RIVVEN_TOKEN       A bearer token that commands log in with instead
   RUST_LOG           Log filter, such as `info,rivven_isr=debug` (default: info,openraft=error)
 
 Signals: SIGTERM and SIGINT hand the leaderships over, flush and stop; a second one stops at once.

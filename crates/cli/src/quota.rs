@@ -1,6 +1,7 @@
 //! `rivven-node quota`: manages client quotas over the Kafka protocol (KIP-546).
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use bytesize::ByteSize;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -17,11 +18,21 @@ const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
 const PRODUCE: &str = QuotaKey::ProducerByteRate.name();
 const FETCH: &str = QuotaKey::ConsumerByteRate.name();
+const IP: &str = "ip";
+const REQUEST_TIME: &str = QuotaKey::RequestPercentage.name();
+/// Each key with its flag.
+const KEYS: [(&str, &str); 5] = [
+    (PRODUCE, "produce"),
+    (FETCH, "fetch"),
+    (REQUEST_TIME, "request-time"),
+    (QuotaKey::ControllerMutationRate.name(), "mutations"),
+    (QuotaKey::ConnectionCreationRate.name(), "connections"),
+];
 /// The highest rate that the protocol's floating-point numbers hold exactly.
 const MAX_RATE: u64 = 1 << 53;
 const WHOSE: &str = "Whose quota";
 
-/// List, set and remove limits on the bytes per second that clients produce and fetch on each node
+/// List, set and remove limits on what clients may use of each node
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node quota list
@@ -52,7 +63,8 @@ enum Action {
 #[command(group = clap::ArgGroup::new("rates").required(true).multiple(true))]
 #[command(after_help = "Examples:
   rivven-node quota set --default-user --produce 5MiB
-  rivven-node quota set --for-user etl --for-client backfill --fetch 50MB/s")]
+  rivven-node quota set --for-user etl --for-client backfill --fetch 50MB/s
+  rivven-node quota set --default-ip --connections 50")]
 struct SetArgs {
     /// The bytes per second that the clients may produce to each node, such as 10MiB
     #[arg(long, value_name = "SIZE", group = "rates", value_parser = rate)]
@@ -60,6 +72,15 @@ struct SetArgs {
     /// The bytes per second that the clients may fetch from each node
     #[arg(long, value_name = "SIZE", group = "rates", value_parser = rate, alias = "consume")]
     fetch: Option<u64>,
+    /// The percentage of one thread's time that their requests may take on each node
+    #[arg(long, value_name = "PERCENT", group = "rates", value_parser = fraction)]
+    request_time: Option<f64>,
+    /// The partitions per second that they may create or delete through each node
+    #[arg(long, value_name = "RATE", group = "rates", value_parser = fraction)]
+    mutations: Option<f64>,
+    /// The connections per second that an address may open to each node
+    #[arg(long, value_name = "RATE", group = "rates", value_parser = clap::value_parser!(i32).range(1..))]
+    connections: Option<i32>,
     #[command(flatten)]
     entity: EntityArgs,
     #[command(flatten)]
@@ -76,6 +97,15 @@ struct RemoveArgs {
     /// Only the rate for fetching
     #[arg(long, alias = "consume")]
     fetch: bool,
+    /// Only the limit on request time
+    #[arg(long)]
+    request_time: bool,
+    /// Only the rate for creating and deleting partitions
+    #[arg(long)]
+    mutations: bool,
+    /// Only the rate for connecting
+    #[arg(long)]
+    connections: bool,
     /// Succeed if there is no such quota
     #[arg(long)]
     if_exists: bool,
@@ -101,16 +131,26 @@ struct EntityArgs {
     /// That of each client.id that has none of its own
     #[arg(long, help_heading = WHOSE, conflicts_with = "for_client")]
     default_client: bool,
+    /// That of this IP address
+    #[arg(long, value_name = "ADDRESS", help_heading = WHOSE, conflicts_with_all = CLIENT_FLAGS)]
+    for_ip: Option<IpAddr>,
+    /// That of each address that has none of its own
+    #[arg(long, help_heading = WHOSE, conflicts_with = "for_ip", conflicts_with_all = CLIENT_FLAGS)]
+    default_ip: bool,
 }
+
+const CLIENT_FLAGS: [&str; 4] = ["for_user", "default_user", "for_client", "default_client"];
 
 /// The name for each type of entity. `None` is the default entity.
 type Entity = BTreeMap<String, Option<String>>;
-/// Bytes per second, by Kafka's key.
-type Rates = BTreeMap<String, u64>;
+/// The values by Kafka's key.
+type Rates = BTreeMap<String, f64>;
 
 impl EntityArgs {
     fn entity(&self) -> Entity {
+        let ip = self.for_ip.map(|ip| ip.to_canonical().to_string());
         let parts = [
+            (IP, &ip, self.default_ip),
             (USER, &self.for_user, self.default_user),
             (CLIENT_ID, &self.for_client, self.default_client),
         ];
@@ -123,8 +163,8 @@ impl EntityArgs {
     }
 
     fn required(&self) -> Result<Entity, Failure> {
-        let missing =
-            "say whose quota with --for-user, --default-user, --for-client or --default-client";
+        let missing = "say whose quota with --for-user, --default-user, --for-client, \
+                       --default-client, --for-ip or --default-ip";
         let entity = Some(self.entity()).filter(|entity| !entity.is_empty());
         entity.ok_or_else(|| Failure::BadInput(missing.to_owned()))
     }
@@ -153,6 +193,19 @@ fn rate(text: &str) -> Result<u64, &'static str> {
     }
 }
 
+/// Parses a positive number, which may end in `%` or `/s`.
+fn fraction(text: &str) -> Result<f64, &'static str> {
+    let number = text
+        .trim()
+        .trim_end_matches("/s")
+        .trim_end_matches('%')
+        .parse()
+        .ok();
+    number
+        .filter(|number| (1e-6..=1e9).contains(number))
+        .ok_or("expected a number from 0.000001 to 1e9; `quota remove` lifts a quota")
+}
+
 pub(super) fn run(args: QuotaArgs, console: Console) -> Result<(), Failure> {
     match args.action {
         Action::List { entity, kafka } => list(&entity.entity(), &mut kafka.client()?, console),
@@ -169,31 +222,56 @@ fn list(wanted: &Entity, client: &mut Client, console: Console) -> Result<(), Fa
             .all(|(kind, name)| entity.get(kind) == Some(name))
     });
     let values: Vec<Value> = quotas.iter().map(|(e, rates)| to_json(e, rates)).collect();
+    // The rarer columns appear only if they have a value.
+    let mut kinds = vec![USER, CLIENT_ID];
+    kinds.extend(
+        quotas
+            .keys()
+            .any(|entity| entity.contains_key(IP))
+            .then_some(IP),
+    );
+    let mut keys = KEYS.to_vec();
+    keys.retain(|(key, _)| is_bytes(key) || quotas.values().any(|rates| rates.contains_key(*key)));
     let row = |(entity, rates): (&Entity, &Rates)| {
-        let names = [USER, CLIENT_ID].map(|kind| match entity.get(kind) {
+        let names = kinds.iter().map(|kind| match entity.get(*kind) {
             Some(Some(name)) => or_dash(name),
             Some(None) => "(default)".to_owned(),
             None => "-".to_owned(),
         });
-        let rates =
-            [PRODUCE, FETCH].map(|key| rates.get(key).map_or_else(|| "-".to_owned(), per_second));
-        [names, rates].concat()
+        let rates = keys
+            .iter()
+            .map(|(key, _)| shown(rates, key).unwrap_or_else(|| "-".to_owned()));
+        Vec::from_iter(names.chain(rates))
     };
+    let titles = kinds.iter().chain(keys.iter().map(|(_, flag)| flag));
+    let titles: Vec<_> = titles.map(|title| title.to_uppercase()).collect();
+    let titles: Vec<_> = titles.iter().map(String::as_str).collect();
     console.print(&json!({ "quotas": values }), || {
-        table(
-            &["USER", "CLIENT-ID", "PRODUCE", "FETCH"],
-            quotas.iter().map(row),
-        )
+        table(&titles, quotas.iter().map(row))
     });
     Ok(())
 }
 
 fn set(args: &SetArgs, console: Console) -> Result<(), Failure> {
     let entity = args.entity.required()?;
-    let given = [(PRODUCE, args.produce), (FETCH, args.fetch)].into_iter();
+    let [produce, fetch] = [args.produce, args.fetch].map(|rate| rate.map(|bytes| bytes as f64));
+    let given = [
+        produce,
+        fetch,
+        args.request_time,
+        args.mutations,
+        args.connections.map(f64::from),
+    ];
+    let given = KEYS.into_iter().zip(given);
     let rates: Rates = given
-        .filter_map(|(key, rate)| Some((key.to_owned(), rate?)))
+        .filter_map(|((key, _), rate)| Some((key.to_owned(), rate?)))
         .collect();
+    let is_ip = entity.contains_key(IP);
+    if is_ip != args.connections.is_some() || is_ip && rates.len() > 1 {
+        let message =
+            "--connections goes with --for-ip or --default-ip, and the other limits do not";
+        return Err(Failure::BadInput(message.to_owned()));
+    }
     alter(&mut args.kafka.client()?, &entity, &rates, false)?;
     console.print(&json!({"set": to_json(&entity, &rates)}), || {
         format!("Set the quota of {}: {}", title(&entity), summary(&rates))
@@ -205,8 +283,19 @@ fn remove(args: &RemoveArgs, console: Console) -> Result<(), Failure> {
     let entity = args.entity.required()?;
     let mut client = args.kafka.client()?;
     let mut rates = describe(&mut client)?.remove(&entity).unwrap_or_default();
-    if args.produce != args.fetch {
-        rates.retain(|key, _| key == if args.produce { PRODUCE } else { FETCH });
+    let named = [
+        args.produce,
+        args.fetch,
+        args.request_time,
+        args.mutations,
+        args.connections,
+    ];
+    if named.contains(&true) {
+        rates.retain(|key, _| {
+            KEYS.iter()
+                .zip(named)
+                .any(|((known, _), is)| is && key == known)
+        });
     }
     let absent = format!("{} has no such quota", title(&entity));
     if !rates.is_empty() {
@@ -229,11 +318,6 @@ fn remove(args: &RemoveArgs, console: Console) -> Result<(), Failure> {
     Ok(())
 }
 
-#[allow(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a node stores positive whole rates, and the cast saturates"
-)]
 fn describe(client: &mut Client) -> Result<BTreeMap<Entity, Rates>, Failure> {
     let response = client.any(VERSION, &DescribeClientQuotasRequest::default())?;
     let message = response.error_message.as_ref();
@@ -246,10 +330,7 @@ fn describe(client: &mut Client) -> Result<BTreeMap<Entity, Rates>, Failure> {
                 p.entity_name.map(|n| n.to_string()),
             )
         });
-        let rates = entry
-            .values
-            .iter()
-            .map(|v| (v.key.to_string(), v.value as u64));
+        let rates = entry.values.iter().map(|v| (v.key.to_string(), v.value));
         (entity.collect(), rates.collect())
     });
     Ok(entries.collect())
@@ -262,10 +343,10 @@ fn alter(client: &mut Client, entity: &Entity, rates: &Rates, remove: bool) -> R
             .with_entity_type(text(kind))
             .with_entity_name(name.as_deref().map(text))
     };
-    let operation = |(key, rate): (&String, &u64)| {
+    let operation = |(key, rate): (&String, &f64)| {
         OpData::default()
             .with_key(text(key))
-            .with_value(*rate as f64)
+            .with_value(*rate)
             .with_remove(remove)
     };
     let entry = EntryData::default()
@@ -282,16 +363,38 @@ fn alter(client: &mut Client, entity: &Entity, rates: &Rates, remove: bool) -> R
 }
 
 fn to_json(entity: &Entity, rates: &Rates) -> Value {
-    json!({"entity": entity, PRODUCE: rates.get(PRODUCE), FETCH: rates.get(FETCH)})
+    let mut object = json!({"entity": entity, PRODUCE: null, FETCH: null});
+    for (key, rate) in rates {
+        object[key] = whole(*rate).map_or_else(|| json!(rate), Value::from);
+    }
+    object
 }
 
-fn per_second(bytes: &u64) -> String {
-    format!("{}/s", ByteSize(*bytes))
+#[allow(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a node stores positive rates, and the cast saturates"
+)]
+fn whole(rate: f64) -> Option<u64> {
+    (rate.fract() == 0.0).then_some(rate as u64)
+}
+
+fn is_bytes(key: &str) -> bool {
+    [PRODUCE, FETCH].contains(&key)
+}
+
+fn shown(rates: &Rates, key: &str) -> Option<String> {
+    let rate = *rates.get(key)?;
+    Some(match whole(rate) {
+        Some(bytes) if is_bytes(key) => format!("{}/s", ByteSize(bytes)),
+        _ if key == REQUEST_TIME => format!("{rate}%"),
+        _ => format!("{rate}/s"),
+    })
 }
 
 /// For example `user alice with the default client id`.
 fn title(entity: &Entity) -> String {
-    let parts = [(USER, "user"), (CLIENT_ID, "client id")].into_iter();
+    let parts = [(USER, "user"), (CLIENT_ID, "client id"), (IP, "address")].into_iter();
     let parts = parts.filter_map(|(kind, noun)| match entity.get(kind)? {
         Some(name) => Some(format!("{noun} {name}")),
         None => Some(format!("the default {noun}")),
@@ -300,9 +403,9 @@ fn title(entity: &Entity) -> String {
 }
 
 fn summary(rates: &Rates) -> String {
-    let parts = [(PRODUCE, "produce"), (FETCH, "fetch")].into_iter();
-    let parts =
-        parts.filter_map(|(key, verb)| Some(format!("{verb} {}", per_second(rates.get(key)?))));
+    let parts = KEYS
+        .iter()
+        .filter_map(|(key, flag)| Some(format!("{flag} {}", shown(rates, key)?)));
     parts.collect::<Vec<_>>().join(", ")
 }
 

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::error::Fault;
-use crate::session::Login;
+use crate::session::{Login, TokenSource};
 use crate::{frame, reach, tls};
 
 /// Maximum size of a response, in bytes. From a compacted topic, a fetch may return two batches of
@@ -32,6 +32,10 @@ pub struct Connector {
     pub tls: Option<Arc<ClientConfig>>,
     /// The login of a [`Client`](crate::Client). A bare [`Connection`] does not log in.
     pub login: Option<Arc<Login>>,
+    /// A bearer token to log in with, in place of `login`.
+    pub token: Option<Arc<dyn TokenSource>>,
+    /// Whether PLAIN and a token may be used without TLS.
+    pub allows_cleartext: bool,
     /// The client id in each request.
     pub client_id: &'static str,
 }
@@ -41,8 +45,20 @@ impl Default for Connector {
         Self {
             tls: None,
             login: None,
+            token: None,
+            allows_cleartext: false,
             client_id: "rivven-node",
         }
+    }
+}
+
+impl Connector {
+    pub(crate) const fn logs_in(&self) -> bool {
+        self.login.is_some() || self.token.is_some()
+    }
+
+    pub(crate) const fn may_send_secrets(&self) -> bool {
+        self.tls.is_some() || self.allows_cleartext
     }
 }
 

@@ -27,4 +27,4 @@ pub use producer::Producer;
 pub use record::{Data, Header, Record};
 pub use rights::{Resource, is_denial};
 pub use route::{Bounds, NO_LEADER, Route, find_topic, name_of, pause};
-pub use session::{HOW_TO_LOG_IN, Login, Mechanism};
+pub use session::{HOW_TO_LOG_IN, Login, Mechanism, TokenSource};

@@ -64,6 +64,7 @@ impl Client {
     pub fn who(&self) -> String {
         match &self.connector.login {
             Some(login) => format!("User:{}", login.user),
+            None if self.connector.token.is_some() => "the token's user".to_owned(),
             None => "this client".to_owned(),
         }
     }
@@ -120,7 +121,7 @@ impl Client {
     ) -> Result<()> {
         let reason = reason(code, message);
         // A node without ACLs also refuses some changes to a client without a login, and says why.
-        if is_denial(code) && message.is_some() && self.connector.login.is_none() {
+        if is_denial(code) && message.is_some() && !self.connector.logs_in() {
             let lack = self.lacks(operation, Resource::Cluster);
             return Err(ClientError::Denied(format!("{reason}\n{lack}")));
         }

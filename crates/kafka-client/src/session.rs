@@ -21,6 +21,7 @@ use crate::requests::text;
 /// What to do about a port that wants a login.
 pub const HOW_TO_LOG_IN: &str =
     "pass --user NAME, or name a settings file with --client-config or RIVVEN_CLIENT_CONFIG";
+const OAUTHBEARER: &str = "OAUTHBEARER";
 const HANDSHAKE_VERSION: i16 = 1;
 /// The first version with a session lifetime.
 const AUTHENTICATE_VERSION: i16 = 1;
@@ -37,7 +38,7 @@ pub enum Mechanism {
     Sha512,
     /// SCRAM-SHA-256.
     Sha256,
-    /// PLAIN, which is used only with TLS.
+    /// PLAIN, which is used only with TLS or [`Connector::allows_cleartext`].
     Plain,
 }
 
@@ -82,6 +83,12 @@ impl fmt::Debug for Login {
     }
 }
 
+/// Supplies bearer tokens. `Debug` must hide them.
+pub trait TokenSource: fmt::Debug + Send + Sync {
+    /// The current token, or why there is none. Each login asks again, so a client outlives a token.
+    fn token(&self) -> Result<Zeroizing<String>, String>;
+}
+
 #[derive(Debug)]
 pub(crate) struct Session {
     stream: Connection,
@@ -93,9 +100,10 @@ pub(crate) struct Session {
 impl Session {
     /// Connects, and logs in if `connector` has a login.
     pub(crate) async fn open(connector: &Connector, address: &Address) -> Result<Self, Fault> {
-        let (stream, ends) = match &connector.login {
-            None => (Connection::open(connector, address, TIMEOUT).await?, None),
-            Some(login) => {
+        let (stream, ends) = match (&connector.token, &connector.login) {
+            (Some(source), _) => show_token(connector, address, &**source).await?,
+            (None, None) => (Connection::open(connector, address, TIMEOUT).await?, None),
+            (None, Some(login)) => {
                 let (mut stream, mechanism) = negotiate(connector, address, login).await?;
                 let ends = log_in(&mut stream, login, mechanism).await?;
                 (stream, ends)
@@ -104,7 +112,7 @@ impl Session {
         Ok(Self {
             stream,
             ends,
-            has_responded: connector.login.is_some(),
+            has_responded: connector.logs_in(),
         })
     }
 
@@ -136,11 +144,12 @@ async fn diagnose(connector: &Connector, address: &Address, fault: Fault) -> Fau
         return fault;
     }
     match greet(connector, address).await {
-        Ok(()) if connector.login.is_none() => {}
+        Ok(()) if !connector.logs_in() => {}
         Err(refusal @ Fault::Tls(_)) => return refusal,
         _ => return fault,
     }
-    match handshake(connector, address, Mechanism::Sha512).await {
+    match handshake(connector, address, Mechanism::Sha512.name()).await {
+        Ok((_, response)) if response.mechanisms == [text(OAUTHBEARER)] => needs_token(address),
         Ok((_, response)) if offers_login(&response) => {
             Fault::Login(format!("{address} requires a login; {HOW_TO_LOG_IN}"))
         }
@@ -157,22 +166,23 @@ fn offers_login(response: &SaslHandshakeResponse) -> bool {
 async fn handshake(
     connector: &Connector,
     address: &Address,
-    mechanism: Mechanism,
+    mechanism: &str,
 ) -> Result<(Connection, SaslHandshakeResponse), Fault> {
     let mut stream = Connection::open(connector, address, TIMEOUT).await?;
-    let request = SaslHandshakeRequest::default().with_mechanism(text(mechanism.name()));
+    let request = SaslHandshakeRequest::default().with_mechanism(text(mechanism));
     let response = stream.call(HANDSHAKE_VERSION, &request).await?;
     Ok((stream, response))
 }
 
 /// Opens a connection on which the node has accepted the login's mechanism, or else the best one
-/// that it offers. PLAIN is chosen only with TLS.
+/// that it offers.
 async fn negotiate(
     connector: &Connector,
     address: &Address,
     login: &Login,
 ) -> Result<(Connection, Mechanism), Fault> {
-    let is_safe = |mechanism: &Mechanism| *mechanism != Mechanism::Plain || connector.tls.is_some();
+    let is_safe =
+        |mechanism: &Mechanism| *mechanism != Mechanism::Plain || connector.may_send_secrets();
     let wanted = |mechanism: &Mechanism| login.mechanism.is_none_or(|only| only == *mechanism);
     let mut offered: Option<Vec<String>> = None;
     for mechanism in Mechanism::ALL.into_iter().filter(is_safe).filter(wanted) {
@@ -180,7 +190,7 @@ async fn negotiate(
         if !offered.as_ref().is_none_or(is_offered) {
             continue;
         }
-        let (stream, response) = match handshake(connector, address, mechanism).await {
+        let (stream, response) = match handshake(connector, address, mechanism.name()).await {
             Ok(proposed) => proposed,
             Err(fault) => return Err(diagnose(connector, address, fault).await),
         };
@@ -203,8 +213,12 @@ async fn negotiate(
         );
     }
     let offered = offered.unwrap_or_default().join(", ");
+    if offered == OAUTHBEARER {
+        return Err(needs_token(address));
+    }
     Err(Fault::Login(format!(
-        "{address} offers only {offered}; choose one with --mechanism. PLAIN needs TLS"
+        "{address} offers only {offered}; choose one with --mechanism. PLAIN needs TLS or \
+         --allow-cleartext"
     )))
 }
 
@@ -243,10 +257,64 @@ async fn log_in(
             (sent, last)
         }
     };
-    let lifetime = u64::try_from(last.session_lifetime_ms)
+    Ok(end_of_use(sent, &last))
+}
+
+fn end_of_use(sent: Instant, last: &SaslAuthenticateResponse) -> Option<Instant> {
+    let millis = u64::try_from(last.session_lifetime_ms)
         .ok()
-        .filter(|ms| *ms > 0);
-    Ok(lifetime.and_then(|ms| sent.checked_add(Duration::from_millis(ms).mul_f64(USABLE_SHARE))))
+        .filter(|ms| *ms > 0)?;
+    sent.checked_add(Duration::from_millis(millis).mul_f64(USABLE_SHARE))
+}
+
+fn needs_token(address: &Address) -> Fault {
+    Fault::Login(format!(
+        "{address} requires a token; pass --token-file FILE or set RIVVEN_TOKEN"
+    ))
+}
+
+/// Connects and logs in with OAUTHBEARER (RFC 7628). Also returns when the session must be replaced.
+async fn show_token(
+    connector: &Connector,
+    address: &Address,
+    source: &dyn TokenSource,
+) -> Result<(Connection, Option<Instant>), Fault> {
+    if !connector.may_send_secrets() {
+        let advice = "add --ca-file or --tls, or else --allow-cleartext";
+        return Err(Fault::Login(format!(
+            "the token would be sent in clear; {advice}"
+        )));
+    }
+    let token = source.token().map_err(Fault::Login)?;
+    let mut stream = match handshake(connector, address, OAUTHBEARER).await {
+        Ok((stream, response)) if response.error_code == 0 => stream,
+        Ok(_) => {
+            return Err(Fault::Login(format!(
+                "{address} takes no token; name a port with {OAUTHBEARER}, or remove the token from \
+                 the flags, RIVVEN_TOKEN or the settings file"
+            )));
+        }
+        Err(fault) => return Err(diagnose(connector, address, fault).await),
+    };
+    let message = format!("n,,\x01auth=Bearer {}\x01\x01", *token);
+    let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+    let sent = Instant::now();
+    let response = match stream.call(AUTHENTICATE_VERSION, &request).await {
+        Err(fault) if is_closed(&fault) => {
+            let reason = "it hung up on the token, perhaps for lack of the provider's keys";
+            return Err(Fault::Broken(reason.to_owned()));
+        }
+        response => response?,
+    };
+    let refusal = match response.error_code {
+        0 if response.auth_bytes.is_empty() => return Ok((stream, end_of_use(sent, &response))),
+        // Kafka reports the error in a challenge.
+        0 => response.auth_bytes.escape_ascii().to_string(),
+        code => reason(code, response.error_message.as_ref()),
+    };
+    Err(Fault::Login(format!(
+        "{address} refuses the token: {refusal}"
+    )))
 }
 
 fn check(

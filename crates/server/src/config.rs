@@ -15,6 +15,7 @@ mod layers;
 mod limits;
 mod listener_list;
 mod listeners;
+mod oauth;
 mod options;
 mod port_tls;
 mod ports;

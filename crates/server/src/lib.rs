@@ -9,6 +9,7 @@ mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod node;
+mod oauth;
 mod telemetry;
 
 pub use error::NodeError;

@@ -81,6 +81,13 @@ async fn serve(
         data: data.clone(),
     });
     let coordinator = started.await.map_err(NodeError::of_start)?;
+    if let Some(tokens) = access.tokens.clone() {
+        // It ends with that runtime.
+        data.spawn(tokens.keep_current(
+            resolved.coordinator.data_dir.clone(),
+            telemetry::metrics::keys_read,
+        ));
+    }
     let takes_clients = Arc::new(AtomicBool::new(false));
     let traffic = Traffic::default();
     let admin_listen = admin_listener.as_ref().and_then(|l| l.local_addr().ok());

@@ -8,11 +8,12 @@ use rivven_kafka_client::{Mechanism, reach};
 use rivven_server::config::Environment;
 
 use super::password::Password;
+use super::token::{self, Token};
 use super::{Port, mechanism};
 use crate::console::Console;
 use crate::spelling::closest;
 
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 12] = [
     "bootstrap",
     "admin",
     "tls",
@@ -23,6 +24,8 @@ const KEYS: [&str; 10] = [
     "user",
     "password_file",
     "mechanism",
+    "token_file",
+    "allow_cleartext",
 ];
 
 #[derive(Debug)]
@@ -42,11 +45,13 @@ pub(super) struct Settings {
     pub(super) user: Option<String>,
     pub(super) password: Option<PasswordSource>,
     pub(super) mechanism: Option<Mechanism>,
+    pub(super) token: Option<Token>,
+    pub(super) allow_cleartext: Option<bool>,
 }
 
 impl Settings {
     /// Takes each setting from the first layer that has it. A layer that names another user gives no
-    /// password.
+    /// password. The first layer with a user or a token decides which of them logs in.
     pub(super) fn merge(layers: Vec<Self>) -> Self {
         let mut merged = Self::default();
         for layer in layers {
@@ -57,6 +62,13 @@ impl Settings {
             merged.ca_file = merged.ca_file.or(layer.ca_file);
             merged.identity = merged.identity.or(layer.identity);
             merged.mechanism = merged.mechanism.or(layer.mechanism);
+            merged.allow_cleartext = merged.allow_cleartext.or(layer.allow_cleartext);
+            if merged.user.is_none() {
+                merged.token = merged.token.or(layer.token);
+            }
+            if merged.token.is_some() {
+                continue;
+            }
             merged.user = merged.user.or_else(|| layer.user.clone());
             if layer.user.is_none() || layer.user == merged.user {
                 merged.password = merged.password.or(layer.password);
@@ -76,6 +88,7 @@ impl Settings {
         };
         let mut settings = Self {
             user: text("RIVVEN_USER")?.map(str::to_owned),
+            token: text(token::VARIABLE)?.map(|token| Token::Text(token.to_owned().into())),
             ..Self::default()
         };
         if let Some(password) = text("RIVVEN_PASSWORD")? {
@@ -181,6 +194,8 @@ impl File<'_> {
             ("key_file", _) => self.key = path()?,
             ("user", _) => self.settings.user = Some(scalar(value)?.to_owned()),
             ("password_file", _) => self.settings.password = path()?.map(PasswordSource::File),
+            ("token_file", _) => self.settings.token = path()?.map(Token::File),
+            ("allow_cleartext", _) => self.settings.allow_cleartext = switch()?,
             ("mechanism", _) => {
                 let names = || Mechanism::ALL.map(Mechanism::name).join(", ");
                 let mechanism = mechanism(scalar(value)?);
@@ -196,6 +211,9 @@ impl File<'_> {
     fn finish(self) -> Result<Settings, String> {
         if self.certificate.is_some() != self.key.is_some() {
             return Err("certificate_file and key_file need each other".to_owned());
+        }
+        if self.settings.user.is_some() && self.settings.token.is_some() {
+            return Err("set either user or token_file".to_owned());
         }
         let mut settings = self.settings;
         settings.identity = self.certificate.zip(self.key);

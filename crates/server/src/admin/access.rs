@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rivven_kafka::security::{Operation, Principal, ResourceType, SecurityState};
-use rivven_kafka::{AccessControl, CLUSTER_RESOURCE, Identity, audit};
+use rivven_kafka::{AccessControl, CLUSTER_RESOURCE, Identity, TokenError, audit};
 use zeroize::Zeroizing;
 
 use super::connections::Peer;
@@ -15,10 +15,12 @@ use super::passwords::{LoginError, Passwords};
 use super::reply::{ERROR_HEADER, Refusal};
 use super::routes::Right;
 use crate::config::AdminAccess;
+use crate::oauth::Tokens;
 
 /// The name of the admin port in audit events.
 pub(super) const LISTENER: &str = "admin";
 const BASIC_CHALLENGE: &str = "Basic realm=\"Rivven\", charset=\"UTF-8\"";
+const BEARER_CHALLENGE: &str = "Bearer realm=\"Rivven\", error=\"invalid_token\"";
 /// A scheme that browsers do not know, so that they open no dialog for each request of the page.
 const PAGE_CHALLENGE: &str = "Reload realm=\"Rivven\"";
 
@@ -61,6 +63,7 @@ pub(super) struct Gate {
     control: AccessControl,
     security: Box<Source>,
     passwords: Passwords,
+    tokens: Option<Tokens>,
 }
 
 impl Gate {
@@ -74,6 +77,7 @@ impl Gate {
             control: access.control.clone(),
             security: Box::new(security),
             passwords: Passwords::new(),
+            tokens: access.tokens.clone(),
         }
     }
 
@@ -151,11 +155,17 @@ impl Gate {
         header: &HeaderValue,
         headers: &HeaderMap,
     ) -> Result<Principal, Refusal> {
+        if let Some((tokens, token)) = self.tokens.as_ref().zip(bearer(header)) {
+            return accept_token(tokens, token, host).await;
+        }
         let failed = |user, reason| audit::login_failed(user, host, LISTENER, "Basic", reason);
         let credentials = decode_basic(header);
         let pair = credentials.as_ref().and_then(|text| text.split_once(':'));
         let Some((user, password)) = pair else {
-            let text = "the Authorization header is not Basic with USER:PASSWORD in Base64";
+            let text = match bearer(header) {
+                Some(_) => "this node has no section `oauth`; log in with Basic and USER:PASSWORD",
+                None => "the Authorization header is not Basic with USER:PASSWORD in Base64",
+            };
             failed(None, text);
             return Err(unauthorized(text.to_owned(), headers));
         };
@@ -174,6 +184,28 @@ impl Gate {
             }
         }
     }
+}
+
+/// The token of a header as in RFC 6750.
+fn bearer(header: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = header.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+async fn accept_token(tokens: &Tokens, token: &str, host: IpAddr) -> Result<Principal, Refusal> {
+    let error = match tokens.check(token).await {
+        Ok(token) => return Ok(Principal::user(token.user)),
+        Err(error) => error,
+    };
+    let text = error.to_string();
+    audit::login_failed(None, host, LISTENER, "Bearer", &text);
+    Err(match error {
+        TokenError::Unavailable => {
+            Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text).with_header(RETRY_AFTER, "5")
+        }
+        _ => Refusal::new(StatusCode::UNAUTHORIZED, text)
+            .with_header(WWW_AUTHENTICATE, BEARER_CHALLENGE),
+    })
 }
 
 /// `USER:PASSWORD` from a header as in RFC 7617.

@@ -87,6 +87,10 @@ impl Security {
             control,
             ..AdminAccess::default()
         };
+        self.router_with(&access)
+    }
+
+    fn router_with(&self, access: &AdminAccess) -> Router {
         let mut router = Router::new();
         for (method, path) in all_routes() {
             let handler = match (method, path) {
@@ -106,7 +110,7 @@ impl Security {
             ..Sites::default()
         };
         let security = self.clone();
-        let gate = Gate::new(&access, move || security.loaded());
+        let gate = Gate::new(access, move || security.loaded());
         Guard { sites, gate }.protect(router)
     }
 }

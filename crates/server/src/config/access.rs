@@ -1,5 +1,5 @@
-//! Validates how clients reach the node and what they may do: `listeners`, `tls`, `access`, `admin`
-//! and `audit`.
+//! Validates how clients reach the node and what they may do: `listeners`, `tls`, `access`, `admin`,
+//! `oauth` and `audit`.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -9,12 +9,14 @@ use rivven_coordinator::settings::{
     AclMode, ClusterConfig, ConfigError, ListenerProtocol, ListenerSettings, Resolved,
 };
 use rivven_kafka::security::Principal;
-use rivven_kafka::{AccessControl, ClientAuth, Listener, ServerTls};
+use rivven_kafka::{AccessControl, ClientAuth, Listener, SaslMechanism, ServerTls};
 use serde_json::{Value, json};
 
 use super::admin_user::{self, AdminUser};
 use super::listeners::{self, KafkaListener};
+use super::oauth;
 use super::port_tls::{Fault, PortFiles, PortTls};
+use crate::oauth::Tokens;
 
 const DEFAULT_AUDIT_BYTES: u64 = 256 << 20;
 const MIN_AUDIT_BYTES: u64 = 64 << 10;
@@ -32,6 +34,7 @@ pub(crate) struct ClientAccess {
     pub(crate) control: AccessControl,
     pub(crate) admin_user: Option<AdminUser>,
     pub(crate) admin: AdminAccess,
+    pub(crate) tokens: Option<Tokens>,
     /// The ports with TLS, and what their files held when they were loaded.
     pub(crate) tls_ports: Vec<PortTls>,
     pub(crate) tls_contents: FileContents,
@@ -93,6 +96,8 @@ pub(crate) struct AdminAccess {
     pub(crate) requires_login: bool,
     /// Whether a client with `Read` on a topic gets its records.
     pub(crate) shows_records: bool,
+    /// Verifies bearer tokens, which count as a login.
+    pub(crate) tokens: Option<Tokens>,
     pub(crate) control: AccessControl,
     /// The names that the operator allows in `Host`. If it is empty, tools may use any name.
     pub(crate) allowed_hosts: Vec<String>,
@@ -148,11 +153,7 @@ pub(super) fn resolve(
     let mut problems = Problems::default();
     let mut contents = FileContents::default();
     let is_shared_valid = check_shared_certificate(config, &mut contents, &mut problems);
-    let mut built = Vec::new();
-    for given in &config.listeners {
-        let listener = listeners::build(given, &config.tls, is_shared_valid, &mut contents);
-        built.extend(problems.keep("cluster.listeners", listener).flatten());
-    }
+    let (mut built, tokens) = logins(config, is_shared_valid, &mut contents, &mut problems);
     let file = config
         .access
         .admin_user_file
@@ -190,6 +191,7 @@ pub(super) fn resolve(
         .chain(&resolved.admin_listen);
     admin.own_hosts = own.map(|address| address.host().to_owned()).collect();
     admin.control = control.clone();
+    admin.tokens.clone_from(&tokens);
     let listeners: Vec<_> = listeners.collect();
     Ok(Some(ClientAccess {
         tls_ports: tls_ports(config, &listeners, &admin),
@@ -201,9 +203,52 @@ pub(super) fn resolve(
         control,
         admin_user,
         admin,
+        tokens,
         audit_file: config.audit.file.clone(),
         audit_max_bytes,
     }))
+}
+
+/// The listeners with their effective settings, and the verifier of tokens.
+fn logins(
+    config: &ClusterConfig,
+    is_shared_valid: bool,
+    contents: &mut FileContents,
+    problems: &mut Problems,
+) -> (Vec<(Listener, ListenerSettings)>, Option<Tokens>) {
+    let tokens = match oauth::build(&config.oauth) {
+        Ok(tokens) => tokens,
+        Err(faults) => {
+            for fault in faults {
+                match fault {
+                    oauth::Fault::Missing(key, reason) => problems.missing(key, reason),
+                    oauth::Fault::Invalid(key, reason) => problems.invalid(key, reason),
+                }
+            }
+            // The listeners depend on the section.
+            return (Vec::new(), None);
+        }
+    };
+    let mut built = Vec::new();
+    for given in &config.listeners {
+        let listener = listeners::build(
+            given,
+            &config.tls,
+            is_shared_valid,
+            tokens.as_ref(),
+            contents,
+        );
+        built.extend(problems.keep("cluster.listeners", listener).flatten());
+    }
+    let is_offered = built
+        .iter()
+        .any(|(l, _)| l.mechanisms().contains(&SaslMechanism::OauthBearer));
+    if tokens.is_some() && problems.0.is_empty() && !is_offered && !admin_login_and_tls(config).1 {
+        let reason =
+            "no port takes tokens; offer OAUTHBEARER on one of `listeners`, or set admin.login";
+        problems.invalid(oauth::ISSUER, reason);
+    }
+    (built, tokens)
 }
 
 fn tls_ports(config: &ClusterConfig, kafka: &[KafkaListener], admin: &AdminAccess) -> Vec<PortTls> {

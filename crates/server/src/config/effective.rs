@@ -110,6 +110,7 @@ fn with_defaults(loaded: &Loaded) -> ClusterConfig {
     config.transport.get_or_insert(TransportKind::Tcp);
     config.compression.get_or_insert(CompressionKind::None);
     config.log_format.get_or_insert(LogFormatKind::Text);
+    config.oauth = super::oauth::with_defaults(&config.oauth).unwrap_or_default();
     config.access.acls = Some(access.acls);
     let has_admin_port = resolved.admin_listen.is_some();
     config.admin.login = has_admin_port.then_some(access.admin.requires_login);

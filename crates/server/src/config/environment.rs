@@ -9,15 +9,17 @@ use super::keys::{self, Key, SECRETS, VARIABLE_PREFIX};
 /// The variable that replaces `--config`.
 pub const CONFIG_VARIABLE: &str = "RIVVEN_CONFIG";
 /// Variables that are no keys: those of the commands, and of the tests.
-const OTHERS: [&str; 7] = [
+const OTHERS: [&str; 8] = [
     CONFIG_VARIABLE,
     "RIVVEN_ADMIN",
     "RIVVEN_BOOTSTRAP",
     "RIVVEN_CLIENT_CONFIG",
     "RIVVEN_NODE",
     PASSWORD_VARIABLE,
+    TOKEN_VARIABLE,
     "RIVVEN_USER",
 ];
+const TOKEN_VARIABLE: &str = "RIVVEN_TOKEN";
 const PASSWORD_VARIABLE: &str = "RIVVEN_PASSWORD";
 
 /// A copy of the environment. It may hold secrets, so it is not `Debug`.
@@ -91,6 +93,9 @@ impl Environment {
             return Err(format!(
                 "{name} holds a secret, which the node reads itself; remove this key"
             ));
+        }
+        if name == TOKEN_VARIABLE {
+            return Err(format!("{name} holds a token, which no key takes"));
         }
         if name == PASSWORD_VARIABLE {
             return Err(format!("{name} holds a password, which no key takes"));

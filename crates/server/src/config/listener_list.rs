@@ -7,7 +7,7 @@ use super::keys::{self, Kind};
 use super::value;
 
 /// The keys of a listener. The first `REQUIRED` have no default.
-pub(super) const FIELDS: [(&str, Kind); 13] = [
+pub(super) const FIELDS: [(&str, Kind); 14] = [
     ("name", Kind::Text),
     ("addr", Kind::Address),
     (
@@ -16,6 +16,7 @@ pub(super) const FIELDS: [(&str, Kind); 13] = [
     ),
     ("advertised_addr", Kind::Address),
     ("sasl_mechanisms", Kind::List("MECHANISM,...", &[','])),
+    ("allow_cleartext", Kind::Switch),
     ("session_lifetime_ms", Kind::MILLIS),
     ("certificate_file", Kind::Path),
     ("key_file", Kind::Path),

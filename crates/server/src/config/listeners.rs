@@ -1,5 +1,6 @@
 //! Turns the TLS and SASL settings of a listener into a [`Listener`], and reads its files.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_cluster::transport::pem_files::FileContents;
@@ -8,6 +9,7 @@ use rivven_coordinator::settings::{ClientAuthKind, ListenerSettings, TlsSettings
 use rivven_kafka::{ClientAuth, KafkaError, Listener, SaslMechanism};
 
 use super::port_tls::PortFiles;
+use crate::oauth::Tokens;
 
 /// A validated Kafka listener.
 #[derive(Debug, Clone)]
@@ -26,6 +28,7 @@ pub(super) fn build(
     given: &ListenerSettings,
     shared: &TlsSettings,
     is_shared_valid: bool,
+    tokens: Option<&Tokens>,
     contents: &mut FileContents,
 ) -> Result<Option<(Listener, ListenerSettings)>, String> {
     let named = |reason: String| format!("listener {:?}: {reason}", given.name);
@@ -33,7 +36,15 @@ pub(super) fn build(
     let mut effective = given.clone();
     let mut listener = Listener::new(&given.name);
     if given.protocol.has_sasl() {
-        listener = listener.with_sasl(mechanisms(given).map_err(named)?);
+        listener = listener.with_sasl(mechanisms(given, tokens.is_some()).map_err(named)?);
+        if listener.mechanisms().contains(&SaslMechanism::OauthBearer) {
+            let tokens =
+                tokens.ok_or_else(|| named("OAUTHBEARER needs the section `oauth`".into()))?;
+            listener = listener.with_tokens(Arc::new(tokens.clone()));
+        }
+        if given.allow_cleartext == Some(true) {
+            listener = listener.allow_cleartext();
+        }
         let names = listener.mechanisms().iter().map(ToString::to_string);
         effective.sasl_mechanisms = names.collect();
     }
@@ -110,6 +121,11 @@ fn refuse_unused(given: &ListenerSettings) -> Result<(), String> {
             given.certificate_file.is_some(),
             has_tls,
         ),
+        (
+            "allow_cleartext",
+            given.allow_cleartext == Some(true),
+            has_sasl && !has_tls,
+        ),
         ("key_file", given.key_file.is_some(), has_tls),
         ("ca_file", given.ca_file.is_some(), has_tls),
         ("client_ca_file", given.client_ca_file.is_some(), has_tls),
@@ -137,11 +153,13 @@ fn refuse_unused(given: &ListenerSettings) -> Result<(), String> {
     Ok(())
 }
 
-fn mechanisms(given: &ListenerSettings) -> Result<Vec<SaslMechanism>, String> {
+fn mechanisms(given: &ListenerSettings, has_tokens: bool) -> Result<Vec<SaslMechanism>, String> {
     if given.sasl_mechanisms.is_empty() {
-        let plain = given.protocol.has_tls().then_some(SaslMechanism::Plain);
+        let takes_secrets = given.protocol.has_tls() || given.allow_cleartext == Some(true);
+        let plain = takes_secrets.then_some(SaslMechanism::Plain);
+        let bearer = (takes_secrets && has_tokens).then_some(SaslMechanism::OauthBearer);
         let scram = [SaslMechanism::ScramSha256, SaslMechanism::ScramSha512];
-        return Ok(scram.into_iter().chain(plain).collect());
+        return Ok(scram.into_iter().chain(plain).chain(bearer).collect());
     }
     let parsed = given
         .sasl_mechanisms

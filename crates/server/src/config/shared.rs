@@ -20,7 +20,12 @@ const SECTIONS: [&str; 9] = [
     "topic_defaults",
     "transactions",
 ];
-const KEYS: [&str; 1] = ["replication.min_isr"];
+const KEYS: [&str; 4] = [
+    "oauth.audience",
+    "oauth.issuer",
+    "oauth.principal_claim",
+    "replication.min_isr",
+];
 /// The defaults of these keys depend on the machine's memory.
 const LIMITS: [&str; 2] = ["limits.max_group_state_bytes", "limits.max_partitions"];
 const SUPER_USERS: &str = "access.super_users";

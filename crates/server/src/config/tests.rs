@@ -3,6 +3,7 @@
 mod access;
 mod errors;
 mod layers;
+mod oauth;
 mod security;
 mod spellings;
 mod values;

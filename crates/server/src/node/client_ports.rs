@@ -97,6 +97,13 @@ impl ClientPorts {
         }
         let mut report = self.report(admin);
         warn_of_open_ports(&report);
+        for (address, listener) in self.listeners() {
+            let takes_secrets = listener.mechanisms().iter().any(|m| m.scram().is_none());
+            if takes_secrets && listener.tls().is_none() && !address.ip().is_loopback() {
+                let name = listener.name();
+                tracing::warn!(target: LOG, name, "this listener takes passwords or tokens without TLS");
+            }
+        }
         coordinator.set_access_report(report.clone());
         let (coordinator, certificates) = (coordinator.clone(), self.access.certificates());
         Ok(async move {
@@ -141,7 +148,11 @@ impl ClientPorts {
         coordinator.wait_for_security().await;
         let has_sasl = self.listeners().any(|(_, l)| !l.mechanisms().is_empty());
         let has_users = coordinator.security().user_count() > 0;
-        if has_sasl && !has_users && self.access.admin_user.is_none() {
+        if has_sasl
+            && !has_users
+            && self.access.admin_user.is_none()
+            && self.access.tokens.is_none()
+        {
             tracing::warn!(
                 target: LOG,
                 "the cluster has no user, so nobody can log in; set access.admin_user_file"

@@ -13,6 +13,9 @@ declare_metrics! {
     HEALTH_NOTICE: Gauge = "rivven_health_notice",
         [Label::open("cause"), Label::open("severity"), Label::open("node")],
         "1 for each notice about kept records or the protection of client ports";
+    OAUTH_KEYS: Gauge = "rivven_oauth_keys", [], "Known keys of the identity provider";
+    OAUTH_KEY_READS: Counter = "rivven_oauth_key_reads_total", [Label::of("outcome", "ok failed")],
+        "Reads of the identity provider's keys; the old ones stay after a failure";
     CLUSTER_NODE_COUNT: Gauge = "rivven_cluster_node_count", [], "Registered brokers";
     CLUSTER_ACTIVE_NODE_COUNT: Gauge = "rivven_cluster_active_node_count", [],
         "Brokers that may lead partitions";
@@ -69,6 +72,13 @@ declare_metrics! {
     #[cfg(target_os = "linux")]
     PROCESS_START_TIME_SECONDS: Gauge = "process_start_time_seconds", [],
         "When the process started, in Unix time";
+}
+
+/// Counts a read of the identity provider's keys, after which the node has `keys`.
+pub(crate) fn keys_read(succeeded: bool, keys: usize) {
+    let outcome = if succeeded { "ok" } else { "failed" };
+    OAUTH_KEY_READS.with([outcome]).increment(1);
+    OAUTH_KEYS.get().set(keys as f64);
 }
 
 /// Every metric that a node exports.

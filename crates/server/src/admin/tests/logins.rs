@@ -1,6 +1,8 @@
-//! HTTP Basic.
+//! HTTP Basic and bearer tokens.
 
 use super::{Security, basic, enforced, send};
+use crate::config::AdminAccess;
+use crate::oauth::tests::Signer;
 
 #[tokio::test]
 async fn an_unknown_user_and_a_wrong_password_look_the_same() {
@@ -47,4 +49,26 @@ async fn neither_another_site_nor_the_pages_own_requests_open_a_password_dialog(
     let response = send(&router, "GET /api/overview", None, &polled).await;
     let challenge = response.headers["www-authenticate"].to_str().unwrap();
     assert!(!challenge.starts_with("Basic"), "{challenge}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_has_the_rights_of_its_user() {
+    let (security, signer) = (Security::default(), Signer::new("a"));
+    security.set_password("other", Some("password"));
+    let router = security.router_with(&AdminAccess {
+        requires_login: true,
+        control: enforced(),
+        tokens: Some(signer.verifier()),
+        ..AdminAccess::default()
+    });
+    for (token, code) in [
+        (signer.token(&[]), 200),
+        (signer.token(&[("name", "eve".into())]), 403),
+        (signer.token(&[("exp", 1.into())]), 401),
+        (Signer::new("b").token(&[]), 503),
+    ] {
+        let header = format!("Bearer {token}");
+        let response = send(&router, "GET /status", None, &[("authorization", &header)]).await;
+        assert_eq!(response.code, code, "{response:?}");
+    }
 }
