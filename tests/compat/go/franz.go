@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 )
 
 // franz uses franz-go with the newest request versions that it and the broker share.
@@ -234,4 +235,12 @@ func (f franz) groupState(group string) (any, error) {
 func (f franz) deleteGroup(group string) error {
 	response := must(ask[*kmsg.DeleteGroupsResponse](f, &kmsg.DeleteGroupsRequest{Groups: []string{group}}))
 	return kerr.ErrorForCode(response.Groups[0].ErrorCode)
+}
+
+// franzVersion reports the release for which tools such as KMinion take the broker.
+func franzVersion(r run) {
+	r.step("guess", func() (any, error) {
+		request := &kmsg.ApiVersionsRequest{ClientSoftwareName: "compat", ClientSoftwareVersion: "1"}
+		return kversion.FromApiVersionsResponse(must(ask[*kmsg.ApiVersionsResponse](newFranz(r).(franz), request))).VersionGuess(), nil
+	})
 }

@@ -4,8 +4,11 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"fmt"
 	"net"
+	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -15,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/oauth"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
@@ -35,6 +39,18 @@ func withTLS(version uint16, name string) kgo.Opt {
 func mechanisms(user, password string) []sasl.Mechanism {
 	salted := scram.Auth{User: user, Pass: password}
 	return []sasl.Mechanism{salted.AsSha256Mechanism(), salted.AsSha512Mechanism(), plain.Auth{User: user, Pass: password}.AsMechanism()}
+}
+
+// token asks the provider for a new token at each login, and counts the logins.
+func token(scope string, logins *atomic.Int32) kgo.Opt {
+	return kgo.SASL(oauth.Oauth(func(context.Context) (oauth.Auth, error) {
+		logins.Add(1)
+		response := must(http.PostForm(os.Getenv("COMPAT_PROVIDER"), url.Values{"client_id": {adminUser}, "scope": {scope}}))
+		defer response.Body.Close()
+		var body map[string]string
+		err := json.NewDecoder(response.Body).Decode(&body)
+		return oauth.Auth{Token: body["access_token"]}, err
+	}))
 }
 
 // dials counts the connections of a client.
@@ -83,19 +99,29 @@ func franzLogins(r run) {
 			r.refused(mechanism.Name()+" "+name, on("SASL_SSL", withTLS(tls.VersionTLS13, ""), kgo.SASL(mechanism)).countBrokers)
 		}
 	}
-	r.step("across sessions", func() (any, error) {
+	renews := func(listener string, logins *atomic.Int32, login ...kgo.Opt) (any, error) {
 		var connections dials
-		var logins atomic.Int32
-		counted := scram.Sha256(func(context.Context) (scram.Auth, error) {
-			logins.Add(1)
-			return scram.Auth{User: adminUser, Pass: adminPassword}, nil
-		})
 		topic := create()
-		p := on("SHORT_SESSIONS", withTLS(tls.VersionTLS13, ""), kgo.SASL(counted), kgo.WithHooks(&connections)).newProducer("none")
+		p := on(listener, append(login, kgo.WithHooks(&connections))...).newProducer("none")
 		defer p.close()
 		return eventually("logged in again twice: true", func() (any, error) {
 			must(p.send(topic, numbered(1, 1)...))
 			return fmt.Sprint("logged in again twice: ", logins.Load()-connections.Load() >= 2), nil
 		})()
+	}
+	var passwords, tokens atomic.Int32
+	counted := scram.Sha256(func(context.Context) (scram.Auth, error) {
+		passwords.Add(1)
+		return scram.Auth{User: adminUser, Pass: adminPassword}, nil
 	})
+	r.step("across sessions", func() (any, error) {
+		return renews("SHORT_SESSIONS", &passwords, withTLS(tls.VersionTLS13, ""), kgo.SASL(counted))
+	})
+	r.step("across tokens", func() (any, error) { return renews("TOKENS", &tokens, token("short", &tokens)) })
+	for _, scope := range []string{"RS256", "ES256"} {
+		r.step("token "+scope, exchange(on("TOKENS", token(scope, &tokens))))
+	}
+	for _, scope := range []string{"unsigned", "expired"} {
+		r.refused("bad token "+scope, on("TOKENS", token(scope, &tokens)).countBrokers)
+	}
 }

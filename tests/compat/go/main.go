@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
+	"github.com/segmentio/kafka-go"
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
@@ -67,6 +68,9 @@ func (r run) result(name string, c call, refused bool) {
 // errorName returns the name of the protocol's error code, or else the error's text.
 func errorName(err error) string {
 	if code, ok := errors.AsType[sarama.KError](err); ok {
+		err = kerr.ErrorForCode(int16(code))
+	}
+	if code, ok := errors.AsType[kafka.Error](err); ok {
 		err = kerr.ErrorForCode(int16(code))
 	}
 	if known, ok := errors.AsType[*kerr.Error](err); ok {
@@ -123,10 +127,15 @@ func (r run) play(scenario func(run)) {
 
 func main() {
 	name := os.Args[1]
-	open := map[string]func(run) client{"franz-go": newFranz, "sarama": newSarama}[name]
+	open := map[string]func(run) client{"franz-go": newFranz, "sarama": newSarama, "kafka-go": newKafkaGo}[name]
 	all := scenarios(open)
 	if name == "franz-go" {
 		all["security-logins"] = franzLogins
+		all["version"] = franzVersion
+	}
+	if name == "kafka-go" {
+		maps.DeleteFunc(all, func(name string, _ func(run)) bool { return name == "admin" || strings.HasPrefix(name, "transaction") })
+		all["emptied-batches"] = emptiedBatches
 	}
 	if os.Args[2] == "--list" {
 		fmt.Println(strings.Join(slices.Sorted(maps.Keys(all)), "\n"))

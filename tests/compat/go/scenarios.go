@@ -17,7 +17,7 @@ type record struct {
 	time       time.Time
 }
 
-// client is what the scenarios need from a library. Its producers are idempotent.
+// client is what the scenarios need from a library. Its producers are idempotent if they can be.
 type client interface {
 	createTopic(topic string, partitions int32, configs map[string]string) error
 	deleteTopic(topic string) error

@@ -28,6 +28,7 @@ from scenario import (
     Run,
     Settings,
     eventually,
+    main,
     numbered,
     only,
     send,
@@ -289,6 +290,17 @@ def login(mechanism: str, user: str = "admin", password: str = "admin-password")
     return listener("SASL_SSL", "SASL_SSL") | sasl
 
 
+def token(scope: str) -> Settings:
+    return listener("TOKENS", "SASL_PLAINTEXT") | {
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.oauthbearer.method": "oidc",
+        "sasl.oauthbearer.token.endpoint.url": os.environ["COMPAT_PROVIDER"],
+        "sasl.oauthbearer.client.id": "admin",
+        "sasl.oauthbearer.client.secret": "secret",
+        "sasl.oauthbearer.scope": scope,
+    }
+
+
 def first_error(settings: Settings) -> None:
     """Raises the first error that a client reports while it connects."""
     errors: list[ck.KafkaError] = []
@@ -297,12 +309,11 @@ def first_error(settings: Settings) -> None:
     raise ck.KafkaException(errors[0])
 
 
-def across_sessions(topic: str) -> object:
+def across_sessions(topic: str, settings: Settings) -> object:
     """Sends until the client has logged in again twice, which only its log shows."""
     lines: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()
     logger = logging.Logger("librdkafka")
     logger.addHandler(logging.handlers.QueueHandler(lines))
-    settings = login(MECHANISMS[0]) | listener("SHORT_SESSIONS", "SASL_SSL")
     producer = ck.Producer(settings | {"debug": "broker", "logger": logger})
     logins = 0
 
@@ -356,7 +367,15 @@ def logins(run: Run) -> None:
         for name, user in (("wrong password", "admin"), ("unknown user", "nobody")):
             refusal = partial(first_error, login(mechanism, user, "wrong"))
             run.step(f"{mechanism} {name}", refusal, refused=True)
-    run.step("across sessions", lambda: across_sessions(create()))
+    short = login(MECHANISMS[0]) | listener("SHORT_SESSIONS", "SASL_SSL")
+    run.step("across sessions", lambda: across_sessions(create(), short))
+    plain = login("PLAIN") | listener("TOKENS", "SASL_PLAINTEXT")
+    run.step("PLAIN where clear text is allowed", partial(exchange_with, plain))
+    for scope in ("RS256", "ES256"):
+        run.step(f"token {scope}", partial(exchange_with, token(scope)))
+    for scope in ("foreign", "other-audience"):
+        run.step(f"token {scope}", partial(first_error, token(scope)), refused=True)
+    run.step("across tokens", lambda: across_sessions(create(), token("short")))
 
 
 SCENARIOS: dict[str, Callable[[Run], None]] = {
@@ -374,27 +393,5 @@ SCENARIOS: dict[str, Callable[[Run], None]] = {
 }
 
 
-def play(bootstrap: str, name: str) -> None:
-    run = Run(bootstrap, name)
-    try:
-        SCENARIOS[name](run)
-        run.report(end="")
-    except Exception as error:
-        run.report(end=repr(error))
-
-
-def main(bootstrap: str, *names: str) -> None:
-    if bootstrap == "--list":
-        print("\n".join(SCENARIOS))
-        return
-    threads = [threading.Thread(target=play, args=(bootstrap, name)) for name in names]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    # Destroying clients that still wait for a dead broker would take long.
-    os._exit(0)
-
-
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(SCENARIOS, Run, *sys.argv[1:])

@@ -1,4 +1,4 @@
-"""What the scenarios of librdkafka share: their clients, and the report of their steps."""
+"""What the scenarios in Python share: their clients, and the report of their steps."""
 
 import contextlib
 import json
@@ -6,6 +6,7 @@ import os
 import socket
 import struct
 import subprocess
+import threading
 import time
 from collections.abc import Callable
 from typing import Any
@@ -192,3 +193,26 @@ class Run:
 
     def count_brokers(self) -> int:
         return len(self.admin.list_topics(None, TIMEOUT).brokers)
+
+
+def main(scenarios: dict[str, Callable[[Run], None]], kind: type[Run], *arguments: str) -> None:
+    bootstrap, *names = arguments
+    if bootstrap == "--list":
+        print("\n".join(scenarios))
+        return
+
+    def play(name: str) -> None:
+        run = kind(bootstrap, name)
+        try:
+            scenarios[name](run)
+            run.report(end="")
+        except Exception as error:
+            run.report(end=repr(error))
+
+    threads = [threading.Thread(target=play, args=(name,)) for name in names]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    # Destroying clients that still wait for a dead broker would take long.
+    os._exit(0)

@@ -25,7 +25,7 @@ class Client:
         return toolchain.output([*self.command(), "--list"]).split()
 
     def fingerprint(self) -> str:
-        common = ("pom.xml", "runner/clusters.py", "runner/secured.py")
+        common = ("pom.xml", "runner/clusters.py", "runner/secured.py", "runner/provider.py")
         return toolchain.fingerprint(toolchain.files(*self.sources, *common))
 
 
@@ -33,6 +33,8 @@ CLIENTS = {
     "java": Client(lambda: toolchain.java("clients.Main"), ("java/clients/*.java",)),
     "franz-go": Client(lambda: [toolchain.go_program(), "franz-go"], ("go/*",)),
     "sarama": Client(lambda: [toolchain.go_program(), "sarama"], ("go/*",)),
+    "kafka-go": Client(lambda: [toolchain.go_program(), "kafka-go"], ("go/*",)),
+    "aiokafka": Client(toolchain.aiokafka_program, ("python/*.py", "../requirements.txt")),
     "kafkajs": Client(toolchain.kafkajs_program, ("js/*.*",)),
     "librdkafka": Client(toolchain.librdkafka_program, ("python/*.py", "../requirements.txt")),
 }

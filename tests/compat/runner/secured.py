@@ -3,6 +3,7 @@
 import functools
 from pathlib import Path
 
+from . import provider
 from .clusters import HOST, START_SECONDS, Cluster, Kafka, Rivven, free_port
 from .processes import Command, Failure, tail
 from .toolchain import built, java, output, require
@@ -18,6 +19,7 @@ LISTENERS = {
     "SASL_PLAINTEXT": "SASL_PLAINTEXT",
     "SSL": "SSL",
     "SHORT_SESSIONS": "SASL_SSL",
+    "TOKENS": "SASL_PLAINTEXT",
 }
 # The issuer, subject and extensions of each. The rule makes the super user `operator` of the third.
 CERTIFICATES = {
@@ -66,7 +68,7 @@ class Secured(Cluster):
         return {name: f"{HOST}:{free_port()}" for name in LISTENERS}
 
     def environment(self) -> dict[str, str]:
-        named = self._listeners | {"CERTIFICATES": str(certificates())}
+        named = self._listeners | {"CERTIFICATES": str(certificates()), "PROVIDER": provider.url()}
         return {f"COMPAT_{name}": value for name, value in named.items()}
 
     def _prepare(self, command: Command) -> None:
@@ -102,6 +104,9 @@ quota.window.num=2
         logins = ""
         for name, protocol in protocols.items():
             mechanisms = {} if name in own else {"SCRAM-SHA-256": scram, "SCRAM-SHA-512": scram}
+            if name == "TOKENS":
+                bearer = f"{modules}.oauthbearer.OAuthBearerLoginModule required;"
+                mechanisms = {"PLAIN": plain, "OAUTHBEARER": bearer}
             if name in own or protocol == "SASL_SSL":
                 mechanisms["PLAIN"] = plain
             if protocol.startswith("SASL"):
@@ -120,6 +125,13 @@ sasl.mechanism.controller.protocol=PLAIN
 sasl.mechanism.inter.broker.protocol=PLAIN
 sasl.enabled.mechanisms=PLAIN
 {logins}listener.name.short_sessions.connections.max.reauth.ms={SESSION_MS}
+listener.name.tokens.connections.max.reauth.ms=86400000
+listener.name.tokens.oauthbearer.sasl.server.callback.handler.class=\
+{modules}.oauthbearer.OAuthBearerValidatorCallbackHandler
+sasl.oauthbearer.jwks.endpoint.url={provider.url()}
+sasl.oauthbearer.expected.issuer={provider.ISSUER}
+sasl.oauthbearer.expected.audience={provider.AUDIENCE}
+sasl.oauthbearer.clock.skew.seconds=2
 ssl.keystore.type=PEM
 ssl.keystore.location={certificates()}/server.both
 ssl.truststore.type=PEM
@@ -134,6 +146,11 @@ log.dirs={self.folder}/data-1{self.SETTINGS}{self.SINGLE_BROKER}""")
             options += ["--add-scram", f"SCRAM-SHA-{bits}=[name={ADMIN},password={PASSWORD}]"]
         self._prepare(java("kafka.tools.StorageTool", "format", *options))
 
+    def _command(self, node: int) -> Command:
+        program, *arguments = super()._command(node)
+        allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={provider.url()}"
+        return [program, allowed, *arguments]
+
 
 class SecuredRivven(Secured, Rivven):
     def _configure(self) -> None:
@@ -147,6 +164,8 @@ class SecuredRivven(Secured, Rivven):
             "SSL": f", client_ca_file: {certificates()}/ca.pem"
             f', principal_mapping_rules: ["{MAPPING_RULE}", DEFAULT]',
             "SHORT_SESSIONS": f", session_lifetime_ms: {SESSION_MS}",
+            "SASL_SSL": ", sasl_mechanisms: [SCRAM-SHA-256, SCRAM-SHA-512, PLAIN]",
+            "TOKENS": ", sasl_mechanisms: [PLAIN, OAUTHBEARER], allow_cleartext: true",
         }
         listeners = "".join(
             f'\n    - {{ name: {name.lower()}, addr: "{self._listeners[name]}"'
@@ -163,6 +182,11 @@ class SecuredRivven(Secured, Rivven):
   tls:
     certificate_file: {certificates()}/server.pem
     key_file: {certificates()}/server.key
+  oauth:
+    jwks_url: {provider.url()}
+    issuer: {provider.ISSUER}
+    audience: {provider.AUDIENCE}
+    clock_skew_secs: 2
   access: {{ acls: enforce, admin_user_file: {credentials.name}, super_users: ["User:operator"] }}
   topic_defaults: {{ partitions: 1, replication_factor: 1, auto_create: true }}
 """)

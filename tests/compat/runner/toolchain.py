@@ -114,7 +114,7 @@ def java(
 
 @functools.cache
 def go_program() -> Path:
-    require("franz-go and sarama", "go")
+    require("a Go client", "go")
     folder = built(
         "go", files("go/*"), lambda to: output(["go", "build", "-o", to, "."], SOURCES / "go")
     )
@@ -132,11 +132,20 @@ def kafkajs_program() -> Command:
     return ["node", built("js", files("js/*.*"), install) / "kafkajs.mjs"]
 
 
+def _python_program(name: str, *modules: str) -> Command:
+    for module in modules:
+        if importlib.util.find_spec(module) is None:
+            raise Failure(
+                f"{name} needs {module} in {sys.executable}; install "
+                "tests/requirements.txt there, or name another Python in RIVVEN_PYTHON"
+            )
+    return [sys.executable, "-B", SOURCES / "python" / name]
+
+
 def librdkafka_program() -> Command:
     require("librdkafka", "kcat")
-    if importlib.util.find_spec("confluent_kafka") is None:
-        raise Failure(
-            f"librdkafka needs confluent-kafka in {sys.executable}; install "
-            "tests/requirements.txt there, or name another Python in RIVVEN_PYTHON"
-        )
-    return [sys.executable, "-B", SOURCES / "python/librdkafka.py"]
+    return _python_program("librdkafka.py", "confluent_kafka")
+
+
+def aiokafka_program() -> Command:
+    return _python_program("asyncio_client.py", "aiokafka", "confluent_kafka")

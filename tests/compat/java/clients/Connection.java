@@ -14,6 +14,8 @@ final class Connection implements Closeable {
     /** The bytes of the client id, and bytes that follow each request's body inside its frame. */
     byte[] clientId = "compat".getBytes(StandardCharsets.UTF_8);
     byte[] trailer = {};
+    /** Whether each ~ of a request becomes a byte that is not UTF-8. */
+    boolean garbles;
 
     Connection(Node broker) throws IOException {
         this(new Socket(broker.host(), broker.port()));
@@ -34,6 +36,11 @@ final class Connection implements Closeable {
         }
         request.write(new ByteBufferAccessor(frame), cache, (short) version);
         frame.put(trailer).putInt(0, frame.position() - 4);
+        for (int i = 4; garbles && i < frame.position(); i++) {
+            if (frame.get(i) == '~') {
+                frame.put(i, (byte) 0xff);
+            }
+        }
         socket.getOutputStream().write(frame.array(), 0, frame.position());
 
         DataInputStream input = new DataInputStream(socket.getInputStream());

@@ -36,6 +36,7 @@ final class Logins {
         listeners();
         handshakes();
         sessions();
+        tokens();
     }
 
     private List<String> exchange(String topic, String... settings) throws Exception {
@@ -151,6 +152,42 @@ final class Logins {
         talk("PLAIN with another authorization id", "SASL_SSL", c -> plain(c, "operator\0admin\0" + password(ADMIN)));
         talk("PLAIN without a password", "SASL_SSL", c -> plain(c, "\0admin"));
         talk("a session without a lifetime", "SASL_SSL", c -> logIn(c, SCRAM, ADMIN));
+    }
+
+    /** The settings of a client that gets its tokens from the runner's provider (KIP-768). */
+    private static String[] token(String user, String scope) {
+        String classes = "org.apache.kafka.common.security.oauthbearer.";
+        return new String[] {"bootstrap.servers=" + address("TOKENS"), "security.protocol=SASL_PLAINTEXT", "sasl.mechanism=OAUTHBEARER",
+            "sasl.oauthbearer.token.endpoint.url=" + address("PROVIDER"), "sasl.login.callback.handler.class=" + classes + "OAuthBearerLoginCallbackHandler",
+            "sasl.login.refresh.window.factor=0.5",
+            "sasl.jaas.config=%sOAuthBearerLoginModule required clientId=\"%s\" clientSecret=\"secret\" scope=\"%s\";".formatted(classes, user, scope)};
+    }
+
+    private void tokens() throws Exception {
+        System.setProperty("org.apache.kafka.sasl.oauthbearer.allowed.urls", address("PROVIDER"));
+        run.step("PLAIN where clear text is allowed", () -> exchange(topic(),
+            with(login("PLAIN", ADMIN, password(ADMIN)), "bootstrap.servers=" + address("TOKENS"), "security.protocol=SASL_PLAINTEXT")));
+        for (String scope : List.of("RS256", "ES256")) {
+            run.step("token " + scope, () -> exchange(topic(), token(ADMIN, scope)));
+        }
+        for (String scope : List.of("foreign", "expired", "early", "other-issuer", "other-audience")) {
+            run.refused("token " + scope, () -> brokers(token(ADMIN, scope)));
+        }
+        String topic = topic();
+        String user = run.name("bearer");
+        run.refused("token without rights", () -> exchange(topic, token(user, "RS256")));
+        grant(run, user, "allow all topic " + topic);
+        run.settle();
+        run.step("token with rights", () -> exchange(topic, token(user, "RS256")));
+        run.step("across tokens", () -> {
+            try (var producer = run.producer(token(user, "short"))) {
+                Run.await("it has logged in again twice", () -> {
+                    producer.send(new ProducerRecord<>(topic, "v")).get();
+                    return metric(producer.metrics(), "successful-reauthentication-total") >= 2;
+                });
+                return "failures: " + metric(producer.metrics(), "failed-reauthentication-total");
+            }
+        });
     }
 
     private void sessions() throws Exception {

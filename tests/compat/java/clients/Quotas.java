@@ -2,10 +2,13 @@ package clients;
 
 import static clients.Secure.*;
 
+import java.net.InetAddress;
+import java.net.Socket;
 import java.util.*;
 import java.util.concurrent.TimeUnit;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.message.*;
 import org.apache.kafka.common.quota.*;
 
 /** Setting and finding quotas, and their effect on a producer and a consumer. */
@@ -32,6 +35,9 @@ final class Quotas {
         throttling();
         describing();
         invalid();
+        mutations();
+        requestTime();
+        connections();
     }
 
     /** Parses {@code TYPE=NAME ...}. A type without a name is its default. */
@@ -122,7 +128,59 @@ final class Quotas {
         }
     }
 
+    private void mutations() throws Exception {
+        grant(run, user, "allow all topic " + run.name("..."));
+        set("user=$user", "controller_mutation_rate", 0.01);
+        run.settle();
+        describe("a fraction", true, ClientQuotaFilterComponent.ofEntity("user", user));
+        for (String line : List.of(
+            "the first topic: CreateTopics {topics:[{name:'$m1', numPartitions:3, replicationFactor:1}]}",
+            "a further topic: CreateTopics {topics:[{name:'$m2', numPartitions:1, replicationFactor:1}]}",
+            "further partitions: CreatePartitions {timeoutMs:30000, topics:[{name:'$t', count:2, assignments:null}]}",
+            "a deletion: DeleteTopics v5 {timeoutMs:30000, topicNames:['$t']}",
+            "an old client: CreateTopics v4 {topics:[{name:'$m3', numPartitions:1, replicationFactor:1}]}")) {
+            try (Connection connection = connect(user)) {
+                String[] parts = line.replace("$", run.name("")).split(": ", 2);
+                run.step("mutations, " + parts[0], () -> Wire.ask(connection, parts[1]));
+            }
+        }
+    }
+
+    private void requestTime() throws Exception {
+        try (Connection connection = connect(user)) {
+            for (Double percent : Arrays.asList(0.001, null)) {
+                set("user=$user", "request_percentage", percent);
+                run.step("the pause with a request_percentage of " + percent, () -> Run.poll(
+                    () -> ((MetadataResponseData) connection.call(new MetadataRequestData(), 9)).throttleTimeMs(), ms -> ms == (percent == null ? 0 : 1000)));
+            }
+        }
+    }
+
+    /** The connections come from a loopback address of their own, so that the other scenarios are not affected. */
+    private void connections() throws Exception {
+        String[] broker = run.bootstrap.split(":");
+        for (Double rate : Arrays.asList(1.0, null)) {
+            set("ip=127.0.0.9", "connection_creation_rate", rate);
+            run.settle();
+            describe("an address with " + rate, true, ClientQuotaFilterComponent.ofEntity("ip", "127.0.0.9"));
+            List<Connection> all = new ArrayList<>();
+            for (int i = 0; i < 20; i++) {
+                all.add(new Connection(new Socket(broker[0], Integer.parseInt(broker[1]), InetAddress.getByName("127.0.0.9"), 0)));
+            }
+            Set<String> states = new TreeSet<>();
+            for (Connection connection : all) {
+                try (connection) {
+                    states.add(state(connection));
+                }
+            }
+            run.step("20 connections at a rate of " + rate, () -> states);
+        }
+    }
+
     private void invalid() {
+        run.refused("a connection rate of a user", () -> set("user=$x", "connection_creation_rate", 1.0));
+        run.refused("a fraction of a connection", () -> set("ip=192.0.2.7", "connection_creation_rate", 1.5));
+        run.refused("an address with a user", () -> set("ip=192.0.2.7 user=$x", "connection_creation_rate", 1.0));
         run.step("remove an absent quota", () -> set("user=$absent", FETCH, null));
         run.refused("a rate of 0", () -> set("user=$x", PRODUCE, 0.0));
         run.refused("a negative rate", () -> set("user=$x", PRODUCE, -1.0));

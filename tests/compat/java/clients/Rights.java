@@ -94,6 +94,7 @@ final class Rights {
         AlterPartitionReassignments: AlterPartitionReassignments {topics:[{name:'$t', partitions:[{replicas:[1]}]}]}
         AlterReplicaLogDirs: AlterReplicaLogDirs {dirs:[{path:'/no/such/folder', topics:[{name:'$t', partitions:[0]}]}]}
         UpdateFeatures: UpdateFeatures {validateOnly:true, featureUpdates:[{feature:'group.version', maxVersionLevel:1}]}
+        RemoveRaftVoter: RemoveRaftVoter {clusterId:null, voterId:99, voterDirectoryId:'UNKNOWN'}
         UnregisterBroker: UnregisterBroker {brokerId:99}
         CreateAcls: CreateAcls {creations:[{resourceType:2, resourceName:'$x', resourcePatternType:3, principal:'User:x', host:'*', operation:3, permissionType:3}]}
         DeleteAcls: DeleteAcls {filters:[{resourceTypeFilter:2, resourceNameFilter:'$x', patternTypeFilter:3, principalFilter:null, hostFilter:null, operation:1, permissionType:1}]}
