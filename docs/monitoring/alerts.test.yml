@@ -125,7 +125,7 @@ tests:
           - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenMoveStuck", cause="move_stuck", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenOffsetOutOfRange", cause="offset_out_of_range", group="c"}', value: 1 }
-          - { labels: '{alertname="RivvenInternalTopicHidden", cause="internal_topic_hidden", topic="c"}', value: 1 }
+          - { labels: '{alertname="RivvenInternalTopicHidden", cause="internal_topic_hidden"}', value: 1 }
           - { labels: '{alertname="RivvenTransactionBlocking", cause="transaction_blocking", transaction="t"}', value: 1 }
           - { labels: '{alertname="RivvenTransactionMarkersStuck", cause="transaction_markers_stuck", transaction="t"}', value: 1 }
           - { labels: '{alertname="RivvenOrphanAborted", cause="orphan_aborted", node="c"}', value: 1 }

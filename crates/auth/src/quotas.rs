@@ -469,3 +469,39 @@ impl fmt::Debug for Quotas {
         f.debug_map().entries(self.iter()).finish()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::wire;
+
+    use super::*;
+
+    #[test]
+    fn every_key_and_entity_keeps_its_encoding() {
+        let user = QuotaEntity::new(QuotaName::Named("a".into()), QuotaName::Default).unwrap();
+        for (entity, key, bytes) in [
+            (
+                user.clone(),
+                QuotaKey::ConsumerByteRate,
+                &[2, 1, b'a', 1, 1][..],
+            ),
+            (
+                user.clone(),
+                QuotaKey::RequestPercentage,
+                &[2, 1, b'a', 1, 2],
+            ),
+            (user, QuotaKey::ControllerMutationRate, &[2, 1, b'a', 1, 3]),
+            (
+                QuotaEntity::of_ip(None),
+                QuotaKey::ConnectionCreationRate,
+                &[3, 1, 0, 4],
+            ),
+        ] {
+            let change = QuotaChange::new(entity, key, Some(7)).unwrap();
+            assert_eq!(
+                wire::encode(0, &change, 99).unwrap(),
+                [&[0], bytes, &[1, 7]].concat()
+            );
+        }
+    }
+}
