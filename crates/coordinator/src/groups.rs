@@ -6,6 +6,7 @@
 mod catalog;
 mod leadership;
 mod lookup;
+pub(crate) mod state_machine;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

@@ -33,6 +33,7 @@ use crate::environment::network::NetworkIdentity;
 use crate::error::CoordinatorError;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
+use crate::groups::state_machine::SharedState;
 use crate::membership::addresses::follow_addresses;
 use crate::membership::changes::Members;
 use crate::messages::MemberInfo;
@@ -46,7 +47,6 @@ use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::{GatedRpc, Generations, SharedGate};
 use crate::topics::quota::PartitionQuota;
 use crate::transaction_service::TransactionService;
-use crate::transaction_service::state_machine::SharedState;
 
 impl ClusterCoordinator {
     /// Starts a node: reads its identity, binds its network and opens its stores. The node forms or

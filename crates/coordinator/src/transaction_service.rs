@@ -6,7 +6,6 @@ pub(crate) mod messages;
 mod outbox;
 mod peers;
 mod ports;
-pub(crate) mod state_machine;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +26,11 @@ use crate::broker::session::SessionStatus;
 use crate::config::StateLimits;
 use crate::context::NodeContext;
 use crate::groups::GroupService;
+use crate::groups::state_machine::SharedState;
 use crate::raft::state_watch::StateWatch;
 use markers::Markers;
 use messages::{Answer, Call};
 use outbox::Outbox;
-use state_machine::SharedState;
 
 /// The metadata level from which every node can apply and store transactions.
 const LEVEL: MetadataLevel = MetadataLevel::EIGHTH;

@@ -16,8 +16,8 @@ use rivven_transactions::{TransactionsState, TransactionsWatch};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedState {
     pub(crate) groups: GroupsWatch,
-    pub(super) transactions: TransactionsWatch,
-    pub(super) transaction_bytes: Arc<AtomicUsize>,
+    pub(crate) transactions: TransactionsWatch,
+    pub(crate) transaction_bytes: Arc<AtomicUsize>,
 }
 
 impl SharedState {
