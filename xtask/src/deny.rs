@@ -35,6 +35,7 @@ const PURE: [&str; 10] = [
     "rivven-isr",
     "rivven-placement",
     "rivven-consumer-groups",
+    "rivven-share-groups",
     "rivven-transactions",
     "rivven-metadata",
     "rivven-segment-log",

@@ -44,6 +44,8 @@ pub fn catalogue() -> impl Iterator<Item = &'static Metric> {
         rivven_consumer_groups::METRICS,
         #[cfg(feature = "transactions")]
         rivven_transactions::METRICS,
+        #[cfg(feature = "share-groups")]
+        rivven_share_groups::METRICS,
         #[cfg(feature = "swim")]
         rivven_swim::METRICS,
         rivven_transport::METRICS,

@@ -17,6 +17,8 @@ pub use rivven_metrics as metrics;
 pub use rivven_placement as placement;
 #[cfg(feature = "raft")]
 pub use rivven_raft_store as raft;
+#[cfg(feature = "share-groups")]
+pub use rivven_share_groups as share_groups;
 #[cfg(feature = "swim")]
 pub use rivven_swim as swim;
 #[cfg(feature = "transactions")]

@@ -20,6 +20,7 @@ const SIBLINGS: [&str; 9] = [
     "rivven-isr",
     "rivven-placement",
     "rivven-consumer-groups",
+    "rivven-share-groups",
     "rivven-transactions",
     "rivven-metadata",
     "rivven-segment-log",

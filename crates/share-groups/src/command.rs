@@ -1,0 +1,94 @@
+//! The Raft command: a batch of operations, each with its own result. New variants go at the end.
+
+use bytes::Bytes;
+use rivven_core_types::limits::MAX_COMMAND_BYTES;
+use rivven_core_types::wire::{self, WireError};
+use rivven_core_types::{LeaderEpoch, PartitionId, TopicId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::ShareError;
+use crate::group::Member;
+use crate::progress::Progress;
+
+/// The first byte of all that this crate encodes. It differs from those of consumer groups and
+/// transactions, so that all three can share a Raft log.
+pub(crate) const VERSION: u8 = 192;
+
+pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, WireError> {
+    wire::encode(VERSION, value, MAX_COMMAND_BYTES)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
+    wire::decode(VERSION, bytes, MAX_COMMAND_BYTES)
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Command<O = Op> {
+    pub(crate) terms: Terms,
+    pub(crate) ops: Vec<O>,
+}
+
+/// What the proposer knows. It is in the command, so that all nodes refuse the same operations.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    /// The limit on this state and `other_bytes` together.
+    pub(crate) max_bytes: u64,
+    pub(crate) other_bytes: u64,
+    /// It rises when leader epochs may have gone back, as in a recovery from a lost quorum.
+    pub(crate) generation: u64,
+}
+
+/// A group id, and what to do with that group.
+pub(crate) type Op = (String, Action);
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// Adds a member, or replaces the one with its id. It creates the group.
+    Join(Member),
+    Leave(String),
+    /// Fences all earlier claims. The caller reads the progress from the applied state.
+    Claim(PartitionId, LeaderEpoch),
+    /// Replaces the progress, unless a later write of this claim has come first.
+    Write {
+        partition: PartitionId,
+        claim: u64,
+        sequence: u64,
+        progress: Progress,
+    },
+    /// Sets start offsets in a group without members. It creates the group.
+    Reset(Vec<(PartitionId, i64)>),
+    /// Removes the partitions of these topics from a group without members.
+    DeleteOffsets(Vec<TopicId>),
+    /// Removes the partitions of a deleted topic.
+    DeleteTopic(TopicId),
+    /// Removes a group without members.
+    Delete,
+}
+
+#[cfg(feature = "tokio")]
+/// An upper bound of an operation's encoded size.
+pub(crate) fn size((group, action): &Op) -> usize {
+    const ITEM_BYTES: usize = 32;
+    let content = match action {
+        Action::Join(member) => member.bytes(),
+        Action::Leave(member) => member.len(),
+        Action::Write { progress, .. } => progress.bytes(),
+        Action::Reset(offsets) => ITEM_BYTES * offsets.len(),
+        Action::DeleteOffsets(topics) => ITEM_BYTES * topics.len(),
+        Action::Claim(..) | Action::DeleteTopic(_) | Action::Delete => 0,
+    };
+    2 * ITEM_BYTES + group.len() + content
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reply {
+    /// Whether the state has reached its size limit.
+    pub(crate) is_full: bool,
+    /// The new claim of [`Action::Claim`].
+    pub(crate) claim: Option<u64>,
+    /// That claim's progress. The coordinator adds it, so that the results of a command stay small.
+    pub(crate) progress: Option<Progress>,
+}
+
+pub(crate) type OpResult = Result<Reply, ShareError>;

@@ -1,0 +1,338 @@
+//! The coordinator of share groups, which runs on a Raft leader.
+
+mod service;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_core_types::coordination::{Coordinator as _, Driver};
+use rivven_core_types::{BoxFuture, Clock, PartitionId, Proposer, RaftGroupId, Term, TopicId};
+
+use crate::command::{self, Action, Op, OpResult};
+use crate::error::{ShareError, require};
+use crate::group::{Assignment, Member};
+use crate::ports::{ShareCatalog, ShareStore};
+use crate::progress::Progress;
+use crate::state::{ShareState, ShareWatch};
+use service::{Outcome, Service};
+
+/// The maximum length of a group id, as in Kafka.
+const MAX_GROUP_ID_BYTES: usize = 32_767;
+/// The maximum size of a member with its subscription.
+const MAX_MEMBER_BYTES: usize = 256 << 10;
+/// The maximum number of partitions or topics in one reset or deletion.
+const MAX_ITEMS: usize = 100_000;
+/// How much progress one response carries. Further claims are repeated.
+const MAX_LOADED_BYTES: usize = 2 << 20;
+/// How often [`ShareCoordinator::run_on_raft`] confirms its leadership.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A member's heartbeat.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Heartbeat {
+    /// The group id.
+    pub group: String,
+    /// The member. Its topics count only if `subscribes` is set.
+    pub member: Member,
+    /// Whether the heartbeat sets the subscription. A join must.
+    pub subscribes: bool,
+    /// The epoch of the last response, or else [`Self::JOIN`] or [`Self::LEAVE`].
+    pub epoch: i32,
+}
+
+impl Heartbeat {
+    /// The epoch with which a member joins.
+    pub const JOIN: i32 = 0;
+    /// The epoch with which a member leaves.
+    pub const LEAVE: i32 = -1;
+
+    /// A heartbeat that leaves the subscription as it is.
+    pub fn new(group: &str, member: &str, epoch: i32) -> Self {
+        Self {
+            group: group.to_owned(),
+            member: Member {
+                id: member.to_owned(),
+                ..Member::default()
+            },
+            subscribes: false,
+            epoch,
+        }
+    }
+
+    /// Sets the subscription.
+    #[must_use]
+    pub fn subscribe<'a>(mut self, topics: impl IntoIterator<Item = &'a str>) -> Self {
+        self.member.topics = topics.into_iter().map(str::to_owned).collect();
+        self.subscribes = true;
+        self
+    }
+}
+
+/// The response to a [`Heartbeat`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HeartbeatResponse {
+    /// The epoch for the next heartbeat.
+    pub epoch: i32,
+    /// When to send it.
+    pub interval: Duration,
+    /// The member's partitions.
+    pub assignment: Assignment,
+}
+
+/// Keeps the members and the progress of share groups in a Raft log. Clones refer to the same
+/// coordinator.
+///
+/// Spawn [`Self::run_on_raft`]. Or spawn [`Self::run`], and call [`Self::lead`] and [`Self::resign`].
+#[derive(Clone)]
+pub struct ShareCoordinator {
+    driver: Arc<Driver<Service>>,
+    state: ShareWatch,
+    catalog: Arc<dyn ShareCatalog>,
+}
+
+impl std::fmt::Debug for ShareCoordinator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ShareCoordinator").finish_non_exhaustive()
+    }
+}
+
+impl ShareCoordinator {
+    /// Creates a coordinator. The state machine of `raft_group` must publish to `state`.
+    pub fn new(
+        proposer: Arc<dyn Proposer>,
+        raft_group: RaftGroupId,
+        state: ShareWatch,
+        catalog: Arc<dyn ShareCatalog>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let service = Service::new(state.clone(), Arc::clone(&catalog));
+        let driver = Arc::new(Driver::new(service, proposer, raft_group, clock));
+        Self {
+            driver,
+            state,
+            catalog,
+        }
+    }
+
+    /// Runs the timers and proposals. Never returns: abort it at shutdown.
+    pub async fn run(&self) {
+        self.driver.run().await;
+    }
+
+    /// Like [`Self::run`], and leads while `leader_term` returns the Raft node's term.
+    pub async fn run_on_raft(&self, leader_term: impl Fn() -> Option<Term> + Sync) {
+        let follow = self
+            .driver
+            .follow_leadership(&leader_term, CONFIRM_INTERVAL);
+        tokio::join!(self.run(), follow);
+    }
+
+    /// Starts serving. All earlier commits must have been applied. Raise `generation` from 0 whenever
+    /// leader epochs may have gone back, as in a recovery from a lost quorum.
+    pub fn lead(&self, generation: u64) {
+        self.driver.step(|service, now| {
+            service.terms.generation = generation;
+            service.lead(now);
+        });
+    }
+
+    /// Stops serving.
+    pub fn resign(&self) {
+        self.driver.step(|service, _| service.resign());
+    }
+
+    /// Whether it serves requests.
+    pub fn is_leading(&self) -> bool {
+        self.driver.access(|service| service.is_leading)
+    }
+
+    /// The latest state that this node has applied.
+    pub fn state(&self) -> Arc<ShareState> {
+        self.state.current()
+    }
+
+    /// Limits the state together with `other_bytes` of other state. The default is 256 MiB. At the
+    /// limit, leaders deliver no new records, and still store acknowledgements.
+    pub fn set_state_limit(&self, max_bytes: usize, other_bytes: usize) {
+        self.driver.access(|Service { terms, .. }| {
+            (terms.max_bytes, terms.other_bytes) = (max_bytes as u64, other_bytes as u64);
+        });
+    }
+
+    /// Lets a member join, stay or leave. Only a change is written to the log.
+    pub async fn heartbeat(&self, beat: Heartbeat) -> Result<HeartbeatResponse, ShareError> {
+        let Heartbeat {
+            group: id,
+            mut member,
+            subscribes,
+            epoch,
+        } = beat;
+        let joins = epoch == Heartbeat::JOIN;
+        require(
+            !id.is_empty() && !member.id.is_empty(),
+            "the group id and the member id must be set",
+        )?;
+        require(epoch >= Heartbeat::LEAVE, "the member epoch is below -1")?;
+        require(
+            !joins || subscribes && !member.topics.is_empty(),
+            "a member must join with a subscription",
+        )?;
+        require(
+            member.bytes() <= MAX_MEMBER_BYTES,
+            "a member with its subscription may take 256 KiB",
+        )?;
+        if epoch == Heartbeat::LEAVE {
+            self.act(&id, Action::Leave(member.id)).await?;
+            return Ok(HeartbeatResponse {
+                epoch,
+                interval: Duration::ZERO,
+                assignment: Assignment::new(),
+            });
+        }
+        self.is_leading()
+            .then_some(())
+            .ok_or(ShareError::NotCoordinator)?;
+        member.topics.sort_unstable();
+        member.topics.dedup();
+        let find = |member: &str| {
+            let group = self.state().group(&id)?.clone();
+            Some((group.members.get(member)?.clone(), group))
+        };
+        let mut found = find(&member.id);
+        let is_changed = match &found {
+            None if !joins => return Err(ShareError::UnknownMember),
+            None => true,
+            Some((_, group)) if epoch > group.epoch => return Err(ShareError::FencedMemberEpoch),
+            Some((known, _)) => {
+                // Clients send the rack only once.
+                member.rack = member.rack.take().or_else(|| known.rack.clone());
+                subscribes && *known != member
+            }
+        };
+        if is_changed {
+            self.act(&id, Action::Join(member.clone())).await?;
+            found = find(&member.id);
+        }
+        let (member, group) = found.ok_or(ShareError::UnknownMember)?;
+        let settings = self.catalog.settings(&id);
+        let timeout = settings.session_timeout;
+        self.driver
+            .step(|service, now| service.touch(&id, &member.id, now + timeout));
+        Ok(HeartbeatResponse {
+            epoch: group.epoch,
+            interval: settings.heartbeat_interval.min(timeout / 2),
+            assignment: group.assignment(&member, &*self.catalog),
+        })
+    }
+
+    /// Sets start offsets, and forgets all deliveries in those partitions. The group must have no
+    /// members, and is created if necessary.
+    pub async fn reset_offsets(
+        &self,
+        group: &str,
+        offsets: Vec<(PartitionId, i64)>,
+    ) -> Result<(), ShareError> {
+        require(
+            offsets.len() <= MAX_ITEMS,
+            "a reset may name 100,000 partitions",
+        )?;
+        require(
+            offsets.iter().all(|(_, start)| *start >= 0),
+            "a start offset is negative",
+        )?;
+        if !offsets.iter().all(|(p, _)| self.catalog.has_topic(p.topic)) {
+            return Err(ShareError::UnknownPartition);
+        }
+        self.act(group, Action::Reset(offsets)).await
+    }
+
+    /// Forgets the progress in these topics. The group must have no members.
+    pub async fn delete_offsets(
+        &self,
+        group: &str,
+        topics: Vec<TopicId>,
+    ) -> Result<(), ShareError> {
+        require(
+            topics.len() <= MAX_ITEMS,
+            "a deletion may name 100,000 topics",
+        )?;
+        self.act(group, Action::DeleteOffsets(topics)).await
+    }
+
+    /// Deletes a group without members.
+    pub async fn delete_group(&self, group: &str) -> Result<(), ShareError> {
+        self.act(group, Action::Delete).await
+    }
+
+    async fn act(&self, group: &str, action: Action) -> Result<(), ShareError> {
+        let is_valid = (1..=MAX_GROUP_ID_BYTES).contains(&group.len());
+        require(is_valid, "a group id has 1 to 32,767 bytes")?;
+        let result = self.commit(vec![(group.to_owned(), action)]).await?.pop();
+        result.ok_or(ShareError::Unavailable)?.map(drop)
+    }
+
+    async fn commit(&self, ops: Vec<Op>) -> Outcome {
+        let outcome = self.driver.step(|service, _| service.propose(ops));
+        outcome.await.unwrap_or(Err(ShareError::Unavailable))
+    }
+
+    /// Serves the claims and writes of a partition leader.
+    async fn serve(&self, ops: Vec<Op>) -> Outcome {
+        self.is_leading()
+            .then_some(())
+            .ok_or(ShareError::NotCoordinator)?;
+        let (mut checked, mut admitted) = (Vec::new(), Vec::new());
+        for (group, action) in ops {
+            let claimed = match action {
+                // The cleanup would take a topic that this node does not know yet for a deleted one.
+                Action::Claim(p, _) if !self.catalog.has_topic(p.topic) => {
+                    Err(ShareError::UnknownPartition)
+                }
+                Action::Claim(..) if self.state().group(&group).is_none() => {
+                    Err(ShareError::GroupNotFound)
+                }
+                Action::Claim(partition, _) => Ok(Some((group.clone(), partition))),
+                Action::Write { .. } => Ok(None),
+                _ => Err(ShareError::InvalidRequest(
+                    "a leader may only claim and write".to_owned(),
+                )),
+            };
+            admitted.extend(claimed.is_ok().then_some((group, action)));
+            checked.push(claimed);
+        }
+        let results = if admitted.is_empty() {
+            Vec::new()
+        } else {
+            self.commit(admitted).await?
+        };
+        let (state, mut results, mut room) = (self.state(), results.into_iter(), MAX_LOADED_BYTES);
+        let complete = |claimed: Result<Option<(String, PartitionId)>, ShareError>| -> OpResult {
+            let claimed = claimed?;
+            let mut reply = results.next().ok_or(ShareError::Unavailable)??;
+            if let Some((group, partition)) = claimed {
+                let record = state
+                    .record(&group, partition)
+                    .filter(|r| r.claim == reply.claim);
+                let progress = record.ok_or(ShareError::Unavailable)?.progress.as_ref();
+                let bytes = progress.map_or(0, Progress::bytes);
+                room = room.checked_sub(bytes).ok_or(ShareError::Unavailable)?;
+                reply.progress = progress.cloned();
+            }
+            Ok(reply)
+        };
+        Ok(checked.into_iter().map(complete).collect())
+    }
+}
+
+impl ShareStore for ShareCoordinator {
+    fn call(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, ShareError>> {
+        Box::pin(async move {
+            let ops =
+                command::decode(&request).map_err(|e| ShareError::InvalidRequest(e.to_string()))?;
+            command::encode(&self.serve(ops).await?).map_err(|_| ShareError::Unavailable)
+        })
+    }
+}

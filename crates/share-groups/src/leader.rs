@@ -1,0 +1,84 @@
+//! Serves share groups on the leader of their partitions.
+//!
+//! A leader claims a group's state in a partition, and from then on changes it in memory. Each write
+//! carries the whole state and a number, so writes may be repeated and may overtake each other. Both
+//! acknowledgements and deliveries wait for a write, which fails once another leader has claimed.
+
+mod fetch;
+mod session;
+mod table;
+mod writer;
+
+use std::sync::{Arc, Mutex};
+
+use rivven_core_types::{BoxFuture, Clock, Unpoisoned};
+use tokio::sync::Notify;
+
+use crate::ports::{PartitionLogs, ShareCatalog, ShareStore};
+pub use fetch::{Acquisition, Delivery, Fetched, ShareFetch};
+pub use session::ShareSession;
+use table::Table;
+
+/// Delivers the records of the partitions that this node leads. Spawn [`Self::run`]. Clones refer
+/// to the same leader.
+#[derive(Debug, Clone)]
+pub struct ShareLeader(Arc<Shared>);
+
+struct Shared {
+    logs: Arc<dyn PartitionLogs>,
+    store: Arc<dyn ShareStore>,
+    catalog: Arc<dyn ShareCatalog>,
+    clock: Arc<dyn Clock>,
+    table: Mutex<Table>,
+    has_requests: Notify,
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("..")
+    }
+}
+
+impl Shared {
+    /// Changes the table, and wakes the writer for the first request.
+    fn with_table<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.table.lock().unpoisoned();
+        let had_requests = table.has_requests();
+        let result = change(&mut table);
+        if table.has_requests() && !had_requests {
+            self.has_requests.notify_one();
+        }
+        result
+    }
+}
+
+impl ShareLeader {
+    /// Creates a leader that reaches the coordinator through `store`.
+    pub fn new(
+        logs: Arc<dyn PartitionLogs>,
+        store: Arc<dyn ShareStore>,
+        catalog: Arc<dyn ShareCatalog>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self(Arc::new(Shared {
+            logs,
+            store,
+            catalog,
+            clock,
+            table: Mutex::default(),
+            has_requests: Notify::new(),
+        }))
+    }
+
+    /// Stores the state, and ends expired locks. Never returns: abort it at shutdown.
+    pub fn run(&self) -> BoxFuture<'static, ()> {
+        let shared = Arc::clone(&self.0);
+        Box::pin(async move { shared.run().await })
+    }
+
+    /// Opens a session for one member. The group gets records once a member has joined it at the
+    /// coordinator.
+    pub fn session(&self, group: &str) -> ShareSession {
+        ShareSession::new(Arc::clone(&self.0), group)
+    }
+}

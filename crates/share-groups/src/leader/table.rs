@@ -1,0 +1,278 @@
+//! The windows that a leader serves, with the fetches and the writes that wait for each.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_core_types::{LeaderEpoch, MonoTime, PartitionId};
+use tokio::sync::{Notify, oneshot};
+
+use crate::command::{self, Action, Op};
+use crate::error::ShareError;
+use crate::metrics;
+use crate::ports::PartitionLogs;
+use crate::window::{Outcomes, Window};
+
+/// The size up to which operations share a request.
+const MAX_REQUEST_BYTES: usize = 256 << 10;
+/// The maximum number of slots that wait for their claim. All others count against the state's limit.
+const MAX_UNCLAIMED: usize = 10_000;
+/// How long an unused window is kept, and how often a used one checks its claim at least.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+/// The same for a window that is paused, or has no claim.
+const RECHECK_TIME: Duration = Duration::from_secs(2);
+
+/// A group id and a partition.
+pub(super) type Key = (Arc<str>, PartitionId);
+
+/// Refers to one slot, and never to a later one with the same key.
+#[derive(Debug, Clone)]
+pub(super) struct Handle {
+    pub(super) key: Key,
+    serial: u64,
+}
+
+/// One group in one partition, for one leader epoch and at most one claim.
+pub(super) struct Slot {
+    pub(super) handle: Handle,
+    pub(super) epoch: LeaderEpoch,
+    /// The claim and its window.
+    pub(super) open: Option<(u64, Window)>,
+    /// The fetches in the order of their arrival. Only the first reads the log.
+    pub(super) line: VecDeque<Arc<Notify>>,
+    /// Why the last claim or write has failed.
+    pub(super) fault: Option<ShareError>,
+    /// The bytes per record and of the largest batch, in the last read.
+    pub(super) sizes: Option<(usize, usize)>,
+    /// Whether the coordinator must be asked.
+    pub(super) is_due: bool,
+    is_queued: bool,
+    /// The numbers of the last request that was sent, and of the last that has succeeded.
+    sent: u64,
+    stored: u64,
+    /// Those who wait for a write with at least this number.
+    waiters: Vec<(u64, oneshot::Sender<()>)>,
+    used_at: MonoTime,
+    sent_at: MonoTime,
+}
+
+impl Slot {
+    pub(super) fn window(&mut self) -> Option<&mut Window> {
+        self.open.as_mut().map(|(_, window)| window)
+    }
+
+    pub(super) fn next_offset(&self) -> Option<i64> {
+        self.open.as_ref()?.1.next_offset()
+    }
+
+    /// Asks for a write of the window as it is now, or later. The result fails if the claim ends first.
+    pub(super) fn write(&mut self) -> oneshot::Receiver<()> {
+        let (waiter, stored) = oneshot::channel();
+        self.waiters.push((self.sent + 1, waiter));
+        self.is_due = true;
+        stored
+    }
+
+    /// Takes in the success of a request.
+    pub(super) fn stored(&mut self, sequence: u64, is_full: bool) {
+        self.stored = self.stored.max(sequence);
+        self.fault = is_full.then_some(ShareError::OverBudget);
+        if let Some(window) = self.window() {
+            window.is_paused = is_full;
+        }
+        for (_, waiter) in self
+            .waiters
+            .extract_if(.., |(needed, _)| *needed <= sequence)
+        {
+            let _has_given_up = waiter.send(());
+        }
+    }
+
+    /// Applies a change, and then wakes the first fetch if it should read elsewhere.
+    fn change<T>(
+        &mut self,
+        queue: &mut VecDeque<Handle>,
+        change: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let turn = |slot: &Self| (slot.next_offset(), slot.line.front().map(Arc::as_ptr));
+        let before = turn(self);
+        let result = change(self);
+        let after = turn(self);
+        if let Some(first) = self
+            .line
+            .front()
+            .filter(|_| after != before && after.0.is_some())
+        {
+            first.notify_one();
+        }
+        let outcomes = self.window().map(Window::take_outcomes).unwrap_or_default();
+        if outcomes != Outcomes::default() {
+            self.is_due = true;
+            self.report(&outcomes);
+        }
+        if self.is_due && !std::mem::replace(&mut self.is_queued, true) {
+            queue.push_back(self.handle.clone());
+        }
+        result
+    }
+
+    fn report(&self, outcomes: &Outcomes) {
+        let (group, partition) = (&*self.handle.key.0, self.handle.key.1);
+        metrics::count(outcomes);
+        if let Some(offset) = outcomes.first_exhausted {
+            let records = outcomes.exhausted;
+            tracing::info!(group, %partition, offset, records, "archived records at the delivery limit");
+        }
+        if let records @ 1.. = outcomes.deleted {
+            tracing::info!(group, %partition, records, "records were deleted before their share group had finished them");
+        }
+    }
+
+    /// Runs the timers, and returns whether the slot is still needed.
+    fn tick(&mut self, now: MonoTime) -> bool {
+        self.waiters.retain(|(_, waiter)| !waiter.is_closed());
+        if !self.line.is_empty() {
+            self.used_at = now;
+        }
+        let unused = now.since(self.used_at);
+        let Some((_, window)) = &mut self.open else {
+            return unused < RECHECK_TIME || self.fault.is_none();
+        };
+        let is_busy = window.next_expiry().is_some() || self.is_due || self.stored < self.sent;
+        window.expire(now);
+        // An operator may have reset the offsets, or made room.
+        let interval = if window.is_paused {
+            RECHECK_TIME
+        } else {
+            IDLE_TIME
+        };
+        self.is_due |= unused < RECHECK_TIME && now.since(self.sent_at) >= interval;
+        is_busy || unused < IDLE_TIME
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.line.iter().for_each(|fetch| fetch.notify_one());
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Table {
+    slots: BTreeMap<Key, Slot>,
+    /// The slots that are due, in order.
+    queue: VecDeque<Handle>,
+    /// The last number that a slot or a session was given.
+    serial: u64,
+    /// An upper bound of the number of slots without a claim.
+    unclaimed: usize,
+}
+
+impl Table {
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub(super) const fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    /// The slot of this epoch, if there is one.
+    pub(super) fn find(&mut self, key: &Key, epoch: LeaderEpoch, now: MonoTime) -> Option<Handle> {
+        let slot = self.slots.get_mut(key).filter(|slot| slot.epoch == epoch)?;
+        slot.used_at = now;
+        Some(slot.handle.clone())
+    }
+
+    /// Adds a slot in place of that of another epoch, unless too many wait for their claim.
+    pub(super) fn add(&mut self, key: Key, epoch: LeaderEpoch, now: MonoTime) -> Option<Handle> {
+        self.unclaimed = Some(self.unclaimed + 1).filter(|count| *count <= MAX_UNCLAIMED)?;
+        let handle = Handle {
+            key: key.clone(),
+            serial: self.next_serial(),
+        };
+        let slot = Slot {
+            handle: handle.clone(),
+            epoch,
+            open: None,
+            line: VecDeque::new(),
+            fault: None,
+            sizes: None,
+            is_due: true,
+            is_queued: false,
+            sent: 0,
+            stored: 0,
+            waiters: Vec::new(),
+            used_at: now,
+            sent_at: now,
+        };
+        self.slots.insert(key, slot);
+        Some(handle)
+    }
+
+    /// Changes a slot, unless it is gone.
+    pub(super) fn change<T>(
+        &mut self,
+        handle: &Handle,
+        change: impl FnOnce(&mut Slot) -> T,
+    ) -> Option<T> {
+        let slot = self.slots.get_mut(&handle.key)?;
+        (slot.handle.serial == handle.serial).then(|| slot.change(&mut self.queue, change))
+    }
+
+    /// Drops a slot with its locks.
+    pub(super) fn remove(&mut self, handle: &Handle) {
+        if self.change(handle, |_| ()).is_some() {
+            self.slots.remove(&handle.key);
+        }
+    }
+
+    /// The next request to the coordinator: each operation, with its slot and number.
+    pub(super) fn next_request(&mut self, now: MonoTime) -> (Vec<Op>, Vec<(Handle, u64)>) {
+        let (mut ops, mut senders, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < MAX_REQUEST_BYTES
+            && let Some(handle) = self.queue.pop_front()
+        {
+            self.change(&handle, |slot| {
+                (slot.is_due, slot.is_queued) = (false, false);
+                (slot.sent, slot.sent_at) = (slot.sent + 1, now);
+                let (partition, sequence) = (handle.key.1, slot.sent);
+                let action = match &slot.open {
+                    None => Action::Claim(partition, slot.epoch),
+                    Some((claim, window)) => Action::Write {
+                        partition,
+                        claim: *claim,
+                        sequence,
+                        progress: window.progress(),
+                    },
+                };
+                let op = (handle.key.0.to_string(), action);
+                bytes += command::size(&op);
+                ops.push(op);
+                senders.push((handle.clone(), sequence));
+            });
+        }
+        (ops, senders)
+    }
+
+    /// Ends expired locks, and drops the slots that are unused or led elsewhere.
+    pub(super) fn tick(&mut self, now: MonoTime, logs: &dyn PartitionLogs) {
+        self.slots.retain(|(_, partition), slot| {
+            logs.leader_epoch(*partition) == Ok(slot.epoch)
+                && slot.change(&mut self.queue, |slot| slot.tick(now))
+        });
+        let count = |is: fn(&&Slot) -> bool| self.slots.values().filter(is).count();
+        self.unclaimed = count(|slot| slot.open.is_none());
+        let failing = count(|slot| slot.fault.is_some());
+        let full = count(|s| s.fault.is_none() && s.open.is_some() && s.next_offset().is_none());
+        let open = self.slots.len() - failing - full;
+        for (state, slots) in [("open", open), ("full", full), ("failing", failing)] {
+            metrics::PARTITIONS.with([state]).set(slots as f64);
+        }
+    }
+}

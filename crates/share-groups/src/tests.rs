@@ -1,0 +1,285 @@
+//! A coordinator on a log that commits at once, and partition leaders in memory.
+
+mod formats;
+mod groups;
+mod leaders;
+mod window;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rivven_core_types::{
+    Clock, CommittedEntry, LogIndex, ProposeError, Proposed, Proposer, RaftGroupId, StateMachine,
+    Term, UnixMillis,
+};
+use tokio::time::Instant;
+
+use crate::Acknowledgement::{Accept, Gap, Reject, Release, Renew};
+use crate::*;
+
+const TOPIC: TopicId = TopicId::from_bytes([1; 16]);
+const SECOND: Duration = Duration::from_secs(1);
+
+fn partition() -> PartitionId {
+    PartitionId::new(TOPIC, 0)
+}
+
+/// Each range as its first offset, its end and its delivery count.
+fn show(acquired: &[Acquired]) -> Vec<(i64, i64, i16)> {
+    acquired
+        .iter()
+        .map(|a| (a.offsets.start, a.offsets.end, a.delivery_count))
+        .collect()
+}
+
+async fn pass(time: Duration) {
+    // sleep-ok: the clock is paused
+    tokio::time::sleep(time).await;
+}
+
+struct Cluster {
+    started: Instant,
+    machine: Mutex<(ShareStateMachine, u64)>,
+    is_down: AtomicBool,
+    is_deleted: AtomicBool,
+}
+
+impl Clock for Cluster {
+    fn now(&self) -> MonoTime {
+        MonoTime::from_origin(self.started.elapsed())
+    }
+
+    fn wall(&self) -> UnixMillis {
+        UnixMillis(0)
+    }
+}
+
+impl Proposer for Cluster {
+    fn propose(
+        &self,
+        _: RaftGroupId,
+        command: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Proposed, ProposeError>> {
+        if self.is_down.load(Relaxed) {
+            return Box::pin(async { Err(ProposeError::Overloaded) });
+        }
+        let (machine, last) = &mut *self.machine.lock().unwrap();
+        *last += 1;
+        let (index, term) = (LogIndex::new(*last), Term::default());
+        let result = machine
+            .apply(&[CommittedEntry {
+                index,
+                term,
+                command,
+            }])
+            .unwrap()
+            .remove(0);
+        Box::pin(async move { Ok(Proposed { index, result }) })
+    }
+}
+
+impl ShareCatalog for Cluster {
+    fn topic(&self, name: &str) -> Option<(TopicId, u32)> {
+        Some((TOPIC, name.parse().ok()?))
+    }
+
+    fn has_topic(&self, _: TopicId) -> bool {
+        !self.is_deleted.load(Relaxed)
+    }
+}
+
+/// A leader in one epoch. Its log has the leader epoch of each record.
+struct Broker {
+    epoch: LeaderEpoch,
+    log: Mutex<Vec<i32>>,
+    start: Mutex<Offset>,
+    coordinator: ShareCoordinator,
+    sent: Mutex<Vec<Bytes>>,
+}
+
+impl LogReader for Broker {
+    fn read(&self, read: LogRead) -> BoxFuture<'_, Vec<Result<Bytes, ShareError>>> {
+        let from = |&(_, _, from): &(_, _, Offset)| {
+            let (mut bytes, batch) = (
+                Vec::new(),
+                BatchBuilder::new(0).record(0, None, None).build().unwrap(),
+            );
+            for (at, epoch) in (0..)
+                .zip(&*self.log.lock().unwrap())
+                .filter(|(at, _)| *at >= from.get())
+            {
+                bytes.extend(
+                    batch
+                        .restamped(Offset::new(at).unwrap(), LeaderEpoch::new(*epoch))
+                        .bytes(),
+                );
+            }
+            (from >= *self.start.lock().unwrap())
+                .then(|| bytes.into())
+                .ok_or(ShareError::OffsetOutOfRange)
+        };
+        Box::pin(std::future::ready(
+            read.partitions.iter().map(from).collect(),
+        ))
+    }
+}
+
+impl Broker {
+    fn end_of(&self, asked: LeaderEpoch) -> EpochEnd {
+        let log = self.log.lock().unwrap();
+        let last = (1..)
+            .zip(&*log)
+            .filter(|(_, epoch)| **epoch <= asked.get())
+            .last();
+        let (end, epoch) = last.map_or((0, asked), |(end, epoch)| (end, LeaderEpoch::new(*epoch)));
+        EpochEnd {
+            epoch,
+            end: Offset::new(end).unwrap(),
+        }
+    }
+}
+
+impl PartitionLogs for Broker {
+    fn leader_epoch(&self, _: PartitionId) -> Result<LeaderEpoch, ShareError> {
+        Ok(self.epoch)
+    }
+
+    fn offset(
+        &self,
+        _: PartitionId,
+        epoch: LeaderEpoch,
+        position: Position,
+    ) -> BoxFuture<'_, Result<Offset, ShareError>> {
+        let start = *self.start.lock().unwrap();
+        Box::pin(async move {
+            Ok(if position == Position::Start {
+                start
+            } else {
+                self.end_of(epoch).end
+            })
+        })
+    }
+
+    fn epoch_end(
+        &self,
+        _: PartitionId,
+        _: LeaderEpoch,
+        asked: LeaderEpoch,
+    ) -> BoxFuture<'_, Result<Option<EpochEnd>, ShareError>> {
+        Box::pin(async move { Ok(Some(self.end_of(asked))) })
+    }
+}
+
+impl ShareStore for Broker {
+    fn call(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, ShareError>> {
+        self.sent.lock().unwrap().push(request.clone());
+        self.coordinator.call(request)
+    }
+}
+
+struct World {
+    cluster: Arc<Cluster>,
+    coordinator: ShareCoordinator,
+}
+
+impl World {
+    /// The group `g` has no members, and starts at offset 0.
+    async fn new() -> Self {
+        let state = ShareWatch::default();
+        let cluster = Arc::new(Cluster {
+            started: Instant::now(),
+            machine: Mutex::new((ShareStateMachine::new(state.clone()), 0)),
+            is_down: false.into(),
+            is_deleted: false.into(),
+        });
+        let coordinator = ShareCoordinator::new(
+            cluster.clone(),
+            RaftGroupId::GROUPS,
+            state,
+            cluster.clone(),
+            cluster.clone(),
+        );
+        coordinator.lead(0);
+        let running = coordinator.clone();
+        tokio::spawn(async move { running.run().await });
+        let world = Self {
+            cluster,
+            coordinator,
+        };
+        world.reset(0).await.unwrap();
+        world
+    }
+
+    async fn reset(&self, start: i64) -> Result<(), ShareError> {
+        self.coordinator
+            .reset_offsets("g", vec![(partition(), start)])
+            .await
+    }
+
+    /// The topic's name is the number of its partitions.
+    async fn join(
+        &self,
+        group: &str,
+        member: &str,
+        topic: &str,
+    ) -> Result<HeartbeatResponse, ShareError> {
+        self.coordinator
+            .heartbeat(Heartbeat::new(group, member, Heartbeat::JOIN).subscribe([topic]))
+            .await
+    }
+
+    fn leader(&self, epoch: i32, log: &[i32]) -> (ShareLeader, Arc<Broker>) {
+        let broker = Arc::new(Broker {
+            epoch: LeaderEpoch::new(epoch),
+            log: log.to_vec().into(),
+            start: Mutex::default(),
+            coordinator: self.coordinator.clone(),
+            sent: Mutex::default(),
+        });
+        let leader = ShareLeader::new(
+            broker.clone(),
+            broker.clone(),
+            self.cluster.clone(),
+            self.cluster.clone(),
+        );
+        tokio::spawn(leader.run());
+        (leader, broker)
+    }
+
+    fn start(&self) -> Option<i64> {
+        Some(
+            self.coordinator
+                .state()
+                .group("g")?
+                .partition(partition())?
+                .0
+                .start(),
+        )
+    }
+}
+
+async fn fetch(session: &ShareSession, records: u32) -> Vec<(i64, i64, i16)> {
+    let fetched = session
+        .fetch(ShareFetch::new(
+            vec![partition()],
+            Demand::at_most(records),
+            3 * SECOND,
+        ))
+        .await;
+    fetched
+        .deliveries
+        .iter()
+        .flat_map(|d| show(&d.acquired))
+        .collect()
+}
+
+async fn say(
+    session: &ShareSession,
+    offsets: Range<i64>,
+    kind: Acknowledgement,
+) -> Result<(), ShareError> {
+    session.acknowledge(partition(), &[(offsets, kind)]).await
+}
