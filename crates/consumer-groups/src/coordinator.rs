@@ -321,6 +321,9 @@ impl GroupCoordinator {
             Request::ClassicHeartbeat(_) | Request::Heartbeat(_)
         );
         let mut admitted = self.admit_id(view, request.group());
+        if let (Err(GroupError::ShareGroup(_)), Request::Join(_)) = (&admitted, &request) {
+            admitted = Err(GroupError::InconsistentProtocol);
+        }
         admitted = admitted.and_then(|()| self.budget.admit(view.state, &request));
         if self.is_full() && !is_heartbeat {
             admitted = admitted.and(Err(GroupError::LoadInProgress));
@@ -347,6 +350,9 @@ impl GroupCoordinator {
 
     /// Rejects a long group id that a replica could not decode, or that finds no memory.
     fn admit_id(&self, view: View<'_>, id: Option<&GroupId>) -> Result<(), GroupError> {
+        if let Some(id) = id.filter(|id| view.state.reserved.contains(*id)) {
+            return Err(GroupError::ShareGroup(id.clone()));
+        }
         let is_long = |id: &&GroupId| id.as_str().len() > MAX_SHORT_GROUP_ID_BYTES;
         match id.filter(is_long) {
             Some(id) if !view.topics.allows_extensions() => {

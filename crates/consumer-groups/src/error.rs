@@ -182,6 +182,9 @@ pub enum GroupError {
     /// An open transaction may still change the partition's committed offset (KIP-447). Retriable.
     #[error("an open transaction has staged an offset for the partition")]
     UnstableOffset,
+    /// All kinds of groups share one namespace. Not retriable.
+    #[error("group {0} is a share group")]
+    ShareGroup(GroupId),
 }
 
 impl GroupError {
@@ -194,7 +197,7 @@ impl GroupError {
             // permanently.
             Self::LoadInProgress | Self::Superseded | Self::OtherProtocol(_) => 14,
             Self::InvalidGroupId(_) => 24,
-            Self::GroupNotFound(_) | Self::NotConvertible(_) => 69,
+            Self::GroupNotFound(_) | Self::NotConvertible(_) | Self::ShareGroup(_) => 69,
             Self::NonEmptyGroup(_) => 68,
             Self::UnknownMember => 25,
             Self::MemberIdRequired(_) => 79,

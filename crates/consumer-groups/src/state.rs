@@ -8,7 +8,7 @@ mod removals;
 mod staged;
 mod subscriptions;
 
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use rivven_core_types::{LogIndex, UnixMillis};
 
@@ -45,6 +45,8 @@ pub struct GroupsState {
     tally: Tally,
     staged_offsets: usize,
     removals: Removals,
+    /// The ids of share groups. Their own state machine stores them.
+    pub(crate) reserved: RedBlackTreeSetSync<GroupId>,
 }
 
 impl Default for GroupsState {
@@ -57,6 +59,7 @@ impl Default for GroupsState {
             tally: Tally::default(),
             staged_offsets: 0,
             removals: Removals::new(),
+            reserved: RedBlackTreeSetSync::new_sync(),
         }
     }
 }
@@ -113,6 +116,7 @@ impl GroupsState {
     pub(crate) fn group_or_new(&self, id: &GroupId) -> Result<Group, GroupError> {
         match self.groups.get(id) {
             Some(group) => Ok(group.clone()),
+            None if self.reserved.contains(id) => Err(GroupError::ShareGroup(id.clone())),
             None if self.groups.size() >= MAX_GROUPS => Err(GroupError::TooManyGroups(MAX_GROUPS)),
             None => Ok(Group::new(id.clone(), self.epoch_floor, self.clock)),
         }

@@ -80,6 +80,21 @@ impl GroupsStateMachine {
         self.state.applied = index;
     }
 
+    /// Keeps consumer groups from using the id of a share group. Returns false if one already does.
+    /// Snapshots hold no reservations, so repeat them after a restore.
+    pub fn reserve_id(&mut self, id: GroupId) -> bool {
+        let is_free = self.state.group(&id).is_none();
+        if is_free {
+            self.state.reserved.insert_mut(id);
+        }
+        is_free
+    }
+
+    /// Ends a reservation.
+    pub fn release_id(&mut self, id: &GroupId) {
+        self.state.reserved.remove_mut(id);
+    }
+
     /// Passes the state to the publisher. Call this before the results of a batch are returned.
     pub fn publish(&self) {
         (self.publisher)(Arc::new(self.state.clone()));

@@ -151,6 +151,7 @@ fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 4] {
         size_bytes: 70,
     };
     let groups = vec![GroupReport {
+        is_share_group: false,
         id: "readers".to_owned(),
         state: "Empty".to_owned(),
         members: 0,

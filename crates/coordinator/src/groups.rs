@@ -64,7 +64,7 @@ impl GroupService {
             clock,
         };
         let coordinator = ConsumerCoordinator::new(config, ports);
-        let leadership = Leadership::new(raft.clone(), vec![Box::new(coordinator.clone())]);
+        let leadership = Leadership::new(raft.clone(), vec![Arc::new(coordinator.clone())]);
         Self {
             lookup: LeaderLookup::new(own_name, leadership.clone(), topics.clone()),
             leadership,
@@ -76,12 +76,11 @@ impl GroupService {
         }
     }
 
-    /// Lets another coordinator lead and resign with this one, and counts the `size` of its state
-    /// against the same limit. Call it before the service is cloned.
-    pub(crate) fn share_with(&mut self, other: Box<dyn Role>, size: Arc<AtomicUsize>) {
+    /// Lets another coordinator lead and resign with this one. `size` is that of all other state that
+    /// counts against the same limit. Call it before the service is cloned.
+    pub(crate) fn share_with(&mut self, other: Arc<dyn Role>, size: Arc<AtomicUsize>) {
         self.coordinator.share_state_limit(size);
-        let roles = vec![Box::new(self.coordinator.clone()), other];
-        self.leadership = Leadership::new(self.raft.clone(), roles);
+        self.leadership = self.leadership.with_role(other);
         self.lookup.leadership = self.leadership.clone();
     }
 

@@ -28,6 +28,7 @@ mod raft;
 mod recovery;
 pub mod reports;
 pub mod settings;
+mod share_service;
 mod startup;
 mod sync;
 #[cfg(test)]
@@ -56,6 +57,8 @@ pub use rivven_raft_store::NodeScope;
 pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
 /// The on-disk partition logs, for tools that inspect a stopped node.
 pub use rivven_segment_log as segment_log;
+/// The types that [`ClusterCoordinator::share_groups`] uses.
+pub use rivven_share_groups as share_groups;
 /// The types that [`ClusterCoordinator::transactions`] and [`TransactionalProducer`] use.
 pub use rivven_transactions as transactions;
 /// The transport between nodes, and its certificate handling.
@@ -89,6 +92,7 @@ pub use recovery::lost_quorum;
 pub use rivven_core_types::partition_for_key;
 pub use rivven_core_types::transaction::IsolationLevel;
 pub use settings::{ClusterConfig, ConfigError, RaftConfig, SecuritySettings};
+pub use share_service::ShareService;
 pub use startup::builder::CoordinatorBuilder;
 pub use topics::NewTopic;
 pub use transaction_service::TransactionService;

@@ -38,6 +38,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftStores;
 use crate::recovery::generation::Generations;
 use crate::recovery::unclean::UncleanRecovery;
+use crate::share_service::ShareService;
 use crate::topics::quota::PartitionQuota;
 use crate::transaction_service::TransactionService;
 use announcements::Announcements;
@@ -69,6 +70,7 @@ pub(crate) struct Inner {
     pub(crate) held: Held,
     pub(crate) groups: GroupService,
     pub(crate) transactions: TransactionService,
+    pub(crate) share_groups: ShareService,
     pub(crate) log_sizes: Arc<LogSizes>,
     pub(crate) bootstrapper: Arc<Bootstrapper>,
     pub(crate) generations: Arc<Generations>,
@@ -153,6 +155,11 @@ impl ClusterCoordinator {
     /// This node's transaction service.
     pub fn transactions(&self) -> TransactionService {
         self.inner.transactions.clone()
+    }
+
+    /// This node's share group service.
+    pub fn share_groups(&self) -> &ShareService {
+        &self.inner.share_groups
     }
 
     /// The broker that coordinates groups and transactions. Waits briefly if an election is in progress.

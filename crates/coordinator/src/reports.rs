@@ -177,9 +177,16 @@ pub struct GroupReport {
     pub state: String,
     /// The number of members.
     pub members: usize,
-    /// The committed offsets.
+    /// The committed offsets. For a share group, each is the start offset plus the number of later
+    /// records that are finished, so that its distance to the high watermark is the lag.
     pub offsets: Vec<(PartitionId, u64)>,
+    /// Whether it is a share group.
+    // It travels as a prefix of `state`, which keeps the encoding of consumer groups.
+    #[serde(skip)]
+    pub is_share_group: bool,
 }
+
+const SHARE_PREFIX: &str = "share:";
 
 /// The outcome of asking one node for its report.
 #[derive(Debug, Clone)]

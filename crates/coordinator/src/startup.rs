@@ -45,6 +45,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::{GROUP_COUNT, RaftStores};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::{GatedRpc, Generations, SharedGate};
+use crate::share_service::{self, ShareService};
 use crate::topics::quota::PartitionQuota;
 use crate::transaction_service::TransactionService;
 
@@ -161,6 +162,7 @@ impl ClusterCoordinator {
         let mut groups = group_service(&context, shared.groups.clone(), limits);
         let (replicas, producer_ids) = (Arc::new(replicas), Arc::<ProducerIds>::default());
         let session = watch::Sender::new(SessionStatus::NONE);
+        let share_coordinator = share_service::coordinator(&context, &mut groups, &shared);
         let transactions = TransactionService::new(
             &context,
             &mut groups,
@@ -168,6 +170,14 @@ impl ClusterCoordinator {
             Arc::clone(&replicas),
             Arc::clone(&producer_ids),
             session.subscribe(),
+            limits,
+        );
+        let share_groups = ShareService::new(
+            &context,
+            &groups,
+            share_coordinator,
+            shared,
+            Arc::clone(&replicas),
             limits,
         );
         let inner = Arc::new(Inner {
@@ -188,6 +198,7 @@ impl ClusterCoordinator {
             lifecycle: Lifecycle::new(&context.ports),
             groups,
             transactions,
+            share_groups,
             context,
         });
         let this = Self { inner };
@@ -247,6 +258,7 @@ impl ClusterCoordinator {
         // of offset commits must not delay the controller.
         tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
         tasks.spawn_data(inner.transactions.clone().run());
+        tasks.spawn_data(inner.share_groups.clone().run());
         for group in context.rafts.secondaries() {
             let metadata = context.rafts.metadata().clone();
             tasks.spawn_control(async move { group.follow_voters(&metadata).await });

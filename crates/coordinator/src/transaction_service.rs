@@ -47,6 +47,7 @@ pub struct TransactionService(Arc<Inner>);
 struct Inner {
     coordinator: TransactionCoordinator,
     groups: GroupService,
+    shares: rivven_share_groups::ShareWatch,
     markers: Markers,
     outbox: Outbox,
     rpc: Arc<dyn PeerRpc>,
@@ -90,11 +91,12 @@ impl TransactionService {
         );
         ports.clock = Arc::clone(&context.ports.clock);
         let coordinator = TransactionCoordinator::new(limits.transactions(), ports);
-        let size = Arc::clone(&state.transaction_bytes);
-        groups.share_with(Box::new(coordinator.clone()), size);
+        let size = Arc::clone(&state.other_bytes);
+        groups.share_with(Arc::new(coordinator.clone()), size);
         Self(Arc::new(Inner {
             coordinator,
             groups: groups.clone(),
+            shares: state.shares.clone(),
             markers,
             outbox,
             rpc: context.rpc(),
@@ -235,7 +237,8 @@ impl TransactionService {
         if forced > 0 && coordinator.state().generation() < forced {
             coordinator.renew(forced).await?;
         }
-        let groups = inner.groups.applied_state().size_bytes();
+        let groups =
+            inner.groups.applied_state().size_bytes() + inner.shares.current().size_bytes();
         coordinator.set_max_state_bytes(inner.max_state_bytes.saturating_sub(groups));
         Ok(coordinator)
     }

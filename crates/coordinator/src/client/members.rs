@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rivven_consumer_groups::{ClientInfo, GroupId, InstanceId, MemberId, MemberState, Partitions};
-use rivven_core_types::{NodeName, RpcError, RpcKind, RpcResponse, wire};
+use rivven_core_types::{NodeName, PartitionId, RpcError, RpcKind, RpcResponse, wire};
 use serde::{Deserialize, Serialize};
 
 use super::{Client, ClientError, group, routing};
@@ -87,7 +87,9 @@ pub(super) async fn respond(
 async fn applied(node: ClusterCoordinator, id: GroupId) -> Result<Members, RpcError> {
     let work = tokio::task::spawn_blocking(move || {
         let (state, catalog) = (node.groups().applied_state(), node.groups().catalog());
-        let group = state.group(&id)?;
+        let Some(group) = state.group(&id) else {
+            return of_share_group(&node, &id);
+        };
         let mut members = Vec::new();
         if let Some(classic) = group.classic() {
             let is_consumer = classic.protocol_type() == "consumer";
@@ -110,6 +112,28 @@ async fn applied(node: ClusterCoordinator, id: GroupId) -> Result<Members, RpcEr
         Some(members)
     });
     work.await.map_err(|_| RpcError::Shutdown)
+}
+
+fn of_share_group(node: &ClusterCoordinator, id: &GroupId) -> Members {
+    let state = node.share_groups().applied_state();
+    let group = state.group(id.as_str())?;
+    let members = group.members().filter_map(|m| {
+        let topics = group
+            .assignment(m, node.share_groups().catalog())
+            .into_iter();
+        let partitions =
+            topics.flat_map(|(topic, all)| all.map(move |i| PartitionId::new(topic, i)));
+        Some(MemberDescription {
+            id: MemberId::new(&m.id).ok()?,
+            instance: None,
+            client: shortened(&ClientInfo {
+                id: m.client_id.clone(),
+                host: m.client_host.clone(),
+            }),
+            partitions: Some(partitions.collect()),
+        })
+    });
+    Some(members.collect())
 }
 
 fn shortened(client: &ClientInfo) -> ClientInfo {

@@ -37,18 +37,22 @@ pub(crate) trait Role: Debug + Send + Sync {
 #[derive(Debug, Clone)]
 pub(super) struct Leadership {
     pub(super) raft: RaftHandle,
-    roles: Arc<[Box<dyn Role>]>,
+    roles: Arc<[Arc<dyn Role>]>,
     /// The Raft term in which this node is the coordinator, if it is.
     leading: watch::Sender<Option<Term>>,
 }
 
 impl Leadership {
-    pub(super) fn new(raft: RaftHandle, roles: Vec<Box<dyn Role>>) -> Self {
+    pub(super) fn new(raft: RaftHandle, roles: Vec<Arc<dyn Role>>) -> Self {
         Self {
             raft,
             roles: roles.into(),
             leading: watch::Sender::new(None),
         }
+    }
+
+    pub(super) fn with_role(&self, role: Arc<dyn Role>) -> Self {
+        Self::new(self.raft.clone(), [&self.roles[..], &[role]].concat())
     }
 
     pub(super) fn is_coordinator(&self) -> bool {

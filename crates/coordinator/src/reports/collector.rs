@@ -262,7 +262,12 @@ impl Received {
                 if page == 0 {
                     self.transactions.add(transactions);
                 }
-                if let Some((hash, groups)) = changes.groups {
+                if let Some((hash, mut groups)) = changes.groups {
+                    for group in &mut groups.groups {
+                        if let Some(state) = group.state.strip_prefix(super::SHARE_PREFIX) {
+                            (group.state, group.is_share_group) = (state.to_owned(), true);
+                        }
+                    }
                     (self.groups_hash, self.groups) = (hash, Arc::new(groups));
                 }
                 for (id, log) in changes.logs {

@@ -10,6 +10,7 @@ use rivven_core_types::{
 };
 use rivven_isr::{ReplicaRole, ReplicationManager};
 use rivven_raft_store::RaftState;
+use rivven_share_groups::ShareState;
 
 use super::led_logs::LedLogs;
 use super::messages::{
@@ -118,13 +119,15 @@ pub(super) async fn respond(
     let work = tokio::task::spawn_blocking(move || {
         let (logs, seen) = changed_logs(&node, request.seen);
         let state = node.groups().applied_state();
-        let is_wanted = request.groups_unless.is_some_and(|h| h != state.hash());
+        let shares = node.share_groups().applied_state();
+        let hash = state.hash().wrapping_add(shares.hash());
+        let is_wanted = request.groups_unless.is_some_and(|h| h != hash);
         let reply = ReportReply {
             node: node_report(&node),
             seen,
             has_more: logs.len() == MAX_LOGS,
         };
-        let groups = is_wanted.then(|| (state.hash(), groups_report(&state)));
+        let groups = is_wanted.then(|| (hash, groups_report(&state, &shares)));
         let transactions = match wants_transactions(&wants) {
             true => TransactionsReport::of(&node, request.groups_unless.is_some()),
             false => TransactionsReport::default(),
@@ -230,16 +233,33 @@ fn storage_fault(node: &ClusterCoordinator) -> Option<String> {
     ))
 }
 
-fn groups_report(state: &GroupsState) -> GroupsReport {
-    let mut room = MAX_GROUP_BYTES;
-    let mut groups = Vec::new();
-    for group in state.groups() {
+fn groups_report(state: &GroupsState, shares: &ShareState) -> GroupsReport {
+    let (mut room, mut groups) = (MAX_GROUP_BYTES, Vec::new());
+    let mut fits = |id: &str, offsets: usize| {
+        let left = room.checked_sub(GROUP_BYTES + id.len() + OFFSET_BYTES * offsets);
+        room = left.unwrap_or(room);
+        left.is_some()
+    };
+    for (id, group) in shares
+        .groups()
+        .filter(|(id, g)| fits(id, g.partitions().count()))
+    {
+        let offsets = group
+            .partitions()
+            .map(|(id, p)| (id, (p.start() + p.finished()).unsigned_abs()));
+        groups.push(GroupReport {
+            id: id.to_owned(),
+            state: [super::SHARE_PREFIX, group.state_name()].concat(),
+            members: group.members().len(),
+            offsets: offsets.collect(),
+            is_share_group: true,
+        });
+    }
+    for group in state
+        .groups()
+        .filter(|g| fits(g.id().as_str(), g.offset_count()))
+    {
         let id = group.id().as_str();
-        let bytes = GROUP_BYTES + id.len() + OFFSET_BYTES * group.offset_count();
-        let Some(left) = room.checked_sub(bytes) else {
-            continue;
-        };
-        room = left;
         let offsets = group.offsets();
         let offsets = offsets.filter_map(|(id, c)| Some((*id, u64::try_from(c.offset).ok()?)));
         groups.push(GroupReport {
@@ -247,12 +267,13 @@ fn groups_report(state: &GroupsState) -> GroupsReport {
             state: group.phase().name().to_owned(),
             members: group.member_count(),
             offsets: offsets.collect(),
+            is_share_group: false,
         });
     }
     groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
     GroupsReport {
         groups,
-        count: state.group_count(),
+        count: state.group_count() + shares.groups().len(),
     }
 }
 

@@ -126,6 +126,9 @@ impl RpcHandler for Router {
             RpcKind::TRANSACTIONS => {
                 self.handle_client(|node| node.transactions().handle(&request))
             }
+            RpcKind::SHARE_GROUPS => {
+                self.handle_client(|node| Ok(node.share_groups().handle(request)))
+            }
             RpcKind::CLIENT_PRODUCE | RpcKind::CLIENT_TRANSACTIONAL_PRODUCE => {
                 self.handle_client(|node| serve::handle_produce(node, &peer.name, request))
             }

@@ -351,43 +351,61 @@ pub(super) const GROUP: &[ConfigKey] = &[
         Int(0, i32::MAX),
         Some("1000"),
     ),
-    stored(L4, "share.auto.offset.reset", Text, Some("latest")),
-    stored(
+    effective(
+        L4,
+        "share.auto.offset.reset",
+        Text,
+        Some("latest"),
+        "Where a share group starts: latest, earliest, or by_duration: with an ISO 8601 duration.",
+    ),
+    effective(
         L4,
         "share.delivery.count.limit",
         Int(2, i32::MAX),
         Some("5"),
+        "How often a record is delivered before it is archived.",
     ),
-    stored(
+    effective(
         L4,
         "share.heartbeat.interval.ms",
         Int(1, i32::MAX),
         Some("5000"),
+        "The time between two heartbeats of a member of a share group.",
     ),
-    stored(
+    effective(
         L4,
         "share.isolation.level",
         OneOf(&["read_committed", "read_uncommitted"]),
         Some("read_uncommitted"),
+        "Whether a share group gets only the records of committed transactions.",
     ),
-    stored(
+    effective(
         L4,
         "share.partition.max.record.locks",
         Int(100, i32::MAX),
         Some("2000"),
+        "How many records of a partition may be in flight. At most 10,000 take effect.",
     ),
-    stored(
+    effective(
         L4,
         "share.record.lock.duration.ms",
         Int(1000, i32::MAX),
         Some("30000"),
+        "How long a member holds a record without renewing its lock.",
     ),
-    stored(L4, "share.renew.acknowledge.enable", Boolean, Some("true")),
-    stored(
+    effective(
+        L4,
+        "share.renew.acknowledge.enable",
+        Boolean,
+        Some("true"),
+        "Whether members may renew their locks.",
+    ),
+    effective(
         L4,
         "share.session.timeout.ms",
         Int(1, i32::MAX),
         Some("45000"),
+        "How long a member of a share group stays without a heartbeat.",
     ),
     stored(
         L4,

@@ -1,0 +1,164 @@
+//! Runs share groups in a node: their coordinator on the leader of Raft group 1, and their windows on
+//! the partitions' leaders.
+
+mod ports;
+mod store;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rivven_consumer_groups::GroupError;
+use rivven_core_types::{RaftGroupId, Reply, RpcError, RpcRequest, RpcResponse, Term};
+use rivven_raft_store::offline::times_forced;
+use rivven_share_groups::{
+    ShareCatalog, ShareCoordinator, ShareError, ShareLeader, ShareSession, ShareState,
+};
+
+use crate::broker::replicas::Replicas;
+use crate::config::StateLimits;
+use crate::context::NodeContext;
+use crate::groups::state_machine::SharedState;
+use crate::groups::{GroupService, Role};
+use ports::{Catalog, Logs};
+use store::Store;
+
+/// The share groups (KIP-932) of a node. Clones refer to the same service.
+///
+/// Members send heartbeats to the [group coordinator](crate::ClusterCoordinator::group_coordinator),
+/// and open a session on the leader of each assigned partition.
+#[derive(Clone)]
+pub struct ShareService {
+    store: Arc<Store>,
+    leader: ShareLeader,
+    catalog: Arc<Catalog>,
+}
+
+impl std::fmt::Debug for ShareService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ShareService").finish_non_exhaustive()
+    }
+}
+
+/// Creates the coordinator, and lets it lead together with `groups`.
+pub(crate) fn coordinator(
+    context: &NodeContext,
+    groups: &mut GroupService,
+    state: &SharedState,
+) -> ShareCoordinator {
+    let coordinator = ShareCoordinator::new(
+        Arc::new(context.rafts.get(RaftGroupId::GROUPS).clone()),
+        RaftGroupId::GROUPS,
+        state.shares.clone(),
+        Arc::new(Catalog(context.state.clone())),
+        Arc::clone(&context.ports.clock),
+    );
+    groups.share_with(
+        Arc::new(coordinator.clone()),
+        Arc::clone(&state.other_bytes),
+    );
+    coordinator
+}
+
+impl Role for ShareCoordinator {
+    fn lead(&self, term: Term) {
+        Self::lead(self, times_forced(term));
+    }
+
+    fn resign(&self) {
+        Self::resign(self);
+    }
+
+    fn is_leading(&self) -> bool {
+        Self::is_leading(self)
+    }
+}
+
+impl ShareService {
+    pub(crate) fn new(
+        context: &NodeContext,
+        groups: &GroupService,
+        coordinator: ShareCoordinator,
+        state: SharedState,
+        replicas: Arc<Replicas>,
+        limits: StateLimits,
+    ) -> Self {
+        let store = Arc::new(Store {
+            coordinator,
+            groups: groups.clone(),
+            state,
+            max_state_bytes: limits.max_group_state_bytes,
+            own_name: context.name().clone(),
+            rpc: context.rpc(),
+            metadata: context.rafts.metadata().clone(),
+            cluster: context.state.clone(),
+        });
+        let catalog = Arc::new(Catalog(context.state.clone()));
+        let logs = Arc::new(Logs {
+            replicas,
+            cluster: context.state.clone(),
+        });
+        let clock = Arc::clone(&context.ports.clock);
+        let leader = ShareLeader::new(logs, store.clone(), catalog.clone(), clock);
+        Self {
+            store,
+            leader,
+            catalog,
+        }
+    }
+
+    /// Runs until the caller aborts it.
+    pub(crate) async fn run(self) {
+        tokio::join!(self.store.coordinator.run(), self.leader.run());
+    }
+
+    /// Handles `SHARE_GROUPS`.
+    pub(crate) fn handle(&self, request: RpcRequest) -> Reply {
+        let store = Arc::clone(&self.store);
+        Reply::Later(Box::pin(async move {
+            let body = store.serve(request.body).await;
+            let body = body.map_err(|error| RpcError::Refused(error.to_string()))?;
+            Ok(RpcResponse {
+                meta: Bytes::new(),
+                body,
+            })
+        }))
+    }
+
+    /// Whether every node of the cluster supports share groups.
+    pub fn is_enabled(&self) -> bool {
+        self.store.is_enabled()
+    }
+
+    /// The coordinator, for one request, if this node runs it. Waits briefly during an election.
+    pub async fn coordinator(&self) -> Result<&ShareCoordinator, ShareError> {
+        self.store.coordinator().await
+    }
+
+    /// Opens a member's session for the partitions that this node leads.
+    pub fn session(&self, group: &str) -> ShareSession {
+        self.leader.session(group)
+    }
+
+    /// The topics and the groups' configs in this node's metadata.
+    pub fn catalog(&self) -> &dyn ShareCatalog {
+        &*self.catalog
+    }
+
+    /// The latest state that this node has applied. It may be stale, and only voters have any.
+    pub fn applied_state(&self) -> Arc<ShareState> {
+        self.store.coordinator.state()
+    }
+
+    /// On the coordinator, returns the state with everything committed before this call.
+    pub async fn read(&self) -> Result<Arc<ShareState>, ShareError> {
+        self.store
+            .groups
+            .read()
+            .await
+            .map_err(|error| match error {
+                GroupError::NotCoordinator => ShareError::NotCoordinator,
+                _ => ShareError::Unavailable,
+            })?;
+        Ok(self.applied_state())
+    }
+}

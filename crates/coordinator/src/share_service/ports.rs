@@ -1,0 +1,156 @@
+//! Shows the node's metadata and logs to the share groups.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rivven_core_types::transaction::{IsolationLevel, without_markers_and_aborted};
+use rivven_core_types::{
+    BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, TopicId, TopicName,
+};
+use rivven_isr::{
+    FetchPartition, OffsetRequest, OffsetTarget, ReadRequest, ReadResult, ReplicationError,
+    ReplicationManager,
+};
+use rivven_metadata::ConfigResource;
+use rivven_share_groups::{
+    LogRead, LogReader, PartitionLogs, Position, ShareCatalog, ShareError, ShareSettings,
+};
+
+use super::ShareService;
+use crate::broker::replicas::Replicas;
+use crate::raft::state_watch::StateWatch;
+
+pub(super) struct Catalog(pub(super) StateWatch);
+
+impl ShareCatalog for Catalog {
+    fn topic(&self, name: &str) -> Option<(TopicId, u32)> {
+        let name = TopicName::new(name).ok()?;
+        self.0.current().topic(&name).map(|t| (t.id, t.partitions))
+    }
+
+    fn has_topic(&self, id: TopicId) -> bool {
+        self.0.current().topic_by_id(&id).is_some()
+    }
+
+    fn settings(&self, group: &str) -> ShareSettings {
+        let cluster = self.0.current();
+        let configs = cluster
+            .configs()
+            .get(&ConfigResource::Group(group.to_owned()));
+        ShareSettings::from_configs(|key| configs.get(key).map(String::as_str))
+    }
+}
+
+impl ShareService {
+    /// Converts a read for the replication manager, for a [`LogReader`] of your own.
+    pub fn read_request(read: &LogRead) -> ReadRequest {
+        let one = |&(partition, epoch, offset)| FetchPartition {
+            partition,
+            offset,
+            current_leader_epoch: Some(epoch),
+            max_bytes: read.max_bytes,
+        };
+        ReadRequest::new(read.partitions.iter().map(one).collect(), read.max_bytes)
+            .with_wait(1, read.max_wait)
+            .with_isolation(read.isolation)
+    }
+
+    /// Converts a result of that request.
+    pub fn deliverable(read: ReadResult) -> Bytes {
+        match read.aborted_transactions.as_slice() {
+            [] => read.bytes,
+            aborted => without_markers_and_aborted(read.bytes, aborted),
+        }
+    }
+}
+
+pub(super) struct Logs {
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) cluster: StateWatch,
+}
+
+impl Logs {
+    fn manager(&self) -> Result<&ReplicationManager, ShareError> {
+        self.replicas.manager().ok_or(ShareError::NotLeader)
+    }
+}
+
+fn refusal(error: ReplicationError) -> ShareError {
+    match error {
+        ReplicationError::OffsetOutOfRange { .. } => ShareError::OffsetOutOfRange,
+        ReplicationError::LogUnavailable { .. } => ShareError::Storage,
+        _ => ShareError::NotLeader,
+    }
+}
+
+impl LogReader for Logs {
+    fn read(&self, read: LogRead) -> BoxFuture<'_, Vec<Result<Bytes, ShareError>>> {
+        Box::pin(async move {
+            let Ok(manager) = self.manager() else {
+                return vec![Err(ShareError::NotLeader); read.partitions.len()];
+            };
+            let results = manager
+                .read_batches(&ShareService::read_request(&read), None)
+                .await;
+            results
+                .into_iter()
+                .map(|r| r.map(ShareService::deliverable).map_err(refusal))
+                .collect()
+        })
+    }
+}
+
+impl PartitionLogs for Logs {
+    fn leader_epoch(&self, partition: PartitionId) -> Result<LeaderEpoch, ShareError> {
+        let (own, cluster) = (self.manager()?.node_id(), self.cluster.current());
+        let state = cluster
+            .partition(&partition)
+            .ok_or(ShareError::UnknownPartition)?;
+        (state.leader == Some(own))
+            .then_some(state.leader_epoch)
+            .ok_or(ShareError::NotLeader)
+    }
+
+    fn offset(
+        &self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        position: Position,
+    ) -> BoxFuture<'_, Result<Offset, ShareError>> {
+        let find = move |target, isolation| async move {
+            let request = OffsetRequest::new(target)
+                .with_isolation(isolation)
+                .with_leader_epoch(Some(epoch));
+            let found = self.manager()?.find_offset(partition, request).await;
+            Ok(found.map_err(refusal)?.map(|found| found.offset))
+        };
+        Box::pin(async move {
+            let found = match position {
+                Position::End(isolation) => find(OffsetTarget::Latest, isolation).await?,
+                Position::Time(time, isolation) => {
+                    // The end comes first, so that no record arrives between the two unseen.
+                    let end = find(OffsetTarget::Latest, isolation).await?;
+                    find(OffsetTarget::Timestamp(time.0), isolation)
+                        .await?
+                        .or(end)
+                }
+                _ => find(OffsetTarget::Earliest, IsolationLevel::default()).await?,
+            };
+            found.ok_or(ShareError::Storage)
+        })
+    }
+
+    fn epoch_end(
+        &self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        asked: LeaderEpoch,
+    ) -> BoxFuture<'_, Result<Option<EpochEnd>, ShareError>> {
+        Box::pin(async move {
+            self.manager()?
+                .epoch_end(partition, asked, Some(epoch))
+                .await
+                .map_err(refusal)
+        })
+    }
+}
