@@ -138,6 +138,14 @@ macro_rules! for_all_apis {
                 ListConfigResourcesRequest::decode => immediate admin::config_resources::list;
             DescribeTopicPartitions = 75, "describe_topic_partitions", 0..=0, 0,
                 requests::cluster::topic_partitions => deferred cluster::topic_partitions::describe;
+            ShareGroupHeartbeat = 76, "share_group_heartbeat", 1..=1, 0,
+                requests::share::heartbeat => deferred share::members::heartbeat;
+            ShareGroupDescribe = 77, "share_group_describe", 1..=1, 0,
+                GroupIdsRequest::consumer_describe => deferred share::members::describe;
+            ShareFetch = 78, "share_fetch", 1..=2, 0,
+                requests::share::fetch => immediate share::records::start;
+            ShareAcknowledge = 79, "share_acknowledge", 1..=2, 0,
+                requests::share::acknowledge => immediate share::records::start;
             AddRaftVoter = 80, "add_raft_voter", 0..=1, 0,
                 requests::declined::no_fields => deferred declined::voters;
             RemoveRaftVoter = 81, "remove_raft_voter", 0..=0, 0,
@@ -156,6 +164,12 @@ macro_rules! for_all_apis {
                 requests::declined::no_fields => deferred declined::streams_heartbeat;
             StreamsGroupDescribe = 89, "streams_group_describe", 0..=0, 0,
                 GroupIdsRequest::consumer_describe => deferred declined::streams_describe;
+            DescribeShareGroupOffsets = 90, "describe_share_group_offsets", 0..=1, 0,
+                requests::share::describe_offsets => deferred share::offsets::describe;
+            AlterShareGroupOffsets = 91, "alter_share_group_offsets", 0..=0, 0,
+                requests::share::alter_offsets => deferred share::offsets::alter;
+            DeleteShareGroupOffsets = 92, "delete_share_group_offsets", 0..=0, 0,
+                requests::share::delete_offsets => deferred share::offsets::delete;
         }
     };
 }

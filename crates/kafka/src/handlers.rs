@@ -24,6 +24,7 @@ pub(crate) mod produce;
 mod quotas;
 mod sasl;
 mod security_change;
+mod share;
 pub(crate) mod throttle;
 mod transactions;
 

@@ -12,3 +12,4 @@ pub(crate) mod order;
 pub(crate) mod rates;
 pub(crate) mod sequences;
 pub(crate) mod sessions;
+pub(crate) mod share_sessions;

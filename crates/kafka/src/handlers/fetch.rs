@@ -1,7 +1,7 @@
 //! Fetch: resolves the partitions, reads them, and assembles the response.
 
 mod empty_batches;
-mod reading;
+pub(super) mod reading;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -53,7 +53,7 @@ fn instance_id(text: Option<&StrBytes>) -> Result<Option<InstanceId>, GroupError
 }
 
 /// The client's id and host, for display. The host has Kafka's format, `/ip`.
-fn client(context: &Context, id: &str) -> ClientInfo {
+pub(super) fn client(context: &Context, id: &str) -> ClientInfo {
     let mut end = id.len().min(MAX_CLIENT_ID_BYTES);
     while !id.is_char_boundary(end) {
         end -= 1;

@@ -124,10 +124,12 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::GroupIdNotFound
         | Kafka::IllegalGeneration
         | Kafka::InvalidFetchSessionEpoch
+        | Kafka::InvalidShareSessionEpoch
         | Kafka::MemberIdRequired
         | Kafka::NoReassignmentInProgress
         | Kafka::OperationNotAttempted
         | Kafka::RebalanceInProgress
+        | Kafka::ShareSessionNotFound
         | Kafka::StaleMemberEpoch
         | Kafka::TopicAlreadyExists
         | Kafka::TransactionalIdNotFound
@@ -147,6 +149,7 @@ fn blame(code: i16) -> Option<Blame> {
         | Kafka::InvalidProducerEpoch
         | Kafka::InvalidProducerIdMapping
         | Kafka::InvalidRecord
+        | Kafka::InvalidRecordState
         | Kafka::InvalidRegularExpression
         | Kafka::InvalidReplicaAssignment
         | Kafka::InvalidReplicationFactor

@@ -23,6 +23,7 @@ mod produce;
 mod quotas;
 mod reassignments;
 mod sasl;
+pub(crate) mod share;
 mod transactions;
 
 pub(crate) use absent::AbsentRequest;

@@ -13,6 +13,8 @@ use crate::protocol::frame::{EncodeError, Frame, put_header};
 /// Writes one response sequentially, in the encoding of its version.
 #[derive(Debug)]
 pub(crate) struct Writer {
+    /// What precedes `bytes`.
+    parts: VecDeque<Bytes>,
     bytes: BytesMut,
     flexible: bool,
     /// A length that its field cannot hold.
@@ -27,6 +29,7 @@ impl Writer {
         let mut bytes = BytesMut::new();
         put_header(&mut bytes, call);
         Self {
+            parts: VecDeque::new(),
             bytes,
             flexible: call.api.is_flexible(call.version),
             overflow: None,
@@ -37,6 +40,7 @@ impl Writer {
     /// Starts a structure that is no response. Its lengths must fit their fields.
     pub(crate) fn bare(flexible: bool) -> Self {
         Self {
+            parts: VecDeque::new(),
             bytes: BytesMut::with_capacity(64),
             flexible,
             overflow: None,
@@ -127,6 +131,27 @@ impl Writer {
         self.length(Some(count), true)
     }
 
+    /// Writes record batches as one field. Large ones are not copied.
+    pub(crate) fn records(&mut self, batches: &[Bytes]) -> &mut Self {
+        const MAX_COPIED_BYTES: usize = 4_096;
+        self.count(batches.iter().map(Bytes::len).sum());
+        for batch in batches {
+            if batch.len() <= MAX_COPIED_BYTES {
+                self.raw(batch);
+            } else {
+                let parts = [self.bytes.split().freeze(), batch.clone()];
+                self.parts
+                    .extend(parts.into_iter().filter(|part| !part.is_empty()));
+            }
+        }
+        self
+    }
+
+    /// Ends a flexible structure with one tagged field.
+    pub(crate) fn end_with_tag(&mut self, tag: u32, value: i64) -> &mut Self {
+        self.varint(1).varint(tag).varint(8).i64(value)
+    }
+
     /// Writes an array of structures. `fields` writes the fields of one.
     pub(crate) fn structs<T>(
         &mut self,
@@ -166,6 +191,7 @@ impl Writer {
         } else {
             self.end_struct();
         }
-        Frame::with_length_prefix(VecDeque::from([self.bytes.freeze()]))
+        self.parts.push_back(self.bytes.freeze());
+        Frame::with_length_prefix(self.parts)
     }
 }

@@ -18,6 +18,7 @@ use crate::resources::memory::MemoryPool;
 use crate::resources::observer::Observer;
 use crate::resources::rates::RateTrackers;
 use crate::resources::sessions::Sessions;
+use crate::resources::share_sessions::ShareSessions;
 
 /// Why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +72,7 @@ pub(crate) struct Admission {
     pub(crate) requests: Arc<MemoryPool>,
     pub(crate) responses: Arc<MemoryPool>,
     pub(crate) fetch_sessions: FetchSessions,
+    pub(crate) share_sessions: ShareSessions,
     pub(crate) endings: Endings,
     pub(crate) rates: RateTrackers,
     /// The connections that have not authenticated. `open` does not count them.
@@ -100,6 +102,7 @@ impl Admission {
             responses,
             logins: Logins::new(config.max_connections_per_source, processors),
             sessions: Arc::default(),
+            share_sessions: ShareSessions::default(),
             endings: Endings::default(),
             rates: RateTrackers::default(),
             too_small: LogGate::default(),

@@ -15,6 +15,7 @@ use crate::resources::memory::Account;
 use crate::resources::order::Order;
 use crate::resources::rates::Throttles;
 use crate::resources::sequences::Sequences;
+use crate::resources::share_sessions::OwnSessions;
 
 /// A connection younger than this is not closed to redirect its client. This limits the
 /// reconnection rate when no other broker is reachable either.
@@ -30,6 +31,7 @@ pub(crate) struct Client {
     pub(crate) responses: Arc<Account>,
     pub(crate) sequences: Sequences,
     pub(crate) order: Order,
+    pub(crate) share_sessions: OwnSessions,
     pub(crate) throttles: Throttles,
     identity: Identity,
     opened: Instant,
@@ -64,6 +66,7 @@ impl Client {
             responses: Account::new(&admission.responses),
             sequences: Sequences::default(),
             order: Order::default(),
+            share_sessions: admission.share_sessions.of_new_connection(),
             throttles: Throttles::default(),
             opened: Instant::now(),
             sample_at: AtomicU64::new(0),

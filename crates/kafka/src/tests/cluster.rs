@@ -285,19 +285,23 @@ impl Fixture {
 
     async fn check_features(&mut self) {
         let response = self.ask(4, &kp::ApiVersionsRequest::default()).await;
-        let [.., level, transactions] = &response.finalized_features[..] else {
+        let [.., level, share, transactions] = &response.finalized_features[..] else {
             panic!("{response:?}")
         };
         assert_eq!(transactions.name.as_str(), "transaction.version");
         assert_eq!(transactions.max_version_level, 2);
         assert_eq!(level.name.as_str(), "rivven.metadata.level");
-        assert_eq!(response.supported_features.len(), 4);
+        assert_eq!(response.supported_features.len(), 5);
+        assert_eq!(
+            (share.name.as_str(), share.max_version_level),
+            ("share.version", 1)
+        );
         assert!(level.max_version_level >= 1 && response.finalized_features_epoch > 0);
         let updates = [
             ("group.version", 1, 0),
-            ("share.version", 0, 0),
+            ("streams.version", 0, 0),
             ("group.version", 0, 95),
-            ("share.version", 1, 95),
+            ("streams.version", 1, 95),
             ("rivven.metadata.level", 99, 95),
         ];
         for version in ApiKey::UpdateFeatures.versions() {

@@ -269,7 +269,7 @@ async fn coordinators_that_do_not_exist_are_refused_with_the_reason() {
         (1, 2, 53, "transactions are not supported"),
         (1, 3, 0, ""),
         (1, 6, 35, "transactions are not supported"),
-        (2, 6, 35, "share groups are not supported"),
+        (2, 6, 0, ""),
         (7, 6, 42, "unknown coordinator key type 7"),
     ] {
         let sent = kp::FindCoordinatorRequest::default().with_key_type(key_type);

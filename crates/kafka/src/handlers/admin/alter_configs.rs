@@ -109,6 +109,15 @@ fn read(resource: &AlterResource, replace: bool) -> Result<ConfigChange, TopicFa
                 "the config {name} is named more than once"
             )));
         }
+        // The metadata takes any text for this key, and must go on doing so.
+        if let ("share.auto.offset.reset", SET, Some(value)) = (key.as_str(), *operation, value)
+            && let Err(error) = value.parse::<rivven_coordinator::share_groups::OffsetReset>()
+        {
+            return Err(TopicFailure::new(
+                BrokerError::InvalidConfig,
+                error.to_string(),
+            ));
+        }
         let operation = match (*operation, value.as_ref().map(ToString::to_string)) {
             (DELETE, _) => ConfigOperation::Delete,
             (SET, Some(value)) => ConfigOperation::Set(value),

@@ -49,6 +49,10 @@ fn features(context: &Context) -> (Vec<Feature>, i64) {
             level: number(state.level()),
         },
     ];
+    if node.share_groups().is_enabled() {
+        // KIP-932.
+        features.push(always("share.version"));
+    }
     if transactions::service(context).is_ok() {
         // KIP-890.
         features.push(Feature {

@@ -89,7 +89,7 @@ async fn read_within(context: &Context, request: &ReadRequest, bytes: usize) -> 
 }
 
 /// Reads the partitions, none of whose batches should exceed `max_batch_bytes`.
-pub(super) async fn read(
+pub(in crate::handlers) async fn read(
     context: &Context,
     request: ReadRequest,
     max_batch_bytes: usize,

@@ -23,7 +23,7 @@ use crate::access::{Denied, Resource, Rights};
 use crate::broker::groups::GroupBroker;
 use crate::broker::snapshot::ClusterSnapshot;
 use crate::handlers::authorized::operations;
-use crate::handlers::{Context, Outcome, Pending, Reply};
+use crate::handlers::{Context, Outcome, Pending, Reply, share};
 use crate::protocol::api::Call;
 use crate::protocol::requests::{GroupIdsRequest, ListGroupsRequest};
 use crate::quote::{Quoted, shorten};
@@ -47,12 +47,19 @@ pub(in crate::handlers) fn list(
     Box::pin(async move {
         let read = groups.read().await;
         let all = read.iter().flat_map(|state| state.groups());
-        let bytes = all.map(|g| LISTED_BYTES + g.id().as_str().len()).sum();
+        let shares = context
+            .broker
+            .node()
+            .map(|n| n.share_groups().applied_state())
+            .unwrap_or_default();
+        let ids = all
+            .map(|g| g.id().as_str())
+            .chain(shares.groups().map(|(id, _)| id));
+        let bytes = ids.map(|id| LISTED_BYTES + id.len()).sum();
         let rights = context.rights(call);
         let sees_all = rights.allows(Operation::Describe, Resource::Cluster);
-        let is_visible = move |group: &&Group| {
-            sees_all || rights.allows(Operation::Describe, Resource::Group(group.id().as_str()))
-        };
+        let is_visible =
+            move |id: &str| sees_all || rights.allows(Operation::Describe, Resource::Group(id));
         let build = move || {
             let response = ListGroupsResponse::default();
             let response = match read {
@@ -66,18 +73,28 @@ pub(in crate::handlers) fn list(
                                 .binary_search(&is.to_ascii_lowercase().into())
                                 .is_ok()
                     };
-                    let listed = state.groups().filter(is_visible).filter_map(|group| {
-                        let phase = groups.phase(group).name();
-                        let kind = if is_consumer(group) {
-                            "consumer"
-                        } else {
-                            "classic"
+                    let consumers = state.groups().map(|group| {
+                        let (kind, protocol) = match group.classic() {
+                            Some(classic) => ("classic", classic.protocol_type()),
+                            None if is_consumer(group) => ("consumer", "consumer"),
+                            None => ("classic", ""),
                         };
-                        let wanted =
-                            matches(&request.states, phase) && matches(&request.types, kind);
-                        wanted.then(|| listed(call.version, group, phase, kind))
+                        [
+                            group.id().as_str(),
+                            groups.phase(group).name(),
+                            kind,
+                            protocol,
+                        ]
                     });
-                    response.with_groups(listed.collect())
+                    let shares = shares
+                        .groups()
+                        .map(|(id, g)| [id, g.state_name(), "share", "share"]);
+                    let wanted = consumers.chain(shares).filter(|[id, phase, kind, _]| {
+                        matches(&request.types, kind)
+                            && matches(&request.states, phase)
+                            && is_visible(id)
+                    });
+                    response.with_groups(wanted.map(|group| listed(call.version, group)).collect())
                 }
             };
             let outcome = Outcome::of_codes([response.error_code]);
@@ -87,14 +104,9 @@ pub(in crate::handlers) fn list(
     })
 }
 
-fn listed(version: i16, group: &Group, phase: &str, kind: &str) -> ListedGroup {
-    let protocol = match group.classic() {
-        Some(classic) => classic.protocol_type(),
-        None if is_consumer(group) => "consumer",
-        None => "",
-    };
+fn listed(version: i16, [id, phase, kind, protocol]: [&str; 4]) -> ListedGroup {
     let listed = ListedGroup::default()
-        .with_group_id(text(group.id().as_str()).into())
+        .with_group_id(text(id).into())
         .with_protocol_type(text(protocol));
     let listed = if version >= 4 {
         listed.with_group_state(text(phase))
@@ -347,12 +359,18 @@ pub(in crate::handlers) fn delete(
             (name, call)
         })
         .collect();
+    let context = context.clone();
     Box::pin(async move {
         let mut results = Vec::with_capacity(calls.len());
         for (name, call) in calls {
             let outcome = match call {
                 Err(code) => Err(code),
-                Ok(call) => done(call.await).map_err(|error| error.code()),
+                Ok(call) => match done(call.await) {
+                    Err(GroupError::ShareGroup(_)) => share::delete(&context, &name)
+                        .await
+                        .map_err(|error| error.code()),
+                    done => done.map_err(|error| error.code()),
+                },
             };
             let result = DeletableGroupResult::default()
                 .with_group_id(name.into())

@@ -94,7 +94,7 @@ fn refusal(context: &Context, key_type: i8, version: i16) -> Option<(ResponseErr
     let (error, message) = match (key_type, version) {
         (TRANSACTION, _) if transactions::service(context).is_ok() => return None,
         // sarama retries every error here, but fails at once on the refusal of InitProducerId.
-        (GROUP, _) | (TRANSACTION, 3) => return None,
+        (GROUP | SHARE, _) | (TRANSACTION, 3) => return None,
         // librdkafka retries every other code until its timeout.
         (TRANSACTION, ..3) => (
             ResponseError::TransactionalIdAuthorizationFailed,
@@ -102,10 +102,6 @@ fn refusal(context: &Context, key_type: i8, version: i16) -> Option<(ResponseErr
         ),
         // The Java client would blame an ACL for that code, and drop the message.
         (TRANSACTION, _) => (ResponseError::UnsupportedVersion, transactions),
-        (SHARE, _) => (
-            ResponseError::UnsupportedVersion,
-            "share groups are not supported by this broker",
-        ),
         _ => {
             return Some((
                 ResponseError::InvalidRequest,

@@ -344,6 +344,26 @@ pub(super) fn rules(api: ApiKey) -> Vec<Rule> {
             all(beat).needs((Read, GROUP)).needs((Describe, TOPIC))
         }
         ApiKey::ConsumerGroupDescribe => all(m!(ConsumerGroupDescribeRequest, group_ids: vec![group()])).needs((Describe, GROUP)),
+        ApiKey::ShareGroupHeartbeat => {
+            let beat = m!(ShareGroupHeartbeatRequest, group_id: group(), subscribed_topic_names: Some(vec![topic()]));
+            all(beat).needs((Read, GROUP)).needs((Describe, TOPIC))
+        }
+        ApiKey::ShareGroupDescribe => all(m!(ShareGroupDescribeRequest, group_ids: vec![group()])).needs((Describe, GROUP)),
+        // These three check topics only on a real node. The compat scenario `security-rights` covers that, and their later versions.
+        ApiKey::ShareFetch => at(..=1, |_| m!(ShareFetchRequest, group_id: Some(group()))).needs((Read, GROUP)),
+        ApiKey::ShareAcknowledge => at(..=1, |_| m!(ShareAcknowledgeRequest, group_id: Some(group()))).needs((Read, GROUP)),
+        ApiKey::DescribeShareGroupOffsets => {
+            let asked = m!(describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup, group_id: group());
+            at(..=0, |_| m!(DescribeShareGroupOffsetsRequest, groups: vec![asked.clone()])).needs((Describe, GROUP))
+        }
+        ApiKey::AlterShareGroupOffsets => {
+            let asked = m!(alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic, topic_name: topic(), partitions: vec![Default::default()]);
+            all(m!(AlterShareGroupOffsetsRequest, group_id: group(), topics: vec![asked])).needs((Read, GROUP)).needs((Read, TOPIC))
+        }
+        ApiKey::DeleteShareGroupOffsets => {
+            let asked = m!(delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic, topic_name: topic());
+            all(m!(DeleteShareGroupOffsetsRequest, group_id: group(), topics: vec![asked])).needs((Delete, GROUP)).needs((Read, TOPIC))
+        }
         ApiKey::ListConfigResources => all(m!(ListConfigResourcesRequest)).needs((DescribeConfigs, Cluster)),
         ApiKey::DescribeTopicPartitions => {
             let asked = m!(describe_topic_partitions_request::TopicRequest, name: topic());
