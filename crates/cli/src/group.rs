@@ -8,6 +8,7 @@ mod list;
 pub(crate) mod output;
 mod positions;
 mod reset;
+mod share;
 
 use rivven_cluster::types::TopicName;
 

@@ -467,6 +467,9 @@ pub struct Group {
     /// The sum of the known lags of these partitions, in records.
     pub lag: u64,
     pub is_lag_growing: bool,
+    /// The lag of a share group counts the records that are neither acknowledged nor archived.
+    #[serde(default)]
+    pub is_share_group: bool,
     /// The records between its committed offsets outside the log and the log.
     #[serde(default)]
     pub skipped: u64,

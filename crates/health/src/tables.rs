@@ -165,6 +165,7 @@ pub(super) fn group(sources: &Sources, group: &GroupReport) -> Group {
         partitions,
         lag: sum(lags.values().copied()),
         is_lag_growing: false,
+        is_share_group: group.is_share_group,
         skipped: 0,
         topics: topics.collect(),
     }

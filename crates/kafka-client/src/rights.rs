@@ -51,10 +51,16 @@ pub fn is_denial(code: i16) -> bool {
 /// The right on a group that the request with this API key needs.
 pub(crate) fn on_group(key: i16) -> Operation {
     match ApiKey::try_from(key) {
-        Ok(ApiKey::DeleteGroups | ApiKey::OffsetDelete) => Operation::Delete,
-        Ok(ApiKey::OffsetCommit | ApiKey::LeaveGroup | ApiKey::ConsumerGroupHeartbeat) => {
-            Operation::Read
+        Ok(ApiKey::DeleteGroups | ApiKey::OffsetDelete | ApiKey::DeleteShareGroupOffsets) => {
+            Operation::Delete
         }
+        Ok(
+            ApiKey::OffsetCommit
+            | ApiKey::LeaveGroup
+            | ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::ShareGroupHeartbeat
+            | ApiKey::AlterShareGroupOffsets,
+        ) => Operation::Read,
         _ => Operation::Describe,
     }
 }

@@ -30,6 +30,8 @@ mod dev;
 mod faults;
 #[path = "operator/page.rs"]
 mod page;
+#[path = "operator/queues.rs"]
+mod queues;
 #[path = "operator/released_paths.rs"]
 mod released_paths;
 #[path = "operator/secure_cluster.rs"]

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::describe::describe;
 use super::positions::TopicPartition;
 use super::{Action, TopicChoice, Who};
-use super::{output, positions};
+use super::{output, positions, share};
 use crate::console::{counted, or_dash, short_table};
 use crate::kafka_client::{Client, ClientError, Operation, Resource, Result, check, text};
 
@@ -123,6 +123,38 @@ pub(super) fn delete_offsets(
     let committed = positions::committed(client, group)?;
     let chosen = choose(group, topics, committed.keys())?;
     let chosen: Vec<_> = chosen.into_iter().collect();
+    let codes = if !share::exists(client, group)? {
+        delete_committed(client, group, &chosen)?
+    } else if topics.iter().all(|topic| topic.partitions.is_empty()) {
+        share::delete_offsets(client, group, &chosen)?
+    } else {
+        let rule = "a share group deletes the offsets of whole topics; name no partitions";
+        return Err(ClientError::BadInput(rule.to_owned()));
+    };
+    let (mut deleted, mut kept) = (Vec::new(), Vec::new());
+    for ((topic, partition), code) in codes {
+        if code == 0 {
+            deleted.push(Forgotten { topic, partition });
+        } else {
+            let why = client.explain(code, None, Operation::Read, Resource::Topic(&topic));
+            kept.push(format!("{topic}-{partition} ({why})"));
+        }
+    }
+    if !kept.is_empty() {
+        let (deleted, kept) = (deleted.len(), kept.join(", "));
+        let partly = format!("{deleted} offsets of {group} are deleted; these are not: {kept}");
+        return Err(ClientError::Failed(partly));
+    }
+    let lines = format!("{} offsets of {group} are deleted\n", deleted.len());
+    done(lines, json, &deleted)
+}
+
+/// Returns the error code of each partition.
+fn delete_committed(
+    client: &mut Client,
+    group: &str,
+    chosen: &[TopicPartition],
+) -> Result<Vec<(TopicPartition, i16)>> {
     let asked = chosen.chunk_by(|a, b| a.0 == b.0).map(|run| {
         let partitions = run
             .iter()
@@ -138,30 +170,13 @@ pub(super) fn delete_offsets(
     let response =
         client.at_coordinator(group, OFFSET_DELETE_VERSION, &request, |a| a.error_code)?;
     check(response.error_code, || format!("group {group}"))?;
-    let (mut deleted, mut kept) = (Vec::new(), Vec::new());
-    for topic in response.topics {
-        for found in topic.partitions {
-            let (topic, partition) = (topic.name.to_string(), found.partition_index);
-            if found.error_code == 0 {
-                deleted.push(Forgotten { topic, partition });
-            } else {
-                let why = client.explain(
-                    found.error_code,
-                    None,
-                    Operation::Read,
-                    Resource::Topic(&topic),
-                );
-                kept.push(format!("{topic}-{partition} ({why})"));
-            }
-        }
-    }
-    if !kept.is_empty() {
-        let (deleted, kept) = (deleted.len(), kept.join(", "));
-        let partly = format!("{deleted} offsets of {group} are deleted; these are not: {kept}");
-        return Err(ClientError::Failed(partly));
-    }
-    let lines = format!("{} offsets of {group} are deleted\n", deleted.len());
-    done(lines, json, &deleted)
+    let codes = response.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|p| ((topic.name.to_string(), p.partition_index), p.error_code))
+    });
+    Ok(codes.collect())
 }
 
 /// Selects the committed partitions that `topics` names. A choice that matches none is an error.
@@ -213,12 +228,15 @@ pub(super) fn remove_member(
     let request = LeaveGroupRequest::default()
         .with_group_id(text(group).into())
         .with_members(vec![identity]);
-    let response = client.at_coordinator(group, LEAVE_GROUP_VERSION, &request, |a| a.error_code)?;
-    let member = response.members.first().map_or(0, |m| m.error_code);
-    let code = if response.error_code == 0 {
-        member
+    let code = if share::exists(client, group)? {
+        share::remove_member(client, group, name)?
     } else {
-        response.error_code
+        let response =
+            client.at_coordinator(group, LEAVE_GROUP_VERSION, &request, |a| a.error_code)?;
+        match response.error_code {
+            0 => response.members.first().map_or(0, |m| m.error_code),
+            code => code,
+        }
     };
     let is_unknown = code == ResponseError::UnknownMemberId.code();
     // An earlier attempt, whose response was lost, may have removed the member.

@@ -8,7 +8,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::kafka_client::KafkaArgs;
 
-/// Show or change the configs of a group of the consumer protocol; it need not exist
+/// Show or change the configs of a share group or a group of the consumer protocol; it need not exist
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node group config billing
@@ -38,8 +38,16 @@ pub(super) fn run(args: &ConfigArgs, console: Console) -> Result<(), Failure> {
     let altered = owner.alter(&mut client, &changes, false)?;
     altered.map_err(|refusal| Failure::Failed(refusal.of_change()))?;
     let mut configs = owner.describe(&mut client)?;
-    // The others are stored without effect.
-    configs.retain(|config| !config.is_default || config.name.starts_with("consumer."));
+    // The others have no effect on this kind of group.
+    let is_share = configs
+        .iter()
+        .any(|c| !c.is_default && c.name.starts_with("share."))
+        || super::share::exists(&mut client, &args.group).unwrap_or(false);
+    configs.retain(|config| {
+        !config.is_default
+            || config.name.starts_with("consumer.")
+            || is_share && config.name.starts_with("share.")
+    });
     let value = json!({"group": args.group, "configs": configs});
     console.print(&value, || configs::render(&configs));
     Ok(())

@@ -13,9 +13,9 @@ use kafka_protocol::messages::{
 };
 use serde::Serialize;
 
-use super::Outcome;
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed, skipped};
+use super::{Outcome, share};
 use crate::kafka_client::{Client, ClientError, Result, check, text};
 
 pub(super) const CONSUMER_DESCRIBE_VERSION: i16 = 1;
@@ -198,12 +198,19 @@ fn render_reports(reports: &[Report]) -> String {
 
 fn report(client: &mut Client, name: &str) -> Result<Report> {
     let group = describe(client, name)?;
-    let committed = committed(client, name)?;
-    let mut readers: BTreeMap<TopicPartition, String> = BTreeMap::new();
+    let [committed, lags] = match group.kind {
+        share::KIND => share::offsets(client, name)?,
+        _ => [committed(client, name)?, BTreeMap::new()],
+    };
+    let mut readers: BTreeMap<TopicPartition, Vec<&str>> = BTreeMap::new();
     for member in &group.members {
         for (topic, indexes) in &member.assigned {
-            let at = indexes.iter().map(|index| (topic.clone(), *index));
-            readers.extend(at.map(|at| (at, member.member.clone())));
+            for index in indexes {
+                readers
+                    .entry((topic.clone(), *index))
+                    .or_default()
+                    .push(&member.member);
+            }
         }
     }
     let all: BTreeSet<TopicPartition> = committed.keys().chain(readers.keys()).cloned().collect();
@@ -227,6 +234,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
         let lag = done
             .zip(end)
             .map(|(done, end)| end.saturating_sub(done).max(0));
+        let lag = lags.get(&at).copied().or(lag);
         let time_lag_ms = match lag {
             Some(0) => Some(0),
             _ => times
@@ -241,7 +249,10 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
             end,
             lag,
             time_lag_ms,
-            member: readers.get(&at).cloned(),
+            member: readers.get(&at).and_then(|all| match all.len() {
+                count @ 2.. if group.kind == share::KIND => Some(format!("({count} members)")),
+                _ => all.last().map(|member| (*member).to_owned()),
+            }),
             topic: at.0,
             partition: at.1,
         });
@@ -255,7 +266,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     })
 }
 
-/// Describes a group that uses either the consumer or the classic protocol.
+/// Describes a group that is of any kind.
 pub(super) fn describe(client: &mut Client, name: &str) -> Result<Described> {
     let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![text(name).into()]);
     let code = |response: &ConsumerGroupDescribeResponse| {
@@ -306,6 +317,31 @@ fn member(member: Member) -> MemberRow {
     }
 }
 
+fn share_group(client: &mut Client, name: &str) -> Result<Described> {
+    let group = share::describe(client, name)?;
+    check(group.error_code, || format!("group {name}"))?;
+    let members = group.members.into_iter().map(|member| MemberRow {
+        member: member.member_id.to_string(),
+        instance: None,
+        client: member.client_id.to_string(),
+        host: member.client_host.to_string(),
+        rack: member.rack_id.map(|rack| rack.to_string()),
+        epoch: Some(member.member_epoch),
+        assigned: (member.assignment.topic_partitions.into_iter())
+            .map(|topic| (topic.topic_name.to_string(), topic.partitions))
+            .collect(),
+        target: None,
+    });
+    Ok(Described {
+        group: name.to_owned(),
+        kind: share::KIND,
+        state: group.group_state.to_string(),
+        epoch: Some(group.group_epoch),
+        assignor: group.assignor_name.to_string(),
+        members: members.collect(),
+    })
+}
+
 fn classic(client: &mut Client, name: &str) -> Result<Described> {
     let request = DescribeGroupsRequest::default().with_groups(vec![text(name).into()]);
     let code = |response: &DescribeGroupsResponse| {
@@ -315,6 +351,9 @@ fn classic(client: &mut Client, name: &str) -> Result<Described> {
     check(code(&found), || format!("group {name}"))?;
     let group = found.groups.into_iter().next();
     let Some(group) = group.filter(|group| group.group_state.as_str() != DEAD) else {
+        if share::exists(client, name)? {
+            return share_group(client, name);
+        }
         let missing = format!("group {name} does not exist; list shows the groups");
         return Err(ClientError::BadInput(missing));
     };

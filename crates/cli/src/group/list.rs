@@ -11,9 +11,9 @@ use serde::Serialize;
 use super::describe::{CLASSIC_DESCRIBE_VERSION, CONSUMER_DESCRIBE_VERSION, EMPTY};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, committed_of, skipped};
+use super::share::{self, LIST_GROUPS_VERSION};
 use crate::kafka_client::{Client, Result, check, text};
 
-const LIST_GROUPS_VERSION: i16 = 5;
 /// Maximum number of groups in one request.
 const GROUPS_AT_ONCE: usize = 100;
 
@@ -66,7 +66,16 @@ pub(crate) fn offsets_in(
     let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
     for some in groups(client, &[])?.chunks(GROUPS_AT_ONCE) {
         let names: Vec<&str> = some.iter().map(|group| group.group_id.as_str()).collect();
-        for (group, offsets) in committed_of(client, &names)? {
+        let mut committed = committed_of(client, &names)?;
+        for group in some
+            .iter()
+            .filter(|group| group.group_type.as_str() == share::KIND)
+        {
+            if let Some(offsets) = committed.get_mut(group.group_id.as_str()) {
+                [*offsets, _] = share::offsets(client, &group.group_id)?;
+            }
+        }
+        for (group, offsets) in committed {
             for ((_, index), offset) in offsets.into_iter().filter(|(at, _)| at.0 == topic) {
                 all.entry(group.clone()).or_default().insert(index, offset);
             }
@@ -128,7 +137,18 @@ fn count_members(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
 
 fn add_lag(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
     let names: Vec<&str> = groups.iter().map(|group| group.group.as_str()).collect();
-    let committed = committed_of(client, &names)?;
+    let (mut committed, mut share_lags) = (committed_of(client, &names)?, BTreeMap::new());
+    for group in groups.iter_mut().filter(|group| group.kind == share::KIND) {
+        // The client may describe only the groups that have an entry.
+        if let Some(offsets) = committed.get_mut(&group.group) {
+            [
+                *offsets,
+                *share_lags.entry(group.group.clone()).or_default(),
+            ] = share::offsets(client, &group.group)?;
+            let described = share::describe(client, &group.group)?;
+            group.members = (described.error_code == 0).then_some(described.members.len());
+        }
+    }
     let partitions: BTreeSet<_> = committed
         .values()
         .flat_map(BTreeMap::keys)
@@ -144,7 +164,10 @@ fn add_lag(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
             group.skipped = group.skipped.saturating_add(skipped(*done, start, end));
             match end {
                 Some(end) => {
-                    let lag = end.saturating_sub(*done).max(0);
+                    let lag = share_lags
+                        .get(&group.group)
+                        .and_then(|lags| lags.get(at).copied());
+                    let lag = lag.unwrap_or_else(|| end.saturating_sub(*done).max(0));
                     group.lag = Some(group.lag.unwrap_or(0).saturating_add(lag));
                 }
                 None => group.lag_unknown += 1,

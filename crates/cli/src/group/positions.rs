@@ -47,10 +47,14 @@ pub(super) fn skipped(committed: i64, start: Option<i64>, end: Option<i64>) -> i
 /// Committed offsets, by partition.
 type Offsets = BTreeMap<TopicPartition, i64>;
 
-/// The committed offsets of a group.
+/// The committed offsets of a consumer group, or the start offsets of a share group.
 pub(super) fn committed(client: &mut Client, group: &str) -> Result<Offsets> {
     let found = client.at_coordinator(group, OFFSET_FETCH_VERSION, &fetch(&[group]), code)?;
-    Ok(by_group(found)?.remove(group).unwrap_or_default())
+    let offsets = by_group(found)?.remove(group).unwrap_or_default();
+    if offsets.is_empty() && super::share::exists(client, group)? {
+        return super::share::offsets(client, group).map(|[starts, _]| starts);
+    }
+    Ok(offsets)
 }
 
 /// The committed offsets of each of `groups` that the client may describe.

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::describe::{EMPTY, describe};
 use super::output::{self, Row, render};
 use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed};
-use super::{ResetTo, TopicChoice};
+use super::{ResetTo, TopicChoice, share};
 use crate::kafka_client::{Client, ClientError, Operation, Resource, Result, text};
 
 const OFFSET_COMMIT_VERSION: i16 = 8;
@@ -62,7 +62,7 @@ pub(super) fn run(
     let committed = committed(client, group)?;
     let steps = plan(client, group, to, topics, &committed)?;
     if execute {
-        commit(client, group, &steps)?;
+        apply(client, group, &steps)?;
     }
     if json {
         let report = Report {
@@ -190,7 +190,8 @@ fn plan(
     Ok(steps)
 }
 
-fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
+/// Returns the error code of each partition.
+fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<Vec<(TopicPartition, i16)>> {
     let topics = steps.chunk_by(|a, b| a.topic == b.topic).map(|run| {
         let partitions = run.iter().map(|step| {
             OffsetCommitRequestPartition::default()
@@ -223,18 +224,29 @@ fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
         let joined = format!("a member has joined group {group}; {changed}");
         return Err(ClientError::Failed(joined));
     }
+    let codes = response.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|p| ((topic.name.to_string(), p.partition_index), p.error_code))
+    });
+    Ok(codes.collect())
+}
+
+fn apply(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
+    let codes = if share::exists(client, group)? {
+        let starts: Vec<_> = steps
+            .iter()
+            .map(|s| (&*s.topic, s.partition, s.to))
+            .collect();
+        share::reset(client, group, &starts)?
+    } else {
+        commit(client, group, steps)?
+    };
     let mut refused = Vec::new();
-    for topic in &response.topics {
-        for partition in topic.partitions.iter().filter(|p| p.error_code != 0) {
-            let (name, index) = (topic.name.as_str(), partition.partition_index);
-            let why = client.explain(
-                partition.error_code,
-                None,
-                Operation::Read,
-                Resource::Topic(name),
-            );
-            refused.push(format!("{name}-{index} ({why})"));
-        }
+    for ((name, index), code) in codes.into_iter().filter(|(_, code)| *code != 0) {
+        let why = client.explain(code, None, Operation::Read, Resource::Topic(&name));
+        refused.push(format!("{name}-{index} ({why})"));
     }
     if refused.is_empty() {
         return Ok(());

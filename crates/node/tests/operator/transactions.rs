@@ -132,7 +132,7 @@ impl Producer {
     }
 }
 
-fn command(cluster: &ProcessCluster, line: &str) -> Output {
+pub(crate) fn command(cluster: &ProcessCluster, line: &str) -> Output {
     let ports: Vec<_> = cluster
         .bootstrap()
         .iter()
@@ -163,7 +163,7 @@ pub(crate) async fn served(admin: SocketAddr, path: &str, text: &str) -> String 
     wait::until(text, LIMIT, attempt).await.unwrap()
 }
 
-async fn create_topic(cluster: &ProcessCluster) {
+pub(crate) async fn create_topic(cluster: &ProcessCluster) {
     let count = cluster.nodes().len();
     let configs = format!("--set min.insync.replicas={count} --set retention.ms=-1");
     success(command(

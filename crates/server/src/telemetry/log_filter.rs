@@ -11,7 +11,7 @@ const DEFAULT_FILTER: &str = "info,openraft=error";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// The crates in the binary that log. This crate logs as `rivven_node`.
-const CRATES: [&str; 20] = [
+const CRATES: [&str; 22] = [
     "rivven_cluster",
     "rivven_consumer_groups",
     "rivven_coordinator",
@@ -23,7 +23,9 @@ const CRATES: [&str; 20] = [
     "rivven_placement",
     "rivven_raft_store",
     "rivven_segment_log",
+    "rivven_share_groups",
     "rivven_swim",
+    "rivven_transactions",
     "rivven_transport",
     "openraft",
     "quinn_proto",

@@ -84,6 +84,7 @@
  * @typedef {Problems & {name: string, partitions: number, replication_factor: number, size_bytes: number,
  *   records: number, records_per_second: number}} Topic
  * @typedef {{name: string, state: string, members: number, lag: number, is_lag_growing: boolean,
+ *   is_share_group: boolean,
  *   skipped?: number, topics: {topic: string, lag: number}[]}} Group
  * @typedef {{principal: string | null, may_change: boolean}} Caller
  * @typedef {{topic: string, partition: number, committed: number, high_watermark: number | null,

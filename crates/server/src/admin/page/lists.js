@@ -97,6 +97,12 @@ function groupTopics({ topics }) {
   return h("span", { class: "name" }, more ? `${names.join(", ")} and ${count(more)} more` : names.join(", ") || UNKNOWN);
 }
 
+/** @param {{state: string, is_share_group: boolean}} group */
+function groupState({ state, is_share_group: isShared }) {
+  const shown = badge(state === "Stable" ? "good" : "plain", state);
+  return isShared ? [shown, " ", badge("plain", "share group")] : shown;
+}
+
 /** @param {number} records that lie between committed offsets and the log */
 function skips(records) {
   return records > 0 && badge("warning", `skips ${count(records)}`);
@@ -113,7 +119,7 @@ export const GROUPS = {
   key: (group) => group.name,
   columns: [
     { title: "Group", sort: "name", cell: (g) => nameLink(href("lag", { group: g.name }), g.name) },
-    { title: "State", sort: "state", cell: (g) => badge(g.state === "Stable" ? "good" : "plain", g.state) },
+    { title: "State", sort: "state", cell: groupState },
     { title: "Topics", cell: groupTopics },
     { title: "Members", sort: "members", isNumber: true, cell: (g) => count(g.members) },
     {

@@ -1,0 +1,92 @@
+//! A share group through the Kafka port, the commands and the admin port.
+
+use rivven_harness::kafka::{KafkaClient, ShareMember};
+use rivven_harness::{Failure, wait};
+use serde_json::{Value, json};
+
+use crate::admin_http::standalone_with;
+use crate::topics::{LIMIT, NODE, assert_fails, run, success};
+use crate::transactions::{command, create_topic, served};
+
+/// Joins, and returns the first delivery as values with their counts.
+async fn join(client: &KafkaClient, id: &str) -> (ShareMember, String) {
+    let attempt = async || {
+        let mut member = ShareMember::join(client, ("workers", id), ("orders", 0))
+            .await
+            .ok()?;
+        let held = member.fetch().await.ok().filter(|held| !held.is_empty())?;
+        Some((
+            member,
+            held.iter()
+                .map(|(r, count)| format!("{}{count}", r.value))
+                .collect::<Vec<_>>()
+                .join(" "),
+        ))
+    };
+    wait::until("a delivery", LIMIT, async || {
+        attempt().await.ok_or_else(|| Failure::new("none"))
+    })
+    .await
+    .unwrap()
+}
+
+#[tokio::test]
+async fn a_share_group_survives_a_crash_and_is_shown_reset_and_deleted() {
+    let mut cluster = standalone_with("").await;
+    let client = KafkaClient::new(cluster.bootstrap());
+    create_topic(&cluster).await;
+    let produce = format!(
+        "topic produce orders --partition 0 -b {}",
+        cluster.bootstrap()[0]
+    );
+    success(run(
+        std::process::Command::new(NODE).args(produce.split(' ')),
+        b"a\nb\nc\nd\n",
+    ));
+    let start_at = |value| {
+        command(
+            &cluster,
+            &format!("group config workers --set share.auto.offset.reset={value}"),
+        )
+    };
+    assert_fails(&start_at("first"), 2, "by_duration");
+    success(start_at("earliest"));
+    let (mut member, held) = join(&client, "one").await;
+    assert_eq!(held, "a1 b1 c1 d1");
+    // Release, accept and reject.
+    member.acknowledge(&[(0, 2), (1, 1), (2, 3)]).await.unwrap();
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
+    assert_eq!(join(&client, "one").await.1, "a2 d1");
+    assert_eq!(
+        join(&client, "two").await.1,
+        "a3 d2",
+        "a closed connection releases its records"
+    );
+
+    let text = |line: &str| success(command(&cluster, line));
+    for line in ["group list --json", "group describe workers --json"] {
+        let shown = &serde_json::from_str::<Value>(&text(line)).unwrap()[0];
+        assert_eq!(
+            json!([shown["type"], shown["state"], shown["lag"]]),
+            json!(["share", "Stable", 2])
+        );
+    }
+    let row = r#""state":"Stable","members":2,"partitions":1,"lag":2,"is_lag_growing":false,"is_share_group":true"#;
+    served(cluster.node(0).ports.admin, "/api/groups", row).await;
+    let reset = "group reset workers --to-offset 2 --execute";
+    assert_fails(&command(&cluster, reset), 1, "2 members");
+    text("group remove-member workers --member one");
+    text("group remove-member workers --member two");
+    text(reset);
+    assert_eq!(join(&client, "one").await.1, "c1 d1");
+    text("group remove-member workers --member one");
+    assert_fails(
+        &command(&cluster, "group delete-offsets workers --topic orders:0"),
+        2,
+        "whole topics",
+    );
+    text("group delete-offsets workers --topic orders");
+    text("group delete workers");
+    assert_eq!(text("group list --json"), "[]\n");
+}
