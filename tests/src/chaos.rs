@@ -10,6 +10,7 @@ mod network;
 mod options;
 mod preload;
 mod proxy;
+mod queue;
 mod report;
 mod run;
 mod testbed;

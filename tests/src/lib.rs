@@ -6,6 +6,7 @@ pub mod chaos;
 pub mod compacted;
 pub mod endurance;
 pub mod fuzz;
+mod queue_history;
 pub mod sim;
 
 pub use rivven_harness::{

@@ -236,6 +236,26 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "recovery does not check the CRC of batches above the durable mark",
     ),
     bug(
+        "share-groups.aborted-records-are-delivered",
+        "a read_committed share group gets the records of aborted transactions",
+    ),
+    bug(
+        "share-groups.acknowledgement-is-not-awaited",
+        "an acknowledgement is confirmed before it is stored",
+    ),
+    bug(
+        "share-groups.acquired-is-stored-as-finished",
+        "a new leader never delivers the records that members held",
+    ),
+    bug(
+        "share-groups.anyone-may-acknowledge",
+        "a member whose lock has expired ends the delivery to another",
+    ),
+    bug(
+        "share-groups.delivery-is-not-confirmed",
+        "a deposed leader delivers records that were acknowledged to its successor",
+    ),
+    bug(
         "swim.believes-hearsay",
         "a member is declared dead on another observer's report, without a local suspicion",
     ),

@@ -9,6 +9,7 @@ use super::creators::{Creators, Races};
 use super::librdkafka::Librdkafka;
 use super::nemesis::{Episode, Nemesis, Schedule};
 use super::options::ChaosOptions;
+use super::queue::Queue;
 use super::report::{ChaosReport, Figure};
 use super::testbed::{LIMIT, NODES, Testbed, obstacle};
 use super::transactions::Pipeline;
@@ -110,6 +111,7 @@ struct Clients {
     creators: Creators,
     librdkafka: Option<Librdkafka>,
     pipeline: Option<Pipeline>,
+    queue: Queue,
 }
 
 impl Run {
@@ -187,6 +189,7 @@ impl Run {
             creators,
             librdkafka,
             pipeline,
+            queue: Queue::start(&self.client, self.report.seed).await?,
         })
     }
 
@@ -265,6 +268,13 @@ impl Run {
         let compacted = clients.compacted.stop().await;
         if let Some(pipeline) = clients.pipeline {
             read.extend(self.check_transactions(pipeline).await);
+        }
+        match clients.queue.finish().await {
+            Ok(summary) => self.console.line(&format!("share group: {summary}")),
+            Err(failure) => {
+                self.report
+                    .violation(&self.console, "share group", &failure.to_string())
+            }
         }
         self.compare(&read).await?;
         self.check_compacted(compacted?);

@@ -2,6 +2,7 @@
 
 mod quotas;
 pub(super) mod security;
+pub(super) mod share_groups;
 pub(super) mod transactions;
 
 use std::collections::BTreeMap;
@@ -387,6 +388,7 @@ pub(super) fn requests() -> Samples {
     samples.extend(quotas::requests()?);
     samples.extend(security::requests()?);
     samples.extend(transactions::requests()?);
+    samples.extend(share_groups::requests()?);
     Ok(samples)
 }
 

@@ -41,7 +41,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const fn targets() -> [Target; 21] {
+pub const fn targets() -> [Target; 23] {
     const fn no_repair(_: &mut Rng, _: &mut [u8]) {}
     [
         Target {
@@ -143,7 +143,12 @@ pub const fn targets() -> [Target; 21] {
             about: "operations on transactions, applied to a state machine",
             samples: samples::transactions::commands,
             repair: no_repair,
-            decoder: transaction_command,
+            decoder: || {
+                Ok(on_each_state(
+                    samples::transactions::images()?,
+                    samples::transactions::machine(),
+                ))
+            },
         },
         Target {
             name: "transaction-image",
@@ -151,6 +156,25 @@ pub const fn targets() -> [Target; 21] {
             samples: samples::transactions::images,
             repair: no_repair,
             decoder: || Ok(image(samples::transactions::machine())),
+        },
+        Target {
+            name: "share-command",
+            about: "operations on share groups, applied to a state machine",
+            samples: samples::share_groups::commands,
+            repair: no_repair,
+            decoder: || {
+                Ok(on_each_state(
+                    samples::share_groups::images()?,
+                    samples::share_groups::machine(),
+                ))
+            },
+        },
+        Target {
+            name: "share-image",
+            about: "images of the share groups, restored",
+            samples: samples::share_groups::images,
+            repair: no_repair,
+            decoder: || Ok(image(samples::share_groups::machine())),
         },
         Target {
             name: "batch",
@@ -242,12 +266,8 @@ fn group_command() -> Result<Decode, Failure> {
 }
 
 /// Applies each command to every state of the samples' history.
-fn transaction_command() -> Result<Decode, Failure> {
-    let (images, prototype) = (
-        samples::transactions::images()?,
-        samples::transactions::machine(),
-    );
-    Ok(Box::new(move |input| {
+fn on_each_state(images: Vec<Vec<u8>>, prototype: impl StateMachine) -> Decode {
+    Box::new(move |input| {
         (2..).zip(&images).all(|(index, image)| {
             prototype
                 .restore(&mut image.as_slice())
@@ -256,7 +276,7 @@ fn transaction_command() -> Result<Decode, Failure> {
                     applied.map(|_| assert_restorable(&*state)).is_ok()
                 })
         })
-    }))
+    })
 }
 
 /// Repairs the checksums of a snapshot file, as far as its length fields are valid

@@ -9,4 +9,5 @@ pub(crate) mod health;
 pub(crate) mod isolation;
 pub(crate) mod observer;
 pub(crate) mod panics;
+pub(crate) mod queues;
 pub(crate) mod transactions;

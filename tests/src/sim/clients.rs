@@ -7,4 +7,5 @@ pub(crate) mod group_client;
 pub(crate) mod offset_committer;
 pub(crate) mod operator;
 pub(crate) mod produce_fetch;
+pub(crate) mod queues;
 pub(crate) mod transactions;

@@ -17,7 +17,7 @@ use super::checks::groups::settled;
 use super::checks::health::{are_logs_equal, diagnose, is_healthy, replicated};
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
-use super::checks::{compaction, convergence, transactions};
+use super::checks::{compaction, convergence, queues, transactions};
 use super::clients::administrator::{Administrator, create_topic_with, move_replicas};
 use super::clients::classic_member::ClassicConsumer;
 use super::clients::consumer_member::Member;
@@ -268,6 +268,9 @@ async fn exercise(
     } else {
         start_clients(ctx, partitions, options, &mut JoinSet::new(), actors);
     }
+    if options.queues {
+        actors.spawn(super::clients::queues::run(Arc::clone(ctx)));
+    }
     if plan.members_change {
         actors.spawn(MembershipChanger::new(Arc::clone(ctx)).run());
     }
@@ -314,6 +317,9 @@ async fn exercise(
     }
     if options.transactions {
         transactions::check_at_end(ctx, partitions).await;
+    }
+    if options.queues {
+        queues::check_at_end(ctx, partitions).await;
     }
     if let Some(operator) = operator {
         operator.check_at_end().await;

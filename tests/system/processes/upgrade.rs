@@ -18,7 +18,9 @@ use rivven_metadata::{LevelRange, MetadataLevel};
 use rivven_tests::check::compare_records;
 use rivven_tests::compacted::{Codecs, CompactedLog, Removable, compressed, draw_write};
 use rivven_tests::flights::{InputRecord, flights};
-use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, Progress, Tail, read_all};
+use rivven_tests::kafka::{
+    ClientError, KafkaClient, Producer, ProducerOptions, Progress, ShareMember, Tail, read_all,
+};
 use rivven_tests::process::{ClusterOptions, NodeProcess, ProcessCluster};
 use rivven_tests::{Doing as _, Failure, http, wait};
 use tokio::task::JoinHandle;
@@ -118,6 +120,15 @@ async fn refuses_level_4(cluster: &ProcessCluster) {
         assert_eq!(code, ResponseError::UnsupportedVersion.code(), "{message}");
         assert!(message.contains(REASON), "{message}");
     }
+}
+
+async fn join_share_group(cluster: &ProcessCluster) -> Result<ShareMember, ClientError> {
+    ShareMember::join(
+        &KafkaClient::new(cluster.bootstrap()),
+        ("workers", "one"),
+        (TOPICS[0], 0),
+    )
+    .await
 }
 
 /// Writes values and tombstones in every codec to a topic that is not compacted.
@@ -258,6 +269,8 @@ async fn upgrade(cluster: &mut ProcessCluster, writers: &[Writer], committed: &A
             if released < MetadataLevel::EIGHTH {
                 pass(cluster, transactions::are_refused(cluster, node + 1).await);
             }
+            // An older coordinator closes the connection, and a newer one refuses.
+            assert!(join_share_group(cluster).await.is_err());
         }
         // While the versions are mixed, a new node must also be able to lead old ones.
         let controller = cluster.controller(LIMIT).await.unwrap();
@@ -303,6 +316,22 @@ async fn rolling_upgrade_under_load_loses_nothing() {
         assert!(verdict.is_clean(), "{topic}: {verdict:?}");
         partitions.extend(read);
     }
+    let earliest = [("share.auto.offset.reset", "earliest")];
+    for broker in cluster.bootstrap() {
+        KafkaClient::new(vec![broker])
+            .configure_group("workers", &earliest)
+            .await
+            .unwrap();
+    }
+    let mut member = join_share_group(&cluster).await.unwrap();
+    let delivered = wait::until("the share group gets a record", LIMIT, async || {
+        let held = member.fetch().await.doing(|| "a share fetch".to_owned())?;
+        held.into_iter().next().ok_or_else(|| Failure::new("none"))
+    });
+    assert_eq!(
+        delivered.await.unwrap(),
+        (partitions[0].records[0].clone(), 1)
+    );
     let partitions = transactions::work(&mut cluster, &partitions).await;
     let partitions = pass(&cluster, partitions);
     cluster.stop_and_compare(&partitions, LIMIT).await.unwrap();

@@ -29,7 +29,7 @@ pub(super) const PARTS: [Part; 19] = [
     },
     Part {
         name: "transactions",
-        about: "300 fresh seeds of the simulated cluster with transactions, and a power loss at 30 syncs",
+        about: "300 fresh seeds of the simulated cluster with transactions and a share group, and a power loss at 30 syncs",
         run: transactions,
     },
     Part {
@@ -164,7 +164,12 @@ fn transactions(options: Options) -> Result<Report, Failure> {
             _ => "",
         };
         let seeds = (options.seed + round * BLOCK, BLOCK);
-        play(&sim, seeds, &format!("{TRANSACTIONS}{mode}"), report)?;
+        play(
+            &sim,
+            seeds,
+            &format!("{TRANSACTIONS} --queues{mode}"),
+            report,
+        )?;
         // The step is odd, so that one node and all nodes take turns.
         let sync = 1 + (options.seed + round * 33) % SYNCS;
         play(

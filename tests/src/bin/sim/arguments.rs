@@ -61,6 +61,9 @@ pub(crate) struct Arguments {
     /// Clients consume, transform and produce in transactions; --marks then asks for their marks
     #[arg(long, conflicts_with = "compaction")]
     transactions: bool,
+    /// As --transactions, while a share group reads the input and the output
+    #[arg(long, conflicts_with = "compaction")]
+    queues: bool,
     /// The nodes, or one of them, are 80 ms of round trip apart, or 300 ms with the wan preset
     #[arg(long)]
     distance: bool,
@@ -117,6 +120,7 @@ impl Arguments {
             (self.options.moves, " --moves"),
             (self.options.compaction, " --compaction"),
             (self.options.transactions, " --transactions"),
+            (self.options.queues, " --queues"),
             (self.options.distance, " --distance"),
             (!self.options.faults, " --calm"),
         ];
@@ -143,7 +147,8 @@ impl Arguments {
             members: this.members,
             moves: this.moves,
             compaction: this.compaction,
-            transactions: this.transactions,
+            transactions: this.transactions || this.queues,
+            queues: this.queues,
             distance: this.distance,
             kinds: this.faults.take(),
             ..this.options

@@ -161,7 +161,8 @@ fn play(bug: PlantedBug, seed: u64, arguments: &Arguments) -> Result<Option<Stri
         return Ok(rivven_swim::sim::swarm(seed).broken);
     }
     let mut options = arguments.options.clone();
-    if bug.name.starts_with("transactions.") {
+    options.queues = bug.name.starts_with("share-groups.");
+    if options.queues || bug.name.starts_with("transactions.") {
         (options.transactions, options.compaction) = (true, false);
     } else if COMPACTION_BUGS.contains(&bug.name) {
         (options.transactions, options.compaction) = (false, true);

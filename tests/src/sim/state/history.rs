@@ -94,6 +94,7 @@ pub(crate) struct History {
     /// The end of the records that each replica has reported as both committed and durable, with
     /// the process instance that reported it.
     pub(crate) promised: BTreeMap<(usize, PartitionId), (u64, Offset)>,
+    pub(crate) queue: crate::queue_history::QueueHistory,
     pub(crate) transactions: TransactionHistory,
     pub(crate) groups: BTreeMap<GroupId, GroupHistory>,
     /// The hash of all groups at each index, and the last observation of each node: process

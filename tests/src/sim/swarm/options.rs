@@ -26,6 +26,8 @@ pub struct SwarmOptions {
     /// Whether clients consume, transform and produce in transactions instead. Such a run has no
     /// group members, and is not extended for too little activity. It excludes `compaction`.
     pub transactions: bool,
+    /// Whether a share group also reads the input and the output. It needs `transactions`.
+    pub queues: bool,
     /// Whether the round trip exceeds the Raft heartbeat interval. Such a run is not extended for
     /// too little activity.
     pub distance: bool,
@@ -46,6 +48,7 @@ impl Default for SwarmOptions {
             moves: false,
             compaction: false,
             transactions: false,
+            queues: false,
             distance: false,
             kinds: None,
         }
