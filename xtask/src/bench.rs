@@ -45,7 +45,8 @@ pub(crate) const COMMAND: Command = Command {
         --loads A,B       bulk, small, half-open, scram, plain (default all)\n  \
         --connections N   Connections of each flood (default 5000)\n\
         \nThe bench scale needs Python 3.11; docs/operate/scaling.md describes it.\n\
-        For all three, KAFKA_LOAD names another binary of the native client.",
+        The bench queues needs what kafka needs. It takes --systems, --turns (2), --seconds (5), --warm-up (120) and --dir.\n\
+        For all four, KAFKA_LOAD names another binary of the native client.",
     passes_on: false,
     run,
 };
@@ -173,6 +174,13 @@ const BENCHES: [Bench; 13] = [
         about: "produce with TLS, SCRAM and ACLs against plaintext, and latency in floods of logins",
         subject: "rivven-bench",
         target: Target::Module("kafka_bench.security"),
+        peer: Peer::None,
+    },
+    Bench {
+        name: "queues",
+        about: "share groups with 1, 16 and 200 members beside Kafka, and what they cost commits and transactions",
+        subject: "rivven-bench",
+        target: Target::Module("kafka_bench.queues"),
         peer: Peer::None,
     },
     Bench {

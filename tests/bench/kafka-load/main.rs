@@ -9,6 +9,7 @@ mod flood;
 mod producer;
 mod retention;
 mod sasl;
+mod share;
 mod tail;
 mod tally;
 mod tls;
@@ -52,6 +53,9 @@ Commands and their keys:
   transact  seconds=3 producers=1 version=2|1 value_bytes=128 batch_records=1  Each producer commits
             one transaction after the other, with a batch for each partition. A read_committed
             consumer must get them all. Nothing else may write to the topic
+  share     seconds=3 members=1 max_records=500 strict=false rate  The members of a new share group
+            fetch and accept the records of partition 0. Prints the line `reading` first
+  commit    seconds=3  The only member of a group commits an offset every 5 ms
   flood     kind=half-open|scram|plain connections=5000  Writes as produce does, and logs in again
             and again, while that many connections to the first partition's leader stall or fail
             to log in. Half-open ones are held for `seconds`. The leader must be on loopback
@@ -59,7 +63,9 @@ Commands and their keys:
 Every command takes ca_file for TLS, and user and password_file for SCRAM-SHA-512.
 ";
 const TOPIC_CONFIGS: [&str; 3] = ["durability", "retention.bytes", "segment.bytes"];
-const KEYS: [&str; 19] = [
+const KEYS: [&str; 21] = [
+    "members",
+    "strict",
     "partitions",
     "retained_records",
     "groups",
@@ -176,6 +182,17 @@ impl<'a> Settings<'a> {
         })
     }
 
+    fn share(&self, plan: &Plan<'a>) -> Result<share::Load<'a>> {
+        Ok(share::Load {
+            topic: plan.topic,
+            members: self.positive("members", 1)?,
+            fetch_records: self.positive("max_records", 500)?,
+            is_strict: self.get("strict")?.unwrap_or(false),
+            rate: self.get("rate")?,
+            time: plan.time,
+        })
+    }
+
     fn transactions(&self, plan: &Plan<'a>) -> Result<transactions::Load<'a>> {
         Ok(transactions::Load {
             topic: plan.topic,
@@ -271,6 +288,8 @@ fn run(options: Options) -> Result<String> {
             catch_up(&cluster, topic, &beside)
         }
         "transact" => Ok(settings.transactions(&plan)?.run(&cluster)?.to_string()),
+        "share" => settings.share(&plan)?.run(&cluster),
+        "commit" => Ok(tail::commit(&cluster, topic, plan.time)?.to_string()),
         "flood" => {
             let flood = flood::Flood {
                 kind: settings.get("kind")?.ok_or("flood needs `kind`")?,

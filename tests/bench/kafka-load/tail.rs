@@ -151,3 +151,18 @@ impl Tail<'_> {
         due_after((round * self.starts.len() + partition) as u64, self.rate)
     }
 }
+
+/// Measures offset commits alone.
+pub(crate) fn commit(cluster: &Cluster, topic: &str, time: Duration) -> Result<Tally> {
+    const PAUSE: Duration = Duration::from_millis(5);
+    let mut member = Member::join(cluster, topic, topic, 1)?;
+    let (started, mut tally) = (Instant::now(), Tally::default());
+    while started.elapsed() < time {
+        let sent = Instant::now();
+        member.commit(&[tally.records.cast_signed()])?;
+        tally.add_latency(sent.elapsed());
+        (tally.records, tally.elapsed) = (tally.records + 1, started.elapsed());
+        pause(PAUSE);
+    }
+    member.leave().map(|()| tally)
+}

@@ -131,6 +131,7 @@ func main() {
 	all := scenarios(open)
 	if name == "franz-go" {
 		all["security-logins"] = franzLogins
+		all["share-consumer"] = franzShare
 		all["version"] = franzVersion
 	}
 	if name == "kafka-go" {

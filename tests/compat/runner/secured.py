@@ -86,6 +86,8 @@ min.insync.replicas=1
 offsets.topic.replication.factor=1
 offsets.topic.num.partitions=1
 transaction.state.log.replication.factor=1
+share.coordinator.state.topic.replication.factor=1
+share.coordinator.state.topic.min.isr=1
 transaction.state.log.min.isr=1
 quota.window.num=2
 """

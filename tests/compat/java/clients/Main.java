@@ -26,7 +26,6 @@ public final class Main {
         Map.entry("offsets-topic", OffsetsTopic::run),
         Map.entry("one-down", OneDown::run),
         Map.entry("producer", Producing::run),
-        Map.entry("refusals", Refusals::run),
         Map.entry("requests", Requests::others),
         Map.entry("security-acls", run -> new Acls(run).all()),
         Map.entry("security-clients", run -> new ClientRights(run).all()),
@@ -35,6 +34,10 @@ public final class Main {
         Map.entry("security-rights", run -> new Rights(run).all()),
         Map.entry("security-tools", SecurityTools::run),
         Map.entry("security-users", run -> new Users(run).all()),
+        Map.entry("share-consumer", run -> new ShareConsumers(run).acknowledgements()),
+        Map.entry("share-logs", run -> new ShareConsumers(run).logs()),
+        Map.entry("share-requests", run -> new ShareRequests(run).all()),
+        Map.entry("share-tool", run -> new ShareConsumers(run).tool()),
         Map.entry("tools", run -> new Tools(run).all()),
         Map.entry("topic-configs", Configs::topics),
         Map.entry("topics", Topics::run),
@@ -46,7 +49,7 @@ public final class Main {
         Map.entry("transactions", run -> new Transactions(run).all())));
 
     /** These change settings of the whole cluster or capture the output, so each runs alone after the others. */
-    private static final List<String> EXCLUSIVE = List.of("broker-configs", "tools", "transaction-tool", "security-tools");
+    private static final List<String> EXCLUSIVE = List.of("broker-configs", "tools", "share-tool", "transaction-tool", "security-tools");
 
     public static void main(String[] args) throws InterruptedException {
         if (args[0].equals("--list")) {

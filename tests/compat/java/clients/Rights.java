@@ -79,6 +79,14 @@ final class Rights {
         ConsumerGroupHeartbeat with an absent topic: ConsumerGroupHeartbeat {groupId:'$other', memberId:'m', rebalanceTimeoutMs:10000, subscribedTopicNames:['$absent'], topicPartitions:[]}
         ConsumerGroupHeartbeat with a pattern: ConsumerGroupHeartbeat {groupId:'$pattern', memberId:'m', rebalanceTimeoutMs:10000, subscribedTopicRegex:'$t.*', topicPartitions:[]}
         ConsumerGroupDescribe: ConsumerGroupDescribe {includeAuthorizedOperations:true, groupIds:['$g','$absent']}
+        ShareGroupHeartbeat: ShareGroupHeartbeat {groupId:'$share', memberId:'m', subscribedTopicNames:['$absent']}
+        ShareGroupDescribe: ShareGroupDescribe {groupIds:['$g','$absent']}
+        ShareFetch: ShareFetch {groupId:'$share', memberId:'m', maxRecords:1, topics:[{topicId:'ID', partitions:[{partitionIndex:7}]}]}
+        ShareAcknowledge: ShareAcknowledge {groupId:'$share', memberId:'m', shareSessionEpoch:1,\
+            topics:[{topicId:'ID', partitions:[{partitionIndex:7, acknowledgementBatches:[{acknowledgeTypes:[1]}]}]}]}
+        DescribeShareGroupOffsets: DescribeShareGroupOffsets {groups:[{groupId:'$share', topics:[{topicName:'$absent', partitions:[0]}]}]}
+        AlterShareGroupOffsets: AlterShareGroupOffsets {groupId:'$queue', topics:[{topicName:'$t', partitions:[{}]}]}
+        DeleteShareGroupOffsets: DeleteShareGroupOffsets {groupId:'$queue', topics:[{topicName:'$t'}]}
         OffsetDelete: OffsetDelete {groupId:'$g', topics:[{name:'$t', partitions:[{}]},{name:'$absent', partitions:[{}]}]}
         DeleteGroups: DeleteGroups {groupsNames:['$g','$absent']}
         DeleteRecords: DeleteRecords {timeoutMs:30000, topics:[{name:'$t', partitions:[{offset:1}]},{name:'$absent', partitions:[{}]}]}
