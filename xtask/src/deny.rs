@@ -27,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
 const INSTALL: &str = "cargo install cargo-deny --locked --version 0.19.0";
 
 /// The crates that promise to need no C compiler, without default features and with them.
-const PURE: [&str; 10] = [
+const PURE: [&str; 11] = [
     "rivven-core-types",
     "rivven-auth",
     "rivven-swim",

@@ -13,7 +13,7 @@ const CORE: &str = "rivven-core-types";
 const AUTH: &str = "rivven-auth";
 /// The Prometheus recorder, which joins the metrics of the libraries.
 const METRICS: &str = "rivven-metrics";
-const SIBLINGS: [&str; 9] = [
+const SIBLINGS: [&str; 10] = [
     "rivven-transport",
     "rivven-swim",
     "rivven-raft-store",
