@@ -4,6 +4,7 @@
 //! carries the whole state and a number, so writes may be repeated and may overtake each other. Both
 //! acknowledgements and deliveries wait for a write, which fails once another leader has claimed.
 
+mod batches;
 mod fetch;
 mod session;
 mod table;

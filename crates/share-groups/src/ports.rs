@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{
-    BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, TopicId, UnixMillis,
+    BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, RecordBatch, TopicId, UnixMillis,
 };
 
 use crate::error::ShareError;
@@ -73,6 +73,12 @@ pub trait PartitionLogs: LogReader + 'static {
     /// The epoch in which this node leads the partition. It must rise whenever the log may have
     /// lost its tail. This must not block.
     fn leader_epoch(&self, partition: PartitionId) -> Result<LeaderEpoch, ShareError>;
+
+    /// Decompresses the records of a batch from which compaction has removed some. With `None`, members
+    /// also acquire the offsets of the removed ones, and must acknowledge them as gaps.
+    fn decompress(&self, _batch: &RecordBatch) -> Option<Vec<u8>> {
+        None
+    }
 
     /// Looks up an offset.
     fn offset(

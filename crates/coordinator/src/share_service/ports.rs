@@ -101,6 +101,13 @@ impl LogReader for Logs {
 }
 
 impl PartitionLogs for Logs {
+    #[cfg(any(test, feature = "record-codecs"))]
+    fn decompress(&self, batch: &rivven_core_types::RecordBatch) -> Option<Vec<u8>> {
+        /// It runs on a thread that serves other requests too.
+        const MAX_BYTES: usize = 8 << 20;
+        crate::codecs::decompress(batch.header().compression(), batch.payload(), MAX_BYTES).ok()
+    }
+
     fn leader_epoch(&self, partition: PartitionId) -> Result<LeaderEpoch, ShareError> {
         let (own, cluster) = (self.manager()?.node_id(), self.cluster.current());
         let state = cluster

@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use rivven_core_types::{BatchHeader, BoxFuture, LeaderEpoch, Offset, PartitionId, Unpoisoned};
+use rivven_core_types::{BoxFuture, LeaderEpoch, Offset, PartitionId, Unpoisoned};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use super::batches::Batches;
 use super::session::{ShareSession, WRITE_WAIT, stored};
 use super::table::{Handle, Slot};
 use crate::error::ShareError;
 use crate::metrics;
 use crate::ports::{LogRead, LogReader, Position};
 use crate::settings::ShareSettings;
-use crate::window::{Acquired, Demand, LogBatch};
+use crate::window::{Acquired, Demand};
 
 /// How much is read from a partition whose record size is not known yet.
 const FIRST_READ_BYTES: usize = 1 << 20;
@@ -60,7 +61,8 @@ pub struct Delivery {
     pub partition: PartitionId,
     /// Whole batches. Only the records at the offsets in `acquired` are the member's.
     pub batches: Vec<Bytes>,
-    /// The offsets to acknowledge, in order. Compaction may have removed the records at some.
+    /// The offsets to acknowledge, in order. In a compacted batch that the leader cannot
+    /// [decompress](crate::PartitionLogs::decompress), some may have no record.
     pub acquired: Vec<Acquired>,
 }
 
@@ -300,42 +302,29 @@ impl Fetch<'_> {
     fn take(
         &mut self,
         turn: &Turn,
-        mut rest: Bytes,
+        read: Bytes,
         result: &mut Acquisition<'_>,
     ) -> Result<(), ShareError> {
-        let (mut offsets, mut batches, mut records, size) = (Vec::new(), Vec::new(), 0, rest.len());
-        while !rest.is_empty() {
-            let header = BatchHeader::parse(&rest)
-                .ok()
-                .filter(|h| h.total_bytes <= rest.len());
-            let header = header.ok_or(ShareError::Storage)?;
-            offsets.push(LogBatch::of(&header).ok_or(ShareError::Storage)?);
-            batches.push(rest.split_to(header.total_bytes));
-            records += usize::try_from(header.record_count).unwrap_or(0);
-        }
         let ShareSession {
             shared,
             holder,
             visits,
             ..
         } = self.session;
+        let wanted = self.request.demand.records.min(MAX_READ_RECORDS);
+        let batches = Batches::parse(read, wanted, &*shared.logs).ok_or(ShareError::Storage)?;
         let mut visits = visits.lock().unpoisoned();
-        let Some(largest) = batches
-            .iter()
-            .map(Bytes::len)
-            .max()
-            .filter(|_| !visits.is_closed)
-        else {
+        if batches.parts.is_empty() || visits.is_closed {
             return Ok(());
-        };
+        }
         // The lock must not expire while the delivery waits for its write.
         let later = shared.clock.now() + WRITE_WAIT * 2;
         let acquire = |slot: &mut Slot| {
-            slot.sizes = (records > 0).then(|| (size.div_ceil(records), largest));
+            slot.sizes = batches.sizes();
             let demand = &mut self.request.demand;
             let acquired =
                 slot.window()?
-                    .acquire(*holder, turn.from.get(), &offsets, demand, later);
+                    .acquire(*holder, turn.from.get(), &batches.parts, demand, later);
             (!acquired.is_empty()).then(|| (acquired, slot.write()))
         };
         let Some((acquired, write)) =
@@ -343,22 +332,7 @@ impl Fetch<'_> {
         else {
             return Ok(());
         };
-        let is_needed = |LogBatch { offsets, .. }: &LogBatch| {
-            let next = acquired.partition_point(|a| a.offsets.end <= offsets.start);
-            acquired
-                .get(next)
-                .is_some_and(|a| a.offsets.start < offsets.end)
-        };
-        let mut needed = offsets.iter().map(is_needed);
-        batches.retain(|_| needed.next() == Some(true));
-        // A few batches must not keep a large read in memory.
-        if batches.iter().map(Bytes::len).sum::<usize>() < size / 4 {
-            batches = batches
-                .iter()
-                .map(|batch| Bytes::copy_from_slice(batch))
-                .collect();
-        }
-        let partition = turn.handle.key.1;
+        let (partition, batches) = (turn.handle.key.1, batches.with(&acquired));
         if result.locked.is_empty() {
             visits.served = Some(partition);
         }

@@ -193,3 +193,37 @@ async fn a_full_budget_stops_new_deliveries_and_takes_acknowledgements() {
     world.coordinator.set_state_limit(1 << 20, 0);
     assert_eq!(fetch(&session, 9).await, [(3, 9, 1)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn holes_in_a_compacted_batch_do_not_count_as_records() {
+    struct Compacted(Bytes);
+    impl LogReader for Compacted {
+        fn read(&self, _: LogRead) -> BoxFuture<'_, Vec<Result<Bytes, ShareError>>> {
+            Box::pin(async { vec![Ok(self.0.clone())] })
+        }
+    }
+    // Of 60 records with 7 bytes each, those at the offsets 3, 4 and 50 are left.
+    let full = (0..60)
+        .fold(BatchBuilder::new(0), |b, _| b.record(0, None, None))
+        .build()
+        .unwrap();
+    let mut bytes = [
+        &full.bytes()[..57],
+        &3_i32.to_be_bytes(),
+        &full.payload()[21..35],
+        &full.payload()[350..357],
+    ]
+    .concat();
+    let crc = crc32c::crc32c(&bytes[21..]);
+    bytes[8..12].copy_from_slice(&70_i32.to_be_bytes());
+    bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+    let (world, log) = (World::new().await, Compacted(bytes.into()));
+    let session = world.leader(1, &[]).0.session("g");
+    for at in [3, 4, 50] {
+        let one = ShareFetch::new(vec![partition()], Demand::at_most(1), SECOND);
+        let fetched = session.acquire(one, &log).await.deliver().await;
+        assert_eq!(show(&fetched.deliveries[0].acquired), [(at, at + 1, 1)]);
+        say(&session, at..at + 1, Accept).await.unwrap();
+    }
+    assert_eq!(world.start(), Some(60));
+}

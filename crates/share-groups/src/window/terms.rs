@@ -34,8 +34,8 @@ pub struct Acquired {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogBatch {
     pub(crate) offsets: Range<i64>,
-    pub(super) has_records: bool,
-    pub(super) epoch: Option<LeaderEpoch>,
+    pub(crate) has_records: bool,
+    pub(crate) epoch: Option<LeaderEpoch>,
 }
 
 impl LogBatch {
