@@ -5,7 +5,7 @@ use rivven_core_types::metrics::{Label, declare_metrics};
 use crate::window::Outcomes;
 
 declare_metrics! {
-    GROUPS: Gauge = "rivven_share_groups", [],
+    GROUPS: Gauge = "rivven_share_groups_stored", [],
         "Share groups, on the coordinator";
     MEMBERS: Gauge = "rivven_share_members", [],
         "Members of share groups, on the coordinator";

@@ -20,6 +20,11 @@ pub trait ShareCatalog: Send + Sync + 'static {
     /// must know every topic that an earlier coordinator's knew.
     fn has_topic(&self, id: TopicId) -> bool;
 
+    /// What the log calls a topic.
+    fn topic_name(&self, id: TopicId) -> String {
+        id.to_string()
+    }
+
     /// The configs of a group.
     fn settings(&self, _group: &str) -> ShareSettings {
         ShareSettings::default()

@@ -32,6 +32,13 @@ impl ShareCatalog for Catalog {
         self.0.current().topic_by_id(&id).is_some()
     }
 
+    fn topic_name(&self, id: TopicId) -> String {
+        let cluster = self.0.current();
+        cluster
+            .topic_by_id(&id)
+            .map_or_else(|| id.to_string(), |topic| topic.name.to_string())
+    }
+
     fn settings(&self, group: &str) -> ShareSettings {
         let cluster = self.0.current();
         let configs = cluster

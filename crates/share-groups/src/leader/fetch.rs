@@ -258,9 +258,9 @@ impl Fetch<'_> {
             for partition in &self.request.partitions {
                 let key = (Arc::clone(group), *partition);
                 let handle = match shared.logs.leader_epoch(*partition) {
-                    Ok(epoch) => table
-                        .find(&key, epoch, now)
-                        .or_else(|| table.add(key, epoch, now)),
+                    Ok(epoch) => table.find(&key, epoch, now).or_else(|| {
+                        table.add(key, &shared.catalog.topic_name(partition.topic), epoch, now)
+                    }),
                     Err(error) => {
                         fetched.errors.push((*partition, error));
                         visits.slots.remove(partition);

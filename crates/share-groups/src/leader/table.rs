@@ -35,6 +35,8 @@ pub(super) struct Handle {
 /// One group in one partition, for one leader epoch and at most one claim.
 pub(super) struct Slot {
     pub(super) handle: Handle,
+    /// The topic's name and the partition's index, for the log.
+    label: String,
     pub(super) epoch: LeaderEpoch,
     /// The claim and its window.
     pub(super) open: Option<(u64, Window)>,
@@ -117,7 +119,7 @@ impl Slot {
     }
 
     fn report(&self, outcomes: &Outcomes) {
-        let (group, partition) = (&*self.handle.key.0, self.handle.key.1);
+        let (group, partition) = (&*self.handle.key.0, &self.label);
         metrics::count(outcomes);
         if let Some(offset) = outcomes.first_exhausted {
             let records = outcomes.exhausted;
@@ -190,7 +192,13 @@ impl Table {
     }
 
     /// Adds a slot in place of that of another epoch, unless too many wait for their claim.
-    pub(super) fn add(&mut self, key: Key, epoch: LeaderEpoch, now: MonoTime) -> Option<Handle> {
+    pub(super) fn add(
+        &mut self,
+        key: Key,
+        topic: &str,
+        epoch: LeaderEpoch,
+        now: MonoTime,
+    ) -> Option<Handle> {
         self.unclaimed = Some(self.unclaimed + 1).filter(|count| *count <= MAX_UNCLAIMED)?;
         let handle = Handle {
             key: key.clone(),
@@ -198,6 +206,7 @@ impl Table {
         };
         let slot = Slot {
             handle: handle.clone(),
+            label: format!("{topic}-{}", key.1.index),
             epoch,
             open: None,
             line: VecDeque::new(),

@@ -150,6 +150,11 @@ impl Shared {
         }
         let end = progress.end();
         if end < read_to {
+            let partition = format!(
+                "{}-{}",
+                self.catalog.topic_name(partition.topic),
+                partition.index
+            );
             tracing::warn!(group = &*group, %partition, read_to, end, "the log lacks offsets that a share group has passed; the group goes back");
         }
         if progress.epochs.is_empty() {
