@@ -177,7 +177,10 @@ fn mute(context: &Context, quota: &Quota, api: ApiKey, time: Duration) -> i32 {
 /// Tells the observer of a pause that a client notices.
 fn report(context: &Context, quota: &Quota, api: &str, pause: Duration) {
     let blame = match pause {
-        _ if pause >= DEFAULT_TIMEOUT => Blame::Cluster,
+        // Admin clients expect long pauses between partition changes, and no record waits for them.
+        _ if pause >= DEFAULT_TIMEOUT && quota.key != QuotaKey::ControllerMutationRate => {
+            Blame::Cluster
+        }
         _ if pause >= NOTICEABLE_PAUSE => Blame::Client,
         _ => return,
     };
