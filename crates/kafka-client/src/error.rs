@@ -82,6 +82,9 @@ pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 pub fn reason(code: i16, message: Option<&StrBytes>) -> String {
     match (message, ResponseError::try_from_code(code)) {
         (Some(message), _) if !message.is_empty() => message.to_string(),
+        (_, Some(error @ ResponseError::NonEmptyGroup)) => {
+            format!("{error}; stop its members first")
+        }
         (_, Some(error)) => error.to_string(),
         (_, None) => format!("error code {code}"),
     }

@@ -217,8 +217,8 @@ async fn negotiate(
         return Err(needs_token(address));
     }
     Err(Fault::Login(format!(
-        "{address} offers only {offered}; choose one with --mechanism. PLAIN needs TLS or \
-         --allow-cleartext"
+        "{address} offers only {offered}; choose one with --mechanism. PLAIN needs TLS, or \
+         both --allow-cleartext and a listener with allow_cleartext"
     )))
 }
 

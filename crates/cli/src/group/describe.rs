@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
 use serde::Serialize;
 
 use super::output::{self, Row, render};
-use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed, skipped};
+use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed, lag, skipped};
 use super::{Outcome, share};
 use crate::kafka_client::{Client, ClientError, Result, check, text};
 
@@ -90,7 +90,10 @@ struct PartitionRow {
     skipped: i64,
     /// The age of the oldest batch that is not fully consumed.
     time_lag_ms: Option<i64>,
+    /// One of the members that read the partition. A share group may have several.
     member: Option<String>,
+    #[serde(skip)]
+    readers: usize,
 }
 
 impl Row for PartitionRow {
@@ -112,7 +115,10 @@ impl Row for PartitionRow {
             output::number(self.end),
             output::lag(output::number(self.lag), self.skipped),
             output::duration(self.time_lag_ms),
-            output::or_dash(self.member.as_deref().unwrap_or_default()),
+            match self.readers {
+                0 | 1 => output::or_dash(self.member.as_deref().unwrap_or_default()),
+                count => format!("({count} members)"),
+            },
         ]
     }
 }
@@ -231,9 +237,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     for at in all {
         let done = committed.get(&at).copied();
         let end = ends.get(&at).copied().flatten();
-        let lag = done
-            .zip(end)
-            .map(|(done, end)| end.saturating_sub(done).max(0));
+        let lag = done.zip(end).and_then(|(done, end)| lag(&at, done, end));
         let lag = lags.get(&at).copied().or(lag);
         let time_lag_ms = match lag {
             Some(0) => Some(0),
@@ -249,10 +253,11 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
             end,
             lag,
             time_lag_ms,
-            member: readers.get(&at).and_then(|all| match all.len() {
-                count @ 2.. if group.kind == share::KIND => Some(format!("({count} members)")),
-                _ => all.last().map(|member| (*member).to_owned()),
-            }),
+            member: readers
+                .get(&at)
+                .and_then(|all| all.last())
+                .map(|id| (*id).to_owned()),
+            readers: readers.get(&at).map_or(0, Vec::len),
             topic: at.0,
             partition: at.1,
         });

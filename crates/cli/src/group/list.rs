@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::describe::{CLASSIC_DESCRIBE_VERSION, CONSUMER_DESCRIBE_VERSION, EMPTY};
 use super::output::{self, Row, render};
-use super::positions::{EARLIEST, LATEST, Leaders, committed_of, skipped};
+use super::positions::{EARLIEST, LATEST, Leaders, committed_of, lag, skipped};
 use super::share::{self, LIST_GROUPS_VERSION};
 use crate::kafka_client::{Client, Result, check, text};
 
@@ -162,14 +162,11 @@ fn add_lag(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
         for (at, done) in committed.get(&group.group).into_iter().flatten() {
             let [start, end] = [&starts, &ends].map(|all| all.get(at).copied().flatten());
             group.skipped = group.skipped.saturating_add(skipped(*done, start, end));
-            match end {
-                Some(end) => {
-                    let lag = share_lags
-                        .get(&group.group)
-                        .and_then(|lags| lags.get(at).copied());
-                    let lag = lag.unwrap_or_else(|| end.saturating_sub(*done).max(0));
-                    group.lag = Some(group.lag.unwrap_or(0).saturating_add(lag));
-                }
+            let of_share = share_lags
+                .get(&group.group)
+                .and_then(|lags| lags.get(at).copied());
+            match of_share.or_else(|| lag(at, *done, end?)) {
+                Some(lag) => group.lag = Some(group.lag.unwrap_or(0).saturating_add(lag)),
                 None => group.lag_unknown += 1,
             }
         }

@@ -9,6 +9,7 @@ use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
     FetchRequest, ListOffsetsRequest, MetadataResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
+use rivven_cluster::coordinator::offsets_topic;
 use rivven_cluster::types::{Address, Bytes, RecordBatch};
 
 use crate::kafka_client::{Client, ClientError, Result, address, check, text};
@@ -42,6 +43,13 @@ pub(super) fn skipped(committed: i64, start: Option<i64>, end: Option<i64>) -> i
     before
         .max(end.map_or(0, |end| committed.saturating_sub(end)))
         .max(0)
+}
+
+/// The lag of a committed offset. It is unknown in the offsets topic after a change of coordinator,
+/// which moves the topic's offsets up by 2^40.
+pub(super) fn lag((topic, _): &TopicPartition, committed: i64, end: i64) -> Option<i64> {
+    let has_jumped = topic == offsets_topic::NAME.as_str() && committed >> 40 != end >> 40;
+    (!has_jumped).then(|| end.saturating_sub(committed).max(0))
 }
 
 /// Committed offsets, by partition.
@@ -278,6 +286,14 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn a_jump_of_the_offsets_topic_is_no_lag() {
+        let of = |topic: &str, end| lag(&(topic.to_owned(), 0), 1 << 40, end);
+        assert_eq!(of("__consumer_offsets", (1 << 40) + 7), Some(7));
+        assert_eq!(of("__consumer_offsets", 2 << 40), None);
+        assert_eq!(of("orders", 2 << 40), Some(1 << 40));
+    }
 
     #[test]
     fn an_offset_skips_the_records_between_it_and_the_log() {
