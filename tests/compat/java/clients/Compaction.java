@@ -62,6 +62,10 @@ final class Compaction {
             run.step(codec + " records", () -> cleaned(run, topic, KEYS + 1));
             run.step(codec + " one batch per fetch", () -> Run.show(run.read(topic, "max.partition.fetch.bytes=1")));
         });
+        var queues = new ShareConsumers(run);
+        run.step("a share consumer", () -> queues.drain(queues.group("whole"), topics.get("zstd"), KEYS + 1));
+        run.step("a share consumer with a record limit",
+            () -> queues.drain(queues.group("strict"), topics.get("lz4"), KEYS + 1, "share.acquire.mode=record_limit", "max.poll.records=1"));
         run.step("compact,delete", () -> cleaned(run, both, KEYS + 1));
         run.step("tombstones expire", () -> {
             cleaned(run, forgetful, KEYS + 1);

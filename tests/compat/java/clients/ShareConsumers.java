@@ -71,8 +71,8 @@ final class ShareConsumers {
         return Run.sorted(seen);
     }
 
-    private List<String> drain(String group, String topic, int count) throws Exception {
-        try (var consumer = join(group, topic)) {
+    List<String> drain(String group, String topic, int count, String... overrides) throws Exception {
+        try (var consumer = join(group, topic, overrides)) {
             return take(consumer, count, null);
         }
     }
