@@ -74,6 +74,7 @@ impl Retention {
     /// exceed `retention.bytes` by gigabytes, and then delete them at once.
     pub(super) fn note_flush(&mut self, replicas: &Replicas, partition: PartitionId) {
         if let Some(replica) = replicas.logs().get(partition)
+            && replica.has_size_limit
             && replica.core.follows().is_none()
             && replica.log.has_rolled_since_checkpoint()
         {

@@ -44,6 +44,9 @@ pub(super) fn apply(replicas: &mut Replicas, update: &ShardUpdate) -> ShardUpdat
         }
         let config = update.log_configs.get(&partition.topic);
         let config = config.copied().unwrap_or_default();
+        if let Some(replica) = replicas.logs_mut().get_mut(partition) {
+            replica.has_size_limit = config.retention_bytes.is_some();
+        }
         let _open = replicas.drive(partition, |core, log, _view, _now, out| {
             if let Err(error) = log.configure(&config, record.durability) {
                 core.fail(&error, out);

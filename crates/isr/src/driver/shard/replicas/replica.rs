@@ -20,6 +20,8 @@ pub(crate) struct Replica {
     pub(crate) sent: SentPositions,
     /// The copy of committed records that are about to be truncated.
     pub(crate) tail_copy: Option<Box<TailCopy>>,
+    /// Whether the topic has `retention.bytes`.
+    pub(crate) has_size_limit: bool,
     /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
     instance: u32,
     is_flushing: bool,
@@ -45,6 +47,7 @@ impl Replica {
             watchers: Vec::new(),
             sent: SentPositions::default(),
             tail_copy: None,
+            has_size_limit: false,
             instance,
             is_flushing: false,
             torn_bytes,

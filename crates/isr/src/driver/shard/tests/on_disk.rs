@@ -174,3 +174,33 @@ fn the_new_logs_of_all_responses_in_a_round_share_their_syncs() {
     assert!((0..10).all(|index| node.log(index).log_end() == at(1)));
     assert_eq!(node.vfs.syncs() - syncs, 3 * 10 + 3);
 }
+
+#[tokio::test]
+async fn a_new_segment_brings_retention_forward_only_with_a_size_limit() {
+    for (retention_bytes, seconds) in [(None, 30), (Some(1 << 30), 1)] {
+        let shard = &mut Node::following(1).shard;
+        lead(shard, partition(0), ME, 1);
+        let record = shard
+            .replicas
+            .logs()
+            .get(partition(0))
+            .unwrap()
+            .core
+            .record()
+            .clone();
+        let config = LogConfig {
+            retention_bytes,
+            ..LogConfig::default()
+        };
+        let update = ShardUpdate {
+            view: Arc::default(),
+            log_configs: Arc::new([(record.id.topic, config)].into()),
+            changed: vec![Arc::new(record)],
+        };
+        let _updated = metadata::apply(&mut shard.replicas, &update);
+        let now = shard.now();
+        shard.retention.advance(&mut shard.replicas, now);
+        shard.retention.note_flush(&shard.replicas, partition(0));
+        assert_eq!(shard.retention.next_due().since(now).as_secs(), seconds);
+    }
+}
