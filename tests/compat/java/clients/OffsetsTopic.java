@@ -20,7 +20,8 @@ final class OffsetsTopic implements AutoCloseable {
     private final Map<ApiMessage, ApiMessage> table = new HashMap<>();
 
     private OffsetsTopic(Run run, String protocol) {
-        var config = run.consumerConfig("auto.offset.reset=earliest", "isolation.level=read_committed", "enable.auto.commit=false",
+        // Not read_committed: in Kafka, the open transactions of other scenarios would hide the newest records.
+        var config = run.consumerConfig("auto.offset.reset=earliest", "enable.auto.commit=false",
             "group.id=" + run.name("monitor-" + protocol), "group.protocol=" + protocol);
         consumer = new KafkaConsumer<>(config, new ByteBufferDeserializer(), new ByteBufferDeserializer());
         consumer.subscribe(List.of(NAME));
