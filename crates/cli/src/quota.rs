@@ -79,7 +79,7 @@ struct SetArgs {
     #[arg(long, value_name = "RATE", group = "rates", value_parser = fraction)]
     mutations: Option<f64>,
     /// The connections per second that an address may open to each node
-    #[arg(long, value_name = "RATE", group = "rates", value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, value_name = "RATE", group = "rates", value_parser = whole_rate)]
     connections: Option<i32>,
     #[command(flatten)]
     entity: EntityArgs,
@@ -204,6 +204,13 @@ fn fraction(text: &str) -> Result<f64, &'static str> {
     number
         .filter(|number| (1e-6..=1e9).contains(number))
         .ok_or("expected a number from 0.000001 to 1e9; `quota remove` lifts a quota")
+}
+
+fn whole_rate(text: &str) -> Result<i32, &'static str> {
+    let number = text.trim().trim_end_matches("/s").parse().ok();
+    number
+        .filter(|number| *number >= 1)
+        .ok_or("expected a whole number from 1 to 2147483647; `quota remove` lifts a quota")
 }
 
 pub(super) fn run(args: QuotaArgs, console: Console) -> Result<(), Failure> {
@@ -412,6 +419,14 @@ fn summary(rates: &Rates) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_connection_rate_is_a_positive_whole_number() {
+        assert_eq!(["50", "50/s"].map(whole_rate), [Ok(50); 2]);
+        for text in ["", "0", "0.5", "-1", "2147483648"] {
+            assert!(whole_rate(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn a_rate_is_a_positive_size_in_bytes() {
