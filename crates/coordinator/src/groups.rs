@@ -165,6 +165,19 @@ impl GroupService {
         }
     }
 
+    /// Like [`Self::read`], but another voter asks the leaders for their read indexes.
+    pub(crate) async fn read_on_voter(
+        &self,
+        metadata: &RaftHandle,
+    ) -> Result<Arc<GroupsState>, GroupError> {
+        match self.read().await {
+            Err(GroupError::NotCoordinator) if self.leadership.follower_barrier(metadata).await => {
+                Ok(self.state.current())
+            }
+            read => read,
+        }
+    }
+
     /// The state of a group as reported to its members.
     pub fn phase(&self, group: &Group) -> GroupPhase {
         self.coordinator.phase(group)

@@ -16,6 +16,7 @@ pub use readiness::CoordinatorState;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_consumer_groups::{GroupError, GroupsState};
 use rivven_core_types::{BrokerId, FencedState, Incarnation, MonoTime, ProducerId, watch};
 use rivven_isr::ReplicationManager;
 use rivven_metadata::ClusterState;
@@ -167,6 +168,15 @@ impl ClusterCoordinator {
         let (metadata, rpc) = (self.raft_status(), self.context().rpc());
         let name = self.inner.groups.find_coordinator(&metadata, &rpc).await?;
         self.cluster_state().broker_by_name(&name).map(|b| b.id)
+    }
+
+    /// Like [`GroupService::read`], but on any voter that reaches the group coordinator and the controller.
+    ///
+    /// # Errors
+    /// [`GroupError::NotCoordinator`] on other nodes, and otherwise as [`GroupService::read`].
+    pub async fn read_groups(&self) -> Result<Arc<GroupsState>, GroupError> {
+        let metadata = self.context().rafts.metadata();
+        self.inner.groups.read_on_voter(metadata).await
     }
 
     /// The hash of the applied metadata. It is equal on nodes that have applied the same index.

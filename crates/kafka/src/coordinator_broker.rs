@@ -490,6 +490,11 @@ impl GroupBroker for CoordinatorGroups {
         Box::pin(async move { groups.read().await })
     }
 
+    fn read_on_voter(&self) -> BoxFuture<'static, Result<Arc<GroupsState>, GroupError>> {
+        let node = self.0.clone();
+        Box::pin(async move { node.read_groups().await })
+    }
+
     fn phase(&self, group: &Group) -> GroupPhase {
         self.0.groups().phase(group)
     }

@@ -244,7 +244,7 @@ async fn groups_outlive_their_coordinator_and_a_rolling_restart_without_a_rebala
 
 /// Such a client sends no heartbeats that would reveal the change of coordinator.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_outside_a_group_finds_the_successor_of_a_paused_coordinator() {
+async fn clients_outside_a_group_get_current_offsets_after_the_coordinator_was_paused() {
     if !has_confluent() {
         return;
     }
@@ -253,7 +253,11 @@ async fn a_client_outside_a_group_finds_the_successor_of_a_paused_coordinator() 
     let commit = "import sys; from confluent_kafka import Consumer, TopicPartition as P\n\
                   c = Consumer({'bootstrap.servers': sys.argv[1], 'group.id': 'alone'})\n\
                   c.commit(offsets=[P('alone', 0, 7)], asynchronous=False)\n\
-                  print('committed', flush=True); sys.stdin.readline()\n\
+                  from confluent_kafka import admin, ConsumerGroupTopicPartitions as G\n\
+                  a = admin.AdminClient({'bootstrap.servers': sys.argv[1]})\n\
+                  listed = lambda: a.list_consumer_group_offsets([G('alone')])['alone'].result()\n\
+                  listed(); print('committed', flush=True); sys.stdin.readline()\n\
+                  print(listed().topic_partitions[0].offset)\n\
                   print(c.committed([P('alone', 0)], timeout=60)[0].offset, flush=True)";
     let mut client = Command::new(python());
     let client = Client::start(client.args(["-c", commit, &fixture.brokers]));
@@ -275,9 +279,13 @@ async fn a_client_outside_a_group_finds_the_successor_of_a_paused_coordinator() 
     fixture.pass(elected);
     let ready = fixture.cluster.wait_ready(LIMIT).await;
     fixture.pass(ready);
+    let later = fixture
+        .client
+        .commit_offset("alone", ("alone", 0), 8, LIMIT);
+    fixture.pass(later.await);
     client.write("go on\n");
     let printed = client.finish("a client without a group").await;
-    assert_eq!(printed, ["7"]);
+    assert_eq!(printed, ["8", "8"], "the admin client, then the consumer");
 }
 
 async fn live_groups_are_described_and_protected(fixture: &Fixture) {

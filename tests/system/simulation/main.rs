@@ -321,6 +321,9 @@ async fn a_group_coordinator_that_is_cut_off_answers_for_no_group_any_more() {
         "{:?}",
         coordinators(&cluster)
     );
+    for (n, node) in cluster.running().enumerate() {
+        assert_eq!(node.read_groups().await.is_ok(), n != old, "node {n}");
+    }
     // Coordination also resumes after every node was isolated.
     cluster.network.restore_links();
     assert!(cluster.wait(LIMIT, |c| coordinators(c).len() == 1).await);

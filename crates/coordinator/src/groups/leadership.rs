@@ -99,6 +99,13 @@ impl Leadership {
         self.raft.read_barrier(READ_DEADLINE).await.map(drop)
     }
 
+    /// Whether this follower has applied everything that both Raft groups committed before this call.
+    /// With older metadata, a new topic would seem to have no offsets.
+    pub(super) async fn follower_barrier(&self, metadata: &RaftHandle) -> bool {
+        self.raft.read_barrier(READ_DEADLINE).await.is_ok()
+            && metadata.read_barrier(READ_DEADLINE).await.is_ok()
+    }
+
     /// Waits while Raft group 1 has no leader, or this node leads it but is not the coordinator
     /// yet.
     pub(super) async fn wait_until_ready(&self) {

@@ -20,6 +20,11 @@ pub trait GroupBroker: Send + Sync + 'static {
     /// Returns the state of all groups, including every change committed before this call.
     fn read(&self) -> BoxFuture<'static, Result<Arc<GroupsState>, GroupError>>;
 
+    /// Like [`Self::read`], but may also succeed on a broker that is not the coordinator.
+    fn read_on_voter(&self) -> BoxFuture<'static, Result<Arc<GroupsState>, GroupError>> {
+        self.read()
+    }
+
     /// The group's state as Kafka reports it, such as `Stable` or `PreparingRebalance`.
     fn phase(&self, group: &Group) -> GroupPhase;
 

@@ -217,7 +217,8 @@ pub(in crate::handlers) fn fetch(
         |(group, _): &(StrBytes, _)| rights.require(Operation::Describe, Resource::Group(group));
     let allowed: Vec<_> = request.groups.iter().map(require).collect();
     let is_all_denied = !allowed.is_empty() && allowed.iter().all(Result::is_err);
-    let read = (!is_all_denied).then(|| context.broker.groups().read());
+    // librdkafka's admin client keeps asking a former coordinator, whatever that answers.
+    let read = (!is_all_denied).then(|| context.broker.groups().read_on_voter());
     Box::pin(async move {
         let state = match read {
             Some(read) => read.await,
@@ -226,8 +227,7 @@ pub(in crate::handlers) fn fetch(
         if matches!(state, Err(GroupError::NotCoordinator)) {
             // There is no error code on which all clients look up the coordinator again, and
             // clients outside a group have no heartbeat that would trigger a lookup. They would
-            // retry here forever. Closing the connection makes consumers look it up. librdkafka's
-            // admin client still keeps the coordinator that it has cached.
+            // retry here forever. Closing the connection makes consumers look it up.
             return Ok(Reply::close_connection());
         }
         let cluster = context.broker.latest_cluster();
