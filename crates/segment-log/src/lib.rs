@@ -19,6 +19,7 @@ pub use log::records::{RecordError, Records, StoredRecord};
 #[doc(hidden)]
 pub use offline::dump::{dump_bytes, dump_bytes_from};
 pub use offline::inspect::{PartitionReport, SegmentReport, inspect};
+pub use offline::salvage::{Damage, Salvage};
 pub use rivven_core_types::{
     Appended, BatchBuilder, BatchError, Bytes, CleaningProgress, CleaningRequest, CleanupConfig,
     Clock, Compression, Durability, LeaderEpoch, LogConfig, LogError, LogSlice, LogStore, Offset,

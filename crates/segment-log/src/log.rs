@@ -2,7 +2,7 @@
 //! sequences the calls between them.
 
 mod aborted;
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod compaction;
 pub(crate) mod creation;
 pub(crate) mod directory;

@@ -1,6 +1,7 @@
-//! Read-only tools for the files of a stopped node.
+//! Tools for the files of a stopped node.
 
 pub(crate) mod dump;
 pub(crate) mod inspect;
+pub(crate) mod salvage;
 #[cfg(test)]
 mod tests;

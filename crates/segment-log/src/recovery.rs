@@ -20,7 +20,7 @@
 
 #[cfg(test)]
 mod tests;
-mod torn_write;
+pub(crate) mod torn_write;
 
 use std::io;
 use std::path::{Path, PathBuf};

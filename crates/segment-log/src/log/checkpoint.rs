@@ -7,7 +7,8 @@
 //! used only if the last record that it covers still has the same leader epoch.
 
 use std::io;
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use rivven_core_types::{LeaderEpoch, Offset, Vfs};
 use serde::{Deserialize, Serialize};
@@ -119,6 +120,22 @@ pub(super) fn load_producers(
 ) -> Option<(Offset, Vec<u8>)> {
     let (_, newest) = newest_producers(dir, segments, epochs)?;
     Some((newest.end, newest.table))
+}
+
+/// Durably removes the producer snapshots of a closed log that cover some but not all of `offsets`.
+pub(crate) fn remove_producers_inside(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    offsets: &Range<Offset>,
+) -> io::Result<()> {
+    for path in PRODUCERS.map(|name| dir.join(name)) {
+        let body = frame::read_hint(vfs, &path, FileKind::Producers)?;
+        let found = body.and_then(|body| Producers::decode(&body));
+        if found.is_some_and(|found| offsets.start < found.end && found.end < offsets.end) {
+            vfs.remove_file(&path)?;
+        }
+    }
+    vfs.sync_dir(dir)
 }
 
 /// Moves the indexes of `segments` from memory to their files.

@@ -1,3 +1,4 @@
-//! Tests of the read-only tools.
+//! Tests of the offline tools.
 
 mod inspect;
+mod salvage;
