@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use rivven_cluster::types::NodeName;
 
+pub(crate) use self::create::lock_stores;
 use super::console::Console;
 use super::failure::Failure;
 

@@ -1,4 +1,6 @@
-//! `rivven-node log`: a readable report on the partition logs of a stopped node.
+//! `rivven-node log`: reports on and salvages the partition logs of a stopped node.
+
+mod salvage;
 
 use std::fmt::Write as _;
 use std::io::ErrorKind;
@@ -30,6 +32,7 @@ pub(crate) enum LogArgs {
     #[command(after_help = "Examples:
   rivven-node log dump /var/lib/rivven/logs/truncated/NAME --json")]
     Dump(DumpArgs),
+    Salvage(salvage::SalvageArgs),
 }
 
 pub(crate) fn execute(args: LogArgs, console: Console) -> Result<(), Failure> {
@@ -37,6 +40,7 @@ pub(crate) fn execute(args: LogArgs, console: Console) -> Result<(), Failure> {
         LogArgs::Inspect { data_dir } => (data_dir, false),
         LogArgs::Verify { data_dir } => (data_dir, true),
         LogArgs::Dump(args) => return dump::run(args, console),
+        LogArgs::Salvage(args) => return salvage::run(&args, console),
     };
     let reports = read(&data_dir, verify)?;
     let value = json!({

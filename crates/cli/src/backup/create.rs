@@ -22,7 +22,7 @@ pub(super) fn run(data_dir: &Path, backup: &Path, console: Console) -> Result<()
         let dir = data_dir.display();
         Failure::BadInput(format!("{dir} is not a node's data directory: {error}"))
     })?;
-    let _locks = lock_stores(data_dir, &identity)?;
+    let _locks = lock_stores(data_dir, &identity, ", or back up a file system snapshot")?;
     let mut manifest = plan(data_dir, &identity)?;
     let target = Target::open(backup, data_dir)?;
     if !target.is_empty()? {
@@ -39,11 +39,16 @@ pub(super) fn run(data_dir: &Path, backup: &Path, console: Console) -> Result<()
     Ok(())
 }
 
-/// Locks the Raft stores. That fails while the node runs, and keeps it from starting during the copy.
-fn lock_stores(data_dir: &Path, identity: &Identity) -> Result<Vec<File>, Failure> {
+/// Locks the Raft stores. That fails while the node runs, and keeps it from starting.
+/// `alternative` ends the advice to stop the node.
+pub(crate) fn lock_stores(
+    data_dir: &Path,
+    identity: &Identity,
+    alternative: &str,
+) -> Result<Vec<File>, Failure> {
     let in_use = || {
         Failure::BadInput(format!(
-            "{} is in use; stop {} first, or back up a file system snapshot",
+            "{} is in use; stop {} first{alternative}",
             data_dir.display(),
             identity.node_name
         ))

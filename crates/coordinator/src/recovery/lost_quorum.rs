@@ -17,4 +17,4 @@
 
 mod plan;
 
-pub use plan::{GroupOutlook, PartitionOutlook, RecoveryPlan, force_single};
+pub use plan::{GroupOutlook, PartitionOutlook, RecoveryPlan, force_single, read_metadata};

@@ -219,7 +219,12 @@ fn outlook(report: &StoreReport) -> GroupOutlook {
     }
 }
 
-fn read_metadata(
+/// The metadata in the Raft store of a stopped node. It may be outdated, and includes entries that
+/// are not known to be committed. Blocks on disk I/O.
+///
+/// # Errors
+/// [`CoordinatorError::RaftStore`] if the node is running or the store is corrupt.
+pub fn read_metadata(
     vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
 ) -> Result<Arc<ClusterState>, CoordinatorError> {
