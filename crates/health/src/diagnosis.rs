@@ -313,15 +313,20 @@ fn add_partitions(
         sorted.entry((root, cause)).or_default().push(partition);
     }
     for ((root, cause), partitions) in sorted {
-        let found = partition_finding(cause, &partitions, root.is_some());
-        match root.and_then(|index| nodes.get_mut(index)) {
+        let root = root.and_then(|index| nodes.get_mut(index));
+        let found = partition_finding(cause, &partitions, root.as_ref().map(|root| root.cause));
+        match root {
             Some(root) => root.consequences.push(found),
             None => nodes.push(found),
         }
     }
 }
 
-fn partition_finding(cause: Cause, partitions: &[&TroubledPartition], has_root: bool) -> Finding {
+fn partition_finding(
+    cause: Cause,
+    partitions: &[&TroubledPartition],
+    root: Option<Cause>,
+) -> Finding {
     let first = partitions.iter().take(MAX_SUBJECTS);
     let names: Vec<_> = first.map(|p| format!("{}-{}", p.topic, p.index)).collect();
     let count = partitions.len();
@@ -344,7 +349,7 @@ fn partition_finding(cause: Cause, partitions: &[&TroubledPartition], has_root: 
         ),
         _ => (Severity::Warning, format!("{is} under-replicated")),
     };
-    let action = partition_action(cause, &missing, &removed, has_root);
+    let action = partition_action(cause, &missing, &removed, root);
     let message = format!("{subject} {what}: {}.", list_of(&names, count));
     Finding {
         count,
@@ -352,16 +357,25 @@ fn partition_finding(cause: Cause, partitions: &[&TroubledPartition], has_root: 
     }
 }
 
-fn partition_action(cause: Cause, missing: &[&str], removed: &[&str], has_root: bool) -> String {
+fn partition_action(
+    cause: Cause,
+    missing: &[&str],
+    removed: &[&str],
+    root: Option<Cause>,
+) -> String {
     const ELECT: &str = "hold an unclean election with `rivven-node topic elect-unclean`";
     let mut sentences = Vec::new();
     if !missing.is_empty() {
         let missing = list(missing);
         sentences.push(match cause {
+            Cause::PartitionOffline if root == Some(Cause::StorageFailed) => format!(
+                "Bring back the replicas on {missing}. Repair or salvage a failed log: an unclean \
+                 election cannot choose it, only another replica."
+            ),
             Cause::PartitionOffline => {
                 format!("Bring back the replicas on {missing}. If their data is lost, {ELECT}.")
             }
-            _ if has_root => format!("Bring back the replicas on {missing}."),
+            _ if root.is_some() => format!("Bring back the replicas on {missing}."),
             _ => format!(
                 "Wait for the replicas on {missing} to catch up. If they do not, check the disk \
                  and the network there."

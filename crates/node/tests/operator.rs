@@ -34,6 +34,8 @@ mod page;
 mod queues;
 #[path = "operator/released_paths.rs"]
 mod released_paths;
+#[path = "operator/salvage.rs"]
+mod salvage;
 #[path = "operator/secure_cluster.rs"]
 mod secure_cluster;
 #[path = "operator/secure_probe.rs"]

@@ -1,12 +1,16 @@
 //! `topic elect-unclean`: gives up records, so that partitions without a leader get one.
 
+use std::collections::BTreeSet;
+
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_topic_partitions_request::{Cursor, TopicRequest};
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
+use kafka_protocol::messages::metadata_response::MetadataResponseBroker;
 use kafka_protocol::messages::{
-    BrokerId, DescribeTopicPartitionsRequest, ElectLeadersRequest, MetadataResponse,
+    BrokerId, DescribeLogDirsRequest, DescribeTopicPartitionsRequest, ElectLeadersRequest,
+    MetadataResponse,
 };
-use rivven_kafka_client::{Route, name_of};
+use rivven_kafka_client::{Route, address, name_of};
 use serde::Serialize;
 use serde_json::json;
 
@@ -21,11 +25,14 @@ use crate::refusal::fail_on;
 
 const ELECT_LEADERS_VERSION: i16 = 2;
 const DESCRIBE_PARTITIONS_VERSION: i16 = 0;
+const DESCRIBE_LOG_DIRS_VERSION: i16 = 3;
 /// The election type.
 const UNCLEAN: i8 = 1;
 /// Maximum number of partitions in one request.
 const PARTITIONS_AT_ONCE: usize = 1_000;
 const NO_CANDIDATE: &str = "none of its replicas is up; start one, or replace a lost node";
+const NO_INTACT_LOG: &str = "no replica that is up has a usable log; start another one, or see \
+                             `rivven-node status` and `rivven-node log salvage --help`";
 
 /// Elect a replica that may lack records, for partitions without a leader
 ///
@@ -65,7 +72,7 @@ pub(super) struct ElectUncleanArgs {
 struct Offline {
     topic: String,
     partition: i32,
-    /// The replicas that are up.
+    /// The replicas that are up, without those whose log is known to be offline.
     candidates: Vec<i32>,
     /// The replicas that last held all committed records.
     last_in_sync: Vec<i32>,
@@ -106,8 +113,8 @@ pub(super) fn run(args: &ElectUncleanArgs, console: Console) -> Result<(), Failu
         });
         match (offline.is_empty(), args.dry_run, due) {
             (true, ..) => "No partition lacks a leader".to_owned(),
-            (_, true, _) => format!("{}Would elect leaders for {what}", render(&offline, &names)),
             (_, _, 0) => render(&offline, &names),
+            (_, true, _) => format!("{}Would elect leaders for {what}", render(&offline, &names)),
             _ => elected.collect(),
         }
     });
@@ -153,7 +160,45 @@ fn find(client: &mut Client, args: &ElectUncleanArgs) -> Result<Vec<Offline>, Fa
             });
         }
     }
+    for broker in &up {
+        exclude_offline_logs(client, broker, &mut offline);
+    }
     Ok(offline)
+}
+
+/// Takes a broker out of the candidates wherever its log is offline, as the controller does.
+fn exclude_offline_logs(
+    client: &mut Client,
+    broker: &MetadataResponseBroker,
+    offline: &mut [Offline],
+) {
+    let id = broker.node_id.0;
+    let is_candidate = |p: &Offline| p.candidates.contains(&id);
+    if !offline.iter().any(is_candidate) {
+        return;
+    }
+    let request = DescribeLogDirsRequest::default().with_topics(None);
+    let response = address(&broker.host, broker.port)
+        .and_then(|to| client.call(&to, DESCRIBE_LOG_DIRS_VERSION, &request));
+    // Without an answer, the election decides.
+    let Some(response) = response.ok().filter(|r| r.error_code == 0) else {
+        return;
+    };
+    let mut online = BTreeSet::new();
+    for topic in response.results.iter().flat_map(|dir| &dir.topics) {
+        online.extend(
+            topic
+                .partitions
+                .iter()
+                .map(|p| (topic.name.as_str(), p.partition_index)),
+        );
+    }
+    for p in offline.iter_mut().filter(|p| is_candidate(p)) {
+        if !online.contains(&(p.topic.as_str(), p.partition)) {
+            p.candidates.retain(|candidate| *candidate != id);
+            p.error = p.candidates.is_empty().then(|| NO_INTACT_LOG.to_owned());
+        }
+    }
 }
 
 /// The ISR and ELR of a partition, or its last known ISR (KIP-966). Older nodes do not tell them.

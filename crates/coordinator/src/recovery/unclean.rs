@@ -331,8 +331,8 @@ fn report_offline_logs(
     for (partition, broker) in offline.difference(reported) {
         tracing::error!(
             %partition, %broker,
-            "a partition cannot recover: a log of its last in-sync set is offline. Save that log, then ask for an \
-             unclean election"
+            "a partition cannot recover: a log of its last in-sync set is offline. Repair or salvage that log, \
+             or elect another replica in an unclean election"
         );
     }
     offline

@@ -27,9 +27,10 @@ pub(super) fn storage_action(name: &str, fault: &str) -> String {
         return format!("Check the disk and the log of {name}, then restart it.");
     }
     format!(
-        "Start the other replicas: the log is fetched again once one of them leads. If none can, \
+        "Start any other replicas: the log is fetched again once one of them leads. If none can, \
          stop {name}, find the corrupt segment with `rivven-node log verify`, replace it with the \
-         file of the same name and size from `logs/corrupt` on another node, and start {name}."
+         file of the same name and size from `logs/corrupt` on another node, and start {name}. \
+         Without another copy, `rivven-node log salvage` gives up only the damaged batches."
     )
 }
 
@@ -112,7 +113,7 @@ mod tests {
         let advice = |error: LogError| {
             let action = storage_action("a", &format!("the log of t-0 has failed: {error}"));
             (
-                action.contains("`logs/corrupt`"),
+                action.contains("`logs/corrupt`") && action.contains("log salvage"),
                 action.contains("restart"),
             )
         };

@@ -49,7 +49,7 @@ impl Topics {
         Self(ports.join(","))
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(NODE);
         command.arg("topic").args(line.split(' '));
         command.args(["--bootstrap", &self.0]);

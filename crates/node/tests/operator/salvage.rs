@@ -1,0 +1,50 @@
+//! `rivven-node log salvage` on the only replica of a partition.
+
+use std::os::unix::fs::FileExt as _;
+use std::process::Command;
+
+use rivven_harness::process::{ClusterOptions, ProcessCluster};
+
+use crate::topics::{LIMIT, NODE, Topics, assert_fails, run, success};
+use crate::transactions::served;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_replica_returns_without_its_damaged_batch() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let topics = Topics::of(&cluster);
+    topics.text("create orders --partitions 1 --replicas 1");
+    for line in ["first\n", &("x".repeat(10_000) + "\n"), "third\n"] {
+        topics.feed("produce orders", line);
+    }
+    let segment_of = |node: usize| {
+        let logs = std::fs::read_dir(cluster.node(node).data_dir().join("logs")).unwrap();
+        let mut segments = logs.map(|log| log.unwrap().path().join("00000000000000000000.log"));
+        Some((node, segments.find(|path| path.exists())?))
+    };
+    let (node, segment) = (0..3).find_map(segment_of).unwrap();
+    let segment = std::fs::File::options().write(true).open(segment).unwrap();
+    segment.write_all_at(b"rot", 5_000).unwrap();
+    let admin = cluster.node(node).ports.admin;
+    served(admin, "/api/overview", "an unclean election cannot").await;
+    let election = run(&mut topics.command("elect-unclean orders --dry-run"), b"");
+    assert_fails(&election, 1, "orders-0");
+
+    let data_dir = cluster.node(node).data_dir();
+    let salvage = |flags: &[&str]| {
+        let mut command = Command::new(NODE);
+        command.args(["log", "salvage"]).arg(&data_dir);
+        run(command.arg("orders-0").args(flags), b"")
+    };
+    assert_fails(&salvage(&["--yes"]), 2, "in use");
+    cluster.stop(node, LIMIT).await.unwrap();
+    assert_fails(&salvage(&[]), 2, "loses offset 1\n");
+    assert!(success(salvage(&["--yes", "--json"])).contains(r#""lost_offsets":1"#));
+    assert!(success(salvage(&["--yes"])).contains("no damage"));
+    cluster.spawn(node).unwrap();
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    topics.feed("produce orders", "fourth\n");
+    let records = topics.records("orders");
+    let offsets: Vec<_> = records.iter().map(|r| r["offset"].clone()).collect();
+    assert_eq!(offsets, [0, 2, 3]);
+}
