@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use rivven_coordinator::settings::{ClusterConfig, CompressionKind, LogFormatKind, TransportKind};
+use rivven_coordinator::segment_log::SegmentLogConfig;
+use rivven_coordinator::settings::{
+    ClusterConfig, CompressionKind, GossipEncryptionKind, LogFormatKind, TransportKind,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -45,7 +48,7 @@ impl Effective {
             let source = match (secret, loaded.sources.get(key.name)) {
                 (Some(secret), _) => format!("the secret is in {} (hidden)", secret.variable),
                 (None, Some(source)) => source.clone(),
-                (None, None) if value.is_null() => "not set".to_owned(),
+                (None, None) if value.is_null() => unset(key.name).to_owned(),
                 (None, None) if key.presets.contains(&preset) => {
                     format!("preset {}", values["preset"].as_str().unwrap_or_default())
                 }
@@ -89,6 +92,17 @@ impl Effective {
     }
 }
 
+/// The source of a key without a value. Some have a default, but the output would not load again if
+/// it set them while their feature is off.
+fn unset(key: &str) -> &'static str {
+    match key {
+        "quic_early_data" => "not used without QUIC; default false",
+        "oauth.allow_http" => "not used without oauth; default false",
+        "security.gossip_encryption" => "not used without security.mode; default off",
+        _ => "not set",
+    }
+}
+
 /// The configuration with the values that the node has chosen for the keys that are not set.
 fn with_defaults(loaded: &Loaded) -> ClusterConfig {
     let (resolved, access) = (&loaded.resolved, &loaded.access);
@@ -110,6 +124,16 @@ fn with_defaults(loaded: &Loaded) -> ClusterConfig {
     config.transport.get_or_insert(TransportKind::Tcp);
     config.compression.get_or_insert(CompressionKind::None);
     config.log_format.get_or_insert(LogFormatKind::Text);
+    let journal_bytes = SegmentLogConfig::default().journal_bytes;
+    config
+        .replication
+        .journal_bytes
+        .get_or_insert(journal_bytes);
+    if let Some(security) = &mut config.security {
+        security
+            .gossip_encryption
+            .get_or_insert(GossipEncryptionKind::Off);
+    }
     config.oauth = super::oauth::with_defaults(&config.oauth).unwrap_or_default();
     config.access.acls = Some(access.acls);
     let has_admin_port = resolved.admin_listen.is_some();

@@ -26,6 +26,7 @@ pub(super) fn with_defaults(given: &OauthSettings) -> Option<OauthSettings> {
     settings
         .principal_claim
         .get_or_insert_with(|| "sub".to_owned());
+    settings.allow_http.get_or_insert(false);
     settings.clock_skew_secs.get_or_insert(30);
     let refresh = if given.jwks_file.is_some() { 5 } else { 300 };
     settings.refresh_secs.get_or_insert(refresh);

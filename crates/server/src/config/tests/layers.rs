@@ -306,7 +306,7 @@ fn the_effective_configuration_hides_secrets_and_loads_again() {
         ("data_dir", "/a \"b\" #${c}"),
         ("initial_members", "node-1=a:1,007=[::1]:2"),
     ];
-    let loaded = layered(DOCUMENTED, &variables, &flags).unwrap();
+    let mut loaded = layered(DOCUMENTED, &variables, &flags).unwrap();
     let first = Effective::new(&loaded);
     let yaml = first.yaml();
     assert!(!format!("{yaml} {} {loaded:?}", json!(first)).contains("word"));
@@ -315,6 +315,8 @@ fn the_effective_configuration_hides_secrets_and_loads_again() {
         ("rack", "RIVVEN_RACK"),
         ("data_dir", "--data-dir"),
         ("raft.voters", "default"),
+        ("replication.journal_bytes", "default"),
+        ("security.gossip_encryption", "default"),
         ("admin_addr", "not set"),
         (
             "security.secret_file",
@@ -325,6 +327,8 @@ fn the_effective_configuration_hides_secrets_and_loads_again() {
     }
     let again = layered(&yaml, &variables[..1], &[]).unwrap();
     assert_eq!(Effective::new(&again).cluster, first.cluster);
+    // `None` stands for this default.
+    loaded.resolved.coordinator.log_journal_bytes = Some(32 << 20);
     assert_eq!(
         format!("{:?}", (again.resolved, again.kafka)),
         format!("{:?}", (loaded.resolved, loaded.kafka))
