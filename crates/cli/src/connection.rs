@@ -283,6 +283,10 @@ fn connector(settings: &Settings, port: Port) -> Result<Connector, String> {
         .filter(|_| has_tls || port == Port::Kafka)
     {
         connector.token = Some(Arc::new(token.checked()?));
+        if !has_tls && !connector.allows_cleartext {
+            let advice = "add --ca-file or --tls, or else --allow-cleartext";
+            return Err(format!("the token would be sent in clear; {advice}"));
+        }
     }
     let Some(user) = settings
         .user
@@ -410,7 +414,11 @@ mod tests {
             assert!(!format!("{found:?}").contains(token));
             Ok::<_, String>((found.login.is_some(), found.token.is_some()))
         };
-        assert_eq!(login("user: a", "", "x.y.z"), Ok((false, true)));
+        assert!(login("", "", "x.y.z").unwrap_err().contains("in clear"));
+        assert_eq!(
+            login("user: a", "--allow-cleartext", "x.y.z"),
+            Ok((false, true))
+        );
         assert_eq!(
             login("", "--user a --mechanism plain --allow-cleartext", "x.y.z"),
             Ok((true, false))
