@@ -77,6 +77,7 @@ fn flag(key: &'static Key) -> Arg {
         Kind::Members => arg.value_name("NAME=HOST[:PORT],..."),
         Kind::List(name, _) => arg.value_name(name),
         Kind::Listeners => arg.value_name("{name: NAME, addr: HOST:PORT, protocol: ..},..."),
+        _ if key.name.ends_with("_url") => arg.value_name("URL"),
         _ => arg.value_name("NAME"),
     }
 }

@@ -25,7 +25,7 @@ pub const HELP: &str = concat!("\
 Usage: rivven-node group COMMAND [options]
 
 Commands:
-  list                          All groups with their protocol, state, members and lag
+  list                          All consumer and share groups with their protocol, state, members and lag
   describe GROUP...             State, members and, per partition, how far the group has read and how
                                 far it lags behind, in messages and in time
   delete GROUP...               Delete groups that have no members, with their committed offsets

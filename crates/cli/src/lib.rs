@@ -65,14 +65,14 @@ Use and watch a running cluster:
   status           Say whether the cluster is healthy, or what is wrong and what to do
   topic            Create, inspect and change topics; produce, consume and delete records
   defaults         List and change the defaults of all topics, such as their retention
-  group            List, describe, reset and delete consumer groups
+  group            List, describe, reset and delete consumer groups and share groups
   transaction      List, describe and abort transactions
   cluster          List the nodes, remove one, or move the controller
 
 Control access:
   user             List, create and delete users, and set their passwords
   acl              List, add and remove the rules that give users their rights
-  quota            Limit the bytes per second that clients produce and fetch
+  quota            Limit what clients may use of each node, such as bytes per second and request time
 
 Move replicas and leaders:
   plan             Show what a rebalance would move, and how even the cluster is
@@ -86,7 +86,7 @@ Move replicas and leaders:
 
 Inspect and recover a stopped node:
   backup           Back up, verify and restore its data directory
-  log              Inspect and verify the partition logs
+  log              Inspect, verify and salvage the partition logs
   raft             Inspect and verify the Raft store
   recover-quorum   Recover from the loss of a majority of the voters
 

@@ -40,7 +40,7 @@ pub(super) enum Command {
     /// List the nodes, remove one, or move the controller
     #[command(subcommand, override_help = cluster::HELP, arg_required_else_help = false)]
     Cluster(cluster::ClusterArgs),
-    /// List, describe, reset and delete consumer groups
+    /// List, describe, reset and delete consumer groups and share groups
     #[command(subcommand, override_help = group::HELP, arg_required_else_help = false)]
     Group(group::GroupArgs),
     #[command(arg_required_else_help = false)]
@@ -57,7 +57,7 @@ pub(super) enum Command {
     Certs(certs::CertsArgs),
     #[command(arg_required_else_help = false)]
     Backup(backup::BackupArgs),
-    /// Inspect and verify the partition logs of a stopped node
+    /// Inspect, verify and salvage the partition logs of a stopped node
     #[command(subcommand, arg_required_else_help = false)]
     Log(logs::LogArgs),
     /// Inspect and verify the Raft store of a stopped node

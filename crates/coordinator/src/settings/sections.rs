@@ -322,9 +322,9 @@ section! {
         /// memory if lower.
         max_partitions: Option<usize>, Count, "Partitions of all topics",
             within 1..=MAX_PARTITIONS as usize, sets state_limits.max_partitions;
-        /// The maximum size of all consumer groups, offsets and transactions: at least 1 MiB. Default: 256 MiB,
+        /// The maximum size of all consumer and share groups, offsets and transactions: at least 1 MiB. Default: 256 MiB,
         /// or a sixteenth of the memory if lower.
-        max_group_state_bytes: Option<usize>, Bytes, "Size of consumer groups, offsets and transactions",
+        max_group_state_bytes: Option<usize>, Bytes, "Size of consumer and share groups, offsets and transactions",
             within 1_048_576..=usize::MAX, sets state_limits.max_group_state_bytes;
         /// The worker threads for records and clients: 1 to 256. Default: one fewer than the cores that
         /// the process may use, and at least one.
