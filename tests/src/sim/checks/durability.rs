@@ -14,7 +14,7 @@ use rivven_core_types::{
 };
 use rivven_isr::{PartitionStatus, ReplicaRole};
 use rivven_metadata::ClusterState;
-use rivven_segment_log::{SegmentLogConfig, SegmentLogStore, dump_bytes_from};
+use rivven_segment_log::{SegmentLogConfig, SegmentLogStore, dump_bytes_from, inspect};
 
 use super::health::{is_healthy, replicated};
 use crate::sim::state::context::{Node, RunContext};
@@ -252,7 +252,7 @@ pub(crate) fn check_durable(
         };
         let batches = split_stored_batches(bytes.into()).ok();
         let last = batches.and_then(|batches| batches.last()?.header().end_offset());
-        if last.unwrap_or_default() < *end {
+        if last.unwrap_or_default() < *end && !is_trimmed_to(ctx, &disk, *partition, *end) {
             let detail = format!(
                 "{} was durable up to {end} on node {}, which has it up to {last:?} without power",
                 ctx.label(*partition),
@@ -261,4 +261,14 @@ pub(crate) fn check_durable(
             ctx.violate("what is durable survives a loss of power", detail);
         }
     }
+}
+
+/// Whether the stored log of an operator's topic starts at the committed offset `end`. A new log
+/// start is on disk before the replica reports it.
+fn is_trimmed_to(ctx: &RunContext, disk: &MemVfs, partition: PartitionId, end: Offset) -> bool {
+    let logs = inspect(disk, LOGS.as_ref(), false).unwrap_or_default();
+    let log = logs.iter().find(|log| log.partition == partition);
+    let mut history = ctx.history();
+    let seen = history.seen(partition);
+    seen.sent.is_empty() && end <= seen.committed && log.is_some_and(|log| log.log_start == end)
 }
