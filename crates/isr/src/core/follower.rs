@@ -1,5 +1,7 @@
 //! The follower role: fetch positions and the handling of fetch responses.
 
+use std::time::Duration;
+
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog,
     split_stored_batches,
@@ -10,6 +12,9 @@ use super::partition::{PartitionReplica, Role};
 use super::producers::ProducerTable;
 use super::shortage::Delay;
 use super::types::{FetchPosition, FetchReply, Output, ReplicaFetched};
+
+/// The longest pauses after the first refused fetches in a leader epoch.
+const FIRST_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
 
 impl PartitionReplica {
     /// The leader that this replica follows, if it is a follower.
@@ -102,7 +107,7 @@ impl PartitionReplica {
             }
             FetchReply::OutOfRange { log_start, .. } => self.on_out_of_range(now, log_start, log),
             FetchReply::Refused => {
-                self.back_off(now);
+                self.on_refusal(now);
                 Ok(())
             }
         };
@@ -112,6 +117,17 @@ impl PartitionReplica {
             // has no effect.
             let _mapped = self.delay_or_fail(&error, delay, log, out);
             self.back_off(now);
+        }
+    }
+
+    /// A new leader may merely have got the metadata later than this follower, and its first write
+    /// waits meanwhile. The first pauses of an epoch are therefore short.
+    fn on_refusal(&mut self, now: MonoTime) {
+        if let Role::Follower(follower) = &mut self.role {
+            let pause = FIRST_PAUSES.get(usize::from(follower.refusals));
+            let longest = self.settings.fetch_retry;
+            follower.retry_at = now + pause.map_or(longest, |pause| longest.min(*pause));
+            follower.refusals = follower.refusals.saturating_add(1);
         }
     }
 

@@ -72,6 +72,8 @@ pub(crate) struct Follower {
     /// The high watermark in the leader's last response; zero before the first.
     pub(crate) leader_high_watermark: Offset,
     pub(crate) offer: Offer,
+    /// The fetches that the leader has refused in this epoch.
+    pub(crate) refusals: u8,
     /// While the offer is pending, the offset up to which the logs match.
     pub(crate) offered_at: Offset,
 }
@@ -302,6 +304,7 @@ impl PartitionReplica {
                     retry_at: now,
                     leader_high_watermark: Offset::ZERO,
                     offer: Offer::NotMade,
+                    refusals: 0,
                     offered_at: Offset::ZERO,
                 });
                 if self.needs_sync(log) && log.durable_end() < log.log_end() {

@@ -87,6 +87,17 @@ fn a_log_with_an_epoch_above_the_leaders_is_neither_served_nor_truncated() {
 }
 
 #[test]
+fn the_first_refusals_of_an_epoch_are_retried_sooner_than_a_long_backoff() {
+    let (mut b, millis) = (holding(2, 0, &[0]), std::time::Duration::from_millis);
+    std::sync::Arc::make_mut(&mut b.core.settings).fetch_retry = millis(1_000);
+    for pause in [50, 250, 1_000, 1_000] {
+        let fetch = b.fetch();
+        b.take(&fetch, Err(ReplicationError::InvalidRequest("refused")));
+        assert_eq!(b.core.fetch_not_before(b.now), Some(b.now + millis(pause)));
+    }
+}
+
+#[test]
 fn an_answer_to_an_earlier_epoch_or_log_end_changes_nothing() {
     let [mut a, mut b, mut c] = trio(Fsync, 1);
     let (of_b, of_c) = (b.fetch(), c.fetch());
