@@ -17,6 +17,7 @@ mod scrub;
 #[cfg(test)]
 mod tests;
 mod trim;
+mod truncation_count;
 mod unfinished;
 mod write;
 

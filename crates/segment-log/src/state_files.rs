@@ -9,3 +9,4 @@ pub(crate) mod loss_record;
 pub(crate) mod meta;
 pub(crate) mod shutdown;
 pub(crate) mod stored_logs;
+pub(crate) mod truncations;

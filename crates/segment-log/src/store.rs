@@ -36,6 +36,7 @@ use crate::log::idle::IdleLog;
 use crate::segment::trash::Trash;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::stored_logs::{Entry, STORED_LOGS, StoredLogs};
+use crate::state_files::truncations::Truncations;
 use crate::state_files::{high_watermarks, loss_record, shutdown};
 
 /// The partition logs in one directory. Each partition has a subdirectory named
@@ -64,6 +65,7 @@ struct Store {
     recovered: Mutex<BTreeMap<PartitionId, Recovered>>,
     /// `None` until [`LogStore::remember_stored`] is called.
     stored_logs: Mutex<Option<StoredLogs>>,
+    truncations: Mutex<Truncations>,
 }
 
 impl SegmentLogStore {
@@ -121,6 +123,7 @@ impl SegmentLogStore {
         let open_files = OpenFiles::new(Arc::clone(&vfs), config.max_open_files, lock);
         // Replay after the removals, so that it does not bring back files of a removed log.
         let journal = Journal::open(vfs.as_ref(), open_files.clone(), Arc::clone(&dir), &config)?;
+        let truncations = Truncations::open(vfs.as_ref(), &dir).map_err(LogError::from)?;
         Ok(Self(Arc::new(Store {
             context: LogContext {
                 dir,
@@ -134,6 +137,7 @@ impl SegmentLogStore {
             prepared: Prepared::default(),
             recovered: Mutex::default(),
             stored_logs: Mutex::default(),
+            truncations: Mutex::new(truncations),
         })))
     }
 
@@ -167,9 +171,16 @@ impl SegmentLogStore {
     ///
     /// After [`LogStore::remember_stored`], each checkpoint is also written to the parent of the
     /// store's directory. That copy reveals a directory that was replaced by an older one.
+    /// A log from before one of its truncations gets [`Offset::MAX`], until the next checkpoint.
     pub fn committed_offsets(&self) -> Result<BTreeMap<PartitionId, Offset>, LogError> {
         let mut all = high_watermarks::load(self.vfs(), self.dir())?;
         all.extend(high_watermarks::load_copy(self.vfs(), self.dir())?);
+        all.extend(
+            self.truncations()
+                .rolled_back()
+                .iter()
+                .map(|p| (*p, Offset::MAX)),
+        );
         // The last entry of a partition wins.
         all.sort_unstable();
         Ok(all.into_iter().collect())
@@ -210,6 +221,13 @@ impl SegmentLogStore {
         let Some(list) = list.as_mut() else {
             return Ok(());
         };
+        if entry == Entry::Removed {
+            partitions
+                .iter()
+                .for_each(|p| self.truncations().forget(*p));
+        } else {
+            self.truncations().before_creation(self.vfs(), partitions)?;
+        }
         let path = self.stored_logs_path();
         list.compact(self.vfs(), &path)?;
         Ok(list.add_all(self.vfs(), &path, entry, partitions)?)
@@ -243,6 +261,23 @@ impl SegmentLogStore {
 
     fn stored_logs(&self) -> MutexGuard<'_, Option<StoredLogs>> {
         self.0.stored_logs.lock().unpoisoned()
+    }
+
+    fn truncations(&self) -> MutexGuard<'_, Truncations> {
+        self.0.truncations.lock().unpoisoned()
+    }
+
+    /// Counts a truncation that has removed records. A shortage only leaves it uncounted.
+    fn count_truncation(&self, log: &mut SegmentLog) -> Result<(), LogError> {
+        if self.stored_logs().is_none() {
+            return Ok(());
+        }
+        match log.count_truncation() {
+            Ok(count) => self.truncations().set(log.partition(), count),
+            Err(error) if error.is_shortage() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Lists the partition directories, including those whose removal an earlier process did not
@@ -372,11 +407,22 @@ impl LogStore for SegmentLogStore {
     }
 
     fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
-        high_watermarks::load(self.vfs(), self.dir())
+        // The high watermark of another history would make a stale tail count as committed.
+        let rolled_back = self.truncations().rolled_back().clone();
+        let mut saved = high_watermarks::load(self.vfs(), self.dir())?;
+        saved.retain(|(partition, _)| !rolled_back.contains(partition));
+        Ok(saved)
     }
 
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
-        let with_copy = self.stored_logs().is_some();
-        high_watermarks::save(self.vfs(), self.dir(), high_watermarks, with_copy)
+        if self.stored_logs().is_none() {
+            return high_watermarks::save(self.vfs(), self.dir(), high_watermarks, false);
+        }
+        // In this order, no saved high watermark belongs to a history that the counts cannot tell apart.
+        self.truncations().save(self.vfs())?;
+        high_watermarks::save(self.vfs(), self.dir(), high_watermarks, true)?;
+        let mut truncations = self.truncations();
+        truncations.accept_rollbacks();
+        Ok(truncations.save(self.vfs())?)
     }
 }

@@ -34,6 +34,8 @@ pub(crate) enum FileKind {
     Producers = 9,
     JournalSettled = 10,
     Compaction = 11,
+    TruncationCount = 12,
+    TruncationTable = 13,
 }
 
 /// Reads a file of at most `max_bytes`, and returns its body or the reason why it is corrupt.

@@ -201,6 +201,22 @@ impl LogOnDemand {
         changed
     }
 
+    /// Like [`Self::change`], for a change that may remove the log's last records.
+    fn truncate<T>(
+        &mut self,
+        change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        let store = self.store.clone();
+        self.change(|log| {
+            let (start, end) = (log.log_start(), log.log_end());
+            let changed = change(log)?;
+            if start < end && log.log_end() != end {
+                store.count_truncation(log)?;
+            }
+            Ok(changed)
+        })
+    }
+
     fn unload_if_idle(&mut self) {
         if let Some(idle) = self.loaded.get().and_then(|log| IdleLog::pack(log))
             && let Some(log) = self.loaded.take()
@@ -385,7 +401,7 @@ impl ReplicaLog for LogOnDemand {
             let _any = self.epochs.truncate(end);
             return Ok(Offset::ZERO);
         }
-        self.change(|log| log.truncate_to(end))
+        self.truncate(|log| log.truncate_to(end))
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {
@@ -393,7 +409,7 @@ impl ReplicaLog for LogOnDemand {
             self.epochs = EpochTable::default();
             return Ok(());
         }
-        self.change(|log| log.reset_to(start))
+        self.truncate(|log| log.reset_to(start))
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {

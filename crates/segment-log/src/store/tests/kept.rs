@@ -89,3 +89,55 @@ fn a_corrupt_log_is_kept_beside_its_replacement() {
         .flat_map(|(_, path)| vfs.read_file(path, 1 << 20).unwrap());
     assert!(bytes.eq(records));
 }
+
+/// Truncates the log of [`written`] and saves a high watermark below its former end.
+fn truncate(logs: &SegmentLogStore) {
+    let mut log = logs.open(partition()).unwrap().log;
+    log.truncate_to(o(4)).unwrap();
+    logs.save_checkpoint(&[(partition(), o(4))]).unwrap();
+}
+
+#[test]
+fn a_longer_copy_from_before_a_truncation_is_reported_until_the_next_checkpoint() {
+    let whole = Path::new(DIR);
+    for path in [whole.to_owned(), whole.join(partition().to_string())] {
+        let vfs = MemVfs::new();
+        let (logs, _) = written(&vfs);
+        let older = vfs.copy();
+        truncate(&logs);
+        let mut vfs = vfs.lose_power(&mut Rng::new(1));
+        assert_eq!(store(&vfs).committed_offsets().unwrap()[&partition()], o(4));
+        vfs.restore_directory(&path, &older);
+        for _restart in 0..2 {
+            vfs = vfs.restart_process();
+            let logs = store(&vfs);
+            assert_eq!(logs.committed_offsets().unwrap()[&partition()], Offset::MAX);
+            assert_eq!(logs.load_checkpoint().unwrap(), []);
+        }
+        let logs = store(&vfs);
+        logs.remember_stored().unwrap();
+        logs.save_checkpoint(&[(partition(), o(2))]).unwrap();
+        let logs = store(&vfs.restart_process());
+        assert_eq!(logs.committed_offsets().unwrap()[&partition()], o(2));
+    }
+}
+
+#[test]
+fn the_successor_of_a_truncated_log_is_no_older_copy() {
+    for restarts in [false, true] {
+        let mut vfs = MemVfs::new();
+        let (mut logs, _) = written(&vfs);
+        truncate(&logs);
+        logs.remove(partition()).unwrap();
+        if restarts {
+            vfs = vfs.restart_process();
+            logs = store(&vfs);
+            logs.remember_stored().unwrap();
+        }
+        let mut log = logs.open(partition()).unwrap().log;
+        fill(&mut *log, 0, 9);
+        flush(&mut *log);
+        let logs = store(&vfs.lose_power(&mut Rng::new(1)));
+        assert_eq!(logs.committed_offsets().unwrap()[&partition()], o(4));
+    }
+}

@@ -13,7 +13,6 @@ use crate::core::{CompactStatus, PartitionReplica, Settings};
 use crate::driver::api::LocalLog;
 use crate::driver::api::events::ReplicaEvent;
 use crate::driver::shard::context::ShardContext;
-use crate::driver::shard::published::StatusTable;
 use crate::error::ReplicationError;
 
 /// Maximum corrupt replicas that one shard deletes and fetches again per process start. A disk that
@@ -153,6 +152,9 @@ impl Logs {
         });
         let hint = checkpoint.remove(&partition).unwrap_or(Offset::ZERO);
         let opened = context.logs.open(partition)?;
+        // An older copy may end with other records than those that were committed.
+        let is_older = hint > opened.log.log_end() && opened.cut_bytes == 0;
+        let hint = if is_older { Offset::ZERO } else { hint };
         let settings = Arc::clone(&self.settings);
         let core =
             PartitionReplica::open_or_delay(context.me, settings, partition, hint, &*opened.log)?;
@@ -266,12 +268,20 @@ impl Logs {
     }
 
     /// Replaces the stale statuses in `table`.
-    pub(super) fn publish(&mut self, table: &StatusTable) {
+    pub(super) fn publish(&mut self, context: &ShardContext) {
         if self.changed.is_empty() {
             return;
         }
-        let mut table = table.write().unpoisoned();
+        let mut table = context.statuses.write().unpoisoned();
         for partition in std::mem::take(&mut self.changed) {
+            // No other replica extends a copy of this log from before its truncation, so only a
+            // checkpoint reveals a rollback to that copy. The ticker waits for the table's lock.
+            if let Some(replica) = self.get_mut(partition)
+                && replica.core.high_watermark() > replica.truncated_to
+            {
+                replica.truncated_to = Offset::MAX;
+                context.ticker.request_checkpoint(context.clock.now());
+            }
             let failed =
                 |f: &OpenFailure| CompactStatus::failed(partition, &f.reason, f.is_corrupt);
             let replica = self.get(partition);
