@@ -113,6 +113,8 @@ fn fenced(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
         Some(FencedState::Fenced) => "runs but is fenced",
         Some(FencedState::Removed) | None => "runs but has not registered",
     };
+    // The reason says what keeps a node from becoming active, which one that stops does not try.
+    let reason = reason.filter(|_| node.broker != Some(FencedState::ShuttingDown));
     let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
     let message = format!("{name} {what}{why}.");
     let action = format!("Wait if {name} is starting or stopping. Otherwise read its log.");
