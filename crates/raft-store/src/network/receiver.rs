@@ -330,6 +330,18 @@ async fn append(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcRe
         entries: decode_entries(&request.body)?,
         leader_commit: message.commit.map(Into::into),
     };
+    // An earlier release skips the entries that it has purged during a replication stream.
+    let next = rpc
+        .prev_log_id
+        .map_or(Some(0), |prev| prev.index.checked_add(1));
+    if rpc
+        .entries
+        .first()
+        .is_some_and(|first| Some(first.log_id.index) != next)
+    {
+        let text = "the entries do not follow the previous log id";
+        return Err(RpcError::Malformed(text.to_owned()));
+    }
     let reply = call.raft.append_entries(rpc).await.map_err(refused)?;
     encode_reply(&match reply {
         AppendEntriesResponse::Success => AppendReply::Success,

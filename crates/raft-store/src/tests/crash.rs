@@ -537,3 +537,20 @@ async fn a_snapshot_that_a_received_one_has_overtaken_replaces_nothing() {
     assert_eq!(read_contents(&store).await, held);
     store.close().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn replication_does_not_skip_purged_entries() {
+    let store = open(&MemVfs::new()).await.unwrap();
+    for step in [
+        Step::Append(1, 1, 100),
+        Step::Snapshot(50),
+        Step::Purge(1, 40),
+    ] {
+        run_step(&store, step).await.unwrap();
+    }
+    for (start, count) in [(40, 0), (41, 4)] {
+        let entries = store.log.clone().limited_get_log_entries(start, 45).await;
+        assert_eq!(entries.unwrap().len(), count);
+    }
+    store.close().await;
+}

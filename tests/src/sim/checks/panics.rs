@@ -9,6 +9,8 @@ use std::sync::Once;
 /// supervisor rebuilds its core. redb does so on some kinds of corruption, which the writer treats
 /// as a disk failure.
 const EXPECTED: [&str; 2] = ["/openraft-", "/redb-"];
+/// Nothing restarts a replication task of openraft.
+const UNSUPERVISED: &str = "/src/replication/";
 
 thread_local! {
     /// The panics of this thread's current run, if there is one.
@@ -38,7 +40,9 @@ impl Collector {
     pub(crate) fn read(&self) -> (Vec<String>, usize) {
         let all = PANICS.with_borrow(|panics| panics.clone().unwrap_or_default());
         let count = all.len();
-        let expected = |place: &String| EXPECTED.iter().any(|library| place.contains(library));
+        let expected = |place: &String| {
+            EXPECTED.iter().any(|library| place.contains(library)) && !place.contains(UNSUPERVISED)
+        };
         (all.into_iter().filter(|p| !expected(p)).collect(), count)
     }
 }

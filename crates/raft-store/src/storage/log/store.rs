@@ -320,8 +320,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.memory().vote)
     }
 
+    /// Returns nothing if `start` has been purged. openraft may ask for it in a replication stream
+    /// that a snapshot has replaced, and would send later entries as if they came next.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start..end, self.max_append_bytes).await
+        let mut entries = self.read(start..end, self.max_append_bytes).await?;
+        if entries.first().is_some_and(|e| e.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
