@@ -249,6 +249,8 @@ impl PartitionReplica {
         // A fenced follower cannot lead yet, and repeats its offer.
         if accepts && view.is_eligible(fetch.broker, fetch.node_epoch) {
             self.resign(fetch, false, out);
+        } else if let Role::Leader(leader) = &mut self.role {
+            leader.awaits_fenced |= accepts;
         }
         accepts
     }
@@ -272,6 +274,15 @@ impl PartitionReplica {
         leader.confirmation_checks > 0
             && self.high_watermark <= leader.epoch_start
             && leader.remotes.iter().any(is_unknown)
+    }
+
+    /// Whether the ISR must not grow until an electable replica has confirmed this log. A new
+    /// member would clear the ELR, and let this leader commit records over those it has lost.
+    pub(super) fn awaits_confirmation(&self, leader: &Leader, view: &ClusterView) -> bool {
+        let electable = || leader.remotes.iter().filter(|(b, _)| self.is_electable(*b));
+        self.may_be_rolled_back(leader)
+            && electable().all(|(_, remote)| remote.progress.is_none())
+            && electable().any(|(b, _)| leader.awaits_fenced || !view.ineligible.contains(&b))
     }
 
     /// Whether this leader's high watermark is at least that of every earlier leader (KIP-207).

@@ -124,10 +124,11 @@ impl PartitionReplica {
     /// waits meanwhile. The first pauses of an epoch are therefore short.
     fn on_refusal(&mut self, now: MonoTime) {
         if let Role::Follower(follower) = &mut self.role {
-            let pause = FIRST_PAUSES.get(usize::from(follower.refusals));
             let longest = self.settings.fetch_retry;
-            follower.retry_at = now + pause.map_or(longest, |pause| longest.min(*pause));
-            follower.refusals = follower.refusals.saturating_add(1);
+            let shorter = FIRST_PAUSES.get(usize::from(follower.refusals));
+            let shorter = shorter.filter(|pause| **pause < longest);
+            follower.retry_at = now + *shorter.unwrap_or(&longest);
+            follower.refusals += u8::from(shorter.is_some());
         }
     }
 

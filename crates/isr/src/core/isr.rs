@@ -129,6 +129,7 @@ impl PartitionReplica {
         if leader.pending.is_some()
             || now < leader.expand_not_before
             || self.state.isr.contains(&broker)
+            || self.awaits_confirmation(leader, view)
         {
             return;
         }

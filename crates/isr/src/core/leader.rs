@@ -210,6 +210,9 @@ impl PartitionReplica {
         let Some(remote) = leader.remotes.get_mut(fetch.broker) else {
             return;
         };
+        // A replica that was out of sync has no longer log to offer, whatever this one has lost.
+        leader.awaits_fenced |=
+            leader.confirmation_checks > 0 && fetch.position.fetch_offset < self.high_watermark;
         let progress = Progress {
             node_epoch: fetch.node_epoch,
             session_epoch: fetch.session_epoch,

@@ -26,6 +26,9 @@ pub(crate) struct Leader {
     /// The number of lag checks for which it still waits for the other replicas to confirm its log
     /// ([`PartitionReplica::may_be_rolled_back`]).
     pub(crate) confirmation_checks: u8,
+    /// Whether the ISR waits even for a fenced replica to confirm the log
+    /// ([`PartitionReplica::awaits_confirmation`]).
+    pub(crate) awaits_fenced: bool,
     pub(crate) remotes: Remotes,
     /// The unresolved ISR proposal. Boxed because there rarely is one.
     pub(crate) pending: Option<Box<PendingIsr>>,
@@ -72,7 +75,7 @@ pub(crate) struct Follower {
     /// The high watermark in the leader's last response; zero before the first.
     pub(crate) leader_high_watermark: Offset,
     pub(crate) offer: Offer,
-    /// The fetches that the leader has refused in this epoch.
+    /// The refused fetches of this epoch that were retried early.
     pub(crate) refusals: u8,
     /// While the offer is pending, the offset up to which the logs match.
     pub(crate) offered_at: Offset,
@@ -367,6 +370,7 @@ impl PartitionReplica {
         self.role = Role::Leader(Box::new(Leader {
             epoch_start,
             confirmation_checks,
+            awaits_fenced: false,
             remotes: Remotes::new(others.map(remote)),
             pending: None,
             expand_not_before: now,

@@ -1,6 +1,7 @@
 //! The replication rules, each tested by the scenario that fails without it.
 
 mod compaction;
+mod confirmation;
 mod controller;
 mod deletion;
 mod epochs;

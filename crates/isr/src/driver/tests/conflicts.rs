@@ -263,6 +263,8 @@ async fn diverged() -> Cluster {
         cluster.produce(2, batch("z"), Acks::All).await.unwrap();
     }
     crash(&mut cluster, 1).await;
+    // From the first call on, a store keeps truncated records.
+    assert!(cluster.stores.values().all(|s| s.truncated().is_empty()));
     cluster
 }
 
