@@ -30,6 +30,12 @@ const CATALOGUE_APPLIED: bool = false;
 
 fn main() -> ExitCode {
     let arguments = Arguments::read();
+    if arguments.replay.is_some()
+        && let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env()
+    {
+        let log = tracing_subscriber::fmt().with_env_filter(filter);
+        log.without_time().with_writer(std::io::stderr).init();
+    }
     if (arguments.planted || arguments.bug.is_some()) && !CATALOGUE_APPLIED {
         eprintln!(
             "this build contains no planted bugs, so --planted and --bug would have no effect; \

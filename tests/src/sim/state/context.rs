@@ -136,6 +136,7 @@ impl RunContext {
             millis % 1000,
             line.as_ref()
         );
+        tracing::info!(target: "sim", "{line}");
         let digest = u64::from(crc32c::crc32c(line.as_bytes()));
         self.trace.note(Event::Story, &[digest]);
         let mut story = self.story.lock().unpoisoned();
