@@ -407,7 +407,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.node }} keeps a copy of truncated records that may have been acknowledged"
+          summary: "Node {{ $labels.node }} keeps a copy of records that an unclean election has removed"
           description: >-
             Read them with `rivven-node log dump` within 7 days, and then delete the copy.
           runbook: docs/operate/troubleshooting.md#an-unclean-election

@@ -227,7 +227,7 @@ causes! {
     LogRemovalFailing = "log_removal_failing",
     /// A notice: a node has logs that the metadata does not account for.
     LogsSetAside = "logs_set_aside",
-    /// A notice: a node keeps a copy of truncated records that may have been acknowledged.
+    /// A notice: a node keeps a copy of committed records that an unclean election has removed.
     RecordsTruncated = "records_truncated",
     /// A notice: the nodes differ in whether they enforce ACLs.
     AclMismatch = "acl_mismatch",

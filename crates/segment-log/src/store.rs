@@ -267,15 +267,20 @@ impl SegmentLogStore {
         self.0.truncations.lock().unpoisoned()
     }
 
-    /// Counts a truncation that has removed records. A shortage only leaves it uncounted.
+    /// Counts a truncation that has removed records, before the log takes others in their place.
+    /// A shortage does not fail it.
     fn count_truncation(&self, log: &mut SegmentLog) -> Result<(), LogError> {
         if self.stored_logs().is_none() {
             return Ok(());
         }
-        match log.count_truncation() {
-            Ok(count) => self.truncations().set(log.partition(), count),
-            Err(error) if error.is_shortage() => {}
-            Err(error) => return Err(error),
+        let count = match log.count_truncation() {
+            Err(error) if error.is_shortage() => return Ok(()),
+            count => count?,
+        };
+        let mut truncations = self.truncations();
+        truncations.set(log.partition(), count);
+        if let Err(error) = truncations.save(self.vfs()) {
+            tracing::warn!(%error, "cannot save the truncation counts; the next checkpoint retries");
         }
         Ok(())
     }

@@ -90,7 +90,7 @@ pub enum LogConflict {
 /// See [`PartitionReplica::precaution`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Precaution {
-    /// The records from this offset on must go, but may be committed. Keep a copy.
+    /// An unclean election explains the loss. Keep a copy of the records from this offset on.
     Copy(Offset),
     /// Refuse the response. The logs diverge at or below this offset.
     Hold(Offset),
@@ -136,17 +136,9 @@ impl PartitionReplica {
             UncleanElections::Last(_) | UncleanElections::Never if is_committed => {
                 Some(Precaution::Hold(target.min(*end)))
             }
-            UncleanElections::Last(_) | UncleanElections::Never
-                if self.extends(*epoch, *end, log) =>
-            {
-                (self.offer() == Some(Offer::NotMade)).then_some(Precaution::Offer(*end))
-            }
-            // Each log has records that the other lacks. After a crash either may be an older copy,
-            // and their epochs do not tell which.
             UncleanElections::Last(_) | UncleanElections::Never => {
-                let is_in_doubt = !self.has_followed && epoch.get() >= 0;
-                (is_in_doubt && first_removed < log.log_end())
-                    .then_some(Precaution::Copy(first_removed))
+                let is_new = self.offer() == Some(Offer::NotMade);
+                (is_new && self.extends(*epoch, *end, log)).then_some(Precaution::Offer(*end))
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The timer of the shards. It ticks when a shard has work that is due, so that an idle node sleeps.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,15 +18,12 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// How often free disk space is checked. The disk reserve is more than can be written in this time.
 const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two requested checkpoints. After a failover, many logs ask for one.
-const MIN_CHECKPOINT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The shards' requests for the next tick.
 #[derive(Debug, Default)]
 pub(crate) struct Ticker {
     /// The earliest time requested since the last tick, in nanoseconds since the clock's origin.
     requested: AtomicU64,
-    wants_checkpoint: AtomicBool,
     wake: Notify,
 }
 
@@ -41,25 +38,6 @@ impl Ticker {
         {
             self.wake.notify_one();
         }
-    }
-
-    /// Requests a checkpoint of the high watermarks before it is due.
-    pub(crate) fn request_checkpoint(&self, now: MonoTime) {
-        self.wants_checkpoint.store(true, Ordering::Release);
-        self.request(now);
-    }
-
-    /// Whether to serve such a request now. `not_before` spaces them out.
-    fn take_checkpoint(&self, now: MonoTime, not_before: &mut MonoTime) -> bool {
-        if !self.wants_checkpoint.swap(false, Ordering::AcqRel) {
-            return false;
-        }
-        if now < *not_before {
-            self.request_checkpoint(*not_before);
-            return false;
-        }
-        *not_before = now + MIN_CHECKPOINT_PAUSE;
-        true
     }
 
     fn cancel_requests(&self) {
@@ -83,7 +61,7 @@ impl Ticker {
 /// Sends ticks to the shards, checks the free space and saves checkpoints until the manager stops.
 pub(super) async fn run(manager: Weak<Inner>, ticker: Arc<Ticker>) {
     let (mut next_checkpoint, mut next_space_check) = (None, None);
-    let (mut first, mut next_requested) = (0, MonoTime::from_origin(Duration::ZERO));
+    let mut first = 0;
     while let Some(inner) = manager.upgrade() {
         if inner.closed.load(Ordering::Acquire) {
             return;
@@ -106,7 +84,7 @@ pub(super) async fn run(manager: Weak<Inner>, ticker: Arc<Ticker>) {
             inner.delete_removed_logs();
         }
         let due = *next_checkpoint.get_or_insert(now + inner.config.checkpoint_interval);
-        if ticker.take_checkpoint(now, &mut next_requested) || now >= due {
+        if now >= due {
             next_checkpoint = Some(now + inner.config.checkpoint_interval);
             // Reserve the queue slot first, so that a full queue does not lose the changed high
             // watermarks.

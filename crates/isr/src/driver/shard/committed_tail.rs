@@ -48,7 +48,7 @@ pub(super) fn check(
         match copy_step(replicas, partition, (asked.leader_epoch, from)) {
             Ok(Some(is_kept)) => return Verdict::Handle { is_kept },
             Ok(None) | Err(LogError::NoDescriptor(_)) => {}
-            // The replica must be able to catch up.
+            // The election has accepted the loss, and the replica must be able to catch up.
             Err(error) => {
                 tracing::error!(%partition, %error, "cannot keep a copy of truncated records");
                 return Verdict::Handle { is_kept: false };

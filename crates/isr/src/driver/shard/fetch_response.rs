@@ -199,15 +199,14 @@ impl BeforeTruncation {
     }
 
     /// Reports a truncation, if there was one.
-    fn report(&self, replicas: &mut Replicas, partition: PartitionId, is_kept: bool) {
-        let Some(replica) = replicas.logs_mut().get_mut(partition) else {
+    fn report(&self, replicas: &Replicas, partition: PartitionId, is_kept: bool) {
+        let Some(replica) = replicas.logs().get(partition) else {
             return;
         };
         let new_end = replica.log.log_end();
         if (replica.log.log_start(), new_end) == (self.start, self.end) {
             return;
         }
-        replica.truncated_to = new_end;
         let events = &replicas.context().mailbox.events;
         events.push(ReplicaEvent::Truncated {
             partition,

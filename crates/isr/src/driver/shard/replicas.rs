@@ -535,7 +535,7 @@ impl Replicas {
     pub(crate) fn end_round(&mut self) {
         self.start_trims();
         self.flushes.start(&self.context, &mut self.logs);
-        self.logs.publish(&self.context);
+        self.logs.publish(&self.context.statuses);
     }
 
     /// Fails all waiting requests and flushes every log.
@@ -562,6 +562,6 @@ impl Replicas {
                 core.retire(out);
             });
         }
-        self.logs.publish(&self.context);
+        self.logs.publish(&self.context.statuses);
     }
 }

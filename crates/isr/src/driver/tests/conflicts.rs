@@ -256,45 +256,12 @@ async fn a_restarted_leader_tells_no_end_until_the_electable_replicas_have_fetch
     assert_eq!(epoch_end().await.unwrap().unwrap().end, at(1));
 }
 
-/// Broker 1 has four records of the first epoch. The others have its first, and four later ones.
-async fn diverged() -> Cluster {
+#[tokio::test(start_paused = true)]
+async fn a_checkpoint_beyond_the_log_does_not_make_its_tail_committed() {
     let mut cluster = rolled_back(UncleanElections::Never, &[2]).await;
     for _ in 0..4 {
         cluster.produce(2, batch("z"), Acks::All).await.unwrap();
     }
-    crash(&mut cluster, 1).await;
-    // From the first call on, a store keeps truncated records.
-    assert!(cluster.stores.values().all(|s| s.truncated().is_empty()));
-    cluster
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_restarted_follower_keeps_what_it_truncates_for_a_leader_with_an_older_tail() {
-    let mut cluster = diverged().await;
-    let before = cluster.contents(2);
-    crash(&mut cluster, 2).await;
-    elect(&cluster, 1, &[1]).await;
-    cluster.net.0.lock().unwrap().isolated = [broker(3)].into();
-    cluster.until("2 joins", 1, |s| s.isr.len() == 2).await;
-    let kept = cluster.stores[&broker(2)].truncated();
-    assert_eq!(kept[..], before[before.len() / 5..]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_first_high_watermark_beyond_a_truncation_is_saved_at_once() {
-    let cluster = diverged().await;
-    let (store, began) = (&cluster.stores[&broker(1)], tokio::time::Instant::now());
-    cluster.net.0.lock().unwrap().isolated.clear();
-    cluster.register_again(1).await;
-    let saved = [(cluster.partition, at(5))];
-    until("a checkpoint", || store.load_checkpoint().unwrap() == saved).await;
-    assert!(began.elapsed() < config().checkpoint_interval / 2);
-    assert!(store.truncated().is_empty(), "its log only had a tail");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_checkpoint_beyond_the_log_does_not_make_its_tail_committed() {
-    let mut cluster = diverged().await;
     cluster.node(1).shutdown().await;
     let saved = [(cluster.partition, at(5))];
     cluster.stores[&broker(1)].save_checkpoint(&saved).unwrap();

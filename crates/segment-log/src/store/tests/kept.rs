@@ -90,11 +90,11 @@ fn a_corrupt_log_is_kept_beside_its_replacement() {
     assert!(bytes.eq(records));
 }
 
-/// Truncates the log of [`written`] and saves a high watermark below its former end.
+/// Truncates the log of [`written`] to its saved high watermark.
 fn truncate(logs: &SegmentLogStore) {
     let mut log = logs.open(partition()).unwrap().log;
-    log.truncate_to(o(4)).unwrap();
     logs.save_checkpoint(&[(partition(), o(4))]).unwrap();
+    log.truncate_to(o(4)).unwrap();
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::core::{CompactStatus, PartitionReplica, Settings};
 use crate::driver::api::LocalLog;
 use crate::driver::api::events::ReplicaEvent;
 use crate::driver::shard::context::ShardContext;
+use crate::driver::shard::published::StatusTable;
 use crate::error::ReplicationError;
 
 /// Maximum corrupt replicas that one shard deletes and fetches again per process start. A disk that
@@ -268,20 +269,12 @@ impl Logs {
     }
 
     /// Replaces the stale statuses in `table`.
-    pub(super) fn publish(&mut self, context: &ShardContext) {
+    pub(super) fn publish(&mut self, table: &StatusTable) {
         if self.changed.is_empty() {
             return;
         }
-        let mut table = context.statuses.write().unpoisoned();
+        let mut table = table.write().unpoisoned();
         for partition in std::mem::take(&mut self.changed) {
-            // No other replica extends a copy of this log from before its truncation, so only a
-            // checkpoint reveals a rollback to that copy. The ticker waits for the table's lock.
-            if let Some(replica) = self.get_mut(partition)
-                && replica.core.high_watermark() > replica.truncated_to
-            {
-                replica.truncated_to = Offset::MAX;
-                context.ticker.request_checkpoint(context.clock.now());
-            }
             let failed =
                 |f: &OpenFailure| CompactStatus::failed(partition, &f.reason, f.is_corrupt);
             let replica = self.get(partition);

@@ -2,7 +2,7 @@
 
 use std::sync::Weak;
 
-use rivven_core_types::{FlushTicket, LogStore, Offset, PartitionId, ReplicaLog};
+use rivven_core_types::{FlushTicket, LogStore, PartitionId, ReplicaLog};
 
 use super::positions::SentPositions;
 use crate::core::PartitionReplica;
@@ -20,8 +20,6 @@ pub(crate) struct Replica {
     pub(crate) sent: SentPositions,
     /// The copy of committed records that are about to be truncated.
     pub(crate) tail_copy: Option<Box<TailCopy>>,
-    /// The log end after a truncation, until the high watermark has passed it; otherwise the maximum.
-    pub(crate) truncated_to: Offset,
     /// Whether the topic has `retention.bytes`.
     pub(crate) has_size_limit: bool,
     /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
@@ -49,7 +47,6 @@ impl Replica {
             watchers: Vec::new(),
             sent: SentPositions::default(),
             tail_copy: None,
-            truncated_to: Offset::MAX,
             has_size_limit: false,
             instance,
             is_flushing: false,
