@@ -8,7 +8,9 @@ use rivven_cluster::coordinator::lost_quorum::read_metadata;
 use rivven_cluster::coordinator::segment_log::{Damage, Salvage};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::Identity;
-use rivven_cluster::types::{Clock as _, FencedState, OsVfs, PartitionState, SystemClock, Vfs};
+use rivven_cluster::types::{
+    Clock as _, FencedState, LogError, OsVfs, PartitionState, SystemClock, Vfs,
+};
 use serde_json::{Value, json};
 
 use crate::backup::lock_stores;
@@ -47,19 +49,28 @@ pub(super) fn run(args: &SalvageArgs, console: Console) -> Result<(), Failure> {
     let _locks = lock_stores(data_dir, &identity, "")?;
     let state = state.map_err(|e| Failure::Failed(format!("cannot read the metadata: {e}")))?;
     let logs = data_dir.join("logs");
-    let partition = find(&state, name).filter(|p| logs.join(p.id.to_string()).is_dir());
-    let partition = partition.ok_or_else(|| {
-        let node = &identity.node_name;
+    let partition = find(&state, name).ok_or_else(|| {
         Failure::BadInput(format!(
-            "{node} has no log {name}; name one as TOPIC-PARTITION"
+            "there is no partition {name}; name one as TOPIC-PARTITION, or by its directory"
         ))
     })?;
+    if !logs.join(partition.id.to_string()).is_dir() {
+        return Err(Failure::BadInput(format!(
+            "{} has no log of {name}. If it has moved one to logs/corrupt, another node has the \
+             last copy, and `status` names that node",
+            identity.node_name
+        )));
+    }
     let others: Vec<&str> = (partition.replicas.iter())
         .filter_map(|id| state.broker(*id))
         .filter(|b| b.state != FencedState::Removed && b.info.name != identity.node_name)
         .map(|broker| broker.info.name.as_str())
         .collect();
     let plan = Salvage::plan(&OsVfs, &logs, partition.id).map_err(|error| {
+        let error = match error {
+            LogError::Io(cause) => cause.to_string(),
+            other => other.to_string(),
+        };
         Failure::Failed(format!(
             "cannot salvage {name}, and nothing was changed: {error}"
         ))
@@ -105,9 +116,9 @@ pub(super) fn run(args: &SalvageArgs, console: Console) -> Result<(), Failure> {
         .ok_or(Failure::Status(2))
 }
 
-/// The partition `TOPIC-INDEX`, where the topic is a name or an id.
+/// The partition `TOPIC-INDEX`, where the topic is a name or an id. It may end a path.
 fn find<'a>(state: &'a ClusterState, name: &str) -> Option<&'a PartitionState> {
-    let (topic, index) = name.rsplit_once('-')?;
+    let (topic, index) = Path::new(name).file_name()?.to_str()?.rsplit_once('-')?;
     let by_id = topic.parse().ok().and_then(|id| state.topic_by_id(&id));
     let topic = by_id.or_else(|| state.topics().find(|t| t.name.as_str() == topic))?;
     state
@@ -165,6 +176,7 @@ fn render(name: &str, damage: &[Damage], kept: Option<&Path>, objection: Option<
         Some(kept) => format!(
             "Salvaged {name}, which lost {lost} of its offsets. Start the node.\nThe damaged files are in {kept}"
         ),
+        None if objection.is_some() => format!("{name} would lose {lost} of its offsets. Nothing was changed"),
         None => format!(
             "{name} would lose {lost} of its offsets. Nothing was changed; confirm with --yes"
         ),

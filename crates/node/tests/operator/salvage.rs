@@ -23,6 +23,7 @@ async fn the_only_replica_returns_without_its_damaged_batch() {
         Some((node, segments.find(|path| path.exists())?))
     };
     let (node, segment) = (0..3).find_map(segment_of).unwrap();
+    let directory = format!("{}/", segment.parent().unwrap().display());
     let segment = std::fs::File::options().write(true).open(segment).unwrap();
     segment.write_all_at(b"rot", 5_000).unwrap();
     let admin = cluster.node(node).ports.admin;
@@ -34,13 +35,14 @@ async fn the_only_replica_returns_without_its_damaged_batch() {
     let salvage = |flags: &[&str]| {
         let mut command = Command::new(NODE);
         command.args(["log", "salvage"]).arg(&data_dir);
-        run(command.arg("orders-0").args(flags), b"")
+        run(command.args(flags), b"")
     };
-    assert_fails(&salvage(&["--yes"]), 2, "in use");
+    assert_fails(&salvage(&["orders-0", "--yes"]), 2, "in use");
     cluster.stop(node, LIMIT).await.unwrap();
-    assert_fails(&salvage(&[]), 2, "loses offset 1\n");
-    assert!(success(salvage(&["--yes", "--json"])).contains(r#""lost_offsets":1"#));
-    assert!(success(salvage(&["--yes"])).contains("no damage"));
+    assert_fails(&salvage(&["orders-7"]), 2, "no partition orders-7");
+    assert_fails(&salvage(&[&directory]), 2, "loses offset 1\n");
+    assert!(success(salvage(&["orders-0", "--yes", "--json"])).contains(r#""lost_offsets":1"#));
+    assert!(success(salvage(&["orders-0", "--yes"])).contains("no damage"));
     cluster.spawn(node).unwrap();
     cluster.wait_in_sync(LIMIT).await.unwrap();
     topics.feed("produce orders", "fourth\n");
