@@ -165,6 +165,8 @@ tests:
         values: 1x60
       - series: 'rivven_unclean_elections_total{job="rivven",instance="a:9094"}'
         values: 0x50 1x10
+      - series: 'rivven_partition_recoveries_total{job="rivven",instance="a:9094"}'
+        values: 0x50 1x10
       - series: 'rivven_isr_committed_truncations_total{job="rivven",instance="a:9094"}'
         values: 0x50 1x10
       - series: 'rivven_raft_restarts_total{job="rivven",instance="a:9094"}'
@@ -195,6 +197,7 @@ tests:
           - { labels: '{alertname="RivvenDiskFillingUp", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenRaftDiskStalled", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenUncleanElection", instance="a:9094"}', value: 1 }
+          - { labels: '{alertname="RivvenUncleanRecovery", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenCommittedRecordsTruncated", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenRaftRestarted", instance="a:9094"}', value: 1 }
           - { labels: '{alertname="RivvenRaftSnapshotFailing", instance="a:9094"}', value: 1 }

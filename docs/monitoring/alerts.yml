@@ -477,6 +477,15 @@ groups:
             Committed records may be lost. Its log names the partition; check it against the producers' data.
           runbook: docs/operate/monitoring.md#alerts
 
+      - alert: RivvenUncleanRecovery
+        expr: increase(rivven_partition_recoveries_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} elected the longest log of a partition without a complete replica"
+          description: >-
+            Committed records may be lost. Its log names the partition; check it against the producers' data.
+          runbook: docs/operate/monitoring.md#alerts
+
       - alert: RivvenCommittedRecordsTruncated
         expr: increase(rivven_isr_committed_truncations_total[15m]) > 0
         labels: { severity: critical }
