@@ -116,6 +116,15 @@ impl PartitionReplica {
         elections: impl FnOnce() -> UncleanElections,
         log: &dyn ReplicaLog,
     ) -> Option<Precaution> {
+        if let FetchReply::OutOfRange { log_start, log_end } = reply {
+            // This log has deleted, and so committed, offsets that the leader would use again.
+            let offers = *log_end < log.log_start()
+                && self.is_electable(self.me)
+                && self.offer() == Some(Offer::NotMade)
+                && self.is_current(asked, log)
+                && elections() != UncleanElections::Unknown;
+            return offers.then_some(Precaution::Offer(*log_start));
+        }
         let FetchReply::Fetched(ReplicaFetched::Diverging { epoch, end }) = reply else {
             return None;
         };
@@ -234,9 +243,15 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) -> bool {
         let position = &fetch.position;
+        // An empty log has no epoch to compare. If it is electable, it had what it has deleted.
+        let shared = if self.is_electable(fetch.broker) {
+            position.durable_end.max(position.log_start)
+        } else {
+            position.durable_end
+        };
         // A lower log start would bring deleted records back.
         let accepts = !self.has_followed
-            && self.may_be_committed() <= position.durable_end
+            && self.may_be_committed() <= shared
             && position.log_start >= log.log_start();
         // A fenced follower cannot lead yet, and repeats its offer.
         if accepts && view.is_eligible(fetch.broker, fetch.node_epoch) {

@@ -182,7 +182,7 @@ async fn a_restarted_leader_gives_way_to_a_longer_log_and_one_that_has_followed_
 /// Retention or DeleteRecords has removed the records that both logs had.
 #[tokio::test(start_paused = true)]
 async fn a_restarted_leader_gives_way_to_a_longer_log_after_either_has_deleted_records() {
-    for (holder_start, leader_start) in [(0, 1), (1, 0), (1, 1), (2, 0), (2, 1)] {
+    for (holder_start, leader_start) in [(0, 1), (1, 0), (1, 1), (2, 0), (2, 1), (4, 0), (4, 1)] {
         for is_later_epoch in [false, true] {
             let case = format!("{holder_start} {leader_start} {is_later_epoch}");
             let mut cluster = Cluster::start(Durability::Fsync, 1).await;
@@ -201,6 +201,10 @@ async fn a_restarted_leader_gives_way_to_a_longer_log_after_either_has_deleted_r
                 cluster.node(id).shutdown().await;
                 let mut log = cluster.stores[&broker(id)].open(partition).unwrap().log;
                 log.trim_start(at(start)).unwrap();
+                if start == 4 {
+                    // A log that has never had a record has no epoch.
+                    log.reset_to(at(start)).unwrap();
+                }
                 drop(log);
                 crash(&mut cluster, id).await;
             }
