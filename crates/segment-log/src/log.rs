@@ -352,16 +352,20 @@ impl SegmentLog {
         missing_files::check_active_segment(self.dir.files().vfs(), &self.segments)?;
         self.epochs.save_if_needed(&self.dir)?;
         let mut buffer = WriteBuffer::new(batches);
+        let mut span = self.retention.span(self.segments.last());
         for batch in batches {
             let bytes = batch.header().total_bytes;
-            let is_full = self.appender.is_full(&self.segments, &buffer, bytes);
+            let is_full = self.appender.is_full(&self.segments, &buffer, bytes)
+                || span.ends_before(batch.header());
             if is_full || !buffer.has_space_for(bytes) {
                 self.appender
                     .write(&mut self.segments, &mut buffer, self.flusher.gate())?;
             }
             if is_full {
                 self.begin_segment()?;
+                span = self.retention.span(None);
             }
+            span.add(batch.header());
             base = buffer
                 .push(batch, base, epoch)
                 .ok_or(io::ErrorKind::InvalidInput)?;

@@ -1,13 +1,40 @@
 //! Retention: decides which whole segments are deleted from the start of the log, by age and by
 //! size.
 
-use rivven_core_types::{LogConfig, LogError, Offset, UnixMillis};
+use rivven_core_types::{BatchHeader, LogConfig, LogError, Offset, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use crate::log::read::batches::BatchChecker;
 use crate::segment::Segment;
 use crate::segment::age::{is_implausible, is_older, is_undated};
 use crate::segment::list::SegmentList;
+
+/// An append closes a segment for its timestamps only beyond this size and this span, so that a
+/// backfill creates no tiny segments. The periodic check closes the others.
+const MIN_SPAN_BYTES: u64 = 256 << 10;
+const MIN_SPAN_MS: u64 = 30_000;
+
+/// The time that the active segment covers during an append. A replica that catches up would
+/// otherwise put old records into one segment with new ones, and keep them as long as those.
+pub(super) struct Span {
+    max_ms: u64,
+    first_timestamp: i64,
+    bytes: u64,
+}
+
+impl Span {
+    pub(super) fn ends_before(&self, batch: &BatchHeader) -> bool {
+        let time = UnixMillis(batch.max_timestamp);
+        self.bytes >= MIN_SPAN_BYTES && is_older(self.first_timestamp, self.max_ms, time)
+    }
+
+    pub(super) const fn add(&mut self, batch: &BatchHeader) {
+        if batch.record_count > 0 && self.first_timestamp == i64::MIN {
+            self.first_timestamp = batch.max_timestamp;
+        }
+        self.bytes += batch.total_bytes as u64;
+    }
+}
 
 /// A topic's retention settings, and the rules that apply them.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -22,6 +49,16 @@ impl Retention {
 
     pub(super) const fn segment_ms(&self) -> u64 {
         self.config.segment_ms
+    }
+
+    /// The span of the active segment, or of a new one.
+    pub(super) fn span(&self, active: Option<&Segment>) -> Span {
+        let max_ms = self.config.segment_ms.max(MIN_SPAN_MS);
+        Span {
+            max_ms: self.config.retention_ms.map_or(u64::MAX, |_| max_ms),
+            first_timestamp: active.map_or(i64::MIN, |segment| segment.first_timestamp),
+            bytes: active.map_or(0, |segment| segment.length),
+        }
     }
 
     /// The time until which retention has nothing to do, provided that the log does not change.

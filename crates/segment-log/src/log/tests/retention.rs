@@ -132,3 +132,26 @@ fn a_follower_closes_segments_so_that_it_can_drop_what_its_leader_drops() {
     log.trim_start(o(2)).unwrap();
     assert!(log.size_bytes() < before);
 }
+
+#[test]
+fn a_replica_that_catches_up_does_not_keep_old_records_as_long_as_new_ones() {
+    const HOUR: u32 = 3_600_000;
+    for (value_bytes, segments, start) in [(200_000, 5, 6), (100, 1, 0)] {
+        let vfs = MemVfs::new();
+        let (mut log, _) = open(&vfs);
+        let config = LogConfig {
+            retention_ms: Some((3 * HOUR).into()),
+            segment_ms: HOUR.into(),
+            ..LogConfig::default()
+        };
+        configured(&mut log, config);
+        let value = vec![0; value_bytes];
+        let hourly = |n| batch(1, &value, n * i64::from(HOUR)).restamped(o(n), e(0));
+        let batches: Vec<_> = (0..10).map(hourly).collect();
+        log.append_replicated_batches(&batches).unwrap();
+        flush(&mut log);
+        assert_eq!(segment_files(&vfs).len(), segments);
+        let now = UnixMillis((9 * HOUR).into());
+        assert_eq!(log.apply_retention(now, o(10)).unwrap(), o(start));
+    }
+}
