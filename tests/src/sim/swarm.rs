@@ -306,6 +306,8 @@ async fn exercise(
     let recovery_millis = ctx.millis() - ended;
     if let Some(retained) = retained {
         retained.wait_until_expired(ctx, RECOVERY_LIMIT).await;
+        // The scrubber may have found a flipped bit meanwhile, and begun a repair.
+        wait_until_equal(ctx).await;
     }
     if ctx.violation().is_none() {
         check_addresses(ctx);
@@ -533,6 +535,10 @@ async fn recover(
         let groups = format!("{:?}", ctx.history().groups);
         ctx.violate("groups come to rest", groups);
     }
+    wait_until_equal(ctx).await;
+}
+
+async fn wait_until_equal(ctx: &RunContext) {
     if !ctx
         .wait(RECOVERY_LIMIT, |s| {
             is_healthy(s) && replicated(s) && are_logs_equal(s)
