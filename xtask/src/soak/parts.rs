@@ -34,7 +34,7 @@ pub(super) const PARTS: [Part; 19] = [
     },
     Part {
         name: "coverage",
-        about: "50 fixed seeds, which must reach every mark and repeat their traces; 6 with reassignments, 20 with compaction, 20 with transactions",
+        about: "70 fixed seeds, which must reach every mark and repeat their traces; 6 with reassignments, 20 with compaction, 20 with transactions",
         run: coverage,
     },
     Part {
@@ -199,7 +199,7 @@ fn coverage(options: Options) -> Result<Report, Failure> {
         },
         |sim, report| {
             let output =
-                sim.play_twice("--seed 1 --seeds 50 --secs 120 --dense --marks", report)?;
+                sim.play_twice("--seed 1 --seeds 70 --secs 120 --dense --marks", report)?;
             regressions::record(&root()?, "--secs 120 --dense", &output)
         },
     ];
