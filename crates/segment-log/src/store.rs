@@ -267,16 +267,28 @@ impl SegmentLogStore {
         self.0.truncations.lock().unpoisoned()
     }
 
-    /// Counts a truncation that has removed records, before the log takes others in their place.
-    /// A shortage does not fail it.
-    fn count_truncation(&self, log: &mut SegmentLog) -> Result<(), LogError> {
+    /// Runs `truncate`, which removes the log's last records, and counts it. The count comes first,
+    /// so that neither a crash nor a shortage leaves a truncation uncounted.
+    fn truncate_counted<T>(
+        &self,
+        log: &mut SegmentLog,
+        truncate: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
         if self.stored_logs().is_none() {
-            return Ok(());
+            return truncate(log);
         }
-        let count = match log.count_truncation() {
-            Err(error) if error.is_shortage() => return Ok(()),
-            count => count?,
-        };
+        // The lower count of a rolled-back log must reveal it for as long as it has its stale tail.
+        let is_rolled_back = self.truncations().rolled_back().contains(&log.partition());
+        if is_rolled_back {
+            let truncated = truncate(log)?;
+            return self.count_truncation(log).map(|()| truncated);
+        }
+        self.count_truncation(log)?;
+        truncate(log)
+    }
+
+    fn count_truncation(&self, log: &mut SegmentLog) -> Result<(), LogError> {
+        let count = log.count_truncation()?;
         let mut truncations = self.truncations();
         truncations.set(log.partition(), count);
         if let Err(error) = truncations.save(self.vfs()) {

@@ -9,6 +9,7 @@ use crate::state_files::truncations;
 impl SegmentLog {
     /// Durably raises the log's count of truncations, and returns it.
     pub(crate) fn count_truncation(&mut self) -> Result<u64, LogError> {
+        self.begin_change()?;
         let (files, dir) = (self.dir.files(), self.dir.path());
         let raised = files.with_descriptors(|vfs| truncations::raise_count(vfs, dir));
         let synced = raised.and_then(|count| {

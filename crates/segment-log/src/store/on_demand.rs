@@ -201,20 +201,17 @@ impl LogOnDemand {
         changed
     }
 
-    /// Like [`Self::change`], for a change that may remove the log's last records.
+    /// Like [`Self::change`], for a change that removes the records at `from` and above, if any.
     fn truncate<T>(
         &mut self,
+        from: Offset,
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
+        if !(self.log_start()..self.log_end()).contains(&from) {
+            return self.change(change);
+        }
         let store = self.store.clone();
-        self.change(|log| {
-            let (start, end) = (log.log_start(), log.log_end());
-            let changed = change(log)?;
-            if start < end && log.log_end() != end {
-                store.count_truncation(log)?;
-            }
-            Ok(changed)
-        })
+        self.change(|log| store.truncate_counted(log, change))
     }
 
     fn unload_if_idle(&mut self) {
@@ -401,7 +398,7 @@ impl ReplicaLog for LogOnDemand {
             let _any = self.epochs.truncate(end);
             return Ok(Offset::ZERO);
         }
-        self.truncate(|log| log.truncate_to(end))
+        self.truncate(end, |log| log.truncate_to(end))
     }
 
     fn reset_to(&mut self, start: Offset) -> Result<(), LogError> {
@@ -409,7 +406,7 @@ impl ReplicaLog for LogOnDemand {
             self.epochs = EpochTable::default();
             return Ok(());
         }
-        self.truncate(|log| log.reset_to(start))
+        self.truncate(self.log_start(), |log| log.reset_to(start))
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
@@ -562,7 +559,7 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn reset_for_copy(&mut self, start: Offset, horizon: Offset) -> Result<(), LogError> {
-        self.change(|log| log.reset_for_copy(start, horizon))
+        self.truncate(self.log_start(), |log| log.reset_for_copy(start, horizon))
     }
 
     fn resume(&mut self) -> Result<(), LogError> {

@@ -141,3 +141,62 @@ fn the_successor_of_a_truncated_log_is_no_older_copy() {
         assert_eq!(logs.committed_offsets().unwrap()[&partition()], o(4));
     }
 }
+
+#[test]
+fn neither_a_crash_nor_a_full_disk_leaves_a_truncation_uncounted() {
+    let changes: [fn(&mut dyn ReplicaLog) -> bool; 3] = [
+        |log| log.truncate_to(o(4)).is_ok(),
+        |log| log.reset_to(o(0)).is_ok(),
+        |log| log.reset_for_copy(o(0), o(18)).is_ok(),
+    ];
+    for change in changes {
+        for syncs in std::iter::once(None).chain((0..).map(Some)) {
+            let vfs = MemVfs::new();
+            let (logs, records) = written(&vfs);
+            let older = vfs.copy();
+            let mut log = logs.open(partition()).unwrap().log;
+            match syncs {
+                Some(syncs) => vfs.blow_after_syncs(syncs),
+                None => vfs.limit_space(Some(0)),
+            }
+            let is_complete = change(&mut *log) && syncs.is_some();
+            vfs.limit_space(None);
+            let vfs = vfs.lose_power(&mut Rng::new(1));
+            if everything(&open(&vfs).0) == records {
+                assert!(!is_complete);
+                continue;
+            }
+            vfs.restore_directory(Path::new(DIR), &older);
+            let committed = store(&vfs.restart_process()).committed_offsets().unwrap();
+            assert_eq!(committed.get(&partition()), Some(&Offset::MAX), "{syncs:?}");
+            if is_complete {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_rollback_stays_reported_if_a_crash_prevents_the_truncation_of_its_tail() {
+    for syncs in 0.. {
+        let vfs = MemVfs::new();
+        let (logs, records) = written(&vfs);
+        let older = vfs.copy();
+        truncate(&logs);
+        vfs.restore_directory(Path::new(DIR), &older);
+        let vfs = vfs.restart_process();
+        let logs = store(&vfs);
+        logs.remember_stored().unwrap();
+        let mut log = logs.open(partition()).unwrap().log;
+        vfs.blow_after_syncs(syncs);
+        let is_complete = log.truncate_to(o(4)).is_ok() && !vfs.is_blown();
+        let vfs = vfs.lose_power(&mut Rng::new(1));
+        let committed = store(&vfs).committed_offsets().unwrap();
+        let is_reported = committed.get(&partition()) == Some(&Offset::MAX);
+        assert!(is_reported || everything(&open(&vfs).0) != records);
+        if is_complete {
+            assert!(!is_reported);
+            break;
+        }
+    }
+}
