@@ -242,6 +242,27 @@ async fn follower() -> (TestNode, u64) {
     (node, target)
 }
 
+/// An earlier release sends this where a snapshot is due.
+#[tokio::test(start_paused = true)]
+async fn entries_that_skip_purged_ones_are_refused() {
+    let (node, target) = follower().await;
+    let append = |prev: Option<u64>, index| {
+        let message = AppendMessage {
+            target,
+            vote: vote(),
+            prev: prev.map(at),
+            commit: Some(at(0)),
+        };
+        let body = encode_entries(&[entry(target, index)]).unwrap();
+        send(node.handle(), RpcKind::RAFT_APPEND, message, body)
+    };
+    for prev in [None, Some(0)] {
+        assert!(matches!(append(prev, 5).await, Err(RpcError::Malformed(_))));
+    }
+    let reply: AppendReply = decode_reply(&append(Some(0), 1).await.unwrap()).unwrap();
+    assert!(matches!(reply, AppendReply::Success), "{reply:?}");
+}
+
 /// A snapshot up to `last`, as one chunk.
 fn chunk(target: u64, last: u64) -> (SnapshotMessage, Bytes) {
     let id: LogId = at(0).into();
