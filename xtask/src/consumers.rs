@@ -31,7 +31,7 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 /// Users get these through `rivven-node`, whose installation builds them.
-const PARTS_OF_NODE: [&str; 4] = [
+pub(crate) const PARTS_OF_NODE: [&str; 4] = [
     "rivven-cli",
     "rivven-health",
     "rivven-kafka-client",

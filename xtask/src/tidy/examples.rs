@@ -1,6 +1,7 @@
 //! Every crate's README shows one of its examples unchanged, and the main examples stay short.
 
 use super::Finding;
+use crate::consumers::PARTS_OF_NODE;
 use crate::workspace::Workspace;
 use crate::{files, readme};
 
@@ -24,6 +25,9 @@ pub(super) fn check(workspace: &Workspace) -> Vec<Finding> {
         let read = |path: &str| files::read(&package.directory().join(path)).unwrap_or_default();
         let examples = files::list(&package.directory().join("examples"));
         let examples: Vec<String> = examples.iter().flat_map(|p| files::read(p)).collect();
+        if examples.is_empty() && !PARTS_OF_NODE.contains(&package.name.as_str()) {
+            findings.push(Finding::new(RULE, &package.name, "it has no example"));
+        }
         let fault = readme_fault(&read("README.md"), &read("src/lib.rs"), &examples);
         findings.extend(fault.map(|text| Finding::new(RULE, &package.name, text)));
     }
