@@ -53,6 +53,8 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="records_truncated",node="c"}'
         values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="unclean_recovery",node="c"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="b:9094",cause="node_down",node="c"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="requests_refused",node="c"}'
@@ -118,6 +120,7 @@ tests:
           - { labels: '{alertname="RivvenLogRemovalFailing", cause="log_removal_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenLogsSetAside", cause="logs_set_aside", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenRecordsTruncated", cause="records_truncated", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenRecentUncleanRecovery", cause="unclean_recovery", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenRequestsRefused", cause="requests_refused", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenWrongCertificate", cause="wrong_certificate", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenJobFailing", cause="job_failing", node="c"}', value: 1 }

@@ -402,6 +402,15 @@ groups:
             They are in logs/set-aside. Delete them if they are not needed.
           runbook: docs/operate/troubleshooting.md#logs-that-were-set-aside
 
+      - alert: RivvenRecentUncleanRecovery
+        expr: max by (job, cause, node) (rivven_health_notice{cause="unclean_recovery"})
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "Node {{ $labels.node }} has run an unclean recovery within the last day"
+          description: "Committed records may be lost. `rivven-node status` names the latest partition."
+          runbook: docs/operate/troubleshooting.md#an-unclean-election
+
       - alert: RivvenRecordsTruncated
         expr: max by (job, cause, node) (rivven_health_notice{cause="records_truncated"})
         for: 5m

@@ -134,6 +134,14 @@ impl Incidents {
         self.repaired(Cause::CorruptionFound, what, partition, detail);
     }
 
+    /// Says that this node, as the controller, has elected the longest of a partition's shortened
+    /// logs.
+    pub fn unclean_recovery(&self, partition: PartitionId) {
+        let what = "the controller has elected the longest log, since none was surely complete";
+        let detail = "committed records may be lost";
+        self.repaired(Cause::UncleanRecovery, what, partition, detail);
+    }
+
     fn repaired(&self, cause: Cause, what: &'static str, partition: PartitionId, detail: &str) {
         let all = &mut self.log().repairs;
         let repairs = Repairs {

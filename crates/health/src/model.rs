@@ -267,6 +267,8 @@ causes! {
     CorruptionFound = "corruption_found",
     /// An ordinary topic has the name `__consumer_offsets`, so lag monitors read no offsets there.
     InternalTopicHidden = "internal_topic_hidden",
+    /// A notice: no replica of a partition was known to be complete, so the longest log leads.
+    UncleanRecovery = "unclean_recovery",
 }
 
 /// What the subjects of a finding are.

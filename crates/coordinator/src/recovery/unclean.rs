@@ -163,7 +163,7 @@ impl UncleanRecovery {
             Ok(committed) => {
                 crate::metrics::PARTITION_RECOVERIES.get().increment(1);
                 tracing::warn!(
-                    partition = %id, result = ?committed.result,
+                    partition = %id, result = ?committed.result, unclean_recovery = true,
                     "recovered from the longest log left; records that no log has are lost"
                 );
             }

@@ -69,6 +69,9 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
              it may be committed in other partitions: check the application's output."
         }
         Cause::CorruptionFound => "Check the node's disk, and replace it if this recurs.",
+        Cause::UncleanRecovery => {
+            "Check the partition against the producers' data. That node's log names all of them."
+        }
         _ => "Remove the cause. The node's log has more.",
     };
     (

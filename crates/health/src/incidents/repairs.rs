@@ -1,5 +1,5 @@
-//! What this node has repaired by itself: a transaction that the coordinator did not know, or a
-//! corrupt replica.
+//! What this node has repaired by itself: a transaction that the coordinator did not know, a
+//! corrupt replica, or a partition without a complete log.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,9 @@ impl Repairs {
             1 => format!("in {name} ({})", self.detail),
             count => format!("the latest of {count} was in {name} ({})", self.detail),
         };
-        let severity = (age < FINDING_TIME).then_some(Severity::Warning);
+        // An unclean recovery is the usual way to start after a power loss on all nodes.
+        let is_finding = age < FINDING_TIME && self.cause != Cause::UncleanRecovery;
+        let severity = is_finding.then_some(Severity::Warning);
         (age < NOTICE_TIME).then(|| fault(self.cause, severity, self.what, &detail))
     }
 }

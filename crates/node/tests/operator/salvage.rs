@@ -1,12 +1,22 @@
-//! `rivven-node log salvage` on the only replica of a partition.
+//! The only replica of a partition is damaged or missing.
 
 use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 
 use rivven_harness::process::{ClusterOptions, ProcessCluster};
 
 use crate::topics::{LIMIT, NODE, Topics, assert_fails, run, success};
 use crate::transactions::served;
+
+fn only_segment(cluster: &ProcessCluster) -> (usize, PathBuf) {
+    let segment_of = |node: usize| {
+        let logs = std::fs::read_dir(cluster.node(node).data_dir().join("logs")).unwrap();
+        let mut segments = logs.map(|log| log.unwrap().path().join("00000000000000000000.log"));
+        Some((node, segments.find(|path| path.exists())?))
+    };
+    (0..3).find_map(segment_of).unwrap()
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_replica_returns_without_its_damaged_batch() {
@@ -17,12 +27,7 @@ async fn the_only_replica_returns_without_its_damaged_batch() {
     for line in ["first\n", &("x".repeat(10_000) + "\n"), "third\n"] {
         topics.feed("produce orders", line);
     }
-    let segment_of = |node: usize| {
-        let logs = std::fs::read_dir(cluster.node(node).data_dir().join("logs")).unwrap();
-        let mut segments = logs.map(|log| log.unwrap().path().join("00000000000000000000.log"));
-        Some((node, segments.find(|path| path.exists())?))
-    };
-    let (node, segment) = (0..3).find_map(segment_of).unwrap();
+    let (node, segment) = only_segment(&cluster);
     let directory = format!("{}/", segment.parent().unwrap().display());
     let segment = std::fs::File::options().write(true).open(segment).unwrap();
     segment.write_all_at(b"rot", 5_000).unwrap();
@@ -49,4 +54,21 @@ async fn the_only_replica_returns_without_its_damaged_batch() {
     let records = topics.records("orders");
     let offsets: Vec<_> = records.iter().map(|r| r["offset"].clone()).collect();
     assert_eq!(offsets, [0, 2, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_returns_without_its_only_log_gets_a_notice() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let topics = Topics::of(&cluster);
+    topics.text("create orders --partitions 1 --replicas 1");
+    topics.feed("produce orders", "first\n");
+    let (node, segment) = only_segment(&cluster);
+    cluster.stop(node, LIMIT).await.unwrap();
+    std::fs::remove_dir_all(segment.parent().unwrap()).unwrap();
+    cluster.spawn(node).unwrap();
+    let admin = cluster.node(node).ports.admin;
+    let overview = served(admin, "/api/overview", "unclean_recovery").await;
+    assert!(overview.contains("in orders-0"), "{overview}");
+    served(admin, "/metrics", r#"notice{cause="unclean_recovery""#).await;
 }

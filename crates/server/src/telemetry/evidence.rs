@@ -28,6 +28,8 @@ const RECOVERED: &str = "recovered_job";
 const ORPHAN_START: &str = "first_offset";
 /// One with this field says that a corrupt replica is fetched again.
 const REPAIRED: &str = "repaired";
+/// One with this field says that the controller has elected the longest log left.
+const UNCLEAN_RECOVERY: &str = "unclean_recovery";
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
 const KNOWN: [&str; 4] = [
@@ -77,6 +79,9 @@ impl Tap {
         let has = |name| metadata.fields().field(name).is_some();
         if let Some(partition) = line.partition.filter(|_| has(REPAIRED)) {
             return self.incidents.corruption_repaired(partition);
+        }
+        if let Some(partition) = line.partition.filter(|_| has(UNCLEAN_RECOVERY)) {
+            return self.incidents.unclean_recovery(partition);
         }
         let gravity = match *metadata.level() {
             Level::ERROR => Gravity::Error,
