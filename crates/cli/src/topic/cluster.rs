@@ -69,6 +69,16 @@ pub(crate) fn route(client: &mut Client, name: &str) -> Result<Route, Failure> {
     Ok(Route::new(&existing(client, &[name.to_owned()])?, name)?)
 }
 
+/// Like [`route`], for a command that adds or deletes records.
+pub(super) fn writable_route(client: &mut Client, name: &str) -> Result<Route, Failure> {
+    let route = route(client, name)?;
+    if route.topic.is_internal {
+        let message = format!("{name} is internal and read-only");
+        return Err(Failure::BadInput(message));
+    }
+    Ok(route)
+}
+
 /// The partitions that are `named`, or else all, in order.
 pub(crate) fn chosen_partitions(route: &Route, named: &[i32]) -> Result<Vec<i32>, Failure> {
     let count = route.partition_count();

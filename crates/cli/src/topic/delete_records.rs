@@ -103,7 +103,7 @@ fn records<'a>(cuts: impl IntoIterator<Item = &'a Cut>) -> usize {
 
 pub(super) fn run(args: &DeleteRecordsArgs, console: Console) -> Result<(), Failure> {
     let (topic, mut client) = (&args.topic, args.kafka.client()?);
-    let mut route = cluster::route(&mut client, topic)?;
+    let mut route = cluster::writable_route(&mut client, topic)?;
     check_allowed(&mut client, topic)?;
     let mut cuts = plan(&mut client, &mut route, args)?;
     let unread = unread(&mut client, topic, &cuts, console);

@@ -89,7 +89,7 @@ impl Receipts {
 
 pub(super) fn run(args: ProduceArgs, console: Console) -> Result<(), Failure> {
     let mut client = args.kafka.client()?;
-    let route = cluster::route(&mut client, &args.topic)?;
+    let route = cluster::writable_route(&mut client, &args.topic)?;
     let count = route.partition_count();
     let checked = cluster::check_partition(&args.topic, count, args.partition.unwrap_or(0));
     checked.map_err(Failure::BadInput)?;

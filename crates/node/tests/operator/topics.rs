@@ -177,6 +177,8 @@ fn refuse_bad_input(topics: &Topics) {
         ("delete orders", "y\n", "--yes"),
         ("delete orders absent --yes", "", "absent"),
         ("produce orders -p 3", "x\n", "no partition 3"),
+        ("produce __consumer_offsets", "x\n", "read-only"),
+        ("delete-records __consumer_offsets --all", "", "read-only"),
         ("produce orders -K :", "k:v\nv\n", "line 2"),
         ("consume orders -o 5", "", "beyond the end"),
     ] {
