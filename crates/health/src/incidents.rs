@@ -135,11 +135,11 @@ impl Incidents {
     }
 
     /// Says that this node, as the controller, has elected the longest of a partition's shortened
-    /// logs.
-    pub fn unclean_recovery(&self, partition: PartitionId) {
-        let what = "the controller has elected the longest log, since none was surely complete";
-        let detail = "committed records may be lost";
-        self.repaired(Cause::UncleanRecovery, what, partition, detail);
+    /// logs, which is on the node `leader`.
+    pub fn unclean_recovery(&self, partition: PartitionId, leader: &str) {
+        let what = "the controller has run an unclean recovery";
+        let detail = format!("the longest log left, on {leader}, may lack committed records");
+        self.repaired(Cause::UncleanRecovery, what, partition, &detail);
     }
 
     fn repaired(&self, cause: Cause, what: &'static str, partition: PartitionId, detail: &str) {

@@ -31,7 +31,7 @@ use rivven_core_types::{
 };
 use rivven_isr::ReplicaRole;
 use rivven_metadata::{
-    BrokerRecord, ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim,
+    BrokerRecord, ClusterState, Command, CommandResult, MetadataLevel, Rejection, ReplicaClaim,
 };
 use tokio::time::Instant;
 
@@ -162,10 +162,7 @@ impl UncleanRecovery {
         match self.proposer.commit(&command, PROPOSE_DEADLINE).await {
             Ok(committed) => {
                 crate::metrics::PARTITION_RECOVERIES.get().increment(1);
-                tracing::warn!(
-                    partition = %id, result = ?committed.result, unclean_recovery = true,
-                    "recovered from the longest log left; records that no log has are lost"
-                );
+                log_recovery(id, &committed.result, &self.state.current());
             }
             Err(error) => tracing::warn!(partition = %id, %error, "recovery refused"),
         }
@@ -312,6 +309,21 @@ impl UncleanRecovery {
         let reply = messages::decode(meta).and_then(|request| self.claims(&request));
         Reply::Now(reply.and_then(|reply| reply.to_response()))
     }
+}
+
+/// The field `unclean_recovery` makes the line a notice of the node.
+fn log_recovery(partition: PartitionId, result: &CommandResult, state: &ClusterState) {
+    let topic = state.topic_by_id(&partition.topic).map(|t| t.name.as_str());
+    let leader = if let CommandResult::PartitionElected { partition } = result {
+        partition.leader.and_then(|id| state.broker(id))
+    } else {
+        None
+    };
+    let leader = leader.map(|broker| broker.info.name.as_str());
+    tracing::warn!(
+        topic, %partition, leader, unclean_recovery = true,
+        "recovered from the longest log left; records that no log has are lost"
+    );
 }
 
 /// Logs the offline logs that block a recovery, except those already in `reported`. Returns all of

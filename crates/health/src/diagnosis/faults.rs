@@ -70,7 +70,8 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
         }
         Cause::CorruptionFound => "Check the node's disk, and replace it if this recurs.",
         Cause::UncleanRecovery => {
-            "Check the partition against the producers' data. That node's log names all of them."
+            "Check the partition against the producers' data. For the others, search that \
+             controller's log for `unclean_recovery`."
         }
         _ => "Remove the cause. The node's log has more.",
     };

@@ -30,7 +30,10 @@ impl Repairs {
     pub(super) fn fault(&self, state: &ClusterState, now: Instant) -> Option<FaultReport> {
         let (age, id) = (now.duration_since(self.at), self.partition);
         let topic = state.topic_by_id(&id.topic);
-        let name = topic.map_or_else(|| id.to_string(), |t| format!("{}-{}", t.name, id.index));
+        let name = topic.map_or_else(
+            || "a deleted topic".to_owned(),
+            |t| format!("{}-{}", t.name, id.index),
+        );
         let detail = match self.count {
             1 => format!("in {name} ({})", self.detail),
             count => format!("the latest of {count} was in {name} ({})", self.detail),

@@ -69,6 +69,9 @@ async fn a_partition_that_returns_without_its_only_log_gets_a_notice() {
     cluster.spawn(node).unwrap();
     let admin = cluster.node(node).ports.admin;
     let overview = served(admin, "/api/overview", "unclean_recovery").await;
-    assert!(overview.contains("in orders-0"), "{overview}");
+    let place = format!("in orders-0 (the longest log left, on node-{}", node + 1);
+    assert!(overview.contains(&place), "{overview}");
     served(admin, "/metrics", r#"notice{cause="unclean_recovery""#).await;
+    topics.text("delete orders --yes");
+    served(admin, "/api/overview", "in a deleted topic").await;
 }

@@ -81,7 +81,7 @@ impl Tap {
             return self.incidents.corruption_repaired(partition);
         }
         if let Some(partition) = line.partition.filter(|_| has(UNCLEAN_RECOVERY)) {
-            return self.incidents.unclean_recovery(partition);
+            return self.incidents.unclean_recovery(partition, &line.leader);
         }
         let gravity = match *metadata.level() {
             Level::ERROR => Gravity::Error,
@@ -164,6 +164,7 @@ struct Line {
     job: Option<(String, bool)>,
     partition: Option<PartitionId>,
     producer: Option<String>,
+    leader: String,
     first_offset: Option<String>,
 }
 
@@ -192,6 +193,7 @@ impl Visit for Line {
                 match name {
                     "partition" => self.partition = partition_of(&value),
                     "producer" => self.producer = Some(value),
+                    "leader" => self.leader = value,
                     ORPHAN_START => self.first_offset = Some(value),
                     _ => {}
                 }
