@@ -33,6 +33,10 @@ pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<String> {
 
 /// Prints the content of an X.501 `Name`: its relative names, from last to first.
 pub(crate) fn print(content: &[u8]) -> Option<String> {
+    // yasna overflows when it skips a value with a huge length.
+    if !CertificateInfo::is_well_formed_name(content) {
+        return None;
+    }
     let name =
         TaggedDerValue::from_tag_pc_and_bytes(TAG_SEQUENCE, PCBit::Constructed, content.to_vec());
     // BER, because some CAs do not sort the attributes of a relative name.
@@ -142,6 +146,14 @@ mod tests {
     fn a_value_cannot_pose_as_further_attributes() {
         let subject = printed(vec![(DnType::CommonName, " a,OU=admins+x\0\\ ".into())]);
         assert_eq!(subject, r"CN=\ a\,OU\=admins\+x\00\\\ ");
+    }
+
+    #[test]
+    fn a_value_may_be_a_sequence_but_not_longer_than_its_name() {
+        let address = b"\x31\x0c\x30\x0a\x06\x03\x55\x04\x10\x30\x03\x0c\x01x";
+        assert_eq!(print(address).unwrap(), "2.5.4.16=#30030c0178");
+        let huge = b"\x31\x11\x30\x0f\x06\x03\x55\x04\x07\x1e\x88\xff\xff\xff\xff\xff\xff\xff\xff";
+        assert_eq!(print(huge), None);
     }
 
     #[test]

@@ -7,9 +7,13 @@ use std::time::{Duration, SystemTime};
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag};
 
+use super::x509::{elements, inside};
+
 /// The period from `notBefore` to `notAfter` of a certificate in DER format (RFC 5280, section
 /// 4.1.2.5). `None` if it is malformed.
 pub fn validity(certificate: &[u8]) -> Option<RangeInclusive<SystemTime>> {
+    // yasna overflows when it skips a field with a huge length.
+    let _fields = elements(inside(certificate)?.first()?.content)?;
     let (start, end) = yasna::parse_ber(certificate, |reader| {
         leading_fields(reader, |certificate| {
             leading_fields(certificate.next(), period)
@@ -120,5 +124,7 @@ mod tests {
         }
         assert_eq!(validity(&[0x30, 0x84, 0xFF, 0xFF, 0xFF, 0xFF]), None);
         assert_eq!(validity(&[]), None);
+        let huge_serial = b"\x30\x0c\x30\x0a\x02\x88\xff\xff\xff\xff\xff\xff\xff\xff";
+        assert_eq!(validity(huge_serial), None);
     }
 }

@@ -94,6 +94,13 @@ impl CertificateInfo {
         Some(info)
     }
 
+    /// Whether a [`subject`](Self::subject) or an [`issuer`](Self::issuer) has valid lengths, down
+    /// to the values of its attributes.
+    pub fn is_well_formed_name(name: &[u8]) -> bool {
+        // A name has sets of attributes, each with a type and a value.
+        has_levels(name, 3)
+    }
+
     fn add_extension(&mut self, id: &[u8], value: &[u8]) -> Option<()> {
         match id {
             ALTERNATIVE_NAMES => self.hosts = inside(value)?.iter().filter_map(host).collect(),
@@ -186,6 +193,12 @@ pub(super) fn elements(mut der: &[u8]) -> Option<Vec<Element<'_>>> {
         der = rest;
     }
     Some(found)
+}
+
+/// Whether `der` splits into values, and these again, to a depth of `levels`.
+fn has_levels(der: &[u8], levels: u8) -> bool {
+    let splits = |value: &Element<'_>| has_levels(value.content, levels - 1);
+    levels == 0 || elements(der).is_some_and(|values| values.iter().all(splits))
 }
 
 /// The parts of the one value that `der` holds.
