@@ -27,6 +27,9 @@ pub(super) fn check(workspace: &Workspace) -> Vec<Finding> {
         let examples: Vec<String> = examples.iter().flat_map(|p| files::read(p)).collect();
         if examples.is_empty() && !PARTS_OF_NODE.contains(&package.name.as_str()) {
             findings.push(Finding::new(RULE, &package.name, "it has no example"));
+        } else if !examples.is_empty() && readme::dependency_tables(&read("README.md")).is_empty() {
+            let text = "README.md does not list the example's dependencies";
+            findings.push(Finding::new(RULE, &package.name, text));
         }
         let fault = readme_fault(&read("README.md"), &read("src/lib.rs"), &examples);
         findings.extend(fault.map(|text| Finding::new(RULE, &package.name, text)));
