@@ -113,6 +113,8 @@ impl KeptLogs<'_> {
         store.context().journal.leave(partition, false)?;
         make_directory(store.vfs(), &folder)?;
         let source = partition_dir(store.dir(), partition);
+        // On a failing disk, the move matters more than the space.
+        let _removed = remove_temporary_files(store.vfs(), &source);
         store.vfs().rename(&source, &target)?;
         store.vfs().sync_dir(&folder)?;
         store.vfs().sync_dir(store.dir())?;
@@ -167,6 +169,18 @@ impl KeptLogs<'_> {
         let written = self.0.context().open_files.with_descriptors(write);
         written.map_err(|error| classify_retryable(error.into()))
     }
+}
+
+/// Durably deletes files such as the output of an interrupted cleaning. No recovery will do so in a
+/// kept log.
+fn remove_temporary_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    for path in vfs.read_dir(dir)? {
+        if path.extension().is_some_and(|extension| extension == "tmp") {
+            vfs.remove_file(&path)?;
+            vfs.sync_dir(dir)?;
+        }
+    }
+    Ok(())
 }
 
 /// Moves the logs that were set aside without a time back into the store's directory `dir`.

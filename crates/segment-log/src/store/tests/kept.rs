@@ -1,6 +1,6 @@
 //! Logs that are set aside, truncated records, and the evidence of a rollback.
 
-use rivven_core_types::{LogStore, Rng, UnixMillis};
+use rivven_core_types::{LogStore, OpenMode, Rng, UnixMillis};
 
 use crate::KeptReason;
 use crate::tests::*;
@@ -75,6 +75,13 @@ fn the_committed_offsets_are_not_rolled_back_with_the_directory_of_the_logs() {
 fn a_corrupt_log_is_kept_beside_its_replacement() {
     let vfs = MemVfs::new();
     let (logs, records) = written(&vfs);
+    let half_cleaned = "00000000000000000000.tmp";
+    let dir = Path::new(DIR).join(partition().to_string());
+    drop(
+        vfs.open(&dir.join(half_cleaned), OpenMode::CreateNew)
+            .unwrap(),
+    );
+    vfs.sync_dir(&dir).unwrap();
     logs.kept()
         .keep_corrupt(partition(), UnixMillis(7))
         .unwrap();
@@ -83,6 +90,7 @@ fn a_corrupt_log_is_kept_beside_its_replacement() {
     assert_eq!(open(&vfs).0.log_end(), o(0));
     let [kept] = store(&vfs).kept().list().unwrap().try_into().unwrap();
     assert_eq!(kept.reason, KeptReason::Corrupt);
+    assert!(!vfs.exists(&kept.path.join(half_cleaned)).unwrap());
     let segments = crate::segment::Segment::list(&vfs, &kept.path).unwrap();
     let bytes = segments
         .iter()
