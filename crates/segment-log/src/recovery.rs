@@ -173,7 +173,7 @@ pub(crate) fn complete_reset(
 }
 
 /// Removes the temporary files of interrupted atomic writes.
-fn remove_leftovers(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+pub(crate) fn remove_leftovers(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     for path in vfs.read_dir(dir)? {
         if path.extension().is_some_and(|extension| extension == "tmp") {
             vfs.remove_file(&path)?;

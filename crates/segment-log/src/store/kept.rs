@@ -9,6 +9,7 @@ use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, UnixMillis, Vfs
 use super::SegmentLogStore;
 use crate::disk::errors::classify_retryable;
 use crate::disk::layout::{make_directory, parse_dir, partition_dir, partitions};
+use crate::recovery::remove_leftovers;
 use crate::segment::{Segment, index, swap};
 use crate::state_files::stored_logs::Entry;
 
@@ -113,8 +114,10 @@ impl KeptLogs<'_> {
         store.context().journal.leave(partition, false)?;
         make_directory(store.vfs(), &folder)?;
         let source = partition_dir(store.dir(), partition);
-        // On a failing disk, the move matters more than the space.
-        let _removed = remove_temporary_files(store.vfs(), &source);
+        // No recovery runs in a kept log. Without the sync, a power loss would bring back the files
+        // that the cleaner has deleted. On a failing disk, the move matters more than the space.
+        let removed = remove_leftovers(store.vfs(), &source);
+        let _synced = removed.and_then(|()| store.vfs().sync_dir(&source));
         store.vfs().rename(&source, &target)?;
         store.vfs().sync_dir(&folder)?;
         store.vfs().sync_dir(store.dir())?;
@@ -169,18 +172,6 @@ impl KeptLogs<'_> {
         let written = self.0.context().open_files.with_descriptors(write);
         written.map_err(|error| classify_retryable(error.into()))
     }
-}
-
-/// Durably deletes files such as the output of an interrupted cleaning. No recovery will do so in a
-/// kept log.
-fn remove_temporary_files(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    for path in vfs.read_dir(dir)? {
-        if path.extension().is_some_and(|extension| extension == "tmp") {
-            vfs.remove_file(&path)?;
-            vfs.sync_dir(dir)?;
-        }
-    }
-    Ok(())
 }
 
 /// Moves the logs that were set aside without a time back into the store's directory `dir`.
