@@ -1,6 +1,7 @@
 //! The small files beside the segments, one module each. A log has `meta`, `epochs`, `durable-mark`
 //! and `cut`. The store has `shutdown`, `high-watermarks` and `STORED-LOGS`.
 
+pub(crate) mod catch_ups;
 pub(crate) mod compaction;
 pub(crate) mod durable_mark;
 pub(crate) mod epoch_table;

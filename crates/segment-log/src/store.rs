@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use rivven_core_types::{
     DiskRoom, JournalJob, LogError, LogStore, NewLog, Offset, OpenedLog, OsVfs, PartitionId,
@@ -34,6 +34,7 @@ use crate::log::creation::InitialState;
 use crate::log::directory::LogContext;
 use crate::log::idle::IdleLog;
 use crate::segment::trash::Trash;
+use crate::state_files::catch_ups::{self, CatchUps};
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::stored_logs::{Entry, STORED_LOGS, StoredLogs};
 use crate::state_files::truncations::Truncations;
@@ -66,6 +67,8 @@ struct Store {
     /// `None` until [`LogStore::remember_stored`] is called.
     stored_logs: Mutex<Option<StoredLogs>>,
     truncations: Mutex<Truncations>,
+    /// Set by [`LogStore::remember_stored`].
+    catch_ups: OnceLock<CatchUps>,
 }
 
 impl SegmentLogStore {
@@ -97,7 +100,7 @@ impl SegmentLogStore {
     /// completes interrupted removals and replays the journal. It opens no log.
     ///
     /// Unlike [`SegmentLogStore::open_dir`], this takes no lock, and [`LogStore::remember_stored`]
-    /// writes the file `STORED-LOGS` to the parent of `dir`.
+    /// writes `STORED-LOGS` and other small files to the parent of `dir`.
     pub fn open(
         dir: impl Into<PathBuf>,
         vfs: Arc<dyn Vfs>,
@@ -138,6 +141,7 @@ impl SegmentLogStore {
             recovered: Mutex::default(),
             stored_logs: Mutex::default(),
             truncations: Mutex::new(truncations),
+            catch_ups: OnceLock::new(),
         })))
     }
 
@@ -170,11 +174,17 @@ impl SegmentLogStore {
     /// committed records.
     ///
     /// After [`LogStore::remember_stored`], each checkpoint is also written to the parent of the
-    /// store's directory. That copy reveals a directory that was replaced by an older one.
+    /// store's directory, and so is [`LogStore::record_catch_up`]. These files reveal a directory
+    /// that was replaced by an older one.
     /// A log from before one of its truncations gets [`Offset::MAX`], until the next checkpoint.
     pub fn committed_offsets(&self) -> Result<BTreeMap<PartitionId, Offset>, LogError> {
         let mut all = high_watermarks::load(self.vfs(), self.dir())?;
         all.extend(high_watermarks::load_copy(self.vfs(), self.dir())?);
+        all.extend(
+            catch_ups::load(self.vfs(), self.dir())?
+                .into_iter()
+                .flatten(),
+        );
         all.extend(
             self.truncations()
                 .rolled_back()
@@ -222,9 +232,10 @@ impl SegmentLogStore {
             return Ok(());
         };
         if entry == Entry::Removed {
-            partitions
-                .iter()
-                .for_each(|p| self.truncations().forget(*p));
+            for partition in partitions {
+                self.truncations().forget(*partition);
+                self.record_catch_up(*partition, Offset::ZERO, Offset::ZERO);
+            }
         } else {
             self.truncations().before_creation(self.vfs(), partitions)?;
         }
@@ -277,24 +288,25 @@ impl SegmentLogStore {
         if self.stored_logs().is_none() {
             return truncate(log);
         }
-        // The lower count of a rolled-back log must reveal it for as long as it has its stale tail.
-        let is_rolled_back = self.truncations().rolled_back().contains(&log.partition());
+        let partition = log.partition();
+        // A lower count must reveal a rolled-back log for as long as it has its stale tail.
+        let is_rolled_back = self
+            .truncations()
+            .raise_if_rolled_back(self.vfs(), partition)?;
+        let count = log.count_truncation()?;
         if is_rolled_back {
-            let truncated = truncate(log)?;
-            return self.count_truncation(log).map(|()| truncated);
+            return truncate(log).inspect(|_| self.save_count(partition, count));
         }
-        self.count_truncation(log)?;
+        self.save_count(partition, count);
         truncate(log)
     }
 
-    fn count_truncation(&self, log: &mut SegmentLog) -> Result<(), LogError> {
-        let count = log.count_truncation()?;
+    fn save_count(&self, partition: PartitionId, count: u64) {
         let mut truncations = self.truncations();
-        truncations.set(log.partition(), count);
+        truncations.set(partition, count);
         if let Err(error) = truncations.save(self.vfs()) {
             tracing::warn!(%error, "cannot save the truncation counts; the next checkpoint retries");
         }
-        Ok(())
     }
 
     /// Lists the partition directories, including those whose removal an earlier process did not
@@ -415,6 +427,8 @@ impl LogStore for SegmentLogStore {
 
     fn remember_stored(&self) -> Result<(), LogError> {
         let mut list = self.stored_logs();
+        let catch_ups = CatchUps::open(self.vfs(), self.dir())?;
+        let _was_open = self.0.catch_ups.set(catch_ups);
         *list = Some(StoredLogs::rewrite(
             self.vfs(),
             &self.stored_logs_path(),
@@ -431,6 +445,18 @@ impl LogStore for SegmentLogStore {
         Ok(saved)
     }
 
+    fn record_catch_up(&self, partition: PartitionId, high_watermark: Offset, log_end: Offset) {
+        if let Some(catch_ups) = self.0.catch_ups.get() {
+            catch_ups.record(partition, high_watermark, log_end);
+        }
+    }
+
+    fn sync_catch_ups(&self) {
+        if let Some(catch_ups) = self.0.catch_ups.get() {
+            catch_ups.sync();
+        }
+    }
+
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
         if self.stored_logs().is_none() {
             return high_watermarks::save(self.vfs(), self.dir(), high_watermarks, false);
@@ -438,6 +464,9 @@ impl LogStore for SegmentLogStore {
         // In this order, no saved high watermark belongs to a history that the counts cannot tell apart.
         self.truncations().save(self.vfs())?;
         high_watermarks::save(self.vfs(), self.dir(), high_watermarks, true)?;
+        if let Some(catch_ups) = self.0.catch_ups.get() {
+            catch_ups.after_checkpoint(high_watermarks);
+        }
         let mut truncations = self.truncations();
         truncations.accept_rollbacks();
         Ok(truncations.save(self.vfs())?)

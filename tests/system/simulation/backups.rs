@@ -211,3 +211,48 @@ async fn all_nodes_restored_from_one_backup_serve_what_it_holds() {
         fixture.assert_nothing_lost().await;
     }
 }
+
+/// The records are old, but the replica has saved no checkpoint since it fetched them.
+#[tokio::test(start_paused = true)]
+async fn a_log_that_is_rolled_back_right_after_it_caught_up_is_not_electable() {
+    for (is_whole, loses_power) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut fixture = Fixture::new(3, 2, 2).await;
+        let partition = fixture.partitions[0];
+        let record = |cluster: &SimCluster| {
+            let state = cluster.running().next().unwrap().cluster_state();
+            state.partition(&partition).unwrap().clone()
+        };
+        let replicas = record(&fixture.cluster).replicas;
+        let [holder, n] = [0, 1].map(|i| fixture.cluster.node_of(replicas[i]).unwrap());
+        fixture.pass(12).await;
+        let older = fixture.back_up(n);
+        fixture.write(10).await;
+        fixture.pass(12).await;
+        fixture.cluster.kill(n);
+        fixture.restore(n, older.copy()).await;
+        fixture.wait_healthy().await;
+
+        match loses_power {
+            true => fixture.cluster.lose_power(n),
+            false => fixture.cluster.kill(n),
+        }
+        fixture.cluster.kill(holder);
+        let path = match is_whole {
+            true => "/data/logs".to_owned(),
+            false => format!("/data/logs/{partition}"),
+        };
+        fixture.cluster.nodes[n]
+            .disk
+            .restore_directory(path.as_ref(), &older);
+        fixture.cluster.boot(n).await.unwrap();
+        fixture.pass(20).await;
+        let record = record(&fixture.cluster);
+        assert_eq!(
+            (record.leader, record.elr),
+            (None, vec![replicas[0]]),
+            "{path} {loses_power}"
+        );
+        fixture.cluster.boot(holder).await.unwrap();
+        fixture.assert_nothing_lost().await;
+    }
+}

@@ -152,4 +152,10 @@ pub trait LogStore: Debug + Send + Sync + 'static {
     fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError>;
     /// Replaces the high-watermark checkpoint atomically.
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError>;
+    /// Records a high watermark that cannot wait for the next checkpoint, because the replica is
+    /// catching up. It is only evidence: a log that later ends below it was rolled back. An earlier
+    /// value stays if it is higher, but is lowered to `log_end`. This call must not sync.
+    fn record_catch_up(&self, _partition: PartitionId, _high_watermark: Offset, _log_end: Offset) {}
+    /// Makes all earlier calls of [`LogStore::record_catch_up`] durable.
+    fn sync_catch_ups(&self) {}
 }

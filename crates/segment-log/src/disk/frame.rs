@@ -36,6 +36,7 @@ pub(crate) enum FileKind {
     Compaction = 11,
     TruncationCount = 12,
     TruncationTable = 13,
+    CatchUp = 14,
 }
 
 /// Reads a file of at most `max_bytes`, and returns its body or the reason why it is corrupt.

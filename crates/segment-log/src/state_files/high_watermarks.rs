@@ -4,13 +4,12 @@
 use std::io;
 use std::path::Path;
 
-use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, Vfs};
+use rivven_core_types::{LogError, Offset, PartitionId, Vfs};
 
 use crate::disk::frame::{self, Fields, FileKind};
 
 const CHECKPOINT: &str = "high-watermarks";
 const COPY: &str = "HIGH-WATERMARKS";
-const COPY_TEMPORARY: &str = "HIGH-WATERMARKS.tmp";
 
 /// Reads the file. A missing or corrupt file has no entries.
 pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<(PartitionId, Offset)>, LogError> {
@@ -59,13 +58,7 @@ pub(crate) fn save(
     let path = dir.join(CHECKPOINT);
     vfs.write_file_atomically(&path, &bytes)?;
     if with_copy {
-        // The copy is not synced. After a power loss it may be older or unreadable, which only
-        // hides a rollback at the same time.
-        let (copy, temporary) = (dir.with_file_name(COPY), dir.with_file_name(COPY_TEMPORARY));
-        frame::remove_if_present(vfs, &temporary)?;
-        let file = vfs.open(&temporary, OpenMode::CreateNew)?;
-        file.write_all_at(&bytes, 0)?;
-        vfs.rename(&temporary, &copy)?;
+        vfs.write_file_atomically(&dir.with_file_name(COPY), &bytes)?;
     }
     Ok(())
 }

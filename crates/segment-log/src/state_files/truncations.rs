@@ -85,6 +85,22 @@ impl Truncations {
         let _new = self.unsaved.insert(partition);
     }
 
+    /// Durably raises the entry of a rolled-back log, so that it stays above the log's next count.
+    /// Returns whether the log is rolled back.
+    pub(crate) fn raise_if_rolled_back(
+        &mut self,
+        vfs: &dyn Vfs,
+        partition: PartitionId,
+    ) -> io::Result<bool> {
+        if !self.rolled_back.contains(&partition) {
+            return Ok(false);
+        }
+        let count = self.counts.entry(partition).or_default();
+        *count = count.saturating_add(1);
+        let _new = self.unsaved.insert(partition);
+        self.save(vfs).map(|()| true)
+    }
+
     pub(crate) fn forget(&mut self, partition: PartitionId) {
         let _was_rolled_back = self.rolled_back.remove(&partition);
         if self.counts.remove(&partition).is_some() {

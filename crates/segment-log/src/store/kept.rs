@@ -117,7 +117,9 @@ impl KeptLogs<'_> {
         // No recovery runs in a kept log. Without the sync, a power loss would bring back the files
         // that the cleaner has deleted. On a failing disk, the move matters more than the space.
         let removed = remove_leftovers(store.vfs(), &source);
-        let _synced = removed.and_then(|()| store.vfs().sync_dir(&source));
+        if let Err(error) = removed.and_then(|()| store.vfs().sync_dir(&source)) {
+            tracing::warn!(%partition, %error, "cannot delete the temporary files of a kept log");
+        }
         store.vfs().rename(&source, &target)?;
         store.vfs().sync_dir(&folder)?;
         store.vfs().sync_dir(store.dir())?;

@@ -66,7 +66,7 @@ impl ExternalLogs {
             copy()?.map_or(Ok(()), |partial| kept.delete(&partial))?;
             return Err(error);
         }
-        self.store.remove(partition)?;
+        self.remove(partition)?;
         Ok(copy()?.map(|log| log.path))
     }
 
@@ -95,6 +95,15 @@ impl LogStore for ExternalLogs {
 
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
         self.segments.save_checkpoint(high_watermarks)
+    }
+
+    fn record_catch_up(&self, partition: PartitionId, high_watermark: Offset, log_end: Offset) {
+        self.segments
+            .record_catch_up(partition, high_watermark, log_end);
+    }
+
+    fn sync_catch_ups(&self) {
+        self.segments.sync_catch_ups();
     }
 
     fn keep_truncated(
@@ -149,7 +158,9 @@ impl LogStore for ExternalLogs {
     }
 
     fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
-        self.store.remove(partition)
+        self.store.remove(partition)?;
+        self.record_catch_up(partition, Offset::ZERO, Offset::ZERO);
+        Ok(())
     }
 
     fn removal_job(&self) -> Option<RemovalJob> {
@@ -169,11 +180,12 @@ impl LogStore for ExternalLogs {
             return Ok(None);
         };
         // An older copy of the store has an older list too.
-        remembered.extend(self.load_checkpoint()?.into_iter().map(|(id, _)| id));
+        remembered.extend(self.segments.committed_offsets()?.into_keys());
         Ok(Some(remembered))
     }
 
     fn remember_stored(&self) -> Result<(), LogError> {
+        self.segments.remember_stored()?;
         self.store.remember_stored()
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct FlushJob {
     pub(crate) ticket: FlushTicket,
     /// Whether an acknowledgement may wait for it.
     pub(crate) is_awaited: bool,
+    /// Whether its result waits for [`LogStore::sync_catch_ups`].
+    pub(crate) is_catch_up: bool,
     pub(crate) _in_flight: FlushGuard,
 }
 
@@ -156,10 +158,13 @@ impl Flusher {
             return;
         }
         let joined = |job: &mut FlushJob| job.ticket.job.join_journal();
-        let together: Vec<FlushJob> = jobs.extract_if(.., joined).collect();
+        let mut together: Vec<FlushJob> = jobs.extract_if(.., joined).collect();
         self.flush_each(pool, std::mem::take(jobs)).await;
         if !together.is_empty() && self.logs.commit_journal() {
+            crate::metrics::GROUP_COMMITS.get().increment(1);
+            let catch_ups = together.extract_if(.., |job| job.is_catch_up).collect();
             self.finish_together(together).await;
+            self.finish_catch_ups(pool, catch_ups).await;
         } else {
             self.flush_each(pool, together).await;
         }
@@ -185,6 +190,9 @@ impl Flusher {
         for job in jobs {
             let (flusher, is_awaited) = (self.clone(), job.is_awaited);
             let sync = async move {
+                if job.is_catch_up {
+                    flusher.logs.sync_catch_ups();
+                }
                 let (shard, done) = (job.shard, job.done(|work| work.run()));
                 flusher.send_results(shard, vec![done]).await;
             };
@@ -194,7 +202,6 @@ impl Flusher {
 
     /// Reports the logs that one write to the store's shared journal has made durable.
     async fn finish_together(&self, together: Vec<FlushJob>) {
-        crate::metrics::GROUP_COMMITS.get().increment(1);
         let mut done: BTreeMap<usize, Vec<FlushDone>> = BTreeMap::new();
         for job in together {
             let of_shard = done.entry(job.shard).or_default();
@@ -203,6 +210,19 @@ impl Flusher {
         for (shard, done) in done {
             self.send_results(shard, done).await;
         }
+    }
+
+    /// Like [`Self::finish_together`], after one more sync for which no other log waits.
+    async fn finish_catch_ups(&self, pool: &SyncPool, jobs: Vec<FlushJob>) {
+        if jobs.is_empty() {
+            return;
+        }
+        let (flusher, is_awaited) = (self.clone(), jobs.iter().any(|job| job.is_awaited));
+        let sync = async move {
+            flusher.logs.sync_catch_ups();
+            flusher.finish_together(jobs).await;
+        };
+        pool.submit(is_awaited, Box::pin(sync)).await;
     }
 
     async fn send_results(&self, shard: usize, done: Vec<FlushDone>) {

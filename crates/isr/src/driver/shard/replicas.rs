@@ -36,6 +36,7 @@ pub(crate) use write::Write;
 use write::count_markers;
 
 mod acks;
+mod catch_up;
 mod consumers;
 mod deadlines;
 mod flushes;
@@ -143,12 +144,15 @@ impl Replicas {
     ) -> Result<R, ReplicationError> {
         let now = self.context.now();
         self.context.mailbox.progress.step();
-        let Some(Replica { core, log, .. }) = self.logs.get_mut(partition) else {
+        let Some(replica) = self.logs.get_mut(partition) else {
             return Err(self.logs.not_open_error(partition));
         };
+        let Replica { core, log, .. } = replica;
+        let before = catch_up::Offsets::of(core, &**log);
         core.has_authority = self.context.mailbox.has_authority.load(Ordering::Acquire);
         let mut outputs = std::mem::take(&mut self.outputs);
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
+        catch_up::record(&*self.context.logs, self.context.me, replica, before);
         self.perform(partition, now, &mut outputs);
         self.outputs = outputs;
         Ok(result)

@@ -208,3 +208,71 @@ fn a_rollback_stays_reported_if_a_crash_prevents_the_truncation_of_its_tail() {
         }
     }
 }
+
+#[test]
+fn a_rolled_back_log_is_not_truncated_while_the_count_cannot_be_saved() {
+    let vfs = MemVfs::new();
+    let (logs, records) = written(&vfs);
+    let older = vfs.copy();
+    truncate(&logs);
+    vfs.restore_directory(Path::new(DIR), &older);
+    let vfs = vfs.restart_process();
+    let logs = store(&vfs);
+    logs.remember_stored().unwrap();
+    let mut log = logs.open(partition()).unwrap().log;
+    vfs.limit_space(Some(0));
+    assert!(log.truncate_to(o(4)).is_err());
+    assert_eq!(everything(&*log), records);
+    vfs.limit_space(None);
+    assert_eq!(log.truncate_to(o(4)).unwrap(), o(4));
+    logs.save_checkpoint(&[(partition(), o(4))]).unwrap();
+    vfs.restore_directory(Path::new(DIR), &older);
+    assert_eq!(committed(&vfs), Some(Offset::MAX));
+}
+
+/// What a start after a power loss would find.
+fn committed(vfs: &MemVfs) -> Option<Offset> {
+    let logs = store(&vfs.copy().lose_power(&mut Rng::new(1)));
+    logs.committed_offsets().unwrap().get(&partition()).copied()
+}
+
+#[test]
+fn a_catch_up_outlasts_restarts_and_older_checkpoints_until_one_covers_it() {
+    let vfs = MemVfs::new();
+    let (logs, _) = written(&vfs);
+    let older = vfs.copy();
+    logs.record_catch_up(partition(), o(16), o(18));
+    logs.sync_catch_ups();
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    let logs = store(&vfs);
+    logs.remember_stored().unwrap();
+    logs.record_catch_up(partition(), o(0), o(18));
+    logs.save_checkpoint(&[(partition(), o(4))]).unwrap();
+    assert_eq!(committed(&vfs), Some(o(16)));
+    assert_eq!(logs.load_checkpoint().unwrap(), [(partition(), o(4))]);
+
+    logs.save_checkpoint(&[(partition(), o(16))]).unwrap();
+    let file = Path::new(DIR).with_file_name("CATCH-UPS");
+    assert!(vfs.read_file(&file, 1 << 20).unwrap().is_empty());
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    vfs.restore_directory(Path::new(DIR), &older);
+    assert_eq!(committed(&vfs), Some(o(16)));
+}
+
+#[test]
+fn a_catch_up_ends_with_its_records_and_a_corrupt_one_affects_no_other() {
+    let vfs = MemVfs::new();
+    let (logs, _) = written(&vfs);
+    logs.record_catch_up(PartitionId::new(partition().topic, 77), o(5), o(5));
+    logs.record_catch_up(partition(), o(16), o(18));
+    logs.record_catch_up(partition(), o(2), o(6));
+    let file = Path::new(DIR).with_file_name("CATCH-UPS");
+    let file = vfs.open(&file, OpenMode::ReadWrite).unwrap();
+    file.write_all_at(b"corrupt", 30).unwrap();
+    assert_eq!(
+        logs.committed_offsets().unwrap(),
+        [(partition(), o(6))].into()
+    );
+    logs.remove(partition()).unwrap();
+    assert!(logs.committed_offsets().unwrap().is_empty());
+}

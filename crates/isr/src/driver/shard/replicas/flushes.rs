@@ -134,6 +134,7 @@ impl FlushQueue {
                 instance: replica.instance(),
                 ticket,
                 is_awaited,
+                is_catch_up: std::mem::take(&mut replica.has_unsynced_catch_up),
                 _in_flight: context.flushes.begin(is_awaited),
             });
         }

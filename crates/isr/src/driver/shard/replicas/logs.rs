@@ -153,6 +153,10 @@ impl Logs {
         });
         let hint = checkpoint.remove(&partition).unwrap_or(Offset::ZERO);
         let opened = context.logs.open(partition)?;
+        // The broker has reported what the log lacks, so the evidence of that can go.
+        context
+            .logs
+            .record_catch_up(partition, Offset::ZERO, opened.log.log_end());
         // An older copy may end with other records than those that were committed.
         let is_older = hint > opened.log.log_end() && opened.cut_bytes == 0;
         let hint = if is_older { Offset::ZERO } else { hint };

@@ -2,7 +2,7 @@
 
 use std::sync::Weak;
 
-use rivven_core_types::{FlushTicket, LogStore, PartitionId, ReplicaLog};
+use rivven_core_types::{FlushTicket, LogStore, Offset, PartitionId, ReplicaLog};
 
 use super::positions::SentPositions;
 use crate::core::PartitionReplica;
@@ -22,6 +22,11 @@ pub(crate) struct Replica {
     pub(crate) tail_copy: Option<Box<TailCopy>>,
     /// Whether the topic has `retention.bytes`.
     pub(crate) has_size_limit: bool,
+    /// The end of the records that were found on disk or fetched outside the ISR. They may have been
+    /// committed long ago.
+    pub(super) old_records_end: Offset,
+    /// Whether the next flush must also call [`LogStore::sync_catch_ups`].
+    pub(super) has_unsynced_catch_up: bool,
     /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
     instance: u32,
     is_flushing: bool,
@@ -42,6 +47,8 @@ impl Replica {
         torn_bytes: u64,
     ) -> Self {
         Self {
+            old_records_end: log.log_end(),
+            has_unsynced_catch_up: false,
             core,
             log,
             watchers: Vec::new(),

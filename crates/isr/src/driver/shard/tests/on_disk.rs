@@ -204,3 +204,27 @@ async fn a_new_segment_brings_retention_forward_only_with_a_size_limit() {
         assert_eq!(shard.retention.next_due().since(now).as_secs(), seconds);
     }
 }
+
+#[test]
+fn a_follower_records_old_records_at_once_and_leaves_new_ones_to_the_checkpoint() {
+    let mut node = Node::new();
+    let mut fetch = |isr: &[BrokerId], epoch, base, committed| {
+        lead_with(&mut node.shard, partition(0), FIRST, epoch, isr);
+        let mut reply = records(base, 0);
+        if let FetchReply::Fetched(ReplicaFetched::Data { high_watermark, .. }) = &mut reply {
+            *high_watermark = at(committed);
+        }
+        node.respond(0, reply);
+        assert_eq!(node.log(0).log_end(), at(base + 1));
+        let disk = Arc::new(node.vfs.copy());
+        let store = SegmentLogStore::open("/data/logs", disk, SegmentLogConfig::default());
+        store.unwrap().committed_offsets().unwrap()[&partition(0)].get()
+    };
+    assert_eq!(fetch(&[FIRST], 0, 0, 1), 1);
+    // A restarted leader's high watermark reaches the second record only after the join.
+    assert_eq!(fetch(&[FIRST], 0, 1, 1), 1);
+    assert_eq!(fetch(&[FIRST, ME], 1, 2, 2), 2);
+    assert_eq!(fetch(&[FIRST, ME], 1, 3, 3), 2);
+    // The follower has left the ISR, and its metadata does not show that yet.
+    assert_eq!(fetch(&[FIRST, ME], 1, 4, 9), 5);
+}

@@ -1,0 +1,44 @@
+//! Tells the log store how far a replica has caught up, before the leader hears of it.
+//!
+//! The periodic checkpoint of a replica in the ISR lacks only recent records. One that catches up
+//! gains old records, and no checkpoint would reveal a rollback to before that.
+
+use rivven_core_types::{BrokerId, LogStore, Offset, ReplicaLog};
+
+use super::replica::Replica;
+use crate::core::PartitionReplica;
+
+/// A replica's offsets before or after a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Offsets {
+    high_watermark: Offset,
+    log_end: Offset,
+}
+
+impl Offsets {
+    pub(super) fn of(core: &PartitionReplica, log: &dyn ReplicaLog) -> Self {
+        Self {
+            high_watermark: core.high_watermark(),
+            log_end: log.log_end(),
+        }
+    }
+}
+
+pub(super) fn record(store: &dyn LogStore, me: BrokerId, replica: &mut Replica, before: Offsets) {
+    let after = Offsets::of(&replica.core, &*replica.log);
+    if after == before {
+        return;
+    }
+    let state = replica.core.record();
+    // The metadata may be stale, but a member of the ISR never lacks committed records.
+    let is_catching_up = replica.core.follows().is_some()
+        && (after.high_watermark > before.log_end || !state.isr.contains(&me));
+    if is_catching_up || after.log_end < replica.old_records_end {
+        replica.old_records_end = after.log_end;
+    }
+    let commits_old = before.high_watermark < after.high_watermark.min(replica.old_records_end);
+    if commits_old || after.log_end < before.log_end {
+        store.record_catch_up(state.id, after.high_watermark, after.log_end);
+        replica.has_unsynced_catch_up |= is_catching_up;
+    }
+}
