@@ -119,10 +119,13 @@ impl PartitionReplica {
         if let FetchReply::OutOfRange { log_start, log_end } = reply {
             // This log has deleted, and so committed, offsets that the leader would use again.
             let offers = *log_end < log.log_start()
-                && self.is_electable(self.me)
                 && self.offer() == Some(Offer::NotMade)
                 && self.is_current(asked, log)
-                && elections() != UncleanElections::Unknown;
+                && match elections() {
+                    UncleanElections::Never => true,
+                    UncleanElections::Last(_) => self.is_electable(self.me),
+                    UncleanElections::Unknown => false,
+                };
             return offers.then_some(Precaution::Offer(*log_start));
         }
         let FetchReply::Fetched(ReplicaFetched::Diverging { epoch, end }) = reply else {
@@ -244,11 +247,13 @@ impl PartitionReplica {
     ) -> bool {
         let position = &fetch.position;
         // An empty log has no epoch to compare. If it is electable, it had what it has deleted.
-        let shared = if self.is_electable(fetch.broker) {
-            position.durable_end.max(position.log_start)
-        } else {
-            position.durable_end
-        };
+        // Only committed records are deleted, so any log that starts beyond this one proves a loss.
+        let shared =
+            if self.is_electable(fetch.broker) || position.log_start > self.may_be_committed() {
+                position.durable_end.max(position.log_start)
+            } else {
+                position.durable_end
+            };
         // A lower log start would bring deleted records back.
         let accepts = !self.has_followed
             && self.may_be_committed() <= shared

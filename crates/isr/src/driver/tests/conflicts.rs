@@ -183,8 +183,12 @@ async fn a_restarted_leader_gives_way_to_a_longer_log_and_one_that_has_followed_
 #[tokio::test(start_paused = true)]
 async fn a_restarted_leader_gives_way_to_a_longer_log_after_either_has_deleted_records() {
     for (holder_start, leader_start) in [(0, 1), (1, 0), (1, 1), (2, 0), (2, 1), (4, 0), (4, 1)] {
-        for is_later_epoch in [false, true] {
-            let case = format!("{holder_start} {leader_start} {is_later_epoch}");
+        // A log that starts beyond the leader's end need not be electable.
+        let outside_elr = (holder_start > 1).then_some((false, false));
+        for (is_later_epoch, is_in_elr) in
+            [(false, true), (true, true)].into_iter().chain(outside_elr)
+        {
+            let case = format!("{holder_start} {leader_start} {is_later_epoch} {is_in_elr}");
             let mut cluster = Cluster::start(Durability::Fsync, 1).await;
             let partition = cluster.partition;
             cluster.produce(1, batch("x"), Acks::All).await.unwrap();
@@ -208,7 +212,7 @@ async fn a_restarted_leader_gives_way_to_a_longer_log_after_either_has_deleted_r
                 drop(log);
                 crash(&mut cluster, id).await;
             }
-            {
+            if is_in_elr {
                 let mut world = cluster.net.0.lock().unwrap();
                 world.records.get_mut(&partition).unwrap().elr = vec![broker(1)];
             }
