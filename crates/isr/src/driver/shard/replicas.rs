@@ -254,9 +254,7 @@ impl Replicas {
     /// Takes the replica offline if recovery truncated its log's torn tail and the broker did not
     /// report that loss when it registered with the controller.
     pub(crate) fn check_torn_tail(&mut self, partition: PartitionId) {
-        if let Some(replica) = self.logs.get_mut(partition)
-            && !replica.acknowledge_loss(&*self.context.logs, partition)
-        {
+        if !self.logs.acknowledge_loss(&self.context, partition) {
             let reason =
                 "its torn tail was truncated, and the broker registered without reporting the loss";
             let _open = self.drive(partition, |core, _log, _view, _now, out| {

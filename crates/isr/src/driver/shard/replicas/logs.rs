@@ -27,10 +27,20 @@ struct OpenFailure {
     is_corrupt: bool,
 }
 
+/// A torn tail that was truncated when its log was opened.
+struct TornTail {
+    bytes: u64,
+    /// Whether [`Logs::open_stored`] has returned it, so that the broker's registration includes
+    /// the loss.
+    is_reported: bool,
+}
+
 pub(crate) struct Logs {
     settings: Arc<Settings>,
     open: PartitionMap<Box<Replica>>,
     failed: BTreeMap<PartitionId, OpenFailure>,
+    /// The torn tails whose markers the log store has yet to clear.
+    torn: BTreeMap<PartitionId, TornTail>,
     /// Open logs found to be corrupt, each with the broker's node epoch at that time.
     corrupt: BTreeMap<PartitionId, Option<NodeEpoch>>,
     /// How many corrupt replicas this shard has rebuilt since the process started.
@@ -50,6 +60,7 @@ impl Logs {
             settings: Arc::new(Settings::from(config)),
             open: PartitionMap::default(),
             failed: BTreeMap::new(),
+            torn: BTreeMap::new(),
             delayed: BTreeSet::new(),
             corrupt: BTreeMap::new(),
             rebuilds: 0,
@@ -164,12 +175,14 @@ impl Logs {
         let core =
             PartitionReplica::open_or_delay(context.me, settings, partition, hint, &*opened.log)?;
         self.last_instance = self.last_instance.wrapping_add(1);
-        Ok(Replica::new(
-            core,
-            opened.log,
-            self.last_instance,
-            opened.cut_bytes,
-        ))
+        if opened.cut_bytes > 0 {
+            let torn = TornTail {
+                bytes: opened.cut_bytes,
+                is_reported: false,
+            };
+            let _none = self.torn.insert(partition, torn);
+        }
+        Ok(Replica::new(core, opened.log, self.last_instance))
     }
 
     fn mark_failed(&mut self, partition: PartitionId, error: &LogError, is_corrupt: bool) {
@@ -188,7 +201,16 @@ impl Logs {
         let stored = stored.map_err(|error| ReplicationError::from_log(&error))?;
         let owned = stored.into_iter().filter(|p| context.owns(*p));
         let report = |partition| match self.open(context, partition) {
-            Some(replica) => replica.report(partition),
+            Some(replica) => LocalLog {
+                partition,
+                last_epoch: replica.log.last_epoch(),
+                log_end: replica.log.log_end(),
+                cut_bytes: self.torn.get_mut(&partition).map_or(0, |torn| {
+                    torn.is_reported = true;
+                    torn.bytes
+                }),
+                failed: None,
+            },
             None => LocalLog {
                 partition,
                 cut_bytes: 0,
@@ -198,6 +220,31 @@ impl Logs {
             },
         };
         Ok(owned.map(report).collect())
+    }
+
+    /// Lets the log store clear its marker of a truncated torn tail. Returns `false` if the
+    /// broker's registration with the controller did not include that loss.
+    pub(super) fn acknowledge_loss(
+        &mut self,
+        context: &ShardContext,
+        partition: PartitionId,
+    ) -> bool {
+        let Some(&TornTail { is_reported, .. }) = self.torn.get(&partition) else {
+            return true;
+        };
+        if is_reported {
+            match context.logs.acknowledge_cut(partition) {
+                Ok(()) => {
+                    let _cleared = self.torn.remove(&partition);
+                }
+                // The marker stays, so the next start reports the loss to the controller again,
+                // which is safe.
+                Err(error) => {
+                    tracing::warn!(%partition, %error, "cannot acknowledge the truncation of a torn tail");
+                }
+            }
+        }
+        is_reported
     }
 
     /// Closes and deletes a log.
@@ -213,6 +260,7 @@ impl Logs {
 
     fn close(&mut self, partition: PartitionId) -> Option<Box<Replica>> {
         let _found_in = self.corrupt.remove(&partition);
+        let _torn = self.torn.remove(&partition);
         let _new = self.changed.insert(partition);
         self.open.remove(&partition)
     }

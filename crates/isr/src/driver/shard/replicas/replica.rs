@@ -2,11 +2,10 @@
 
 use std::sync::Weak;
 
-use rivven_core_types::{FlushTicket, LogStore, Offset, PartitionId, ReplicaLog};
+use rivven_core_types::{FlushTicket, Offset, PartitionId, ReplicaLog};
 
 use super::positions::SentPositions;
 use crate::core::PartitionReplica;
-use crate::driver::api::LocalLog;
 use crate::driver::api::events::ReplicaEvent;
 use crate::driver::fetch::session::Session;
 use crate::driver::shard::committed_tail::TailCopy;
@@ -25,27 +24,16 @@ pub(crate) struct Replica {
     /// The end of the records that were found on disk or fetched outside the ISR. They may have been
     /// committed long ago.
     pub(super) old_records_end: Offset,
-    /// Whether the next flush must also call [`LogStore::sync_catch_ups`].
+    /// Whether the next flush must also call `LogStore::sync_catch_ups`.
     pub(super) has_unsynced_catch_up: bool,
     /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
     instance: u32,
     is_flushing: bool,
-    /// Bytes of a torn tail that were truncated when the log was opened. Reset once the broker has
-    /// reported the loss to the controller and the log store has cleared its marker of it.
-    torn_bytes: u64,
-    /// Whether `torn_bytes` was returned by `report`, so that the broker's registration includes
-    /// the loss.
-    is_loss_reported: bool,
     is_offline_reported: bool,
 }
 
 impl Replica {
-    pub(super) fn new(
-        core: PartitionReplica,
-        log: Box<dyn ReplicaLog>,
-        instance: u32,
-        torn_bytes: u64,
-    ) -> Self {
+    pub(super) fn new(core: PartitionReplica, log: Box<dyn ReplicaLog>, instance: u32) -> Self {
         Self {
             old_records_end: log.log_end(),
             has_unsynced_catch_up: false,
@@ -57,8 +45,6 @@ impl Replica {
             has_size_limit: false,
             instance,
             is_flushing: false,
-            torn_bytes,
-            is_loss_reported: false,
             is_offline_reported: false,
         }
     }
@@ -81,41 +67,6 @@ impl Replica {
         let is_current = self.instance == instance;
         self.is_flushing &= !is_current;
         is_current
-    }
-
-    /// Describes the log for the broker's registration.
-    pub(super) fn report(&mut self, partition: PartitionId) -> LocalLog {
-        self.is_loss_reported = true;
-        LocalLog {
-            partition,
-            cut_bytes: self.torn_bytes,
-            last_epoch: self.log.last_epoch(),
-            log_end: self.log.log_end(),
-            failed: None,
-        }
-    }
-
-    /// Lets the log store clear its marker of a truncated torn tail. Returns `false` if the
-    /// broker's registration with the controller did not include that loss.
-    pub(super) fn acknowledge_loss(
-        &mut self,
-        store: &dyn LogStore,
-        partition: PartitionId,
-    ) -> bool {
-        if self.torn_bytes == 0 {
-            return true;
-        }
-        if self.is_loss_reported {
-            match store.acknowledge_cut(partition) {
-                Ok(()) => self.torn_bytes = 0,
-                // The marker stays, so the next start reports the loss to the controller again,
-                // which is safe.
-                Err(error) => {
-                    tracing::warn!(%partition, %error, "cannot acknowledge the truncation of a torn tail");
-                }
-            }
-        }
-        self.is_loss_reported
     }
 
     /// Returns an `Offline` event on the first call after the replica went offline.
