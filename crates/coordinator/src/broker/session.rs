@@ -241,11 +241,12 @@ impl BrokerSession {
         let mut faults = FaultLog::default();
         let mut session_ends = self.clock.now() + self.config.timeout;
         loop {
+            let is_new = replication.corruption_found_in() == Some(local.node_epoch);
             let failed = replication.failed_logs();
             let corrupt: Vec<_> = failed.iter().filter(|(_, c)| *c).map(|(p, _)| *p).collect();
             if corrupt
                 .iter()
-                .any(|partition| !reported.contains(partition))
+                .any(|partition| is_new || !reported.contains(partition))
             {
                 // Newly found corruption. Registering these replicas as having lost records stops
                 // the cluster from relying on them. They are then rebuilt.

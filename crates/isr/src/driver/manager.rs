@@ -9,7 +9,7 @@ use std::time::Duration;
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::transaction::{Inquiry, Producer};
 use rivven_core_types::{
-    BoxFuture, BrokerId, DiskRoom, EpochEnd, LeaderEpoch, MonoTime, Offset, PartitionId,
+    BoxFuture, BrokerId, DiskRoom, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId,
     PeerIdentity, Reply, RpcKind, RpcRequest, SystemClock, TimestampedOffset, Unpoisoned,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -507,6 +507,12 @@ impl ReplicationManager {
     /// The failed logs, each with whether corruption rather than a disk failure is the cause.
     pub fn failed_logs(&self) -> Vec<(PartitionId, bool)> {
         self.inner.published().failed()
+    }
+
+    /// The latest node epoch in which an open log was found corrupt. Such a log is rebuilt only in a
+    /// later one, so the broker must register again even if it has reported that partition before.
+    pub fn corruption_found_in(&self) -> Option<NodeEpoch> {
+        self.inner.published().corrupt_in
     }
 
     /// The replicas that are in conflict with another over committed records. There are none unless

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 
-use rivven_core_types::{Offset, PartitionId, PartitionMap};
+use rivven_core_types::{NodeEpoch, Offset, PartitionId, PartitionMap};
 
 use crate::core::transactions::Unstable;
 use crate::core::{CompactStatus, LogConflict};
@@ -19,6 +19,8 @@ pub(crate) struct Published {
     statuses: PartitionMap<CompactStatus>,
     /// The failed logs, each with whether corruption is the cause.
     failed: BTreeMap<PartitionId, bool>,
+    /// The latest node epoch in which an open log was found corrupt.
+    pub(crate) corrupt_in: Option<NodeEpoch>,
     conflicts: BTreeMap<PartitionId, LogConflict>,
     /// The partitions that have a transaction without a committed marker.
     unstable: BTreeMap<PartitionId, Unstable>,

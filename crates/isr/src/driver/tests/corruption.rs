@@ -140,3 +140,23 @@ async fn a_corrupt_log_that_cannot_be_moved_aside_is_not_deleted() {
     cluster.apply(broker(3)).await;
     cluster.until("back in sync", 1, third).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_corruption_of_a_replica_asks_for_one_registration() {
+    let cluster = Cluster::start(Durability::Fsync, 2).await;
+    let third = |s: &PartitionStatus| s.isr.contains(&broker(3));
+    let mut earlier = None;
+    for _ in 0..2 {
+        let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
+        assert_eq!(cluster.node(3).corruption_found_in(), earlier);
+        let log = cluster.stores[&broker(3)].log(cluster.partition).unwrap();
+        log.damage("bit rot");
+        let _done = cluster.produce(1, batch("y"), Acks::Leader).await.unwrap();
+        cluster.until("shrunk", 1, |s| !third(s)).await;
+        let found_in = cluster.node(3).corruption_found_in();
+        assert!(found_in > earlier);
+        earlier = found_in;
+        cluster.register_again(3).await;
+        cluster.until("back in sync", 1, third).await;
+    }
+}

@@ -335,6 +335,9 @@ impl Logs {
                 None => self.failed.get(&partition).map(failed),
             };
             table.set(partition, status);
+            if let Some(found_in) = self.corrupt.get(&partition) {
+                table.corrupt_in = table.corrupt_in.max(*found_in);
+            }
             table.set_conflict(partition, replica.and_then(|r| r.core.conflict()));
             table.set_unstable(partition, replica.and_then(|r| r.core.unstable(&*r.log)));
             if replica.is_some_and(|replica| replica.core.is_delayed()) {
