@@ -30,7 +30,9 @@ pub(super) fn storage_action(name: &str, fault: &str) -> String {
         "Start any other replicas: the log is fetched again once one of them leads. If none can, \
          stop {name}, find the corrupt segment with `rivven-node log verify`, replace it with the \
          file of the same name and size from `logs/corrupt` on another node, and start {name}. \
-         Without another copy, `rivven-node log salvage` gives up only the damaged batches."
+         Or elect an intact replica with `rivven-node topic elect-unclean`, which loses what that \
+         one lacks. Without another copy, `rivven-node log salvage` gives up only the damaged \
+         batches."
     )
 }
 

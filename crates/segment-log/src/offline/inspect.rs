@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs};
+use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs, VfsFile};
 
 use crate::disk::layout::{partition_dir, partitions};
 use crate::journal;
-use crate::segment::batch_reader::{BatchReader, window_bytes};
+use crate::recovery::torn_write;
+use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
 use crate::segment::swap;
 use crate::state_files::durable_mark::DurableMark;
 use crate::state_files::epoch_table::EpochTable;
@@ -187,7 +188,7 @@ fn scan(
         if let Some(what) = bad {
             let what = format!("{} at byte {bytes}: {what}", path.display());
             let durable = report.durable_mark.is_some_and(|mark| expected < mark);
-            if index == last && !durable {
+            if index == last && !durable && may_be_torn(file.as_ref(), bytes, expected)? {
                 report.remark = Some(format!("perhaps a torn tail: {what}"));
             } else {
                 report.problem = Some(what);
@@ -196,4 +197,17 @@ fn scan(
         }
     }
     Ok(())
+}
+
+/// Whether recovery takes the bad batch at `position` of the last segment for a torn write.
+fn may_be_torn(file: &dyn VfsFile, position: u64, expected: Offset) -> Result<bool, LogError> {
+    let mut reader = BatchReader::new(file, file.len()?, BODY_WINDOW_BYTES);
+    let lost_start = |base| torn_write::lost_start(position, base, expected);
+    if let Ok(Some(header)) = reader.batch(position, true)?
+        && !header.base().is_some_and(lost_start)
+    {
+        return Ok(false);
+    }
+    let followed = torn_write::is_followed(&mut reader, position, expected)?;
+    Ok(!followed || torn_write::looks_unwritten(&mut reader, position, expected, followed)?)
 }

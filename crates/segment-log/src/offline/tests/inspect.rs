@@ -29,3 +29,21 @@ fn inspection_distinguishes_corruption_from_a_torn_tail_and_changes_nothing() {
     let [corrupted] = report_of(true).try_into().unwrap();
     assert!(corrupted.problem.unwrap().contains("CRC"));
 }
+
+#[test]
+fn damage_above_the_durable_mark_is_a_problem_exactly_if_recovery_refuses_it() {
+    let (vfs, log) = filled(0, 2);
+    let length = everything(&log).len();
+    drop(log);
+    let [segment] = segment_files(&vfs).try_into().unwrap();
+    let mut refused = 0;
+    for byte in 0..length {
+        let vfs = vfs.copy();
+        vfs.flip_bit(&segment, byte, 0).unwrap();
+        let reports = crate::inspect(&vfs, Path::new(DIR), true).unwrap();
+        let is_refused = store(&vfs).open_log(partition()).is_err();
+        assert_eq!(reports[0].problem.is_some(), is_refused, "byte {byte}");
+        refused += usize::from(is_refused);
+    }
+    assert!(0 < refused && refused < length, "{refused} of {length}");
+}
