@@ -184,17 +184,23 @@ fn neither_a_crash_nor_a_full_disk_leaves_a_truncation_uncounted() {
     }
 }
 
+/// A restarted store whose log is a copy from before a truncation. Also returns that copy and its records.
+fn rolled_back() -> (MemVfs, SegmentLogStore, MemVfs, Vec<u8>) {
+    let vfs = MemVfs::new();
+    let (logs, records) = written(&vfs);
+    let older = vfs.copy();
+    truncate(&logs);
+    vfs.restore_directory(Path::new(DIR), &older);
+    let vfs = vfs.restart_process();
+    let logs = store(&vfs);
+    logs.remember_stored().unwrap();
+    (vfs, logs, older, records)
+}
+
 #[test]
 fn a_rollback_stays_reported_if_a_crash_prevents_the_truncation_of_its_tail() {
     for syncs in 0.. {
-        let vfs = MemVfs::new();
-        let (logs, records) = written(&vfs);
-        let older = vfs.copy();
-        truncate(&logs);
-        vfs.restore_directory(Path::new(DIR), &older);
-        let vfs = vfs.restart_process();
-        let logs = store(&vfs);
-        logs.remember_stored().unwrap();
+        let (vfs, logs, _older, records) = rolled_back();
         let mut log = logs.open(partition()).unwrap().log;
         vfs.blow_after_syncs(syncs);
         let is_complete = log.truncate_to(o(4)).is_ok() && !vfs.is_blown();
@@ -211,14 +217,7 @@ fn a_rollback_stays_reported_if_a_crash_prevents_the_truncation_of_its_tail() {
 
 #[test]
 fn a_rolled_back_log_is_not_truncated_while_the_count_cannot_be_saved() {
-    let vfs = MemVfs::new();
-    let (logs, records) = written(&vfs);
-    let older = vfs.copy();
-    truncate(&logs);
-    vfs.restore_directory(Path::new(DIR), &older);
-    let vfs = vfs.restart_process();
-    let logs = store(&vfs);
-    logs.remember_stored().unwrap();
+    let (vfs, logs, older, records) = rolled_back();
     let mut log = logs.open(partition()).unwrap().log;
     vfs.limit_space(Some(0));
     assert!(log.truncate_to(o(4)).is_err());
