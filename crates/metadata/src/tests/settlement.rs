@@ -135,6 +135,26 @@ fn nodes_with_and_without_the_log_settle_alike_whichever_proposes() {
     }
 }
 
+/// The ISR proposals in a stored log name these epochs, so neither number can change.
+#[test]
+fn a_config_change_that_settles_its_topic_takes_two_partition_epochs_at_level_6_and_one_later() {
+    for (level, expected) in [(6, 2), (7, 1)] {
+        let mut c = formed(1, 7);
+        for broker in 1..=2 {
+            c.ok(&upgrade(broker, 1, 1, 7));
+            c.unfence(broker);
+        }
+        c.ok(&raise(1, 5));
+        c.ok(&create(replicated(1), &[]));
+        set_lossy_defaults(&mut c);
+        c.ok(&raise(5, level));
+        let id = PartitionId::new(topic_id(1), 0);
+        let before = c.partition(id).partition_epoch.get();
+        c.ok(&set(topic(1), "retention.ms", "5000"));
+        assert_eq!(c.partition(id).partition_epoch.get() - before, expected);
+    }
+}
+
 #[test]
 fn settling_keeps_what_operators_have_chosen() {
     let mut c = cluster_at_level_5();

@@ -117,7 +117,7 @@ impl Cluster {
             assert_eq!(before.hash(), after.hash(), "a rejection changed the state");
             assert!(after.changed_since(&before).is_empty());
         }
-        check(&before, after);
+        check_after(Some(command), &before, after);
         result
     }
 
@@ -262,6 +262,10 @@ impl Cluster {
 
 /// Checks every partition, and every change from the state before.
 pub(super) fn check(before: &ClusterState, after: &ClusterState) {
+    check_after(None, before, after);
+}
+
+fn check_after(command: Option<&Command>, before: &ClusterState, after: &ClusterState) {
     for broker in after.brokers().map(|record| record.id) {
         let held = after.partitions().filter(|p| p.is_replica(broker));
         assert_eq!(after.replica_count(broker), held.count());
@@ -302,10 +306,15 @@ pub(super) fn check(before: &ClusterState, after: &ClusterState) {
         let Some(old) = before.partition(&p.id) else {
             continue;
         };
-        assert_eq!(
-            p.partition_epoch.get() - old.partition_epoch.get(),
-            i32::from(p != old),
-            "{old:?} -> {p:?}"
+        // Level 6 counts settling a topic and changing its configs as two changes.
+        let settles_first = before.level() == MetadataLevel::SIXTH
+            && matches!(command, Some(Command::AlterConfigs { .. }))
+            && before.is_unsettled(&p.id.topic)
+            && !after.is_unsettled(&p.id.topic);
+        let changes = p.partition_epoch.get() - old.partition_epoch.get();
+        assert!(
+            changes == i32::from(p != old) || settles_first && changes == 2,
+            "{command:?}: {old:?} -> {p:?}"
         );
         let is_removed = |replica: &BrokerId| !p.replicas.contains(replica);
         let is_laxer =
