@@ -1,5 +1,6 @@
 //! Logs that are set aside, truncated records, and the evidence of a rollback.
 
+use rivven_core_types::test_util::DiskFault;
 use rivven_core_types::{LogStore, OpenMode, Rng, UnixMillis};
 
 use crate::KeptReason;
@@ -274,4 +275,19 @@ fn a_catch_up_ends_with_its_records_and_a_corrupt_one_affects_no_other() {
     );
     logs.remove(partition()).unwrap();
     assert!(logs.committed_offsets().unwrap().is_empty());
+}
+
+#[test]
+fn the_next_checkpoint_covers_a_catch_up_that_could_not_be_synced() {
+    let vfs = MemVfs::new();
+    let (logs, _) = written(&vfs);
+    let older = vfs.copy();
+    vfs.inject("CATCH-UPS", DiskFault::FailSync);
+    logs.record_catch_up(partition(), o(16), o(18));
+    logs.sync_catch_ups();
+    logs.save_checkpoint(&[(partition(), o(17))]).unwrap();
+    let vfs = vfs.lose_power(&mut Rng::new(1));
+    vfs.heal();
+    vfs.restore_directory(Path::new(DIR), &older);
+    assert_eq!(committed(&vfs), Some(o(17)));
 }
