@@ -256,3 +256,54 @@ async fn a_log_that_is_rolled_back_right_after_it_caught_up_is_not_electable() {
         fixture.assert_nothing_lost().await;
     }
 }
+
+/// One log reveals the rollback. Another lacks only a record that is in no checkpoint.
+#[tokio::test(start_paused = true)]
+async fn an_older_log_directory_makes_no_log_electable_and_one_older_log_spares_the_others() {
+    for (is_whole, restarts) in [(true, 1), (true, 2), (false, 1)] {
+        let mut fixture = Fixture::new(3, 2, 2).await;
+        let record = |cluster: &SimCluster, partition| {
+            let state = cluster.running().next().unwrap().cluster_state();
+            state.partition(&partition).unwrap().clone()
+        };
+        let quiet = fixture.partitions[0];
+        let replicas = record(&fixture.cluster, quiet).replicas;
+        let [holder, n] = [0, 1].map(|i| fixture.cluster.node_of(replicas[i]).unwrap());
+        let mut others = fixture.partitions[1..].iter().copied();
+        let busy = others.find(|p| record(&fixture.cluster, *p).is_replica(replicas[1]));
+        let busy = busy.unwrap();
+        fixture.pass(12).await;
+        let older = fixture.back_up(n);
+        for partition in &fixture.partitions[1..] {
+            write(&fixture.cluster, *partition, 3, "3").await;
+        }
+        fixture.pass(12).await;
+        write(&fixture.cluster, quiet, 3, "3").await;
+        fixture.written += 1;
+
+        fixture.cluster.kill(holder);
+        fixture.cluster.kill(n);
+        let path = match is_whole {
+            true => "/data/logs".to_owned(),
+            false => format!("/data/logs/{busy}"),
+        };
+        fixture.cluster.nodes[n]
+            .disk
+            .restore_directory(path.as_ref(), &older);
+        for round in 0..restarts {
+            if round > 0 {
+                fixture.cluster.lose_power(n);
+            }
+            fixture.cluster.boot(n).await.unwrap();
+            fixture.pass(20).await;
+        }
+        let record = record(&fixture.cluster, quiet);
+        assert_eq!(
+            (record.leader, record.elr),
+            ((!is_whole).then_some(replicas[1]), vec![replicas[0]]),
+            "{path} {restarts}"
+        );
+        fixture.cluster.boot(holder).await.unwrap();
+        fixture.assert_nothing_lost().await;
+    }
+}

@@ -1,6 +1,6 @@
 //! The logs on disk when the process starts, and which of them have lost records.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{
     BrokerId, Durability, Offset, PartitionId, PartitionState, SharedIoExecutor,
@@ -20,6 +20,9 @@ pub(crate) struct DiskInventory {
     pub(crate) unclean: Vec<PartitionId>,
     /// The partitions whose logs are gone or end below their checkpointed high watermark.
     short: BTreeSet<PartitionId>,
+    /// Those of `short` for which the checkpoint inside the log directory is behind too. If such a
+    /// log was rolled back, the whole directory may have been.
+    short_in_checkpoint: BTreeSet<PartitionId>,
     /// The log store's durable list of the partitions that should have a log on this node; `None`
     /// if it has no such list.
     remembered: Option<BTreeSet<PartitionId>>,
@@ -58,6 +61,23 @@ impl DiskInventory {
         };
         let rolled_back = held(broker, state).filter(is_rolled_back);
         rolled_back.map(|p| p.id).collect()
+    }
+
+    /// The partitions whose logs may have gone back together with those of `rolled_back`. No
+    /// checkpoint shows that for a log that lacks only its latest records. A partition's only
+    /// replica is left out, because no other could supply them.
+    pub(crate) fn suspect(
+        &self,
+        rolled_back: &[PartitionId],
+        broker: BrokerId,
+        state: &ClusterState,
+    ) -> Vec<PartitionId> {
+        let mut rolled_back = rolled_back.iter();
+        if !rolled_back.any(|id| self.short_in_checkpoint.contains(id)) {
+            return Vec::new();
+        }
+        let replicated = held(broker, state).filter(|p| p.replicas.len() > 1);
+        replicated.map(|p| p.id).collect()
     }
 }
 
@@ -99,6 +119,12 @@ pub(crate) async fn take(
                 short.remove(partition);
             }
         }
+        let checkpoint = BTreeMap::from_iter(logs.store().load_checkpoint()?);
+        let short_in_checkpoint = short
+            .iter()
+            .filter(|(id, committed)| checkpoint.get(id).unwrap_or(&Offset::ZERO) < committed)
+            .map(|(id, _)| *id)
+            .collect();
         let remembered = logs.store().remembered()?;
         // Each log has now recorded on disk whether it lost records, so the store can be marked as
         // running. From here on, a crash counts as an unclean shutdown.
@@ -107,6 +133,7 @@ pub(crate) async fn take(
             partitions,
             unclean,
             short: short.into_keys().collect(),
+            short_in_checkpoint,
             remembered,
         })
     });

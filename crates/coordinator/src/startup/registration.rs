@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::PartitionId;
+use rivven_core_types::{BrokerId, PartitionId};
 use rivven_isr::LocalBroker;
+use rivven_metadata::ClusterState;
 
 use super::after_lost_quorum;
 use crate::broker::inventory::DiskInventory;
@@ -14,6 +15,48 @@ use crate::environment::blocking;
 use crate::error::CoordinatorError;
 use crate::node::Inner;
 
+/// The replicas that a broker reports as having lost records.
+struct Losses<'a> {
+    inventory: &'a DiskInventory,
+    /// Whether the whole data directory is an older copy.
+    is_stale: bool,
+    /// Whether any log is an older copy.
+    is_rolled_back: bool,
+    partitions: BTreeSet<PartitionId>,
+}
+
+impl Losses<'_> {
+    /// Adds the replicas whose logs are, or may be, older copies.
+    fn add_restored(&mut self, broker: BrokerId, state: &ClusterState) {
+        if self.is_stale {
+            let all = state.partitions_of(broker).map(|partition| partition.id);
+            self.partitions.extend(all);
+        }
+        let rolled_back = self.inventory.rolled_back(broker, state);
+        let suspect = self.inventory.suspect(&rolled_back, broker, state);
+        if let Some(first) = rolled_back.first()
+            && !std::mem::replace(&mut self.is_rolled_back, true)
+        {
+            tracing::error!(
+                logs = rolled_back.len(), topic = %Topic(state, first), partition = first.index.get(),
+                "logs lack committed records: they were deleted or replaced by an older copy; reporting their records as lost"
+            );
+            if !suspect.is_empty() {
+                tracing::warn!(
+                    logs = suspect.len(),
+                    "the whole log directory may be an older copy; no log with other replicas leads until it is compared with them"
+                );
+            }
+        }
+        self.partitions.extend(rolled_back);
+        self.partitions.extend(suspect);
+    }
+
+    fn list(&self) -> Vec<PartitionId> {
+        self.partitions.iter().copied().collect()
+    }
+}
+
 pub(super) async fn register(
     inner: &Inner,
     session: &BrokerSession,
@@ -22,36 +65,34 @@ pub(super) async fn register(
 ) -> Result<LocalBroker, CoordinatorError> {
     let is_stale = inner.generations.wait_until_checked().await;
     after_lost_quorum::fence_non_members(inner).await;
-    let mut unclean: BTreeSet<PartitionId> = inventory.unclean.iter().copied().collect();
+    let mut losses = Losses {
+        inventory,
+        is_stale,
+        is_rolled_back: false,
+        partitions: inventory.unclean.iter().copied().collect(),
+    };
     let state = inner.context.state.current();
-    let own = state.broker_by_name(inner.context.name());
-    if is_stale && let Some(own) = own {
-        unclean.extend(state.partitions_of(own.id).map(|partition| partition.id));
+    if let Some(own) = state.broker_by_name(inner.context.name()) {
+        losses.add_restored(own.id, &state);
     }
-    let rolled_back = own.map(|own| inventory.rolled_back(own.id, &state));
-    let rolled_back = rolled_back.unwrap_or_default();
-    let is_restored = is_stale || !rolled_back.is_empty();
-    if let Some(first) = rolled_back.first() {
-        tracing::error!(
-            logs = rolled_back.len(), topic = %Topic(&state, first), partition = first.index.get(),
-            "logs lack committed records: they were deleted or replaced by an older copy; reporting their records as lost"
-        );
-    }
-    unclean.extend(rolled_back);
-    let mut unclean: Vec<PartitionId> = unclean.into_iter().collect();
-    let mut local = session.register(&unclean).await;
-    // No replica of this broker is elected leader before the broker's first heartbeat, so it can
-    // still register again to report deleted logs.
-    let missing = inventory.missing(local.id, &inner.context.state.current());
+    let reported = losses.list();
+    let mut local = session.register(&reported).await;
+    // Only now is the metadata known to be current. No replica of this broker is elected leader
+    // before the broker's first heartbeat, so it can still register again to report more.
+    let state = inner.context.state.current();
+    losses.add_restored(local.id, &state);
+    let missing = inventory.missing(local.id, &state);
     if !missing.is_empty() {
         tracing::error!(
             logs = missing.len(),
             "logs that this broker should hold are gone"
         );
-        unclean.extend(missing);
-        local = session.register(&unclean).await;
+        losses.partitions.extend(missing);
     }
-    if is_restored {
+    if losses.partitions.len() > reported.len() {
+        local = session.register(&losses.list()).await;
+    }
+    if is_stale || losses.is_rolled_back {
         inner.generations.finish_restore().await?;
     }
     // The controller now knows every log that has lost records, so the log store can clear its
