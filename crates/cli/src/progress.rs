@@ -71,6 +71,8 @@ struct Move {
     partition: String,
     copying_to: Vec<String>,
     inactive: Vec<String>,
+    #[serde(default)]
+    offline: bool,
 }
 
 /// The response to `GET /placement/plan`: the moves that have not started.
@@ -137,11 +139,12 @@ impl Work {
             return vec![format!("the node's view is stale: {}", stale.reason)];
         }
         let mut moves: Vec<&Move> = self.moves(now).collect();
-        moves.sort_by_key(|m| m.inactive.is_empty());
+        moves.sort_by_key(|m| m.inactive.is_empty() && !m.offline);
         let named = moves.iter().take(MAX_MOVES_NAMED).map(|m| {
             let (partition, inactive) = (&m.partition, m.inactive.join(", "));
             match m.copying_to.join(", ") {
                 _ if !inactive.is_empty() => format!("{partition} needs {inactive} (not active)"),
+                _ if m.offline => format!("{partition} has no leader to copy from"),
                 to if to.is_empty() => format!("{partition} has yet to drop its old replicas"),
                 to => format!("{partition} is being copied to {to}"),
             }
@@ -370,6 +373,14 @@ mod tests {
                 .left(&placement(false), &plan)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn a_partition_without_a_leader_is_not_being_copied() {
+        let mut now = placement(false);
+        now.moves.as_mut().unwrap()[0].offline = true;
+        let reasons = Work::All.obstacles(&now, &Plan::default());
+        assert_eq!(reasons[0], "t-0 has no leader to copy from");
     }
 
     #[test]

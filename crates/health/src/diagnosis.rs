@@ -372,6 +372,10 @@ fn partition_action(
                 "Bring back the replicas on {missing}. Repair or salvage a failed log: an unclean \
                  election cannot choose it, only another replica."
             ),
+            Cause::PartitionOffline if root.is_none() => format!(
+                "If this lasts with {missing} up, no replica is known to have all committed \
+                 records. Restore the data, or {ELECT}."
+            ),
             Cause::PartitionOffline => {
                 format!("Bring back the replicas on {missing}. If their data is lost, {ELECT}.")
             }

@@ -251,7 +251,7 @@ impl Log {
         let (pattern, what) = match gravity {
             Gravity::Warning => (Pattern::Warning, "a warning keeps recurring"),
             Gravity::FailedAttempt => (Pattern::FailedAttempt, "a background job keeps failing"),
-            Gravity::Error => (Pattern::Error, "a background job has failed"),
+            Gravity::Error => (Pattern::Error, "an error was logged"),
             Gravity::Panic => (Pattern::Panic, "a task has panicked"),
         };
         if let Some(streak) = self.hit(pattern, id, now) {

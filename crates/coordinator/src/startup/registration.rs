@@ -39,14 +39,9 @@ impl Losses<'_> {
         {
             tracing::error!(
                 logs = rolled_back.len(), topic = %Topic(state, first), partition = first.index.get(),
+                suspect_logs = suspect.len(),
                 "logs lack committed records: they were deleted or replaced by an older copy; reporting their records as lost"
             );
-            if !suspect.is_empty() {
-                tracing::warn!(
-                    logs = suspect.len(),
-                    "the whole log directory may be an older copy; no log with other replicas leads until it is compared with them"
-                );
-            }
         }
         self.partitions.extend(rolled_back);
         self.partitions.extend(suspect);

@@ -344,6 +344,12 @@ async fn a_lost_partition_is_given_up(cluster: &mut ProcessCluster) {
     until(cluster, elect, 1)
         .await
         .assert_fails(1, "one-0: none of its replicas is up");
+    let remove = "cluster remove-node node-2";
+    let refused = wait::until(remove, LIMIT, async || match run(cluster, remove) {
+        ran if ran.err.contains("no electable replica") => Ok(ran),
+        ran => Err(Failure::new(format!("{ran:?}"))),
+    });
+    refused.await.unwrap().assert_fails(1, "--accept-loss");
     until(cluster, "cluster remove-node node-2 --accept-loss", 0).await;
     cluster.wipe(1).unwrap();
     cluster.spawn(1).unwrap();

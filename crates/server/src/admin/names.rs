@@ -64,6 +64,10 @@ impl Names {
             {
                 text = text.replace(&format!("broker {broker}"), &self.node(*broker));
             }
+            if matches!(rejection, Rejection::LastElectableReplica { .. }) {
+                text += ", perhaps of other partitions too; restore the node, or give them up \
+                         with `remove-node --accept-loss`";
+            }
         }
         Refusal::of(status, error, text)
     }

@@ -43,6 +43,8 @@ struct Move {
     copying_to: Vec<String>,
     /// Those of them that are not active, and therefore make no progress.
     inactive: Vec<String>,
+    /// Whether the partition has no leader to copy from.
+    offline: bool,
 }
 
 /// `GET /placement[?format=json]`.
@@ -81,6 +83,7 @@ fn moves(coordinator: &ClusterCoordinator) -> Vec<Move> {
             partition: names.partition(*id),
             copying_to: copying.map(|broker| names.broker(broker)).collect(),
             inactive: inactive.map(|broker| names.broker(broker)).collect(),
+            offline: isr.is_empty(),
         })
     });
     moves.collect()

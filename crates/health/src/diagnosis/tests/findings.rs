@@ -142,3 +142,12 @@ fn a_topic_that_hides_the_offsets_topic_is_a_warning() {
     assert_eq!(found.cause, Cause::InternalTopicHidden);
     assert!(found.action.contains("topic delete __consumer_offsets"));
 }
+
+#[test]
+fn only_a_node_with_a_fault_has_to_be_brought_back() {
+    for root in [None, Some(Cause::NodeFenced)] {
+        let action = partition_action(Cause::PartitionOffline, &["a"], &[], root);
+        assert_eq!(action.starts_with("Bring back"), root.is_some(), "{action}");
+        assert!(action.contains("elect-unclean"), "{action}");
+    }
+}
