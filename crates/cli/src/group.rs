@@ -54,6 +54,7 @@ Options:
   --by-duration TIME     reset: to the first record that is at most this old, such as 1h30m
   --shift-by N           reset: forward by N records, or back if N is negative
   --execute              reset: change the offsets; without it nothing changes
+  --share                reset: the group is a share group; needed only if it does not exist yet
   --member ID            remove-member: the member's id, as describe shows it
   --instance ID          remove-member: its static id, group.instance.id
   --set KEY=VALUE        config: set a config, such as consumer.session.timeout.ms=10s
@@ -163,14 +164,14 @@ pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> 
         GroupArgs::Action(args) => args,
         GroupArgs::Config(args) => return config::run(&args, console),
     };
-    let asks = args.asks();
+    let (asks, wants_share) = (args.asks(), args.wants_share_group());
     let (action, kafka) = args.into_parts()?;
     let client = &mut kafka.client()?;
     if asks && let Some(question) = change::question(client, &action)? {
         confirm::ask(console, &question)?;
         client.disconnect();
     }
-    let outcome = perform_with(client, &action, console.is_json())?;
+    let outcome = perform_with(client, &action, wants_share, console.is_json())?;
     console.write(&outcome.text);
     // Only `describe` succeeds in part: it skips the names that are not groups.
     outcome
@@ -180,10 +181,15 @@ pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> 
 
 /// Works as a client of the Kafka port, so it sees the same state as any other Kafka tool.
 pub(super) fn perform(target: Target<'_>, action: &Action, json: bool) -> Result<Outcome, Failure> {
-    perform_with(&mut client_of(target)?, action, json)
+    perform_with(&mut client_of(target)?, action, false, json)
 }
 
-fn perform_with(client: &mut Client, action: &Action, json: bool) -> Result<Outcome, Failure> {
+fn perform_with(
+    client: &mut Client,
+    action: &Action,
+    wants_share: bool,
+    json: bool,
+) -> Result<Outcome, Failure> {
     let text = match action {
         Action::Describe { groups } => return Ok(describe::run(client, groups, json)?),
         Action::List { states } => list::run(client, states, json),
@@ -196,7 +202,7 @@ fn perform_with(client: &mut Client, action: &Action, json: bool) -> Result<Outc
             to,
             topics,
             execute,
-        } => reset::run(client, group, *to, topics, *execute, json),
+        } => reset::run(client, group, *to, topics, *execute, wants_share, json),
         Action::RemoveMember { group, who } => change::remove_member(client, group, who, json),
     }?;
     Ok(Outcome {

@@ -45,6 +45,9 @@ pub(super) fn command(args: GroupArgs, json: bool) -> Result<GroupCommand, Failu
     let GroupArgs::Action(args) = args else {
         return Err(super::beyond_request("group config"));
     };
+    if args.wants_share_group() {
+        return Err(super::beyond_request("--share"));
+    }
     let (action, kafka) = args.into_parts()?;
     super::refuse_security_flags(kafka.target())?;
     let endpoint = match kafka.target().node_file {

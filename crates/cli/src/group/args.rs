@@ -81,6 +81,9 @@ pub(crate) enum ActionArgs {
         /// Change the offsets; without it nothing changes
         #[arg(long)]
         execute: bool,
+        /// The group is a share group; needed only if it does not exist yet
+        #[arg(long)]
+        share: bool,
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
@@ -167,6 +170,11 @@ impl ActionArgs {
         }
     }
 
+    /// Whether `--share` is given, for which [`Action`] has no room.
+    pub(crate) const fn wants_share_group(&self) -> bool {
+        matches!(self, Self::Reset { share: true, .. })
+    }
+
     pub(crate) fn into_parts(self) -> Result<(Action, KafkaArgs), Failure> {
         Ok(match self {
             Self::List { states, kafka } => (Action::List { states }, kafka),
@@ -184,6 +192,7 @@ impl ActionArgs {
                 execute,
                 target,
                 kafka,
+                ..
             } => {
                 let to = target.chosen()?;
                 (

@@ -56,13 +56,24 @@ pub(super) fn run(
     to: ResetTo,
     topics: &[TopicChoice],
     execute: bool,
+    wants_share: bool,
     json: bool,
 ) -> Result<String> {
-    refuse_live(client, group)?;
+    let exists = exists_empty(client, group)?;
+    let is_share = if exists {
+        share::exists(client, group)?
+    } else {
+        wants_share
+    };
+    if wants_share && !is_share {
+        return Err(ClientError::BadInput(format!(
+            "{group} is a consumer group; choose another id, or delete that group first"
+        )));
+    }
     let committed = committed(client, group)?;
     let steps = plan(client, group, to, topics, &committed)?;
     if execute {
-        apply(client, group, &steps)?;
+        apply(client, group, is_share, &steps)?;
     }
     if json {
         let report = Report {
@@ -82,19 +93,24 @@ pub(super) fn run(
         _ => None,
     };
     let start = start.map(|time| format!("to the first records at or after {time} (UTC)\n"));
-    Ok(render(&steps) + &start.unwrap_or_default() + &end)
+    let new = match (exists, is_share) {
+        (true, _) => String::new(),
+        (false, true) => format!("{group} is a new share group\n"),
+        (false, false) => format!("{group} is a new consumer group; a queue needs --share\n"),
+    };
+    Ok(render(&steps) + &start.unwrap_or_default() + &new + &end)
 }
 
-/// Rejects a group that has members, because they keep their own positions and would overwrite the
-/// reset. If a member joins after this check, the coordinator rejects the commit.
-fn refuse_live(client: &mut Client, group: &str) -> Result<()> {
+/// Whether the group exists. Rejects one that has members, because they keep their own positions and
+/// would overwrite the reset. If a member joins after this check, the coordinator rejects the commit.
+fn exists_empty(client: &mut Client, group: &str) -> Result<bool> {
     let described = match describe(client, group) {
         // The group does not exist yet. Committing offsets creates it.
-        Err(ClientError::BadInput(_)) => return Ok(()),
+        Err(ClientError::BadInput(_)) => return Ok(false),
         described => described?,
     };
     if described.state == EMPTY {
-        return Ok(());
+        return Ok(true);
     }
     Err(ClientError::Failed(format!(
         "group {group} is {} with {} members; stop them first (one that crashed stays until its session ends, \
@@ -233,8 +249,8 @@ fn commit(client: &mut Client, group: &str, steps: &[Step]) -> Result<Vec<(Topic
     Ok(codes.collect())
 }
 
-fn apply(client: &mut Client, group: &str, steps: &[Step]) -> Result<()> {
-    let codes = if share::exists(client, group)? {
+fn apply(client: &mut Client, group: &str, is_share: bool, steps: &[Step]) -> Result<()> {
+    let codes = if is_share {
         let starts: Vec<_> = steps
             .iter()
             .map(|s| (&*s.topic, s.partition, s.to))

@@ -88,5 +88,15 @@ async fn a_share_group_survives_a_crash_and_is_shown_reset_and_deleted() {
     );
     text("group delete-offsets workers --topic orders");
     text("group delete workers");
+    let prepare = "group reset workers --topic orders --to-offset 3";
+    assert!(text(prepare).contains("a queue needs --share"));
+    assert!(text(&format!("{prepare} --share")).contains("a new share group"));
     assert_eq!(text("group list --json"), "[]\n");
+
+    text(&format!("{prepare} --execute"));
+    let as_queue = format!("{prepare} --share --execute");
+    assert_fails(&command(&cluster, &as_queue), 2, "is a consumer group");
+    text("group delete workers");
+    text(&as_queue);
+    assert_eq!(join(&client, "one").await.1, "d1");
 }
