@@ -203,7 +203,10 @@ pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
     let (owner, changes) = (Owner::Topic(&args.topic), args.configs.changes()?);
     let ChangeArgs { set, unset } = &args.configs;
     let mut client = args.kafka.client()?;
-    let (name, before) = (&args.topic, cluster::route(&mut client, &args.topic)?);
+    let (name, before) = (
+        &args.topic,
+        cluster::writable_route(&mut client, &args.topic)?,
+    );
     let replicas = super::describe::replication_factor(&before.topic);
     check_min_isr(name, set, i64::try_from(replicas).unwrap_or(i64::MAX))?;
     let before = before.partition_count();

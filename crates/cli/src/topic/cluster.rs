@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{BrokerId, MetadataResponse};
 use rivven_cluster::types::TopicName;
 use rivven_kafka_client::requests::{self, METADATA_VERSION};
@@ -69,14 +70,19 @@ pub(crate) fn route(client: &mut Client, name: &str) -> Result<Route, Failure> {
     Ok(Route::new(&existing(client, &[name.to_owned()])?, name)?)
 }
 
-/// Like [`route`], for a command that adds or deletes records.
+/// Like [`route`], for a command that changes the topic or its records.
 pub(super) fn writable_route(client: &mut Client, name: &str) -> Result<Route, Failure> {
     let route = route(client, name)?;
-    if route.topic.is_internal {
-        let message = format!("{name} is internal and read-only");
+    refuse_internal(&route.topic)?;
+    Ok(route)
+}
+
+pub(super) fn refuse_internal(topic: &MetadataResponseTopic) -> Result<(), Failure> {
+    if topic.is_internal {
+        let message = format!("{} is internal and read-only", name_of(topic));
         return Err(Failure::BadInput(message));
     }
-    Ok(route)
+    Ok(())
 }
 
 /// The partitions that are `named`, or else all, in order.

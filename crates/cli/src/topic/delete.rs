@@ -74,6 +74,7 @@ fn select(client: &mut Client, args: &DeleteArgs) -> Result<MetadataResponse, Fa
     client.require_visible(&metadata)?;
     let named = names.iter().filter_map(|name| find_topic(&metadata, name));
     let mut topics: Vec<_> = named.cloned().collect();
+    topics.iter().try_for_each(cluster::refuse_internal)?;
     if !patterns.is_empty() {
         let mut all = all_topics(client)?.topics;
         let is_unused = |pattern: &&String| !all.iter().any(|t| matches(pattern, name_of(t)));

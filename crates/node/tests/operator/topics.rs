@@ -179,6 +179,9 @@ fn refuse_bad_input(topics: &Topics) {
         ("produce orders -p 3", "x\n", "no partition 3"),
         ("produce __consumer_offsets", "x\n", "read-only"),
         ("delete-records __consumer_offsets --all", "", "read-only"),
+        ("alter __consumer_offsets -p 2", "", "read-only"),
+        ("delete __consumer_offsets --dry-run", "", "read-only"),
+        ("delete orders __consumer_offsets --yes", "", "read-only"),
         ("produce orders -K :", "k:v\nv\n", "line 2"),
         ("consume orders -o 5", "", "beyond the end"),
     ] {
