@@ -5,9 +5,12 @@ mod salvage;
 use std::fmt::Write as _;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use rivven_cluster::coordinator::lost_quorum::read_metadata;
 use rivven_cluster::coordinator::segment_log::{PartitionReport, inspect};
-use rivven_cluster::types::OsVfs;
+use rivven_cluster::metadata::ClusterState;
+use rivven_cluster::types::{OsVfs, Vfs};
 use serde_json::{Value, json};
 
 use crate::console::Console;
@@ -43,12 +46,13 @@ pub(crate) fn execute(args: LogArgs, console: Console) -> Result<(), Failure> {
         LogArgs::Salvage(args) => return salvage::run(&args, console),
     };
     let reports = read(&data_dir, verify)?;
+    let names = TopicNames::read(&data_dir);
     let value = json!({
-        "logs": Value::from_iter(reports.iter().map(summary)),
+        "logs": Value::from_iter(reports.iter().map(|report| summary(report, &names))),
         "damaged": damaged(&reports),
         "records_checked": verify,
     });
-    console.print(&value, || render(&reports, verify));
+    console.print(&value, || render(&reports, &names, verify));
     (damaged(&reports) == 0)
         .then_some(())
         .ok_or(Failure::Status(1))
@@ -75,7 +79,8 @@ pub(crate) fn require_directory(path: &Path) -> Result<(), Failure> {
 /// The message names what could not be read.
 pub fn report(data_dir: &Path, verify: bool) -> Result<(String, bool), String> {
     let reports = read(data_dir, verify).map_err(Failure::into_message)?;
-    Ok((render(&reports, verify), damaged(&reports) == 0))
+    let names = TopicNames::read(data_dir);
+    Ok((render(&reports, &names, verify), damaged(&reports) == 0))
 }
 
 fn read(data_dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, Failure> {
@@ -85,17 +90,33 @@ fn read(data_dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, Failure> 
         .map_err(|error| Failure::Failed(format!("cannot read {}: {error}", dir.display())))
 }
 
+/// The logs know only topic ids, so the names come from the node's metadata.
+struct TopicNames(Arc<ClusterState>);
+
+impl TopicNames {
+    /// Knows no name if the Raft store is missing, corrupt or in use. The logs are shown all the same.
+    fn read(data_dir: &Path) -> Self {
+        let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
+        Self(read_metadata(&vfs, data_dir).unwrap_or_default())
+    }
+
+    fn of(&self, report: &PartitionReport) -> Option<&str> {
+        Some(self.0.topic_by_id(&report.partition.topic)?.name.as_str())
+    }
+}
+
 fn damaged(reports: &[PartitionReport]) -> usize {
     reports.iter().filter(|r| r.problem.is_some()).count()
 }
 
-fn summary(report: &PartitionReport) -> Value {
+fn summary(report: &PartitionReport, names: &TopicNames) -> Value {
     let epochs = report.epochs.iter();
     let epochs = epochs.map(|(epoch, start)| json!({"epoch": epoch.get(), "start": start.get()}));
     let segments = report.segments.iter().map(|s| {
         json!({"base": s.base.get(), "end": s.end.get(), "batches": s.batches, "bytes": s.bytes})
     });
     json!({
+        "topic": names.of(report),
         "topic_id": report.partition.topic.to_string(),
         "partition": report.partition.index.get(),
         "log_start": report.log_start.get(),
@@ -110,10 +131,10 @@ fn summary(report: &PartitionReport) -> Value {
     })
 }
 
-fn render(reports: &[PartitionReport], verify: bool) -> String {
+fn render(reports: &[PartitionReport], names: &TopicNames, verify: bool) -> String {
     let mut text = String::new();
     for report in reports {
-        describe(&mut text, report);
+        describe(&mut text, report, names.of(report));
     }
     let corrupt = damaged(reports);
     let checked = if verify {
@@ -131,7 +152,7 @@ fn render(reports: &[PartitionReport], verify: bool) -> String {
     text
 }
 
-fn describe(text: &mut String, report: &PartitionReport) {
+fn describe(text: &mut String, report: &PartitionReport, topic: Option<&str>) {
     let (start, end) = (report.log_start, report.end);
     let mut line = format!("{} offsets {start}..{end}", report.partition);
     if let Some(mark) = report.durable_mark {
@@ -149,6 +170,9 @@ fn describe(text: &mut String, report: &PartitionReport) {
         .unwrap_or_default();
     }
     writeln!(text, "{line}").unwrap_or_default();
+    if let Some(topic) = topic {
+        writeln!(text, "  partition {topic}-{}", report.partition.index).unwrap_or_default();
+    }
     for (epoch, start) in &report.epochs {
         writeln!(text, "  epoch {epoch} from {start}").unwrap_or_default();
     }

@@ -17,6 +17,7 @@ use rivven_isr::{
 use rivven_metadata::{ClusterState, Command, CommandResult, MetadataLevel, Rejection};
 
 use super::dynamic_configs::DynamicConfigs;
+use super::partition_events::Topic;
 use crate::error::CoordinatorError;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
@@ -151,7 +152,7 @@ pub(super) async fn feed(
                 }
             };
             let earlier = applied.as_ref().map(|(_, state)| state.as_ref());
-            report_unclean_elections(&update, earlier);
+            report_unclean_elections(&update, &current, earlier);
             let given: Vec<PartitionId> = update.changed.iter().map(|record| record.id).collect();
             let configs = DynamicConfigs::of(&update, &current, earlier);
             configs.before_update(&replication);
@@ -194,7 +195,11 @@ pub(super) async fn feed(
 /// Logs and counts the unclean elections that made this broker a leader. The node that requested an
 /// election may never receive the result, but the new leader always sees it: the partition stays
 /// `Recovering` in the metadata until that leader reports otherwise.
-fn report_unclean_elections(update: &MetadataUpdate, earlier: Option<&ClusterState>) {
+fn report_unclean_elections(
+    update: &MetadataUpdate,
+    current: &ClusterState,
+    earlier: Option<&ClusterState>,
+) {
     let recovers_here = |p: &PartitionState| {
         p.recovery == RecoveryState::Recovering && p.leader == Some(update.local.id)
     };
@@ -203,7 +208,7 @@ fn report_unclean_elections(update: &MetadataUpdate, earlier: Option<&ClusterSta
         if !before.is_some_and(recovers_here) {
             crate::metrics::UNCLEAN_ELECTIONS.get().increment(1);
             tracing::warn!(
-                partition = %record.id, leader_epoch = %record.leader_epoch,
+                topic = %Topic(current, &record.id), partition = %record.id, leader_epoch = %record.leader_epoch,
                 "unclean election: committed records that this leader lacks are lost"
             );
         }

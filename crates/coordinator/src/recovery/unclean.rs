@@ -17,6 +17,7 @@
 //! epochs. In that case the controller waits for every replica and elects the longest log of all.
 
 mod automatic;
+mod logging;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,11 +32,13 @@ use rivven_core_types::{
 };
 use rivven_isr::ReplicaRole;
 use rivven_metadata::{
-    BrokerRecord, ClusterState, Command, CommandResult, MetadataLevel, Rejection, ReplicaClaim,
+    BrokerRecord, ClusterState, Command, MetadataLevel, Rejection, ReplicaClaim,
 };
 use tokio::time::Instant;
 
+use self::logging::{log_recovery, report_offline_logs};
 use super::generation::Generations;
+use crate::broker::partition_events::Topic;
 use crate::broker::replicas::Replicas;
 use crate::broker::session::SessionStatus;
 use crate::context::NodeContext;
@@ -164,7 +167,10 @@ impl UncleanRecovery {
                 crate::metrics::PARTITION_RECOVERIES.get().increment(1);
                 log_recovery(id, &committed.result, &self.state.current());
             }
-            Err(error) => tracing::warn!(partition = %id, %error, "recovery refused"),
+            Err(error) => {
+                let state = self.state.current();
+                tracing::warn!(topic = %Topic(&state, &id), partition = %id, %error, "recovery refused");
+            }
         }
     }
 
@@ -309,45 +315,6 @@ impl UncleanRecovery {
         let reply = messages::decode(meta).and_then(|request| self.claims(&request));
         Reply::Now(reply.and_then(|reply| reply.to_response()))
     }
-}
-
-/// The field `unclean_recovery` makes the line a notice of the node.
-fn log_recovery(partition: PartitionId, result: &CommandResult, state: &ClusterState) {
-    let topic = state.topic_by_id(&partition.topic).map(|t| t.name.as_str());
-    let leader = if let CommandResult::PartitionElected { partition } = result {
-        partition.leader.and_then(|id| state.broker(id))
-    } else {
-        None
-    };
-    let leader = leader.map(|broker| broker.info.name.as_str());
-    tracing::warn!(
-        topic, %partition, leader, unclean_recovery = true,
-        "recovered from the longest log left; records that no log has are lost"
-    );
-}
-
-/// Logs the offline logs that block a recovery, except those already in `reported`. Returns all of
-/// them.
-fn report_offline_logs(
-    claims: &Claims,
-    reported: &BTreeSet<(PartitionId, BrokerId)>,
-    state: &ClusterState,
-) -> BTreeSet<(PartitionId, BrokerId)> {
-    let offline = claims.iter().filter(|(_, claim)| claim.is_none());
-    let is_awaited = |(id, broker): &(PartitionId, BrokerId)| {
-        let partition = state.partition(id);
-        partition.is_some_and(|p| p.last_known_isr.contains(broker))
-    };
-    let offline = offline.map(|(replica, _)| *replica).filter(is_awaited);
-    let offline: BTreeSet<_> = offline.collect();
-    for (partition, broker) in offline.difference(reported) {
-        tracing::error!(
-            %partition, %broker,
-            "a partition cannot recover: a log of its last in-sync set is offline. Repair or salvage that log, \
-             or elect another replica in an unclean election"
-        );
-    }
-    offline
 }
 
 fn is_ready(partition: &PartitionState, state: &ClusterState) -> bool {

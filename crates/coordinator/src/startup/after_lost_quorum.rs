@@ -11,6 +11,7 @@ use rivven_core_types::{BrokerId, FencedState, LogError, LogStore, PartitionId, 
 use rivven_metadata::{BrokerRecord, ClusterState, Command};
 
 use crate::broker::logs::NodeLogs;
+use crate::broker::partition_events::Topic;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
 use crate::node::{ClusterCoordinator, Inner};
@@ -187,6 +188,6 @@ async fn elect(node: &ClusterCoordinator, partition: PartitionId) -> bool {
     {
         return true;
     }
-    tracing::warn!(%partition, %error, "an unclean election has failed");
+    tracing::warn!(topic = %Topic(&state, &partition), %partition, %error, "an unclean election has failed");
     matches!(error, CoordinatorError::Rejected(reason) if !reason.is_retriable())
 }
