@@ -51,6 +51,8 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="logs_set_aside",node="c"}'
         values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="logs_rolled_back",node="c"}'
+        values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="records_truncated",node="c"}'
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="unclean_recovery",node="c"}'
@@ -119,6 +121,7 @@ tests:
           - { labels: '{alertname="RivvenLogConflict", cause="log_conflict", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenLogRemovalFailing", cause="log_removal_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenLogsSetAside", cause="logs_set_aside", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenLogsRolledBack", cause="logs_rolled_back", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenRecordsTruncated", cause="records_truncated", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenRecentUncleanRecovery", cause="unclean_recovery", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenRequestsRefused", cause="requests_refused", node="c"}', value: 1 }

@@ -402,6 +402,15 @@ groups:
             They are in logs/set-aside. Delete them if they are not needed.
           runbook: docs/operate/troubleshooting.md#logs-that-were-set-aside
 
+      - alert: RivvenLogsRolledBack
+        expr: max by (job, cause, node) (rivven_health_notice{cause="logs_rolled_back"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} has started with logs that were deleted or replaced by an older copy"
+          description: "It fetches what other replicas have. Unless you changed its disk, find out what did."
+          runbook: docs/operate/failure-handling.md#a-log-is-rolled-back
+
       - alert: RivvenRecentUncleanRecovery
         expr: max by (job, cause, node) (rivven_health_notice{cause="unclean_recovery"})
         for: 15m

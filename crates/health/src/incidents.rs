@@ -142,6 +142,17 @@ impl Incidents {
         self.repaired(Cause::UncleanRecovery, what, partition, &detail);
     }
 
+    /// Says that this node has started with logs that were deleted or replaced by an older copy, of
+    /// which `first` is one.
+    pub fn logs_rolled_back(&self, first: PartitionId) {
+        let what = "logs were deleted or replaced by an older copy";
+        // One start can report the same logs twice, as short and as missing.
+        if !self.log().repairs.contains_key(what) {
+            let detail = "found at the start; other partitions may be affected too";
+            self.repaired(Cause::LogsRolledBack, what, first, detail);
+        }
+    }
+
     fn repaired(&self, cause: Cause, what: &'static str, partition: PartitionId, detail: &str) {
         let all = &mut self.log().repairs;
         let repairs = Repairs {

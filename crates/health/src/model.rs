@@ -269,6 +269,8 @@ causes! {
     InternalTopicHidden = "internal_topic_hidden",
     /// A notice: no replica of a partition was known to be complete, so the longest log leads.
     UncleanRecovery = "unclean_recovery",
+    /// A notice: a node has started with logs that were deleted or replaced by an older copy.
+    LogsRolledBack = "logs_rolled_back",
 }
 
 /// What the subjects of a finding are.

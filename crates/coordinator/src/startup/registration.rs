@@ -1,4 +1,6 @@
 //! A broker's first registration after a start. It reports the replicas that have lost records.
+//!
+//! The field `rolled_back_log` makes a line of the log a notice of the node.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +41,7 @@ impl Losses<'_> {
         {
             tracing::error!(
                 logs = rolled_back.len(), topic = %Topic(state, first), partition = first.index.get(),
-                suspect_logs = suspect.len(),
+                suspect_logs = suspect.len(), rolled_back_log = %first,
                 "logs lack committed records: they were deleted or replaced by an older copy; reporting their records as lost"
             );
         }
@@ -77,9 +79,10 @@ pub(super) async fn register(
     let state = inner.context.state.current();
     losses.add_restored(local.id, &state);
     let missing = inventory.missing(local.id, &state);
-    if !missing.is_empty() {
+    if let Some(first) = missing.first() {
         tracing::error!(
-            logs = missing.len(),
+            logs = missing.len(), topic = %Topic(&state, first), partition = first.index.get(),
+            rolled_back_log = %first,
             "logs that this broker should hold are gone"
         );
         losses.partitions.extend(missing);

@@ -6,7 +6,7 @@ use super::{Facts, finding, grouped, list};
 use crate::incidents::NOTICE;
 use crate::model::{Cause, Finding, Severity};
 
-/// Maximum number of notices from faults.
+/// Maximum number of notices of one cause. Client errors must not crowd out a notice of lost records.
 const MAX_NOTICES: usize = 3;
 
 /// One finding for each fault, however many nodes have it, and whether an outage may explain it.
@@ -16,7 +16,10 @@ pub(super) fn findings(facts: &Facts<'_>) -> Vec<(Finding, bool)> {
 
 pub(super) fn notices(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let notices = merged(facts, true).into_iter();
-    notices.map(|(notice, _)| notice).take(MAX_NOTICES)
+    let by_cause = grouped(notices.map(|(notice, _)| (notice.cause.code(), notice)));
+    by_cause
+        .into_iter()
+        .flat_map(|(_, notices)| notices.into_iter().take(MAX_NOTICES))
 }
 
 fn merged(facts: &Facts<'_>, wants_notices: bool) -> Vec<(Finding, bool)> {
@@ -72,6 +75,9 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
         Cause::UncleanRecovery => {
             "Check the partition against the producers' data. For the others, search that \
              controller's log for `unclean_recovery`."
+        }
+        Cause::LogsRolledBack => {
+            "The node fetches what other replicas have. Unless you changed its disk, find out what did."
         }
         _ => "Remove the cause. The node's log has more.",
     };

@@ -1,5 +1,5 @@
 //! What this node has repaired by itself: a transaction that the coordinator did not know, a
-//! corrupt replica, or a partition without a complete log.
+//! corrupt or rolled-back replica, or a partition without a complete log.
 
 use std::time::{Duration, Instant};
 
@@ -38,8 +38,10 @@ impl Repairs {
             1 => format!("in {name} ({})", self.detail),
             count => format!("the latest of {count} was in {name} ({})", self.detail),
         };
-        // An unclean recovery is the usual way to start after a power loss on all nodes.
-        let is_finding = age < FINDING_TIME && self.cause != Cause::UncleanRecovery;
+        // An unclean recovery is the usual way to start after a power loss on all nodes. A rollback
+        // is logged as an error, which is a finding already.
+        let is_only_notice = matches!(self.cause, Cause::UncleanRecovery | Cause::LogsRolledBack);
+        let is_finding = age < FINDING_TIME && !is_only_notice;
         let severity = is_finding.then_some(Severity::Warning);
         (age < NOTICE_TIME).then(|| fault(self.cause, severity, self.what, &detail))
     }

@@ -44,6 +44,15 @@ async fn the_only_replica_returns_without_its_damaged_batch() {
     };
     assert_fails(&salvage(&["orders-0", "--yes"]), 2, "in use");
     cluster.stop(node, LIMIT).await.unwrap();
+    let mut verify = Command::new(NODE);
+    verify.args(["log", "verify"]).arg(&data_dir);
+    for (flags, name) in [
+        (&[][..], "partition orders-0\n"),
+        (&["--json"], r#""topic":"orders""#),
+    ] {
+        let shown = String::from_utf8(run(verify.args(flags), b"").stdout).unwrap();
+        assert!(shown.contains(name), "{shown}");
+    }
     assert_fails(&salvage(&["orders-7"]), 2, "no partition orders-7");
     assert_fails(&salvage(&[&directory]), 2, "loses offset 1\n");
     assert!(success(salvage(&["orders-0", "--yes", "--json"])).contains(r#""lost_offsets":1"#));
@@ -72,6 +81,8 @@ async fn a_partition_that_returns_without_its_only_log_gets_a_notice() {
     let place = format!("in orders-0 (the longest log left, on node-{}", node + 1);
     assert!(overview.contains(&place), "{overview}");
     served(admin, "/metrics", r#"notice{cause="unclean_recovery""#).await;
+    served(admin, "/metrics", r#"notice{cause="logs_rolled_back""#).await;
+    served(admin, "/api/overview", "in orders-0 (found at the start").await;
     topics.text("delete orders --yes");
     served(admin, "/api/overview", "in a deleted topic").await;
 }

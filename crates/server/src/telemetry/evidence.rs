@@ -30,6 +30,8 @@ const ORPHAN_START: &str = "first_offset";
 const REPAIRED: &str = "repaired";
 /// One with this field says that the controller has elected the longest log left.
 const UNCLEAN_RECOVERY: &str = "unclean_recovery";
+/// This field names the first log that a starting node has found deleted or replaced by an older copy.
+const ROLLED_BACK: &str = "rolled_back_log";
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
 const KNOWN: [&str; 4] = [
@@ -82,6 +84,9 @@ impl Tap {
         }
         if let Some(partition) = line.partition.filter(|_| has(UNCLEAN_RECOVERY)) {
             return self.incidents.unclean_recovery(partition, &line.leader);
+        }
+        if let Some(first) = line.rolled_back {
+            self.incidents.logs_rolled_back(first);
         }
         let gravity = match *metadata.level() {
             Level::ERROR => Gravity::Error,
@@ -163,6 +168,7 @@ struct Line {
     /// The job, and whether it fails.
     job: Option<(String, bool)>,
     partition: Option<PartitionId>,
+    rolled_back: Option<PartitionId>,
     producer: Option<String>,
     leader: String,
     first_offset: Option<String>,
@@ -183,6 +189,7 @@ impl Visit for Line {
         match field.name() {
             "message" => self.message = value,
             name @ (FAILING | RECOVERED) => self.job = Some((value, name == FAILING)),
+            ROLLED_BACK => self.rolled_back = partition_of(&value),
             name => {
                 // Writing to a String cannot fail.
                 write!(self.fields, " {name}={value}").unwrap_or_default();

@@ -212,3 +212,15 @@ fn stray_offsets_and_a_stuck_drain_say_how_many_and_why() {
     ];
     assert_eq!(messages, expected);
 }
+
+#[test]
+fn client_errors_do_not_crowd_out_the_notice_of_an_unclean_recovery() {
+    let mut scene = scene();
+    let errors = ["a", "b", "c", "d"].map(|what| fault(Cause::ClientErrors, None, what, ""));
+    scene.evidence(1).faults = errors.to_vec();
+    scene.evidence(2).faults = vec![fault(Cause::UncleanRecovery, None, "a recovery", "")];
+    let shown = notices(&scene.facts());
+    let count = |cause| shown.iter().filter(|notice| notice.cause == cause).count();
+    assert_eq!(count(Cause::ClientErrors), 3);
+    assert_eq!(count(Cause::UncleanRecovery), 1);
+}
