@@ -408,7 +408,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.node }} has started with logs that were deleted or replaced by an older copy"
-          description: "It fetches what other replicas have. Unless you changed its disk, find out what did."
+          description: "Records that no other replica has are lost. Unless you changed its disk, find out what did."
           runbook: docs/operate/failure-handling.md#a-log-is-rolled-back
 
       - alert: RivvenRecentUncleanRecovery

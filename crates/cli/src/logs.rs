@@ -136,6 +136,9 @@ fn render(reports: &[PartitionReport], names: &TopicNames, verify: bool) -> Stri
     for report in reports {
         describe(&mut text, report, names.of(report));
     }
+    if reports.iter().any(|report| names.of(report).is_none()) {
+        text.push_str("topic names are missing: the node is running, or its metadata is unreadable or lacks the topic\n");
+    }
     let corrupt = damaged(reports);
     let checked = if verify {
         "every record checked"

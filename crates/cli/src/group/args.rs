@@ -114,7 +114,7 @@ pub(crate) struct Target {
     /// To the end, so that only new records are read
     #[arg(long)]
     to_latest: bool,
-    /// To this offset
+    /// To this offset, or the nearest end of the partition
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     to_offset: Vec<i64>,
     /// To the first record at or after this time, in UTC unless it has an offset:

@@ -79,7 +79,10 @@ pub(super) fn writable_route(client: &mut Client, name: &str) -> Result<Route, F
 
 pub(super) fn refuse_internal(topic: &MetadataResponseTopic) -> Result<(), Failure> {
     if topic.is_internal {
-        let message = format!("{} is internal and read-only", name_of(topic));
+        let message = format!(
+            "{} is internal and read-only; nothing is changed",
+            name_of(topic)
+        );
         return Err(Failure::BadInput(message));
     }
     Ok(())

@@ -77,7 +77,8 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
              controller's log for `unclean_recovery`."
         }
         Cause::LogsRolledBack => {
-            "The node fetches what other replicas have. Unless you changed its disk, find out what did."
+            "Records that no other replica has are lost; the node fetches the rest. \
+             Unless you changed its disk, find out what did."
         }
         _ => "Remove the cause. The node's log has more.",
     };
