@@ -196,6 +196,18 @@ impl SegmentLogStore {
         Ok(all.into_iter().collect())
     }
 
+    /// The checkpoint in the parent of the store's directory. It is written last, so it is ahead of
+    /// [`LogStore::load_checkpoint`] only if the directory or a high watermark has gone back.
+    pub fn checkpoint_copy(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
+        high_watermarks::load_copy(self.vfs(), self.dir())
+    }
+
+    /// Whether the previous process has crashed and the machine has restarted since, which loses the
+    /// page cache. False after [`LogStore::mark_running`].
+    pub fn may_have_lost_writes(&self) -> bool {
+        self.0.after_unclean_stop.load(Ordering::Acquire)
+    }
+
     /// The logs that were set aside, and the copies of truncated records.
     pub const fn kept(&self) -> KeptLogs<'_> {
         KeptLogs(self)

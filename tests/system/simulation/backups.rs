@@ -307,3 +307,62 @@ async fn an_older_log_directory_makes_no_log_electable_and_one_older_log_spares_
         fixture.assert_nothing_lost().await;
     }
 }
+
+/// The only log that reveals the rollback has left its ISR while the node was down.
+#[tokio::test(start_paused = true)]
+async fn a_replica_outside_the_isr_reveals_an_older_log_directory() {
+    for (is_whole, loses_power, durability) in [
+        (true, false, "fsync"),
+        (true, true, "fsync"),
+        (true, true, "replicated"),
+        (false, false, "fsync"),
+        (false, true, "replicated"),
+    ] {
+        let mut fixture = Fixture::new(3, 2, 2).await;
+        let record = |cluster: &SimCluster, partition| {
+            let state = cluster.running().next().unwrap().cluster_state();
+            state.partition(&partition).unwrap().clone()
+        };
+        let any = fixture.cluster.running().next().unwrap();
+        let topic = NewTopic {
+            replication_factor: Some(3),
+            min_isr: Some(1),
+            ..SimCluster::topic("busy", 1).unwrap()
+        };
+        let configs = [("durability".into(), durability.into())];
+        let created = any.create_topic_with_configs(&topic, configs.into(), LIMIT);
+        let busy = PartitionId::new(created.await.unwrap(), 0);
+        let quiet = fixture.partitions[0];
+        let replicas = record(&fixture.cluster, quiet).replicas;
+        let [holder, n] = [0, 1].map(|i| fixture.cluster.node_of(replicas[i]).unwrap());
+        write(&fixture.cluster, busy, 0, "0").await;
+        fixture.pass(12).await;
+        let older = fixture.back_up(n);
+        write(&fixture.cluster, busy, 1, "1").await;
+        fixture.pass(12).await;
+        fixture.write(1).await;
+
+        match loses_power {
+            true => fixture.cluster.lose_power(n),
+            false => fixture.cluster.kill(n),
+        }
+        fixture.pass(20).await;
+        assert!(!record(&fixture.cluster, busy).isr.contains(&replicas[1]));
+        fixture.cluster.kill(holder);
+        let path = match is_whole {
+            true => "/data/logs".to_owned(),
+            false => format!("/data/logs/{busy}"),
+        };
+        let disk = &fixture.cluster.nodes[n].disk;
+        disk.restore_directory(path.as_ref(), &older);
+        fixture.cluster.boot(n).await.unwrap();
+        fixture.pass(20).await;
+        assert_eq!(
+            record(&fixture.cluster, quiet).leader,
+            (!is_whole).then_some(replicas[1]),
+            "{path} {loses_power} {durability}"
+        );
+        fixture.cluster.boot(holder).await.unwrap();
+        fixture.assert_nothing_lost().await;
+    }
+}

@@ -23,17 +23,26 @@ pub(crate) struct DiskInventory {
     /// Those of `short` for which the checkpoint inside the log directory is behind too. If such a
     /// log was rolled back, the whole directory may have been.
     short_in_checkpoint: BTreeSet<PartitionId>,
+    /// Those of `short_in_checkpoint` for which that checkpoint is behind its own copy, which a power
+    /// loss does not explain.
+    behind_copy: BTreeSet<PartitionId>,
+    /// Whether the page cache may have been lost since the previous process.
+    is_after_power_loss: bool,
     /// The log store's durable list of the partitions that should have a log on this node; `None`
     /// if it has no such list.
     remembered: Option<BTreeSet<PartitionId>>,
 }
 
-/// The partitions of which the metadata says that `broker` has, or last had, the committed records.
+/// Whether the metadata says that `broker` has, or last had, the committed records.
+fn holds(broker: BrokerId, p: &PartitionState) -> bool {
+    let lists = [&p.isr, &p.elr, &p.last_known_isr];
+    lists.iter().any(|list| list.contains(&broker))
+}
+
 fn held(broker: BrokerId, state: &ClusterState) -> impl Iterator<Item = &PartitionState> {
-    state.partitions_of(broker).filter(move |p| {
-        let lists = [&p.isr, &p.elr, &p.last_known_isr];
-        lists.iter().any(|list| list.contains(&broker))
-    })
+    state
+        .partitions_of(broker)
+        .filter(move |p| holds(broker, p))
 }
 
 impl DiskInventory {
@@ -52,15 +61,41 @@ impl DiskInventory {
 
     /// The partitions whose logs lack committed records that no crash explains: they were deleted,
     /// or replaced by an older copy. Such a log may lack whole epochs.
-    pub(crate) fn rolled_back(&self, broker: BrokerId, state: &ClusterState) -> Vec<PartitionId> {
-        let is_rolled_back = |p: &&PartitionState| {
-            let lost_page_cache =
-                p.durability == Durability::Replicated && self.unclean.binary_search(&p.id).is_ok();
-            self.short.contains(&p.id)
-                && (self.is_missing(&p.id) || self.partitions.contains(&p.id) && !lost_page_cache)
+    ///
+    /// Returns first those that the controller must know of. The others are not electable anyway, and
+    /// cast no doubt on other logs.
+    pub(crate) fn rolled_back(
+        &self,
+        broker: BrokerId,
+        state: &ClusterState,
+    ) -> [Vec<PartitionId>; 2] {
+        let (mut reported, mut harmless) = (Vec::new(), Vec::new());
+        for p in state
+            .partitions_of(broker)
+            .filter(|p| self.is_rolled_back(broker, p))
+        {
+            match holds(broker, p) || self.short_in_checkpoint.contains(&p.id) {
+                true => reported.push(p.id),
+                false => harmless.push(p.id),
+            }
+        }
+        [reported, harmless]
+    }
+
+    fn is_rolled_back(&self, broker: BrokerId, p: &PartitionState) -> bool {
+        if !self.short.contains(&p.id) {
+            return false;
+        }
+        if !self.partitions.contains(&p.id) {
+            return self.is_missing(&p.id);
+        }
+        let is_unclean = self.unclean.binary_search(&p.id).is_ok();
+        let crash_explains = match holds(broker, p) {
+            true => is_unclean && p.durability == Durability::Replicated,
+            // The high watermark of a replica that is catching up can be ahead of its last sync.
+            false => is_unclean || self.is_after_power_loss,
         };
-        let rolled_back = held(broker, state).filter(is_rolled_back);
-        rolled_back.map(|p| p.id).collect()
+        !crash_explains || self.behind_copy.contains(&p.id)
     }
 
     /// The partitions whose logs may have gone back together with those of `rolled_back`. No
@@ -120,11 +155,16 @@ pub(crate) async fn take(
             }
         }
         let checkpoint = BTreeMap::from_iter(logs.store().load_checkpoint()?);
-        let short_in_checkpoint = short
-            .iter()
-            .filter(|(id, committed)| checkpoint.get(id).unwrap_or(&Offset::ZERO) < committed)
-            .map(|(id, _)| *id)
-            .collect();
+        let is_behind = |id: &PartitionId, offset: &Offset| {
+            short.contains_key(id) && checkpoint.get(id).unwrap_or(&Offset::ZERO) < offset
+        };
+        let behind = |offsets: &BTreeMap<PartitionId, Offset>| -> BTreeSet<PartitionId> {
+            let behind = offsets.iter().filter(|(id, offset)| is_behind(id, offset));
+            behind.map(|(id, _)| *id).collect()
+        };
+        let short_in_checkpoint = behind(&short);
+        let behind_copy = behind(&BTreeMap::from_iter(logs.checkpoint_copy()?));
+        let is_after_power_loss = logs.may_have_lost_writes();
         let remembered = logs.store().remembered()?;
         // Each log has now recorded on disk whether it lost records, so the store can be marked as
         // running. From here on, a crash counts as an unclean shutdown.
@@ -134,6 +174,8 @@ pub(crate) async fn take(
             unclean,
             short: short.into_keys().collect(),
             short_in_checkpoint,
+            behind_copy,
+            is_after_power_loss,
             remembered,
         })
     });

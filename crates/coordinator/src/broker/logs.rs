@@ -138,6 +138,16 @@ impl NodeLogs {
         self.segments.committed_offsets()
     }
 
+    /// See [`SegmentLogStore::checkpoint_copy`].
+    pub(super) fn checkpoint_copy(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
+        self.segments.checkpoint_copy()
+    }
+
+    /// See [`SegmentLogStore::may_have_lost_writes`].
+    pub(super) fn may_have_lost_writes(&self) -> bool {
+        self.segments.may_have_lost_writes()
+    }
+
     /// The records that are kept for an operator.
     pub(super) const fn kept(&self) -> KeptLogs<'_> {
         self.segments.kept()

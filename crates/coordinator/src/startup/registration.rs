@@ -34,7 +34,7 @@ impl Losses<'_> {
             let all = state.partitions_of(broker).map(|partition| partition.id);
             self.partitions.extend(all);
         }
-        let rolled_back = self.inventory.rolled_back(broker, state);
+        let [rolled_back, _] = self.inventory.rolled_back(broker, state);
         let suspect = self.inventory.suspect(&rolled_back, broker, state);
         if let Some(first) = rolled_back.first()
             && !std::mem::replace(&mut self.is_rolled_back, true)
@@ -78,6 +78,14 @@ pub(super) async fn register(
     // before the broker's first heartbeat, so it can still register again to report more.
     let state = inner.context.state.current();
     losses.add_restored(local.id, &state);
+    let [_, harmless] = inventory.rolled_back(local.id, &state);
+    if let Some(first) = harmless.first() {
+        tracing::warn!(
+            logs = harmless.len(), topic = %Topic(&state, first), partition = first.index.get(),
+            rolled_back_log = %first,
+            "logs lack committed records that they had; they are outside the ISR, and fetch them again"
+        );
+    }
     let missing = inventory.missing(local.id, &state);
     if let Some(first) = missing.first() {
         tracing::error!(

@@ -9,13 +9,16 @@ use rivven_harness::process::{ClusterOptions, ProcessCluster};
 use crate::topics::{LIMIT, NODE, Topics, assert_fails, run, success};
 use crate::transactions::served;
 
+fn segment_of(cluster: &ProcessCluster, node: usize) -> Option<PathBuf> {
+    let logs = std::fs::read_dir(cluster.node(node).data_dir().join("logs")).unwrap();
+    let mut segments = logs.map(|log| log.unwrap().path().join("00000000000000000000.log"));
+    segments.find(|path| path.exists())
+}
+
 fn only_segment(cluster: &ProcessCluster) -> (usize, PathBuf) {
-    let segment_of = |node: usize| {
-        let logs = std::fs::read_dir(cluster.node(node).data_dir().join("logs")).unwrap();
-        let mut segments = logs.map(|log| log.unwrap().path().join("00000000000000000000.log"));
-        Some((node, segments.find(|path| path.exists())?))
-    };
-    (0..3).find_map(segment_of).unwrap()
+    (0..3)
+        .find_map(|node| Some((node, segment_of(cluster, node)?)))
+        .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,4 +88,19 @@ async fn a_partition_that_returns_without_its_only_log_gets_a_notice() {
     served(admin, "/api/overview", "in orders-0 (found at the start").await;
     topics.text("delete orders --yes");
     served(admin, "/api/overview", "in a deleted topic").await;
+
+    // A replica that has left the ISR at its shutdown gets the notice too.
+    topics.text("create copied --partitions 1 --replicas 3 --set min.insync.replicas=2");
+    topics.feed("produce copied", "first\n");
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    topics.feed("produce copied", "second\n");
+    let other = (node + 1) % 3;
+    cluster.stop(other, LIMIT).await.unwrap();
+    std::fs::remove_dir_all(segment_of(&cluster, other).unwrap().parent().unwrap()).unwrap();
+    cluster.spawn(other).unwrap();
+    let series = format!(
+        r#"logs_rolled_back",severity="warning",node="node-{}""#,
+        other + 1
+    );
+    served(admin, "/metrics", &series).await;
 }
