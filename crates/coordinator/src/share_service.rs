@@ -49,7 +49,7 @@ pub(crate) fn coordinator(
         Arc::new(context.rafts.get(RaftGroupId::GROUPS).clone()),
         RaftGroupId::GROUPS,
         state.shares.clone(),
-        Arc::new(Catalog(context.state.clone())),
+        Arc::new(Catalog::new(context)),
         Arc::clone(&context.ports.clock),
     );
     groups.share_with(
@@ -92,7 +92,7 @@ impl ShareService {
             metadata: context.rafts.metadata().clone(),
             cluster: context.state.clone(),
         });
-        let catalog = Arc::new(Catalog(context.state.clone()));
+        let catalog = Arc::new(Catalog::new(context));
         let logs = Arc::new(Logs {
             replicas,
             cluster: context.state.clone(),

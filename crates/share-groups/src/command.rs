@@ -64,17 +64,25 @@ pub(crate) enum Action {
     DeleteTopic(TopicId),
     /// Removes a group without members.
     Delete,
+    /// Like [`Self::Reset`], with the leader epoch in which each start offset holds. It fences the
+    /// leaders of earlier epochs. Version 0.1.4 cannot decode it.
+    ResetInEpochs(Vec<Start>),
 }
+
+/// A start offset, with its partition's leader epoch if that is known.
+pub(crate) type Start = (PartitionId, i64, Option<LeaderEpoch>);
 
 #[cfg(feature = "tokio")]
 /// An upper bound of an operation's encoded size.
 pub(crate) fn size((group, action): &Op) -> usize {
     const ITEM_BYTES: usize = 32;
+    const EPOCH_BYTES: usize = 6;
     let content = match action {
         Action::Join(member) => member.bytes(),
         Action::Leave(member) => member.len(),
         Action::Write { progress, .. } => progress.bytes(),
         Action::Reset(offsets) => ITEM_BYTES * offsets.len(),
+        Action::ResetInEpochs(starts) => (ITEM_BYTES + EPOCH_BYTES) * starts.len(),
         Action::DeleteOffsets(topics) => ITEM_BYTES * topics.len(),
         Action::Claim(..) | Action::DeleteTopic(_) | Action::Delete => 0,
     };

@@ -229,7 +229,8 @@ impl ShareCoordinator {
     }
 
     /// Sets start offsets, and forgets all deliveries in those partitions. The group must have no
-    /// members, and is created if necessary.
+    /// members, and is created if necessary. The offsets refer to the logs in their
+    /// [current epochs](ShareCatalog::leader_epochs).
     pub async fn reset_offsets(
         &self,
         group: &str,
@@ -243,10 +244,19 @@ impl ShareCoordinator {
             offsets.iter().all(|(_, start)| *start >= 0),
             "a start offset is negative",
         )?;
+        let partitions = offsets.iter().map(|(partition, _)| *partition).collect();
+        let epochs = self.catalog.leader_epochs(partitions).await?;
         if !offsets.iter().all(|(p, _)| self.catalog.has_topic(p.topic)) {
             return Err(ShareError::UnknownPartition);
         }
-        self.act(group, Action::Reset(offsets)).await
+        let action = if epochs.is_empty() {
+            Action::Reset(offsets)
+        } else {
+            let starts = offsets.into_iter();
+            let starts = starts.map(|(p, start)| (p, start, epochs.get(&p).copied()));
+            Action::ResetInEpochs(starts.collect())
+        };
+        self.act(group, action).await
     }
 
     /// Forgets the progress in these topics. The group must have no members.

@@ -44,7 +44,7 @@ impl Member {
 /// A group's progress in one partition, and who may change it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PartitionRecord {
-    /// The generation and the epoch of the last leader that has claimed it.
+    /// The generation and the epoch of the last leader that has claimed it, or of a later reset.
     pub(crate) leader: Option<(u64, LeaderEpoch)>,
     /// The only claim whose writes are accepted. Claims are never reused.
     pub(crate) claim: Option<u64>,
@@ -93,7 +93,7 @@ impl ShareGroup {
         (self.partitions.iter()).filter_map(|(id, record)| Some((*id, record.progress.as_ref()?)))
     }
 
-    /// The progress in one partition, and the epoch of the last leader that has served it.
+    /// The progress in one partition, and the leader epoch in which it was last served or reset.
     pub fn partition(&self, id: PartitionId) -> Option<(&Progress, Option<LeaderEpoch>)> {
         let record = self.partitions.get(&id)?;
         Some((

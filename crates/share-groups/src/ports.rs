@@ -1,5 +1,6 @@
 //! What share groups need from the system around them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +29,19 @@ pub trait ShareCatalog: Send + Sync + 'static {
     /// The configs of a group.
     fn settings(&self, _group: &str) -> ShareSettings {
         ShareSettings::default()
+    }
+
+    /// The leader epochs of these partitions, at least as new as at the time of the call. A reset
+    /// stores them, so that the group notices if a log then loses its tail. In a partition that is
+    /// left out, the group notices only a loss after its next fetch.
+    ///
+    /// Return none while a Raft member runs version 0.1.4, which cannot apply such a reset. The
+    /// default suits logs that never lose their tail.
+    fn leader_epochs(
+        &self,
+        _partitions: Vec<PartitionId>,
+    ) -> BoxFuture<'_, Result<BTreeMap<PartitionId, LeaderEpoch>, ShareError>> {
+        Box::pin(async { Ok(BTreeMap::new()) })
     }
 }
 

@@ -70,6 +70,15 @@ impl Progress {
         }
     }
 
+    /// Lets `epoch` stand in for that of the last record read, if none is known. Without an epoch,
+    /// [`Self::reconcile`] cannot tell that the log has lost its tail.
+    pub(crate) fn anchor(&mut self, epoch: LeaderEpoch) {
+        if self.epochs.is_empty() {
+            let end = self.end();
+            self.epochs.push((epoch, end));
+        }
+    }
+
     /// The start offset: all records before it are acknowledged or archived.
     pub const fn start(&self) -> i64 {
         self.start

@@ -3,8 +3,10 @@
 mod formats;
 mod groups;
 mod leaders;
+mod starts;
 mod window;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -44,6 +46,8 @@ struct Cluster {
     machine: Mutex<(ShareStateMachine, u64)>,
     is_down: AtomicBool,
     is_deleted: AtomicBool,
+    /// The leader epoch that the catalog reports for all partitions.
+    epoch: Mutex<Option<LeaderEpoch>>,
 }
 
 impl Clock for Cluster {
@@ -88,6 +92,15 @@ impl ShareCatalog for Cluster {
 
     fn has_topic(&self, _: TopicId) -> bool {
         !self.is_deleted.load(Relaxed)
+    }
+
+    fn leader_epochs(
+        &self,
+        partitions: Vec<PartitionId>,
+    ) -> BoxFuture<'_, Result<BTreeMap<PartitionId, LeaderEpoch>, ShareError>> {
+        let epoch = *self.epoch.lock().unwrap();
+        let epochs = partitions.into_iter().filter_map(|p| Some((p, epoch?)));
+        Box::pin(std::future::ready(Ok(epochs.collect())))
     }
 }
 
@@ -194,6 +207,7 @@ impl World {
             machine: Mutex::new((ShareStateMachine::new(state.clone()), 0)),
             is_down: false.into(),
             is_deleted: false.into(),
+            epoch: Mutex::default(),
         });
         let coordinator = ShareCoordinator::new(
             cluster.clone(),

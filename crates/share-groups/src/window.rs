@@ -361,7 +361,7 @@ impl Window {
 
     /// Records the leader epoch of the next unread batch.
     fn note_epoch(&mut self, epoch: LeaderEpoch) {
-        // Until the first read, the leader's own epoch stands in.
+        // Until the first read, the epoch of the leader or of the reset stands in.
         self.epochs.retain(|(known, _)| *known <= epoch);
         if self.epochs.last().is_none_or(|(last, _)| *last < epoch) {
             if self.epochs.len() == MAX_EPOCHS {

@@ -1,6 +1,8 @@
 //! Shows the node's metadata and logs to the share groups.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::transaction::{IsolationLevel, without_markers_and_aborted};
@@ -11,40 +13,79 @@ use rivven_isr::{
     FetchPartition, OffsetRequest, OffsetTarget, ReadRequest, ReadResult, ReplicationError,
     ReplicationManager,
 };
-use rivven_metadata::ConfigResource;
+use rivven_metadata::{ConfigResource, MetadataLevel};
+use rivven_raft_store::RaftHandle;
 use rivven_share_groups::{
     LogRead, LogReader, PartitionLogs, Position, ShareCatalog, ShareError, ShareSettings,
 };
 
 use super::ShareService;
 use crate::broker::replicas::Replicas;
+use crate::context::NodeContext;
 use crate::raft::state_watch::StateWatch;
 
-pub(super) struct Catalog(pub(super) StateWatch);
+/// The metadata level from which every node can apply a reset with leader epochs.
+const RESET_EPOCHS_LEVEL: MetadataLevel = MetadataLevel::TENTH;
+/// How long a reset waits for this node's metadata to be current.
+const BARRIER_DEADLINE: Duration = Duration::from_secs(3);
+
+pub(super) struct Catalog {
+    cluster: StateWatch,
+    metadata: RaftHandle,
+}
+
+impl Catalog {
+    pub(super) fn new(context: &NodeContext) -> Self {
+        Self {
+            cluster: context.state.clone(),
+            metadata: context.rafts.metadata().clone(),
+        }
+    }
+}
 
 impl ShareCatalog for Catalog {
     fn topic(&self, name: &str) -> Option<(TopicId, u32)> {
         let name = TopicName::new(name).ok()?;
-        self.0.current().topic(&name).map(|t| (t.id, t.partitions))
+        self.cluster
+            .current()
+            .topic(&name)
+            .map(|t| (t.id, t.partitions))
     }
 
     fn has_topic(&self, id: TopicId) -> bool {
-        self.0.current().topic_by_id(&id).is_some()
+        self.cluster.current().topic_by_id(&id).is_some()
     }
 
     fn topic_name(&self, id: TopicId) -> String {
-        let cluster = self.0.current();
+        let cluster = self.cluster.current();
         cluster
             .topic_by_id(&id)
             .map_or_else(|| id.to_string(), |topic| topic.name.to_string())
     }
 
     fn settings(&self, group: &str) -> ShareSettings {
-        let cluster = self.0.current();
+        let cluster = self.cluster.current();
         let configs = cluster
             .configs()
             .get(&ConfigResource::Group(group.to_owned()));
         ShareSettings::from_configs(|key| configs.get(key).map(String::as_str))
+    }
+
+    fn leader_epochs(
+        &self,
+        partitions: Vec<PartitionId>,
+    ) -> BoxFuture<'_, Result<BTreeMap<PartitionId, LeaderEpoch>, ShareError>> {
+        Box::pin(async move {
+            // With an outdated epoch, the group would go back to where that epoch has ended.
+            let barrier = self.metadata.read_barrier(BARRIER_DEADLINE).await;
+            barrier.map_err(|_| ShareError::Unavailable)?;
+            let cluster = self.cluster.current();
+            if cluster.level() < RESET_EPOCHS_LEVEL {
+                return Ok(BTreeMap::new());
+            }
+            let with_epoch = |id: PartitionId| Some((id, cluster.partition(&id)?.leader_epoch));
+            Ok(partitions.into_iter().filter_map(with_epoch).collect())
+        })
     }
 }
 

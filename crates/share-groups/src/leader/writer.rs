@@ -157,9 +157,7 @@ impl Shared {
             );
             tracing::warn!(group = &*group, %partition, read_to, end, "the log lacks offsets that a share group has passed; the group goes back");
         }
-        if progress.epochs.is_empty() {
-            progress.epochs.push((epoch, end));
-        }
+        progress.anchor(epoch);
         Ok(Window::new(progress, settings))
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_core_types::{ApplyStop, CommittedEntry, LeaderEpoch, PartitionId, TopicId};
 
 use super::ShareState;
-use crate::command::{self, Action, Command, OpResult, Reply, Terms, VERSION};
+use crate::command::{self, Action, Command, OpResult, Reply, Start, Terms, VERSION};
 use crate::error::ShareError;
 use crate::group::{Member, PartitionRecord, RECORD_BYTES, ShareGroup};
 use crate::ports::GroupNames;
@@ -89,7 +89,11 @@ impl ShareState {
                     self.set_record(id, partition, Some(new));
                 }
             }
-            Action::Reset(offsets) => self.reset(id, &offsets, terms, names)?,
+            Action::Reset(offsets) => {
+                let starts: Vec<Start> = offsets.iter().map(|&(p, at)| (p, at, None)).collect();
+                self.reset(id, &starts, terms, names)?;
+            }
+            Action::ResetInEpochs(starts) => self.reset(id, &starts, terms, names)?,
             Action::DeleteOffsets(topics) => {
                 self.require_empty(id)?;
                 let topics = BTreeSet::from_iter(topics);
@@ -171,29 +175,35 @@ impl ShareState {
     fn reset(
         &mut self,
         id: &str,
-        offsets: &[(PartitionId, i64)],
+        starts: &[Start],
         terms: Terms,
         names: &mut dyn GroupNames,
     ) -> Result<(), ShareError> {
         if self.group(id).is_some() {
             self.require_empty(id)?;
         }
-        let added = offsets
+        let added = starts
             .iter()
-            .filter(|(p, _)| self.record(id, *p).is_none());
+            .filter(|(p, ..)| self.record(id, *p).is_none());
         self.admit(
             added.count() * (RECORD_BYTES + Progress::at(0).bytes()),
             terms,
             true,
         )?;
         self.create(id, terms, names)?;
-        for (partition, start) in offsets {
+        for &(partition, start, epoch) in starts {
+            let mut progress = Progress::at(start);
+            if let Some(epoch) = epoch {
+                progress.anchor(epoch);
+            }
+            // An earlier leader may lack the offset, and would move the group back.
+            let leader = self.record(id, partition).and_then(|old| old.leader);
             let new = PartitionRecord {
-                leader: self.record(id, *partition).and_then(|old| old.leader),
-                progress: Some(Progress::at(*start)),
+                leader: leader.max(epoch.map(|epoch| (terms.generation, epoch))),
+                progress: Some(progress),
                 ..PartitionRecord::default()
             };
-            self.set_record(id, *partition, Some(new));
+            self.set_record(id, partition, Some(new));
         }
         Ok(())
     }

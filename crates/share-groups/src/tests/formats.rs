@@ -63,6 +63,15 @@ fn the_encodings_are_those_of_the_golden_file() {
 }
 
 #[test]
+fn a_reset_in_epochs_has_the_tag_8_and_an_optional_epoch_after_each_offset() {
+    let plain = command::encode(&Action::Reset(vec![(partition(), 9)])).unwrap();
+    let starts = vec![(partition(), 9, Some(LeaderEpoch::new(3)))];
+    let encoded = command::encode(&Action::ResetInEpochs(starts)).unwrap();
+    let expected = [&[command::VERSION, 8][..], &plain[2..], &[1, 6][..]].concat();
+    assert_eq!(encoded.to_vec(), expected);
+}
+
+#[test]
 fn progress_with_impossible_offsets_is_not_decoded() {
     for (length, is_valid) in [(1, true), (0, false), (-1, false), (i64::MAX / 2, false)] {
         let decoded = command::decode::<Progress>(&command::encode(&progress(length)).unwrap());

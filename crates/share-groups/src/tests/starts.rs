@@ -1,0 +1,58 @@
+//! Start offsets that a group has not reached by reading, in logs that lose their tail.
+
+use super::*;
+
+/// The group `g` is reset to offset 6 in leader epoch 2.
+async fn after_a_reset() -> World {
+    let world = World::new().await;
+    *world.cluster.epoch.lock().unwrap() = Some(LeaderEpoch::new(2));
+    world.reset(6).await.unwrap();
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_follows_a_truncation_that_precedes_the_first_fetch() {
+    for (log, first_new) in [
+        (&[1, 1, 4, 4][..], 2),
+        (&[1, 1, 2, 3, 3, 4, 4, 4][..], 3),
+        (&[4; 8][..], 0),
+    ] {
+        let session = after_a_reset().await.leader(4, log).0.session("g");
+        let end = i64::try_from(log.len()).unwrap();
+        assert_eq!(fetch(&session, 9).await, [(first_new, end, 1)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_holds_through_leader_changes_that_lose_nothing() {
+    for log in [[1, 1, 2, 2, 2, 2, 2, 4], [1, 1, 1, 1, 1, 1, 3, 4], [1; 8]] {
+        let session = after_a_reset().await.leader(4, &log).0.session("g");
+        assert_eq!(fetch(&session, 9).await, [(6, 8, 1)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_follows_a_truncation_after_a_leader_has_opened_it() {
+    let world = after_a_reset().await;
+    let first = world.leader(3, &[1, 1, 2, 2, 2, 2]).0.session("g");
+    assert_eq!(fetch(&first, 9).await, []);
+    let second = world.leader(4, &[1, 1, 4, 4]).0.session("g");
+    assert_eq!(fetch(&second, 9).await, [(2, 4, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_from_before_a_reset_does_not_move_the_group_back() {
+    let world = after_a_reset().await;
+    let deposed = world.leader(1, &[1, 1]).0.session("g");
+    assert_eq!((fetch(&deposed, 9).await, world.start()), (vec![], Some(6)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_by_default_follows_a_truncation() {
+    let world = World::new().await;
+    world.join("new", "m", "1").await.unwrap();
+    let first = world.leader(2, &[1, 1, 2, 2]).0.session("new");
+    assert_eq!(fetch(&first, 9).await, []);
+    let second = world.leader(3, &[1, 1, 3, 3, 3]).0.session("new");
+    assert_eq!(fetch(&second, 9).await, [(2, 5, 1)]);
+}
