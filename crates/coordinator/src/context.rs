@@ -7,6 +7,7 @@ use rivven_core_types::{NodeName, PeerRpc};
 use crate::config::CoordinatorConfig;
 use crate::environment::CoordinatorPorts;
 use crate::environment::network::BoundNetwork;
+use crate::incidents::IncidentLog;
 use crate::messages::MemberInfo;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
@@ -25,6 +26,7 @@ pub(crate) struct NodeContext {
     pub(crate) rafts: RaftGroups,
     pub(crate) state: StateWatch,
     pub(crate) proposer: MetadataProposer,
+    pub(crate) incidents: IncidentLog,
 }
 
 impl NodeContext {

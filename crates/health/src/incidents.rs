@@ -2,22 +2,27 @@
 //!
 //! The Kafka port reports every refusal, and the log every warning. No rule here names a limit or a
 //! job. How an incident recurs decides whether it is a fault, and the fault ends when it stops.
+//! What may have cost records comes as typed values from the node's incident log.
 
+mod age;
+mod histories;
 mod repairs;
 mod streak;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::mem::discriminant;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use rivven_cluster::coordinator::IncidentRecord;
 use rivven_cluster::coordinator::reports::{Blame, ClientEvent, FaultReport, Service};
 use rivven_cluster::metadata::ClusterState;
+use rivven_cluster::types::Unpoisoned as _;
 use rivven_cluster::types::text::quoted;
-use rivven_cluster::types::{PartitionId, Unpoisoned as _};
 
 use crate::model::{Cause, Severity};
-use repairs::Repairs;
+pub(crate) use repairs::Repairs;
 use streak::{Pattern, Streak};
 
 /// Maximum number of streaks of each pattern. Clients choose names, and must not crowd out the rest.
@@ -64,6 +69,7 @@ struct Log {
     usage: BTreeMap<String, Usage>,
     /// The jobs that fail until they say otherwise, with the cause and the reason.
     failing: BTreeMap<String, (Cause, String)>,
+    /// The repairs that the program has reported itself.
     repairs: BTreeMap<&'static str, Repairs>,
 }
 
@@ -118,57 +124,34 @@ impl Incidents {
         self.set(Cause::RestartWouldFail, what, reason);
     }
 
-    /// Says that this node has aborted a transaction that the coordinator does not know. `detail`
-    /// names its producer and its first offset.
-    pub fn orphan_aborted(&self, partition: PartitionId, detail: &str) {
-        let what = "a leader has aborted a transaction that the coordinator does not know";
-        self.repaired(Cause::OrphanAborted, what, partition, detail);
-    }
-
-    /// Says that this node has removed a corrupt replica, to fetch it again.
-    pub fn corruption_repaired(&self, partition: PartitionId) {
-        let (what, detail) = (
-            "a replica was corrupt",
-            "its log was taken away, to be fetched again",
-        );
-        self.repaired(Cause::CorruptionFound, what, partition, detail);
-    }
-
-    /// Says that this node, as the controller, has elected the longest of a partition's shortened
-    /// logs, which is on the node `leader`.
-    pub fn unclean_recovery(&self, partition: PartitionId, leader: &str) {
-        let what = "the controller has run an unclean recovery";
-        let detail = format!("the longest log left, on {leader}, may lack committed records");
-        self.repaired(Cause::UncleanRecovery, what, partition, &detail);
-    }
-
-    /// Says that this node has started with logs that were deleted or replaced by an older copy, of
-    /// which `first` is one.
-    pub fn logs_rolled_back(&self, first: PartitionId) {
-        let what = "logs were deleted or replaced by an older copy";
-        // One start can report the same logs twice, as short and as missing.
-        if !self.log().repairs.contains_key(what) {
-            let detail = "found at the start; other partitions may be affected too";
-            self.repaired(Cause::LogsRolledBack, what, first, detail);
-        }
-    }
-
-    fn repaired(&self, cause: Cause, what: &'static str, partition: PartitionId, detail: &str) {
+    /// Takes in a repair that the program reports itself.
+    pub(crate) fn repaired(&self, mut repairs: Repairs) {
         let all = &mut self.log().repairs;
-        let repairs = Repairs {
-            cause,
-            what,
-            at: Instant::now(),
-            partition,
-            detail: cut(detail),
-            count: all.get(what).map_or(0, |earlier| earlier.count) + 1,
-        };
-        all.insert(what, repairs);
+        repairs.count += all.get(repairs.what).map_or(0, |earlier| earlier.count);
+        all.insert(repairs.what, repairs);
     }
 
-    pub(crate) fn repair_faults(&self, state: &ClusterState) -> Vec<FaultReport> {
-        let fault = |repairs: &Repairs| repairs.fault(state, Instant::now());
-        self.log().repairs.values().filter_map(fault).collect()
+    /// The findings and notices at `now_ms` from the node's incident log, whose `records` are oldest
+    /// first.
+    pub(crate) fn recorded_faults(
+        &self,
+        records: &[IncidentRecord],
+        state: &ClusterState,
+        now_ms: u64,
+    ) -> Vec<FaultReport> {
+        let mut latest = self.log().repairs.clone();
+        let mut kinds = HashSet::new();
+        let newest_first = records.iter().rev();
+        let of_each_kind = newest_first.filter(|r| kinds.insert(discriminant(&r.incident)));
+        for repairs in of_each_kind.filter_map(Repairs::of) {
+            let reported = latest.get(repairs.what);
+            if reported.is_none_or(|reported| reported.at_ms <= repairs.at_ms) {
+                latest.insert(repairs.what, repairs);
+            }
+        }
+        let mut faults = histories::faults(records, now_ms);
+        faults.extend(latest.values().filter_map(|r| r.fault(state, now_ms)));
+        faults
     }
 
     fn set(&self, cause: Cause, what: String, reason: Option<&str>) {

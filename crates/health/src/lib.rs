@@ -3,6 +3,7 @@
 
 mod address;
 mod certificate;
+mod compat;
 mod contact;
 mod diagnosis;
 mod history;
@@ -23,10 +24,10 @@ mod transactions;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::coordinator::reports::{
     ClientPortReport, Evidence, FaultReport, ReportCollector,
 };
+use rivven_cluster::coordinator::{ClusterCoordinator, IncidentLog};
 use tokio::sync::{Notify, watch};
 
 pub use address::{ClientPort, Reach};
@@ -199,10 +200,7 @@ impl Monitor {
             loop {
                 let mut faults = previous.own_faults.clone();
                 faults.extend(self.login_fault(&mut without_users, origin.elapsed()));
-                faults.extend(
-                    self.incidents
-                        .repair_faults(&self.coordinator.cluster_state()),
-                );
+                faults.extend(self.recorded_faults());
                 self.publish(checks, faults);
                 let is_due =
                     !self.is_on_demand() || !previous.own_faults.is_empty() || self.is_copying();
@@ -249,6 +247,13 @@ impl Monitor {
                 Ok(()) = session.changed() => {}
             }
         }
+    }
+
+    /// The findings and notices from the node's incident log.
+    fn recorded_faults(&self) -> Vec<FaultReport> {
+        let records = IncidentLog::of(&self.coordinator).recent();
+        let state = self.coordinator.cluster_state();
+        self.incidents.recorded_faults(&records, &state, now_ms())
     }
 
     /// Whether a listener wants a login that nobody has.

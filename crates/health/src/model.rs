@@ -271,6 +271,8 @@ causes! {
     UncleanRecovery = "unclean_recovery",
     /// A notice: a node has started with logs that were deleted or replaced by an older copy.
     LogsRolledBack = "logs_rolled_back",
+    /// A node has stopped because its Raft history differs from its group's. Later it is a notice.
+    HistoryDiffers = "history_differs",
 }
 
 /// What the subjects of a finding are.

@@ -19,6 +19,7 @@ use rivven_metadata::{ClusterState, Command, CommandResult, MetadataLevel, Rejec
 use super::dynamic_configs::DynamicConfigs;
 use super::partition_events::Topic;
 use crate::error::CoordinatorError;
+use crate::incidents::{Incident, IncidentLog};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
 
@@ -128,6 +129,7 @@ pub(super) async fn feed(
     replication: ReplicationManager,
     fed: FedState,
     progress: watch::Sender<FeedProgress>,
+    incidents: IncidentLog,
 ) {
     let mut states = state.subscribe();
     let mut applied: Option<(LocalBroker, Arc<ClusterState>)> = None;
@@ -152,7 +154,7 @@ pub(super) async fn feed(
                 }
             };
             let earlier = applied.as_ref().map(|(_, state)| state.as_ref());
-            report_unclean_elections(&update, &current, earlier);
+            report_unclean_elections(&update, &current, earlier, &incidents);
             let given: Vec<PartitionId> = update.changed.iter().map(|record| record.id).collect();
             let configs = DynamicConfigs::of(&update, &current, earlier);
             configs.before_update(&replication);
@@ -192,13 +194,14 @@ pub(super) async fn feed(
     }
 }
 
-/// Logs and counts the unclean elections that made this broker a leader. The node that requested an
+/// Reports the unclean elections that made this broker a leader. The node that requested an
 /// election may never receive the result, but the new leader always sees it: the partition stays
 /// `Recovering` in the metadata until that leader reports otherwise.
 fn report_unclean_elections(
     update: &MetadataUpdate,
     current: &ClusterState,
     earlier: Option<&ClusterState>,
+    incidents: &IncidentLog,
 ) {
     let recovers_here = |p: &PartitionState| {
         p.recovery == RecoveryState::Recovering && p.leader == Some(update.local.id)
@@ -207,6 +210,10 @@ fn report_unclean_elections(
         let before = earlier.and_then(|state| state.partition(&record.id));
         if !before.is_some_and(recovers_here) {
             crate::metrics::UNCLEAN_ELECTIONS.get().increment(1);
+            incidents.raise(Incident::UncleanElection {
+                partition: record.id,
+                leader_epoch: record.leader_epoch,
+            });
             tracing::warn!(
                 topic = %Topic(current, &record.id), partition = %record.id, leader_epoch = %record.leader_epoch,
                 "unclean election: committed records that this leader lacks are lost"

@@ -2,7 +2,8 @@
 //!
 //! An ISR change is reported by the broker that leads the partition after the change. A truncation
 //! or an offline replica is reported by the broker that holds the replica. A partition without a
-//! leader is reported by every broker, since all its replicas may be down.
+//! leader is reported by every broker, since all its replicas may be down. The events of local
+//! replicas that may have cost records also become incidents.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use rivven_core_types::{
 use rivven_isr::{ReplicaEvent, ReplicationManager};
 use rivven_metadata::ClusterState;
 
+use crate::incidents::{Incident, IncidentLog};
 use crate::raft::state_watch::StateWatch;
 
 /// Of each kind of event, at most this many lines are logged per [`WINDOW`].
@@ -311,6 +313,38 @@ impl EventLog {
     }
 }
 
+/// The incident that an event of a local replica is, if any.
+fn incident_of(event: &ReplicaEvent) -> Option<Incident> {
+    match *event {
+        ReplicaEvent::Truncated {
+            partition,
+            new_end,
+            committed_records,
+            is_kept,
+            ..
+        } if committed_records > 0 => Some(Incident::RecordsTruncated {
+            partition,
+            first_offset: new_end,
+            committed_records,
+            is_kept,
+        }),
+        ReplicaEvent::OrphanAborted {
+            partition,
+            producer,
+            first_offset,
+            ..
+        } => Some(Incident::OrphanAborted {
+            partition,
+            producer,
+            first_offset,
+        }),
+        ReplicaEvent::CorruptionRepaired { partition, .. } => {
+            Some(Incident::CorruptionRepaired { partition })
+        }
+        _ => None,
+    }
+}
+
 /// Logs and counts the events that broker `me` reports. Never returns. Metadata changes that are
 /// applied together are reported by their net effect.
 pub(crate) async fn run(
@@ -318,6 +352,7 @@ pub(crate) async fn run(
     state: &StateWatch,
     replication: &ReplicationManager,
     clock: &dyn Clock,
+    incidents: &IncidentLog,
     unclean: &[PartitionId],
     poll_interval: Duration,
 ) {
@@ -343,6 +378,9 @@ pub(crate) async fn run(
         let local = replication.take_events();
         for event in &local.events {
             log.replica_event(now, &after, event);
+            if let Some(incident) = incident_of(event) {
+                incidents.raise(incident);
+            }
         }
         if local.dropped > 0 {
             tracing::warn!(

@@ -109,6 +109,7 @@ impl Replicas {
             manager.clone(),
             Arc::clone(&reconciler.fed),
             self.feed_progress.clone(),
+            context.incidents.clone(),
         );
         (manager, join(feed, reconciler.run()).map(drop))
     }

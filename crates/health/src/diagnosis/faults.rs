@@ -5,6 +5,7 @@ use rivven_cluster::coordinator::reports::FaultReport;
 use super::{Facts, finding, grouped, list};
 use crate::incidents::NOTICE;
 use crate::model::{Cause, Finding, Severity};
+use crate::natural_order;
 
 /// Maximum number of notices of one cause. Client errors must not crowd out a notice of lost records.
 const MAX_NOTICES: usize = 3;
@@ -29,7 +30,25 @@ fn merged(facts: &Facts<'_>, wants_notices: bool) -> Vec<(Finding, bool)> {
         wanted.map(move |fault| ((&fault.cause, &fault.what), (node.name.as_str(), fault)))
     });
     let merged = grouped(faults).into_iter();
-    merged.map(|(_, reported)| of(&reported)).collect()
+    merged
+        .map(|((cause, what), reported)| match Cause::of(cause) {
+            Cause::HistoryDiffers => (history_differs(what, &reported), false),
+            _ => of(&reported),
+        })
+        .collect()
+}
+
+/// Its subjects are the members that have stopped, which the details name, and not the reporters.
+fn history_differs(what: &str, reported: &[(&str, &FaultReport)]) -> Finding {
+    let mut names: Vec<_> = reported.iter().map(|(_, f)| f.detail.as_str()).collect();
+    names.sort_by(|a, b| natural_order(a, b));
+    names.dedup();
+    let has = if names.len() == 1 { "has" } else { "have" };
+    let message = format!("{} {has} stopped: {what}.", list(&names));
+    let action = "Unless you have done so since, replace each such node, as in \
+                  docs/operate/disaster-recovery.md#replace-a-lost-node.";
+    let (cause, severity) = (Cause::HistoryDiffers, Severity::Warning);
+    finding(cause, severity, &names, message, action)
 }
 
 fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
@@ -74,7 +93,7 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
         Cause::CorruptionFound => "Check the node's disk, and replace it if this recurs.",
         Cause::UncleanRecovery => {
             "Check the partition against the producers' data. For the others, search that \
-             controller's log for `unclean_recovery`."
+             controller's log for `the longest log left`."
         }
         Cause::LogsRolledBack => {
             "Records that no other replica has are lost; the node fetches the rest. \

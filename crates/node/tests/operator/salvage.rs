@@ -104,3 +104,34 @@ async fn a_partition_that_returns_without_its_only_log_gets_a_notice() {
     );
     served(admin, "/metrics", &series).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_notices_of_lost_records_outlive_a_restart_of_all_nodes() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let topics = Topics::of(&cluster);
+    topics.text("create orders --partitions 1 --replicas 1");
+    topics.feed("produce orders", "first\n");
+    let (node, segment) = only_segment(&cluster);
+    cluster.stop(node, LIMIT).await.unwrap();
+    std::fs::remove_dir_all(segment.parent().unwrap()).unwrap();
+    cluster.spawn(node).unwrap();
+    let admin = cluster.node(node).ports.admin;
+    served(admin, "/api/overview", "unclean_recovery").await;
+    // Without the topic, no later start can find the same loss again.
+    topics.text("delete orders --yes");
+    served(admin, "/api/overview", "in a deleted topic").await;
+
+    for each in 0..3 {
+        cluster.stop(each, LIMIT).await.unwrap();
+    }
+    for each in 0..3 {
+        cluster.spawn(each).unwrap();
+    }
+    for detail in ["found at the start", "the longest log left"] {
+        let notice = format!("in a deleted topic ({detail}");
+        served(admin, "/api/overview", &notice).await;
+    }
+    served(admin, "/metrics", r#"notice{cause="logs_rolled_back""#).await;
+    served(admin, "/metrics", r#"notice{cause="unclean_recovery""#).await;
+}

@@ -2,11 +2,11 @@
 //!
 //! A job needs nothing but a warning for each failed attempt. One that logs only the first failure
 //! adds the field `failing_job`, and logs `recovered_job` with the same value when it works again.
+//! Notices of lost records do not come from here, but from the node's `IncidentLog`.
 
 use std::fmt::{self, Write as _};
 use std::sync::LazyLock;
 
-use rivven_cluster::types::PartitionId;
 use rivven_health::{Gravity, Incidents};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -24,14 +24,6 @@ pub(crate) static INCIDENTS: LazyLock<Incidents> = LazyLock::new(Incidents::defa
 
 const FAILING: &str = "failing_job";
 const RECOVERED: &str = "recovered_job";
-/// A warning of the replication with this field says that a leader has aborted an orphan.
-const ORPHAN_START: &str = "first_offset";
-/// One with this field says that a corrupt replica is fetched again.
-const REPAIRED: &str = "repaired";
-/// One with this field says that the controller has elected the longest log left.
-const UNCLEAN_RECOVERY: &str = "unclean_recovery";
-/// This field names the first log that a starting node has found deleted or replaced by an older copy.
-const ROLLED_BACK: &str = "rolled_back_log";
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
 const KNOWN: [&str; 4] = [
@@ -61,14 +53,6 @@ impl Tap {
     fn record(&self, event: &Event<'_>) {
         let (metadata, mut line) = (event.metadata(), Line::default());
         event.record(&mut line);
-        if metadata.target().starts_with("rivven_isr")
-            && let (Some(partition), Some(producer), Some(offset)) =
-                (line.partition, &line.producer, &line.first_offset)
-        {
-            return self
-                .incidents
-                .orphan_aborted(partition, &format!("{producer}, from offset {offset}"));
-        }
         let text = match line.fields.trim_start() {
             "" => line.message,
             fields => format!("{} ({fields})", line.message),
@@ -79,15 +63,6 @@ impl Tap {
                 .set_failing(&job, is_failing.then_some(&*text));
         }
         let has = |name| metadata.fields().field(name).is_some();
-        if let Some(partition) = line.partition.filter(|_| has(REPAIRED)) {
-            return self.incidents.corruption_repaired(partition);
-        }
-        if let Some(partition) = line.partition.filter(|_| has(UNCLEAN_RECOVERY)) {
-            return self.incidents.unclean_recovery(partition, &line.leader);
-        }
-        if let Some(first) = line.rolled_back {
-            self.incidents.logs_rolled_back(first);
-        }
         let gravity = match *metadata.level() {
             Level::ERROR => Gravity::Error,
             _ if has("error") || has("reason") => Gravity::FailedAttempt,
@@ -167,16 +142,6 @@ struct Line {
     subject: String,
     /// The job, and whether it fails.
     job: Option<(String, bool)>,
-    partition: Option<PartitionId>,
-    rolled_back: Option<PartitionId>,
-    producer: Option<String>,
-    leader: String,
-    first_offset: Option<String>,
-}
-
-fn partition_of(text: &str) -> Option<PartitionId> {
-    let (topic, index) = text.rsplit_once('-')?;
-    Some(PartitionId::new(topic.parse().ok()?, index.parse().ok()?))
 }
 
 impl Visit for Line {
@@ -189,20 +154,12 @@ impl Visit for Line {
         match field.name() {
             "message" => self.message = value,
             name @ (FAILING | RECOVERED) => self.job = Some((value, name == FAILING)),
-            ROLLED_BACK => self.rolled_back = partition_of(&value),
             name => {
                 // Writing to a String cannot fail.
                 write!(self.fields, " {name}={value}").unwrap_or_default();
                 // The reason may differ from one attempt to the next.
                 if name != "reason" && SUBJECT_FIELDS.contains(&name) {
                     self.subject += &value;
-                }
-                match name {
-                    "partition" => self.partition = partition_of(&value),
-                    "producer" => self.producer = Some(value),
-                    "leader" => self.leader = value,
-                    ORPHAN_START => self.first_offset = Some(value),
-                    _ => {}
                 }
             }
         }

@@ -224,3 +224,22 @@ fn client_errors_do_not_crowd_out_the_notice_of_an_unclean_recovery() {
     assert_eq!(count(Cause::ClientErrors), 3);
     assert_eq!(count(Cause::UncleanRecovery), 1);
 }
+
+#[test]
+fn a_history_that_differs_names_the_member_and_not_those_that_report_it() {
+    let mut scene = scene();
+    let what = "a member's history differs from that of Raft group 0 (the metadata)";
+    let differs = |severity| vec![fault(Cause::HistoryDiffers, severity, what, "node-3")];
+    scene.evidence(1).faults = differs(Some(Severity::Warning));
+    scene.evidence(2).faults = differs(Some(Severity::Warning));
+    let found = scene.findings().remove(0);
+    assert_eq!(found.cause, Cause::HistoryDiffers);
+    assert_eq!(found.subjects, ["node-3"]);
+    assert_eq!(found.message, format!("node-3 has stopped: {what}."));
+    assert!(found.action.contains("#replace-a-lost-node"));
+
+    scene.evidence(1).faults = differs(None);
+    scene.evidence(2).faults.clear();
+    assert!(scene.findings().is_empty());
+    assert!(notices(&scene.facts()).contains(&found));
+}

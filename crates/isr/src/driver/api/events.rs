@@ -1,8 +1,9 @@
-//! Replica events that an operator should know about. This module counts them in metrics. The
-//! manager's owner logs them, because it knows the topic names.
+//! Replica events that an operator should know about. This module counts truncations and offline
+//! replicas in metrics. The manager's owner logs those, because it knows the topic names.
 
 use std::sync::{Mutex, MutexGuard};
 
+use rivven_core_types::transaction::Producer;
 use rivven_core_types::{Offset, PartitionId, Unpoisoned};
 
 /// Maximum events queued per shard.
@@ -66,6 +67,22 @@ pub enum ReplicaEvent {
         /// The error.
         error: String,
     },
+    /// The leader has aborted a transaction that the coordinator does not know.
+    #[non_exhaustive]
+    OrphanAborted {
+        /// The partition.
+        partition: PartitionId,
+        /// The transaction's producer.
+        producer: Producer,
+        /// The offset of its first record in the partition.
+        first_offset: Offset,
+    },
+    /// A corrupt log was removed, to be fetched again from the leader.
+    #[non_exhaustive]
+    CorruptionRepaired {
+        /// The partition.
+        partition: PartitionId,
+    },
 }
 
 /// The result of [`crate::ReplicationManager::take_events`].
@@ -102,6 +119,7 @@ impl EventQueue {
                     .increment(u64::from(*committed_records > 0));
             }
             ReplicaEvent::Offline { is_corrupt, .. } => offline_counter(*is_corrupt).increment(1),
+            ReplicaEvent::OrphanAborted { .. } | ReplicaEvent::CorruptionRepaired { .. } => {}
         }
         let mut waiting = self.lock();
         if waiting.events.len() < MAX_EVENTS {
