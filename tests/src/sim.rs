@@ -6,7 +6,8 @@
 //! clock jumps to the next timer as soon as no task can run.
 //!
 //! [`SimCluster`] is the cluster for a test with its own scenario. [`run_swarm`] runs one seed:
-//! clients, faults drawn from the seed, recovery, and a check of every invariant.
+//! clients, faults drawn from the seed, recovery, and a check of every invariant. [`run_restores`]
+//! runs one seed of backups and restores.
 //!
 //! Each folder imports only from those above it:
 //!
@@ -17,10 +18,12 @@
 //! | `checks` | the invariants that are checked during a run and at its end |
 //! | `clients` | producers, consumers, group members, transactions, an administrator and an operator |
 //! | `faults` | the fault schedule and each kind of fault |
+//! | `restores` | the scenario of backups and restores, with its own clients and checks |
 
 mod checks;
 mod clients;
 mod faults;
+mod restores;
 mod shrink;
 mod state;
 mod swarm;
@@ -29,6 +32,7 @@ mod world;
 pub use checks::isolation::CommittedRead;
 pub use faults::conditions::fault_names;
 pub use faults::operational::timestamps::Timestamps;
+pub use restores::run_restores;
 pub use shrink::{Shrunk, shrink};
 pub use state::context::Violation;
 pub use state::marks::Mark;

@@ -124,10 +124,7 @@ impl SwarmReport {
 /// # Errors
 /// If the runtime cannot be built.
 pub fn run_swarm(seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmReport> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()?;
+    let runtime = paused_runtime()?;
     let panics = Collector::start();
     let cleaner = CleanerMetrics::default();
     let run = || runtime.block_on(play(seed, options));
@@ -137,6 +134,16 @@ pub fn run_swarm(seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmRepo
         metrics::with_local_recorder(&cleaner, run)
     };
     report.counters.extend(compaction::counters(&cleaner));
+    add_panics(&mut report, &panics);
+    Ok(report)
+}
+
+pub(super) fn paused_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().start_paused(true).build()
+}
+
+pub(super) fn add_panics(report: &mut SwarmReport, panics: &Collector) {
     let (unexpected, count) = panics.read();
     if count > 0 {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
@@ -150,7 +157,6 @@ pub fn run_swarm(seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmRepo
             at_millis,
         });
     }
-    Ok(report)
 }
 
 /// What a seed has drawn.
@@ -233,7 +239,12 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
         }
         recovery_millis = exercise(&ctx, seed, options, drawn, &partitions, &mut actors).await;
     }
-    let report = report(&ctx, seed, recovery_millis);
+    finish(&ctx, seed, recovery_millis)
+}
+
+/// Ends all nodes, and returns the report.
+pub(super) fn finish(ctx: &RunContext, seed: u64, recovery_millis: u64) -> SwarmReport {
+    let report = report(ctx, seed, recovery_millis);
     // The nodes and the network form a reference cycle, which would leak without this.
     let mut cluster = ctx.cluster();
     (0..cluster.nodes.len()).for_each(|n| cluster.kill(n));

@@ -21,7 +21,7 @@ pub(super) struct Part {
     pub(super) run: fn(Options) -> Result<Report, Failure>,
 }
 
-pub(super) const PARTS: [Part; 19] = [
+pub(super) const PARTS: [Part; 20] = [
     Part {
         name: "seeds",
         about: "500 fresh seeds of the simulated cluster, and 500 with a compacted topic",
@@ -31,6 +31,11 @@ pub(super) const PARTS: [Part; 19] = [
         name: "transactions",
         about: "300 fresh seeds of the simulated cluster with transactions and a share group, and a power loss at 30 syncs",
         run: transactions,
+    },
+    Part {
+        name: "restores",
+        about: "200 fresh seeds of the simulated cluster with backups and restores",
+        run: restores,
     },
     Part {
         name: "coverage",
@@ -178,6 +183,14 @@ fn transactions(options: Options) -> Result<Report, Failure> {
             &format!("{TRANSACTIONS} --boundaries"),
             report,
         )
+    })
+}
+
+fn restores(options: Options) -> Result<Report, Failure> {
+    let sim = Simulator::build()?;
+    Budget::start(options.minutes).repeat(200 / BLOCK, |round, report| {
+        let seeds = (options.seed + round * BLOCK, BLOCK);
+        play(&sim, seeds, "--restores", report)
     })
 }
 

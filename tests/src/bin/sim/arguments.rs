@@ -1,6 +1,6 @@
 //! The command line.
 
-use rivven_tests::sim::{SwarmOptions, SwarmReport, fault_names, run_swarm};
+use rivven_tests::sim::{SwarmOptions, SwarmReport, fault_names, run_restores, run_swarm};
 
 /// Runs seeds of a simulated cluster of three whole nodes
 ///
@@ -67,6 +67,13 @@ pub(crate) struct Arguments {
     /// The nodes, or one of them, are 80 ms of round trip apart, or 300 ms with the wan preset
     #[arg(long)]
     distance: bool,
+    /// Backs up one to five nodes, restores them, and checks what survives. It has its own workload
+    /// and faults, and ignores --secs
+    #[arg(long, conflicts_with_all = [
+        "only", "dense", "marks", "planted", "members", "moves", "compaction", "transactions",
+        "queues", "distance", "faults", "calm", "boundaries",
+    ])]
+    pub(crate) restores: bool,
     /// Injects these kinds of faults instead of those that a seed draws
     #[arg(long, value_name = "A,B", value_delimiter = ',', action = clap::ArgAction::Set)]
     #[arg(value_parser = clap::builder::PossibleValuesParser::new(fault_names()))]
@@ -99,6 +106,9 @@ fn parse_steps(list: &str) -> Result<Box<[u64]>, std::num::ParseIntError> {
 impl Arguments {
     /// Runs a seed, or with `--boundaries` a power loss at the sync with this number.
     pub(crate) fn run(&self, seed: u64, options: &SwarmOptions) -> std::io::Result<SwarmReport> {
+        if self.restores {
+            return run_restores(seed, options.story);
+        }
         if !self.boundaries {
             return run_swarm(seed, options);
         }
@@ -114,6 +124,9 @@ impl Arguments {
 
     /// The arguments, other than the seed, that repeat a run.
     pub(crate) fn for_replay(&self) -> String {
+        if self.restores {
+            return "--restores".to_owned();
+        }
         let modes = [
             (self.boundaries, " --boundaries"),
             (self.options.members, " --members"),

@@ -95,7 +95,7 @@ fn play(arguments: &Arguments) -> Result<bool, String> {
         if !arguments.json || report.violation.is_some() {
             print_report(&report, wall.as_millis());
         }
-        totals.add(&report, wall);
+        totals.add(arguments, &report, wall);
     })?;
     let wall = started.elapsed();
     if !arguments.json {
@@ -136,7 +136,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
         println!("{n:>8} {what}");
     }
     print_report(&report, started.elapsed().as_millis());
-    if report.violation.is_none() || arguments.boundaries {
+    if report.violation.is_none() || arguments.boundaries || arguments.restores {
         return Ok(report.violation.is_none());
     }
     let shrunk = shrink(&report, &arguments.options).map_err(|e| e.to_string())?;

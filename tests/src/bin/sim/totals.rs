@@ -30,9 +30,9 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    pub(crate) fn add(&mut self, report: &SwarmReport, wall: Duration) {
+    pub(crate) fn add(&mut self, arguments: &Arguments, report: &SwarmReport, wall: Duration) {
         self.seeds += 1;
-        if !report.is_dense() {
+        if !arguments.restores && !report.is_dense() {
             self.thin.push(report.seed);
         }
         self.simulated_millis += report.simulated_millis;
