@@ -28,6 +28,12 @@ READ, WRITE, ALL = AclOperation.READ, AclOperation.WRITE, AclOperation.ALL
 # The resource types of IncrementalAlterConfigs.
 BROKER_RESOURCE, GROUP_RESOURCE = 4, 32
 INCREMENTAL_ALTER_CONFIGS = 44
+# The quotas of metadata level 9, by their flag.
+RATE_KEYS = {
+    "--request-time": "request_percentage",
+    "--mutations": "controller_mutation_rate",
+    "--connections": "connection_creation_rate",
+}
 
 Acl = tuple[ResourceType, str, ResourcePatternType, str, str, AclOperation, AclPermissionType]
 
@@ -81,6 +87,11 @@ class Settings:
         subprocess.run([self.binary, *command, "--bootstrap", f"127.0.0.1:{self.port}"], check=True)
         self.quotas[entity] = {"producer_byte_rate": produce, "consumer_byte_rate": fetch}
 
+    def set_rate(self, entity: str, flags: str, flag: str, rate: float) -> None:
+        command = f"quota set {flags} {flag} {rate}".split()
+        subprocess.run([self.binary, *command, "--bootstrap", f"127.0.0.1:{self.port}"], check=True)
+        self.quotas.setdefault(entity, {})[RATE_KEYS[flag]] = rate
+
     def set_config(self, kind: int, name: str, key: str, value: str) -> None:
         """Sends the request itself, because librdkafka cannot name the default broker."""
         request = struct.pack(">hhi", INCREMENTAL_ALTER_CONFIGS, 0, 1) + string("fixture")
@@ -112,6 +123,9 @@ class Settings:
         self.add_acl((GROUP, "*", LITERAL, "User:audit", "*", READ, ALLOW))
         self.set_quota("user=shop", "--for-user shop", 1_000_000, 2_000_000)
         self.set_quota("user=<default>", "--default-user", 50_000_000, 60_000_000)
+        self.set_rate("user=<default>", "--default-user", "--request-time", 400.5)
+        self.set_rate("user=audit", "--for-user audit", "--mutations", 0.25)
+        self.set_rate("ip=192.0.2.7", "--for-ip 192.0.2.7", "--connections", 20)
         self.set_config(BROKER_RESOURCE, "", "log.retention.ms", str(retention_ms))
         self.set_config(GROUP_RESOURCE, "consumer", "consumer.session.timeout.ms", "50000")
         self.expect("shop", "first password", 256, ["empty", "fsync"])
@@ -131,6 +145,9 @@ class Settings:
         self.set_quota("user=shop", "--for-user shop", 3_000_000, 4_000_000)
         flags = "--for-user audit --for-client backfill"
         self.set_quota("client-id=backfill,user=audit", flags, 5_000_000, 6_000_000)
+        self.set_rate("user=shop", "--for-user shop", "--request-time", 50)
+        self.set_rate("user=audit", "--for-user audit", "--mutations", 1.5)
+        self.set_rate("ip=<default>", "--default-ip", "--connections", 100_000)
         self.set_config(BROKER_RESOURCE, "", "message.max.bytes", "2000000")
         self.logins = []
         self.expect("shop", "second password", 256, ["fsync"])

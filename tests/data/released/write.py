@@ -20,13 +20,15 @@ from pathlib import Path
 from typing import Any
 
 import settings
+import share_group
+import transactional
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
 
 NODES = (1, 2, 3)
 # Raft membership stores the cluster addresses, so the test uses these ports too.
-CLUSTER_PORT, CLIENT_PORT, ADMIN_PORT, SASL_PORT = 10204, 10210, 10220, 10230
+CLUSTER_PORT, CLIENT_PORT, ADMIN_PORT, SASL_PORT = 10214, 10210, 10220, 10230
 CLIENT: dict[str, Any] = {
     "bootstrap.servers": ",".join(f"127.0.0.1:{CLIENT_PORT + n}" for n in NODES),
     "log_level": 0,
@@ -37,14 +39,18 @@ FLIGHTS = Path(__file__).parent.parent / "flights-2013-01.csv.zst"
 CARRIER_COLUMN = 9
 CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
 COMPACTED = "compacted"
+DIVERGED = "diverged"
+# Longer than a leader holds a follower's fetch.
+FETCH_WAIT_SECONDS = 1.0
+MAX_CATCH_UPS = 5
 
 
-def wait_until(what: str, holds: Callable[[], bool]) -> None:
+def wait_until(what: str, holds: Callable[[], bool], pause: float = 0.5) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not holds():
         if time.monotonic() > deadline:
             sys.exit(f"timed out: {what}")
-        time.sleep(0.5)
+        time.sleep(pause)
 
 
 class Cluster:
@@ -94,10 +100,25 @@ class Cluster:
     def start(self) -> None:
         self.configure(has_logins=True)
         for n in NODES:
-            with (self.root / f"node-{n}.log").open("ab") as log:
-                command = [self.binary, "--config", str(self.config(n))]
-                self.processes[n] = subprocess.Popen(command, stderr=log)
+            self.spawn(n)
         self.wait_healthy()
+
+    def spawn(self, node: int) -> None:
+        with (self.root / f"node-{node}.log").open("ab") as log:
+            command = [self.binary, "--config", str(self.config(node))]
+            self.processes[node] = subprocess.Popen(command, stderr=log)
+
+    def has_written(self, node: int, name: str) -> bool:
+        """Whether this file of the data directory exists and is not empty."""
+        file = self.root / f"node-{node}/data" / name
+        return file.exists() and file.stat().st_size > 0
+
+    def check_open(self, ids: list[str]) -> None:
+        """Exits unless the coordinator has just these transactions open."""
+        command = f"transaction list --state Ongoing --json --bootstrap 127.0.0.1:{CLIENT_PORT + 1}"
+        listed = json.loads(subprocess.check_output([self.binary, *command.split()]))
+        if sorted(each["transactional_id"] for each in listed) != ids:
+            sys.exit(f"{ids} should be open: {listed}")
 
     def wait_healthy(self) -> None:
         wait_until("health", lambda: all(self.status(n).get("health") == "healthy" for n in NODES))
@@ -195,7 +216,17 @@ class Workload:
     def produce_keys(self, topic: str, keys: list[tuple[str | None, bool]], codec: str) -> None:
         """Writes a flight or a tombstone for each key. The default key is the flight's carrier."""
         options = {"enable.idempotence": True, "compression.type": codec, "linger.ms": 200}
-        producer = Producer({**CLIENT, **options})
+        self.send_keys(Producer({**CLIENT, **options}), topic, keys, codec)
+
+    def send(self, producer: Producer, topic: str, count: int) -> list[list[int]]:
+        """Like `produce`, with this producer. Returns the new offsets of each partition."""
+        self.send_keys(producer, topic, [(None, True)] * count, "none")
+        partitions = self.topics[topic]["partitions"]
+        return [[record["offset"] for record in each["records"][-count:]] for each in partitions]
+
+    def send_keys(
+        self, producer: Producer, topic: str, keys: list[tuple[str | None, bool]], codec: str
+    ) -> None:
         producer.list_topics(topic, timeout=TIMEOUT_SECONDS)
         for index, partition in enumerate(self.topics[topic]["partitions"]):
             for key, has_value in keys:
@@ -280,6 +311,50 @@ class Workload:
         counts = [len(kept)] * len(NODES)
         wait_until("a cleaning", lambda: cluster.stored_records(b"last-key") == counts)
 
+    def fill(self, queue: share_group.Queue) -> None:
+        """Has the queue work on new records, and then adds some that it does not deliver."""
+        producer = Producer({**CLIENT, "enable.idempotence": True, "linger.ms": 200})
+        queue.add(self.send(producer, share_group.TOPIC, 15)[0])
+        queue.work()
+        queue.add(self.send(producer, share_group.TOPIC, 5)[0])
+
+    def diverge(self, cluster: Cluster) -> None:
+        """Kills a leader that alone has a record, so that it truncates its log when it returns."""
+        self.produce(DIVERGED, 10)
+        producer = Producer({**CLIENT, "acks": 1, "retries": 0})
+        broker = producer.list_topics(DIVERGED, TIMEOUT_SECONDS).topics[DIVERGED].partitions[0]
+        leader = next(n for n in NODES if cluster.status(n)["broker"] == broker.leader)
+        self.send(producer, DIVERGED, 1)
+        cluster.wait_healthy()
+        followers = [cluster.processes[n] for n in NODES if n != leader]
+        for follower in followers:
+            follower.send_signal(signal.SIGSTOP)
+        time.sleep(FETCH_WAIT_SECONDS)
+        producer.produce(DIVERGED, b"a lost record", partition=0)
+        wait_until("the append", lambda: bool(cluster.stored_records(b"a lost record")), 0.05)
+        cluster.stop(leader, signal.SIGKILL)
+        for follower in followers:
+            follower.send_signal(signal.SIGCONT)
+        self.produce(DIVERGED, 10)
+        cluster.spawn(leader)
+        wait_until("a truncation", lambda: cluster.has_written(leader, "TRUNCATIONS"))
+        cluster.wait_healthy()
+
+    def kill_after_catch_up(self, cluster: Cluster, node: int) -> None:
+        """Kills a node with unflushed records, before a checkpoint has emptied its `CATCH-UPS`."""
+        for _ in range(MAX_CATCH_UPS):
+            cluster.stop(node, signal.SIGTERM)
+            self.produce("fsync", 10)
+            cluster.spawn(node)
+            wait_until("a catch-up", lambda: cluster.has_written(node, "CATCH-UPS"), 0.05)
+            self.produce("replicated", 40)
+            cluster.stop(node, signal.SIGKILL)
+            if cluster.has_written(node, "CATCH-UPS"):
+                return
+            cluster.spawn(node)
+            cluster.wait_healthy()
+        sys.exit("a checkpoint followed each catch-up")
+
 
 def has_top_level(status: dict[str, Any]) -> bool:
     return bool(status.get("levels") and status["metadata_level"] == status["levels"][1])
@@ -290,10 +365,14 @@ def write(cluster: Cluster, snapshot_program: str) -> dict[str, Any]:
     cluster.start()
     load = Workload()
     stored = settings.Settings(load.admin, cluster.binary, CLIENT_PORT + 1)
+    ledger = transactional.Transactions(CLIENT, load.send, load.groups)
+    queue = share_group.Queue(CLIENT)
     wait_until("the highest level", lambda: all(has_top_level(cluster.status(n)) for n in NODES))
 
     def contents() -> dict[str, Any]:
         clients = {"topics": load.topics, "groups": load.groups, **stored.contents()}
+        clients |= {"transactions": ledger.contents(), "queue": queue.contents()}
+        cluster.check_open(sorted(ledger.open))
         return copy.deepcopy({"cluster": cluster.status(1)["cluster"], **clients})
 
     load.create("fsync", 3, {"durability": "fsync"})
@@ -312,22 +391,39 @@ def write(cluster: Cluster, snapshot_program: str) -> dict[str, Any]:
     load.create("forever", 1, {"retention.ms": "-1", "retention.bytes": "-1"})
     configs = {"cleanup.policy": "compact", "segment.ms": "1000", "min.cleanable.dirty.ratio": "0"}
     load.create(COMPACTED, 1, configs)
+    load.create(transactional.TOPIC, transactional.PARTITIONS, {"durability": "replicated"})
+    load.create(share_group.TOPIC, 1, {})
+    load.create(DIVERGED, 1, {})
     stored.write_first(CENTURY_MS)
+    for key, value in share_group.CONFIGS.items():
+        stored.set_config(settings.GROUP_RESOURCE, share_group.GROUP, key, value)
     load.compact(cluster, 0, keeps_tombstones=False)
     load.produce_everywhere()
     load.produce("deleted", 10)
     load.commit("classic", "classic", "fsync", 10)
     load.commit("in-snapshot", "consumer", "replicated", 20)
-    cluster.stop_all(signal.SIGTERM)
-    cluster.snapshot(snapshot_program)
+    with queue.join("empty") as member:
+        # The snapshots hold this member. It is closed only after the restart.
+        member.poll(1.0)
+        load.fill(queue)
+        ledger.interleave(10)
+        ledger.begin("in-snapshot", 15)
+        cluster.stop_all(signal.SIGTERM)
+        cluster.snapshot(snapshot_program)
+        cluster.start()
 
     # What only the Raft logs hold.
-    cluster.start()
+    ledger.commit("in-snapshot")
     load.delete("deleted")
     load.create("after-snapshot", 1, {"min.insync.replicas": "2"})
     load.alter("configured", "retention.bytes", "2147483648")
     load.produce("after-snapshot", 40)
     load.compact(cluster, 30, keeps_tombstones=True)
+    load.diverge(cluster)
+    load.fill(queue)
+    # Records of other transactions follow the open one, beyond the last stable offset.
+    ledger.begin("in-backup", 20)
+    ledger.interleave(25)
     cluster.wait_healthy()
     backup = contents()
     cluster.stop_all(signal.SIGTERM)
@@ -335,6 +431,7 @@ def write(cluster: Cluster, snapshot_program: str) -> dict[str, Any]:
 
     # What the backup lacks.
     cluster.start()
+    ledger.commit("in-backup")
     stored.write_second()
     load.produce_everywhere()
     # `segment.ms` has closed the first segment of "configured" by now.
@@ -345,8 +442,10 @@ def write(cluster: Cluster, snapshot_program: str) -> dict[str, Any]:
     cluster.wait_healthy()
 
     # node-3 is killed with unflushed records, and misses the last writes.
-    load.produce("replicated", 40)
-    cluster.stop(3, signal.SIGKILL)
+    load.kill_after_catch_up(cluster, 3)
+    load.fill(queue)
+    ledger.begin("unfinished", 30)
+    ledger.interleave(35)
     load.produce("fsync", 40)
     load.produce("replicated", 40)
     load.commit("consumer", "consumer", "compressed", 70)
