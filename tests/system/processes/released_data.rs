@@ -1,7 +1,9 @@
 //! Data directories written by a release open without loss. `tests/data/released/README.md`
 //! describes them.
 
+mod queue;
 mod settings;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -39,6 +41,13 @@ const SECOND: Release = Release {
     commit: "65995fb3",
     port: 10_204,
 };
+const THIRD: Release = Release {
+    commit: "b5c6a058",
+    port: 10_214,
+};
+
+/// The longest retention of committed offsets, ten years. By default they expire after a week.
+const KEEP_OFFSETS: &str = "  groups:\n    offsets_retention_minutes: 5256000\n";
 
 fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
@@ -47,10 +56,11 @@ fn loopback(port: u16) -> SocketAddr {
 /// A stopped cluster with these members of the archive in its directory, and what the clients of
 /// `release` had written.
 async fn unpack(release: &str, sites: Vec<Site>, members: &[&str]) -> (ProcessCluster, Value) {
-    let options = ClusterOptions {
+    let mut options = ClusterOptions {
         sites,
         ..ClusterOptions::with_long_timeouts()
     };
+    options.extra.push_str(KEEP_OFFSETS);
     let cluster = ProcessCluster::prepare(options).await.unwrap();
     let archive = workspace_root().join(format!("tests/data/released/{release}.tar.zst"));
     let mut tar = Command::new("tar");
@@ -110,7 +120,8 @@ fn records(batch: &RecordBatch, start: i64) -> Vec<Value> {
     records.map(describe).collect()
 }
 
-/// Reads a partition from its leader, as `contents.json` lists it.
+/// Reads a partition from its leader, as `contents.json` lists it: with aborted records, and without
+/// the markers of transactions.
 async fn read_partition(
     client: &KafkaClient,
     topic: &str,
@@ -139,7 +150,8 @@ async fn read_partition(
             let start = response.log_start_offset;
             return Ok(json!({"replicas": info.replicas, "start": start, "records": read}));
         };
-        read.extend(batches.iter().flat_map(|batch| records(batch, next)));
+        let data = batches.iter().filter(|batch| !batch.header().is_control());
+        read.extend(data.flat_map(|batch| records(batch, next)));
         next = last.header().end_offset().unwrap().get();
     }
 }
@@ -208,6 +220,16 @@ async fn append(cluster: &ProcessCluster, name: &str, old: &Value) -> Vec<ReadPa
     ends.collect()
 }
 
+/// No node has concluded from the stored high watermarks, catch-ups and truncations that one of its
+/// logs is an older copy.
+fn check_no_rollback(cluster: &ProcessCluster) {
+    for node in cluster.nodes() {
+        let log = node.log();
+        let found = log.lines().find(|line| line.contains("rolled_back_log"));
+        assert_eq!(found, None, "{}", node.name);
+    }
+}
+
 async fn lock_ports(release: Release) -> TcpListener {
     let lock = async || Ok(TcpListener::bind(loopback(release.port))?);
     let locked = wait::until("the fixed ports are free", LIMIT * 3, lock);
@@ -250,6 +272,18 @@ async fn serves_all(mut cluster: ProcessCluster, contents: &Value) {
     for (name, expected) in topics {
         check_topic(&cluster, name, expected).await;
     }
+    // This comes before the groups, so that they show any offset of an aborted transaction.
+    let transactional = contents["transactions"]["topic"].as_str();
+    let mut ends = Vec::new();
+    if transactional.is_some() {
+        ends.extend(pass(
+            &cluster,
+            transactions::check(&cluster, contents).await,
+        ));
+    }
+    if !contents["queue"].is_null() {
+        pass(&cluster, queue::check(&cluster, contents).await);
+    }
     let client = KafkaClient::new(cluster.bootstrap());
     let mut groups = BTreeMap::new();
     for group in contents["groups"].as_object().unwrap().keys() {
@@ -262,8 +296,11 @@ async fn serves_all(mut cluster: ProcessCluster, contents: &Value) {
     }
 
     // The cluster takes new records, and the node that was killed ends up with the same bytes.
-    let (mut ends, mut compacted) = (Vec::new(), Vec::new());
+    let mut compacted = Vec::new();
     for (name, old) in topics {
+        if transactional == Some(name.as_str()) {
+            continue;
+        }
         let appended = append(&cluster, name, old).await;
         if is_compacted(old) {
             compacted.extend(
@@ -281,6 +318,7 @@ async fn serves_all(mut cluster: ProcessCluster, contents: &Value) {
         check_replicas(&cluster, new.id, new.end - 1, old);
     }
     verify_files(&cluster).await;
+    check_no_rollback(&cluster);
     cluster.check_no_panic().unwrap();
 }
 
@@ -294,10 +332,14 @@ async fn data_of_65995fb3_opens_whole() {
     opens_without_loss(SECOND).await;
 }
 
-/// The restored nodes have new addresses.
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_of_65995fb3_restores_whole() {
-    let (cluster, contents) = unpack(SECOND.commit, Vec::new(), &["backups"]).await;
+async fn data_of_b5c6a058_opens_whole() {
+    opens_without_loss(THIRD).await;
+}
+
+/// The restored nodes have new addresses.
+async fn restores_without_loss(release: Release) {
+    let (cluster, contents) = unpack(release.commit, Vec::new(), &["backups"]).await;
     let verify = "backup verify backups/node-1 backups/node-2 backups/node-3";
     offline(verify, cluster.dir()).await;
     for node in cluster.nodes() {
@@ -305,6 +347,16 @@ async fn backup_of_65995fb3_restores_whole() {
         offline(&restore, node.dir()).await;
     }
     // They first try the stored addresses, where no other copy of this cluster may run.
-    let _lock = lock_ports(SECOND).await;
+    let _lock = lock_ports(release).await;
     serves_all(cluster, &contents["backup"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_65995fb3_restores_whole() {
+    restores_without_loss(SECOND).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_b5c6a058_restores_whole() {
+    restores_without_loss(THIRD).await;
 }
