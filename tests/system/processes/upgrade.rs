@@ -1,5 +1,7 @@
 //! A rolling upgrade from a released node to this build, while clients write.
 
+mod ledger;
+mod queue;
 mod transactions;
 
 use std::path::PathBuf;
@@ -25,6 +27,8 @@ use rivven_tests::process::{ClusterOptions, NodeProcess, ProcessCluster};
 use rivven_tests::{Doing as _, Failure, http, wait};
 use tokio::task::JoinHandle;
 
+use self::ledger::Ledger;
+use self::queue::Queue;
 use super::membership::done;
 use super::{LIMIT, pass};
 
@@ -254,31 +258,83 @@ async fn serves(cluster: &mut ProcessCluster, writers: &[Writer], committed: &At
     }
 }
 
+/// The clients that only later releases serve. Each is `None` if the release's level lacks it.
+struct LaterClients {
+    ledger: Option<Ledger>,
+    queue: Option<Queue>,
+}
+
+impl LaterClients {
+    async fn start(cluster: &ProcessCluster, released: MetadataLevel) -> Self {
+        let (mut ledger, mut queue) = (None, None);
+        if released >= MetadataLevel::EIGHTH {
+            ledger = Some(pass(cluster, Ledger::start(cluster).await));
+        }
+        if released >= MetadataLevel::NINTH {
+            queue = Some(pass(cluster, Queue::start(cluster).await));
+        }
+        Self { ledger, queue }
+    }
+
+    /// Each client takes up what it had left unfinished, and leaves something for the next stage.
+    async fn advance(&mut self, cluster: &ProcessCluster) {
+        if let Some(ledger) = &mut self.ledger {
+            pass(cluster, ledger.advance(cluster).await);
+        }
+        if let Some(queue) = &mut self.queue {
+            pass(cluster, queue.advance().await);
+        }
+    }
+
+    /// While only `upgraded` nodes run this build, the cluster refuses what the release lacks.
+    async fn others_are_refused(&self, cluster: &ProcessCluster, upgraded: usize) {
+        if self.ledger.is_none() {
+            pass(cluster, transactions::are_refused(cluster, upgraded).await);
+        }
+        if self.queue.is_none() {
+            // An older coordinator closes the connection, and a newer one refuses.
+            assert!(join_share_group(cluster).await.is_err());
+        }
+    }
+
+    /// Runs a last stage, and leaves no transaction open.
+    async fn finish(mut self, cluster: &ProcessCluster) {
+        self.advance(cluster).await;
+        if let Some(ledger) = &mut self.ledger {
+            pass(cluster, ledger.settle(cluster).await);
+        }
+    }
+}
+
 /// Restarts the nodes one by one with this build.
-async fn upgrade(cluster: &mut ProcessCluster, writers: &[Writer], committed: &AtomicUsize) {
+async fn upgrade(
+    cluster: &mut ProcessCluster,
+    writers: &[Writer],
+    committed: &AtomicUsize,
+) -> LaterClients {
     let asked = wait::until("a status", LIMIT, async || levels(cluster.node(0)).await);
     let (_, released) = pass(cluster, asked.await);
     reaches_level(cluster, released).await;
     serves(cluster, writers, committed).await;
+    let mut later = LaterClients::start(cluster, released).await;
     for node in 0..3 {
         cluster.stop(node, LIMIT).await.unwrap();
         cluster.spawn(node).unwrap();
         serves(cluster, writers, committed).await;
+        later.advance(cluster).await;
         if node < 2 {
             keeps_level(cluster, released).await;
-            if released < MetadataLevel::EIGHTH {
-                pass(cluster, transactions::are_refused(cluster, node + 1).await);
-            }
-            // An older coordinator closes the connection, and a newer one refuses.
-            assert!(join_share_group(cluster).await.is_err());
+            later.others_are_refused(cluster, node + 1).await;
         }
         // While the versions are mixed, a new node must also be able to lead old ones.
         let controller = cluster.controller(LIMIT).await.unwrap();
         if controller > node {
             done(cluster, controller, &["transfer", &cluster.node(node).name]).await;
             serves(cluster, writers, committed).await;
+            later.advance(cluster).await;
         }
     }
+    later
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -299,12 +355,14 @@ async fn rolling_upgrade_under_load_loses_nothing() {
         writers.push(Writer::start(&cluster, topic, Arc::clone(&stop)).await);
     }
     let upgrade = async {
-        upgrade(&mut cluster, &writers, &committed).await;
+        let later = upgrade(&mut cluster, &writers, &committed).await;
         stop.store(true, Ordering::Relaxed);
+        later
     };
-    let ((), commits) = tokio::join!(upgrade, commit_offsets(&client, &stop, &committed));
+    let (later, commits) = tokio::join!(upgrade, commit_offsets(&client, &stop, &committed));
     pass(&cluster, commits);
     compacts_after_the_raise(&mut cluster, keyed).await;
+    later.finish(&cluster).await;
 
     let mut partitions = Vec::new();
     for (topic, writer) in TOPICS.into_iter().zip(writers) {

@@ -16,7 +16,7 @@ const TRANSACTION_KEY: i8 = 1;
 const REFUSAL: i16 = ResponseError::UnsupportedVersion.code();
 
 /// The finalized `transaction.version` of each node.
-async fn versions(cluster: &ProcessCluster) -> Result<Vec<i16>, Failure> {
+pub(super) async fn versions(cluster: &ProcessCluster) -> Result<Vec<i16>, Failure> {
     let request = ApiVersionsRequest::default()
         .with_client_software_name("rivven-tests".into())
         .with_client_software_version("1".into());
