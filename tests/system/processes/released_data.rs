@@ -223,9 +223,10 @@ async fn append(cluster: &ProcessCluster, name: &str, old: &Value) -> Vec<ReadPa
 /// No node has concluded from the stored high watermarks, catch-ups and truncations that one of its
 /// logs is an older copy.
 fn check_no_rollback(cluster: &ProcessCluster) {
+    const ROLLBACK: &str = "logs lack committed records";
     for node in cluster.nodes() {
         let log = node.log();
-        let found = log.lines().find(|line| line.contains("rolled_back_log"));
+        let found = log.lines().find(|line| line.contains(ROLLBACK));
         assert_eq!(found, None, "{}", node.name);
     }
 }
