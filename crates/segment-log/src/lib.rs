@@ -1,12 +1,14 @@
 #![doc = include_str!("../README.md")]
 #![deny(clippy::print_stdout)]
 
+mod compat;
 mod config;
 mod disk;
 mod journal;
 mod log;
 mod offline;
 mod recovery;
+mod rollback;
 mod segment;
 mod state_files;
 mod store;

@@ -17,7 +17,6 @@ mod scrub;
 #[cfg(test)]
 mod tests;
 mod trim;
-mod truncation_count;
 mod unfinished;
 mod write;
 

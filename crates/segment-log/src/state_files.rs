@@ -1,7 +1,6 @@
 //! The small files beside the segments, one module each. A log has `meta`, `epochs`, `durable-mark`
 //! and `cut`. The store has `shutdown`, `high-watermarks` and `STORED-LOGS`.
 
-pub(crate) mod catch_ups;
 pub(crate) mod compaction;
 pub(crate) mod durable_mark;
 pub(crate) mod epoch_table;
@@ -10,4 +9,3 @@ pub(crate) mod loss_record;
 pub(crate) mod meta;
 pub(crate) mod shutdown;
 pub(crate) mod stored_logs;
-pub(crate) mod truncations;

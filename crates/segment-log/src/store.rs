@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use rivven_core_types::{
     DiskRoom, JournalJob, LogError, LogStore, NewLog, Offset, OpenedLog, OsVfs, PartitionId,
@@ -33,11 +33,10 @@ use crate::log::SegmentLog;
 use crate::log::creation::InitialState;
 use crate::log::directory::LogContext;
 use crate::log::idle::IdleLog;
+use crate::rollback::Positions;
 use crate::segment::trash::Trash;
-use crate::state_files::catch_ups::{self, CatchUps};
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::stored_logs::{Entry, STORED_LOGS, StoredLogs};
-use crate::state_files::truncations::Truncations;
 use crate::state_files::{high_watermarks, loss_record, shutdown};
 
 /// The partition logs in one directory. Each partition has a subdirectory named
@@ -66,9 +65,7 @@ struct Store {
     recovered: Mutex<BTreeMap<PartitionId, Recovered>>,
     /// `None` until [`LogStore::remember_stored`] is called.
     stored_logs: Mutex<Option<StoredLogs>>,
-    truncations: Mutex<Truncations>,
-    /// Set by [`LogStore::remember_stored`].
-    catch_ups: OnceLock<CatchUps>,
+    positions: Positions,
 }
 
 impl SegmentLogStore {
@@ -126,7 +123,7 @@ impl SegmentLogStore {
         let open_files = OpenFiles::new(Arc::clone(&vfs), config.max_open_files, lock);
         // Replay after the removals, so that it does not bring back files of a removed log.
         let journal = Journal::open(vfs.as_ref(), open_files.clone(), Arc::clone(&dir), &config)?;
-        let truncations = Truncations::open(vfs.as_ref(), &dir).map_err(LogError::from)?;
+        let positions = Positions::open(vfs.as_ref(), &dir)?;
         Ok(Self(Arc::new(Store {
             context: LogContext {
                 dir,
@@ -140,8 +137,7 @@ impl SegmentLogStore {
             prepared: Prepared::default(),
             recovered: Mutex::default(),
             stored_logs: Mutex::default(),
-            truncations: Mutex::new(truncations),
-            catch_ups: OnceLock::new(),
+            positions,
         })))
     }
 
@@ -170,36 +166,22 @@ impl SegmentLogStore {
         Ok((end, cut_bytes))
     }
 
-    /// The highest checkpointed high watermark of each partition. A log that ends below it has lost
-    /// committed records.
+    /// The highest saved high watermark of each partition. A log that ends below it has lost
+    /// committed records. A log that has other records there than it had gets [`Offset::MAX`].
     ///
-    /// After [`LogStore::remember_stored`], each checkpoint is also written to the parent of the
-    /// store's directory, and so is [`LogStore::record_catch_up`]. These files reveal a directory
-    /// that was replaced by an older one.
-    /// A log from before one of its truncations gets [`Offset::MAX`], until the next checkpoint.
+    /// After [`LogStore::remember_stored`], these offsets are saved in the parent of the store's
+    /// directory, so they do not go back with a log. That call also accepts the logs as they are.
     pub fn committed_offsets(&self) -> Result<BTreeMap<PartitionId, Offset>, LogError> {
-        let mut all = high_watermarks::load(self.vfs(), self.dir())?;
-        all.extend(high_watermarks::load_copy(self.vfs(), self.dir())?);
-        all.extend(
-            catch_ups::load(self.vfs(), self.dir())?
-                .into_iter()
-                .flatten(),
-        );
-        all.extend(
-            self.truncations()
-                .rolled_back()
-                .iter()
-                .map(|p| (*p, Offset::MAX)),
-        );
-        // The last entry of a partition wins.
-        all.sort_unstable();
-        Ok(all.into_iter().collect())
+        match self.positions().offsets() {
+            Some(offsets) => Ok(offsets),
+            None => Ok(self.load_checkpoint()?.into_iter().collect()),
+        }
     }
 
-    /// The checkpoint in the parent of the store's directory. It is written last, so it is ahead of
-    /// [`LogStore::load_checkpoint`] only if the directory or a high watermark has gone back.
-    pub fn checkpoint_copy(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
-        high_watermarks::load_copy(self.vfs(), self.dir())
+    /// Whether the store's whole directory was deleted, or replaced by a copy from before its last
+    /// checkpoint. Any log may then lack its latest records. False after [`LogStore::remember_stored`].
+    pub fn is_older_copy(&self) -> bool {
+        self.positions().is_older_directory()
     }
 
     /// Whether the previous process has crashed and the machine has restarted since, which loses the
@@ -234,6 +216,7 @@ impl SegmentLogStore {
             tracing::warn!(%partition, "an unclean stop may have lost records of the page cache");
             cut_bytes = loss_record::add(self.vfs(), &partition_dir(self.dir(), partition), 1)?;
         }
+        self.observe(&log);
         Ok((log, cut_bytes))
     }
 
@@ -245,11 +228,11 @@ impl SegmentLogStore {
         };
         if entry == Entry::Removed {
             for partition in partitions {
-                self.truncations().forget(*partition);
-                self.record_catch_up(*partition, Offset::ZERO, Offset::ZERO);
+                self.positions().forget(*partition);
             }
         } else {
-            self.truncations().before_creation(self.vfs(), partitions)?;
+            // A new log must not be taken for an older copy of its predecessor.
+            self.positions().sync_decreases()?;
         }
         let path = self.stored_logs_path();
         list.compact(self.vfs(), &path)?;
@@ -286,39 +269,14 @@ impl SegmentLogStore {
         self.0.stored_logs.lock().unpoisoned()
     }
 
-    fn truncations(&self) -> MutexGuard<'_, Truncations> {
-        self.0.truncations.lock().unpoisoned()
+    pub(crate) fn positions(&self) -> &Positions {
+        &self.0.positions
     }
 
-    /// Runs `truncate`, which removes the log's last records, and counts it. The count comes first,
-    /// so that neither a crash nor a shortage leaves a truncation uncounted.
-    fn truncate_counted<T>(
-        &self,
-        log: &mut SegmentLog,
-        truncate: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
-    ) -> Result<T, LogError> {
-        if self.stored_logs().is_none() {
-            return truncate(log);
-        }
-        let partition = log.partition();
-        // A lower count must reveal a rolled-back log for as long as it has its stale tail.
-        let is_rolled_back = self
-            .truncations()
-            .raise_if_rolled_back(self.vfs(), partition)?;
-        let count = log.count_truncation()?;
-        if is_rolled_back {
-            return truncate(log).inspect(|_| self.save_count(partition, count));
-        }
-        self.save_count(partition, count);
-        truncate(log)
-    }
-
-    fn save_count(&self, partition: PartitionId, count: u64) {
-        let mut truncations = self.truncations();
-        truncations.set(partition, count);
-        if let Err(error) = truncations.save(self.vfs()) {
-            tracing::warn!(%error, "cannot save the truncation counts; the next checkpoint retries");
-        }
+    /// Call it after each change of a log.
+    fn observe(&self, log: &SegmentLog) {
+        let positions = self.positions();
+        positions.observe(log.partition(), log.log_end(), log.epochs());
     }
 
     /// Lists the partition directories, including those whose removal an earlier process did not
@@ -439,8 +397,7 @@ impl LogStore for SegmentLogStore {
 
     fn remember_stored(&self) -> Result<(), LogError> {
         let mut list = self.stored_logs();
-        let catch_ups = CatchUps::open(self.vfs(), self.dir())?;
-        let _was_open = self.0.catch_ups.set(catch_ups);
+        self.positions().begin(self.vfs(), self.dir())?;
         *list = Some(StoredLogs::rewrite(
             self.vfs(),
             &self.stored_logs_path(),
@@ -450,37 +407,23 @@ impl LogStore for SegmentLogStore {
     }
 
     fn load_checkpoint(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
-        // The high watermark of another history would make a stale tail count as committed.
-        let rolled_back = self.truncations().rolled_back().clone();
-        let mut saved = high_watermarks::load(self.vfs(), self.dir())?;
-        saved.retain(|(partition, _)| !rolled_back.contains(partition));
-        Ok(saved)
+        self.positions().load_checkpoint(self.vfs(), self.dir())
     }
 
     fn record_catch_up(&self, partition: PartitionId, high_watermark: Offset, log_end: Offset) {
-        if let Some(catch_ups) = self.0.catch_ups.get() {
-            catch_ups.record(partition, high_watermark, log_end);
-        }
+        self.positions().record(partition, high_watermark, log_end);
     }
 
     fn sync_catch_ups(&self) {
-        if let Some(catch_ups) = self.0.catch_ups.get() {
-            catch_ups.sync();
+        // The next checkpoint tries again, and reports a failure.
+        if let Err(error) = self.positions().sync() {
+            tracing::debug!(%error, "cannot save a catch-up");
         }
     }
 
     fn save_checkpoint(&self, high_watermarks: &[(PartitionId, Offset)]) -> Result<(), LogError> {
-        if self.stored_logs().is_none() {
-            return high_watermarks::save(self.vfs(), self.dir(), high_watermarks, false);
-        }
-        // In this order, no saved high watermark belongs to a history that the counts cannot tell apart.
-        self.truncations().save(self.vfs())?;
-        high_watermarks::save(self.vfs(), self.dir(), high_watermarks, true)?;
-        if let Some(catch_ups) = self.0.catch_ups.get() {
-            catch_ups.after_checkpoint(high_watermarks);
-        }
-        let mut truncations = self.truncations();
-        truncations.accept_rollbacks();
-        Ok(truncations.save(self.vfs())?)
+        let (vfs, dir) = (self.vfs(), self.dir());
+        high_watermarks::save(vfs, dir, high_watermarks)?;
+        Ok(self.positions().checkpoint(vfs, dir, high_watermarks)?)
     }
 }

@@ -1,6 +1,6 @@
 //! The logs on disk when the process starts, and which of them have lost records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_core_types::{
     BrokerId, Durability, Offset, PartitionId, PartitionState, SharedIoExecutor,
@@ -18,14 +18,10 @@ pub(crate) struct DiskInventory {
     partitions: BTreeSet<PartitionId>,
     /// The partitions whose logs have lost bytes or cannot be read.
     pub(crate) unclean: Vec<PartitionId>,
-    /// The partitions whose logs are gone or end below their checkpointed high watermark.
+    /// The partitions whose logs are gone, or do not reach the position that was saved for them.
     short: BTreeSet<PartitionId>,
-    /// Those of `short` for which the checkpoint inside the log directory is behind too. If such a
-    /// log was rolled back, the whole directory may have been.
-    short_in_checkpoint: BTreeSet<PartitionId>,
-    /// Those of `short_in_checkpoint` for which that checkpoint is behind its own copy, which a power
-    /// loss does not explain.
-    behind_copy: BTreeSet<PartitionId>,
+    /// Whether the whole log directory is an older copy.
+    is_older_copy: bool,
     /// Whether the page cache may have been lost since the previous process.
     is_after_power_loss: bool,
     /// The log store's durable list of the partitions that should have a log on this node; `None`
@@ -55,64 +51,42 @@ impl DiskInventory {
         held.filter(|id| self.is_missing(id)).collect()
     }
 
+    /// Whether the disk has never had a log, as that of a node that was replaced.
+    pub(crate) fn is_new(&self) -> bool {
+        self.remembered.is_none() && self.partitions.is_empty() && self.short.is_empty()
+    }
+
     fn is_missing(&self, id: &PartitionId) -> bool {
         !self.partitions.contains(id) && self.remembered.as_ref().is_none_or(|r| r.contains(id))
     }
 
-    /// The partitions whose logs lack committed records that no crash explains: they were deleted,
-    /// or replaced by an older copy. Such a log may lack whole epochs.
+    /// The partitions whose logs were deleted, or may have been replaced by an older copy. Such a log
+    /// may lack whole epochs.
     ///
-    /// Returns first those that the controller must know of. The others are not electable anyway, and
-    /// cast no doubt on other logs.
-    pub(crate) fn rolled_back(
-        &self,
-        broker: BrokerId,
-        state: &ClusterState,
-    ) -> [Vec<PartitionId>; 2] {
-        let (mut reported, mut harmless) = (Vec::new(), Vec::new());
-        for p in state
-            .partitions_of(broker)
-            .filter(|p| self.is_rolled_back(broker, p))
-        {
-            match holds(broker, p) || self.short_in_checkpoint.contains(&p.id) {
-                true => reported.push(p.id),
-                false => harmless.push(p.id),
+    /// In an older directory, any log may lack its latest records. A partition's only replica is
+    /// spared unless it is short, because no other could supply them.
+    pub(crate) fn rolled_back(&self, broker: BrokerId, state: &ClusterState) -> Vec<PartitionId> {
+        let is_rolled_back = |p: &&PartitionState| {
+            if self.is_older_copy && p.replicas.len() > 1 {
+                true
+            } else if self.partitions.contains(&p.id) {
+                self.short.contains(&p.id) && !self.may_have_lost_unsynced(broker, p)
+            } else {
+                self.short.contains(&p.id) && self.is_missing(&p.id)
             }
-        }
-        [reported, harmless]
-    }
-
-    fn is_rolled_back(&self, broker: BrokerId, p: &PartitionState) -> bool {
-        if !self.short.contains(&p.id) {
-            return false;
-        }
-        if !self.partitions.contains(&p.id) {
-            return self.is_missing(&p.id);
-        }
-        let is_unclean = self.unclean.binary_search(&p.id).is_ok();
-        let crash_explains = match holds(broker, p) {
-            true => is_unclean && p.durability == Durability::Replicated,
-            // The high watermark of a replica that is catching up can be ahead of its last sync.
-            false => is_unclean || self.is_after_power_loss,
         };
-        !crash_explains || self.behind_copy.contains(&p.id)
+        let own = state.partitions_of(broker);
+        own.filter(is_rolled_back).map(|p| p.id).collect()
     }
 
-    /// The partitions whose logs may have gone back together with those of `rolled_back`. No
-    /// checkpoint shows that for a log that lacks only its latest records. A partition's only
-    /// replica is left out, because no other could supply them.
-    pub(crate) fn suspect(
-        &self,
-        rolled_back: &[PartitionId],
-        broker: BrokerId,
-        state: &ClusterState,
-    ) -> Vec<PartitionId> {
-        let mut rolled_back = rolled_back.iter();
-        if !rolled_back.any(|id| self.short_in_checkpoint.contains(id)) {
-            return Vec::new();
+    /// Whether a crash explains a short log. Only an electable replica with `durability=fsync` syncs
+    /// its records before it counts them as committed.
+    fn may_have_lost_unsynced(&self, broker: BrokerId, p: &PartitionState) -> bool {
+        let is_unclean = self.unclean.binary_search(&p.id).is_ok();
+        match holds(broker, p) {
+            true => is_unclean && p.durability == Durability::Replicated,
+            false => is_unclean || self.is_after_power_loss,
         }
-        let replicated = held(broker, state).filter(|p| p.replicas.len() > 1);
-        replicated.map(|p| p.id).collect()
     }
 }
 
@@ -154,16 +128,6 @@ pub(crate) async fn take(
                 short.remove(partition);
             }
         }
-        let checkpoint = BTreeMap::from_iter(logs.store().load_checkpoint()?);
-        let is_behind = |id: &PartitionId, offset: &Offset| {
-            short.contains_key(id) && checkpoint.get(id).unwrap_or(&Offset::ZERO) < offset
-        };
-        let behind = |offsets: &BTreeMap<PartitionId, Offset>| -> BTreeSet<PartitionId> {
-            let behind = offsets.iter().filter(|(id, offset)| is_behind(id, offset));
-            behind.map(|(id, _)| *id).collect()
-        };
-        let short_in_checkpoint = behind(&short);
-        let behind_copy = behind(&BTreeMap::from_iter(logs.checkpoint_copy()?));
         let is_after_power_loss = logs.may_have_lost_writes();
         let remembered = logs.store().remembered()?;
         // Each log has now recorded on disk whether it lost records, so the store can be marked as
@@ -173,8 +137,7 @@ pub(crate) async fn take(
             partitions,
             unclean,
             short: short.into_keys().collect(),
-            short_in_checkpoint,
-            behind_copy,
+            is_older_copy: logs.is_older_copy(),
             is_after_power_loss,
             remembered,
         })

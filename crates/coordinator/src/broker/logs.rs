@@ -138,9 +138,9 @@ impl NodeLogs {
         self.segments.committed_offsets()
     }
 
-    /// See [`SegmentLogStore::checkpoint_copy`].
-    pub(super) fn checkpoint_copy(&self) -> Result<Vec<(PartitionId, Offset)>, LogError> {
-        self.segments.checkpoint_copy()
+    /// See [`SegmentLogStore::is_older_copy`].
+    pub(super) fn is_older_copy(&self) -> bool {
+        self.segments.is_older_copy()
     }
 
     /// See [`SegmentLogStore::may_have_lost_writes`].

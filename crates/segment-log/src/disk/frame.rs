@@ -37,6 +37,8 @@ pub(crate) enum FileKind {
     TruncationCount = 12,
     TruncationTable = 13,
     CatchUp = 14,
+    Stamp = 15,
+    Position = 16,
 }
 
 /// Reads a file of at most `max_bytes`, and returns its body or the reason why it is corrupt.

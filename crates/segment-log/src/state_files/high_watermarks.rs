@@ -1,5 +1,4 @@
 //! The store's `high-watermarks` file: a checkpoint of the high watermark of every partition.
-//! Its copy `HIGH-WATERMARKS` lies beside the store's directory, and is not rolled back with it.
 
 use std::io;
 use std::path::Path;
@@ -9,19 +8,14 @@ use rivven_core_types::{LogError, Offset, PartitionId, Vfs};
 use crate::disk::frame::{self, Fields, FileKind};
 
 const CHECKPOINT: &str = "high-watermarks";
-const COPY: &str = "HIGH-WATERMARKS";
 
 /// Reads the file. A missing or corrupt file has no entries.
 pub(crate) fn load(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<(PartitionId, Offset)>, LogError> {
     read(vfs, &dir.join(CHECKPOINT))
 }
 
-/// Like [`load`], for the copy.
-pub(crate) fn load_copy(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<(PartitionId, Offset)>, LogError> {
-    read(vfs, &dir.with_file_name(COPY))
-}
-
-fn read(vfs: &dyn Vfs, path: &Path) -> Result<Vec<(PartitionId, Offset)>, LogError> {
+/// Like [`load`], for a file of the same format elsewhere.
+pub(crate) fn read(vfs: &dyn Vfs, path: &Path) -> Result<Vec<(PartitionId, Offset)>, LogError> {
     let bytes = match vfs.read_file(path, frame::MAX_CHECKPOINT_BYTES) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -43,7 +37,6 @@ pub(crate) fn save(
     vfs: &dyn Vfs,
     dir: &Path,
     high_watermarks: &[(PartitionId, Offset)],
-    with_copy: bool,
 ) -> Result<(), LogError> {
     let mut body = Vec::with_capacity(high_watermarks.len() * 28);
     for (partition, offset) in high_watermarks {
@@ -55,12 +48,7 @@ pub(crate) fn save(
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
     }
     let bytes = frame::encode(FileKind::Checkpoint, &body);
-    let path = dir.join(CHECKPOINT);
-    vfs.write_file_atomically(&path, &bytes)?;
-    if with_copy {
-        vfs.write_file_atomically(&dir.with_file_name(COPY), &bytes)?;
-    }
-    Ok(())
+    Ok(vfs.write_file_atomically(&dir.join(CHECKPOINT), &bytes)?)
 }
 
 fn decode(bytes: &[u8]) -> Result<Vec<(PartitionId, Offset)>, String> {

@@ -191,10 +191,13 @@ impl LogOnDemand {
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         if let Some(log) = self.loaded.get_mut() {
-            return change(log);
+            let changed = change(log);
+            self.store.observe(log);
+            return changed;
         }
         let mut log = self.load()?;
         let changed = change(&mut log);
+        self.store.observe(&log);
         log.record_oldest_arrival();
         self.loaded = log.into();
         self.unload_if_idle();
@@ -207,11 +210,18 @@ impl LogOnDemand {
         from: Offset,
         change: impl FnOnce(&mut SegmentLog) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
-        if !(self.log_start()..self.log_end()).contains(&from) {
-            return self.change(change);
-        }
         let store = self.store.clone();
-        self.change(|log| store.truncate_counted(log, change))
+        let lower = |log: &SegmentLog, end: Offset| {
+            let lowered = store.positions().lower(log.partition(), end, log.epochs());
+            lowered.map_err(|error| classify_retryable(error.into()))
+        };
+        self.change(|log| {
+            lower(log, from.min(log.log_end()))?;
+            let changed = change(log)?;
+            // The log is cut at a batch boundary, which may lie below `from`.
+            lower(log, log.log_end())?;
+            Ok(changed)
+        })
     }
 
     fn unload_if_idle(&mut self) {
@@ -406,7 +416,7 @@ impl ReplicaLog for LogOnDemand {
             self.epochs = EpochTable::default();
             return Ok(());
         }
-        self.truncate(self.log_start(), |log| log.reset_to(start))
+        self.truncate(self.log_start().min(start), |log| log.reset_to(start))
     }
 
     fn configure(&mut self, config: &LogConfig, durability: Durability) -> Result<(), LogError> {
@@ -559,7 +569,8 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn reset_for_copy(&mut self, start: Offset, horizon: Offset) -> Result<(), LogError> {
-        self.truncate(self.log_start(), |log| log.reset_for_copy(start, horizon))
+        let from = self.log_start().min(start);
+        self.truncate(from, |log| log.reset_for_copy(start, horizon))
     }
 
     fn resume(&mut self) -> Result<(), LogError> {

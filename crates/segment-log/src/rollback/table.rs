@@ -1,0 +1,179 @@
+//! The positions in memory, and the slot of each in the file.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::{Offset, PartitionId};
+
+use super::files::{self, Position, SLOT_BYTES};
+use crate::state_files::epoch_table::EpochTable;
+
+/// A slot that must be written. Without an `entry` it is free.
+pub(super) struct Change {
+    pub(super) slot: u32,
+    pub(super) entry: Option<(PartitionId, Position)>,
+    pub(super) is_decrease: bool,
+}
+
+#[derive(Debug)]
+struct Entry {
+    slot: u32,
+    /// Whether this process has used the log.
+    is_used: bool,
+    position: Position,
+    /// The log end. `None` for a log that this store has not opened, such as one of another store.
+    end: Option<Offset>,
+    /// The log's epochs. Empty while the position is at the log end, so that idle logs stay small.
+    epochs: EpochTable,
+}
+
+impl Entry {
+    /// Moves the position to `offset`, or to the log end if that is lower.
+    fn move_to(&mut self, offset: Offset) {
+        let offset = self.end.map_or(offset, |end| offset.min(end));
+        if offset != self.position.offset {
+            let epoch = self.epochs.before(offset);
+            self.position = Position { offset, epoch };
+        }
+        if self.end == Some(offset) {
+            self.epochs = EpochTable::default();
+        }
+    }
+
+    /// What the file holds for this log. A position at offset 0 says nothing.
+    fn stored(&self, partition: PartitionId) -> Option<(PartitionId, Position)> {
+        (self.position.offset > Offset::ZERO).then_some((partition, self.position))
+    }
+
+    fn change_since(&self, partition: PartitionId, before: Position) -> Option<Change> {
+        (self.position != before).then(|| Change {
+            slot: self.slot,
+            entry: self.stored(partition),
+            is_decrease: self.position.offset < before.offset,
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Table {
+    /// The highest stamp that is durable inside the directory.
+    pub(super) stamp: u64,
+    entries: BTreeMap<PartitionId, Entry>,
+    /// The number of slots for positions. They follow the stamp's.
+    slots: u32,
+    free: Vec<u32>,
+}
+
+impl Table {
+    pub(super) fn new(stamp: u64, logs: BTreeMap<PartitionId, Position>) -> Self {
+        let mut table = Self {
+            stamp,
+            entries: BTreeMap::new(),
+            slots: 0,
+            free: Vec::new(),
+        };
+        for (partition, position) in logs {
+            table.entry(partition).position = position;
+        }
+        table
+    }
+
+    fn entry(&mut self, partition: PartitionId) -> &mut Entry {
+        self.entries.entry(partition).or_insert_with(|| Entry {
+            slot: self.free.pop().unwrap_or_else(|| {
+                self.slots += 1;
+                self.slots
+            }),
+            is_used: false,
+            position: Position::at(Offset::ZERO),
+            end: None,
+            epochs: EpochTable::default(),
+        })
+    }
+
+    pub(super) fn offsets(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        let stored = self.entries.iter().filter_map(|(id, e)| e.stored(*id));
+        stored.map(|(partition, position)| (partition, position.offset))
+    }
+
+    pub(super) fn observe(&mut self, partition: PartitionId, end: Offset, epochs: &EpochTable) {
+        let entry = self.entry(partition);
+        (entry.is_used, entry.end) = (true, Some(end));
+        if end != entry.position.offset && entry.epochs.last() != epochs.last() {
+            entry.epochs = epochs.clone();
+        }
+    }
+
+    /// Gives up what the logs are known to lack.
+    pub(super) fn lower_to_log_ends(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.move_to(entry.position.offset);
+        }
+    }
+
+    /// A checkpoint is saved in the background, so it may be older than a position. It lowers none,
+    /// and drops only those of logs that nothing has used.
+    pub(super) fn checkpoint(&mut self, stamp: u64, high_watermarks: &[(PartitionId, Offset)]) {
+        self.stamp = stamp;
+        self.entries.retain(|_, entry| {
+            self.free.extend((!entry.is_used).then_some(entry.slot));
+            entry.is_used
+        });
+        for (partition, offset) in high_watermarks.iter().filter(|(_, o)| *o > Offset::ZERO) {
+            let entry = self.entry(*partition);
+            entry.move_to(entry.position.offset.max(*offset));
+        }
+    }
+
+    pub(super) fn record(
+        &mut self,
+        partition: PartitionId,
+        high_watermark: Offset,
+        log_end: Offset,
+    ) -> Option<Change> {
+        if high_watermark == Offset::ZERO && !self.entries.contains_key(&partition) {
+            return None;
+        }
+        let entry = self.entry(partition);
+        let before = entry.position;
+        entry.is_used = log_end > Offset::ZERO || entry.end.is_some();
+        entry.move_to(before.offset.max(high_watermark).min(log_end));
+        entry.change_since(partition, before)
+    }
+
+    pub(super) fn lower(
+        &mut self,
+        partition: PartitionId,
+        end: Offset,
+        epochs: &EpochTable,
+    ) -> Option<Change> {
+        let entry = self.entries.get_mut(&partition)?;
+        let before = entry.position;
+        entry.epochs = epochs.clone();
+        // No checkpoint may raise the position again before the records are gone.
+        entry.end = Some(end);
+        entry.move_to(before.offset);
+        entry.change_since(partition, before)
+    }
+
+    pub(super) fn forget(&mut self, partition: PartitionId) -> Option<Change> {
+        let slot = self.entries.remove(&partition)?.slot;
+        self.free.push(slot);
+        Some(Change {
+            slot,
+            entry: None,
+            is_decrease: true,
+        })
+    }
+
+    /// The whole file.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut slots = vec![[0; SLOT_BYTES]; self.slots as usize + 1];
+        slots[0] = files::encode_stamp(self.stamp);
+        for (partition, entry) in &self.entries {
+            if let Some((partition, position)) = entry.stored(*partition) {
+                slots[entry.slot as usize] = files::encode(partition, position);
+            }
+        }
+        slots.into_flattened()
+    }
+}
