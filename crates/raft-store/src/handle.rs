@@ -3,10 +3,12 @@
 mod membership;
 mod proposals;
 mod reads;
+mod recovery;
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -126,7 +128,7 @@ impl RaftHandle {
         let instance = self.shared.instance.load();
         instance
             .as_ref()
-            .map(|_| self.shared.status.borrow().restarts)
+            .map(|_| self.shared.cores.load(Ordering::Relaxed))
     }
 
     /// Whether this node knows the group's voters, from its log or a snapshot. If so, the group
@@ -293,13 +295,14 @@ impl RaftHandle {
         }
         let instance = self.instance().map_err(RpcError::Refused)?;
         let own_id = self.shared.context.raft_id();
-        let peer = peer.name.clone();
+        let (peer, shared) = (peer.name.clone(), Arc::clone(&self.shared));
         let reply = async move {
             let call = RequestContext {
                 raft: &instance.raft,
                 log: &instance.store.log,
                 own_id,
                 peer: peer.as_str(),
+                findings: &shared.findings,
             };
             instance.receiver.serve(call, request).await
         };
@@ -320,6 +323,7 @@ impl RpcHandler for RaftHandle {
                 | RpcKind::RAFT_TRANSFER
                 | RpcKind::RAFT_READ_INDEX
                 | RpcKind::RAFT_WATCH_LEADER
+                | RpcKind::RAFT_HISTORY
         );
         if !ours {
             return Reply::Now(Err(RpcError::UnknownKind { kind: request.kind }));

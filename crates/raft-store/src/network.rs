@@ -1,6 +1,7 @@
 //! Raft's RPCs between members: their encoding, the sending and the receiving side, and the leader
 //! lease that acknowledged requests establish.
 
+pub(crate) mod history;
 pub(crate) mod learners;
 pub(crate) mod lease;
 pub(crate) mod messages;

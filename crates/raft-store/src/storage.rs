@@ -1,6 +1,7 @@
 //! Everything that a node keeps on disk: its identity, the Raft log and snapshots, and the state
 //! machine that is rebuilt from them.
 
+pub(crate) mod history;
 pub(crate) mod identity;
 pub(crate) mod log;
 pub(crate) mod snapshot;

@@ -49,6 +49,8 @@ rpc_kinds! {
     RAFT_PROPOSE = 0x0108, "raft_propose";
     /// The initial members of a Raft group exchange their identities to form the group.
     RAFT_BOOTSTRAP = 0x0109, "raft_bootstrap";
+    /// A member of a Raft group compares the digest of its history with another member's.
+    RAFT_HISTORY = 0x010A, "raft_history";
     /// A follower's fetch of records from a partition leader.
     REPLICA_FETCH = 0x0201, "replica_fetch";
     /// In replication with a fixed leader and no controller, a follower reports its replica state
@@ -84,6 +86,8 @@ rpc_kinds! {
     QUORUM_STATUS = 0x030B, "quorum_status";
     /// A node forwards an operator's request for another controller to the current one.
     CLUSTER_TRANSFER = 0x030C, "cluster_transfer";
+    /// A node that was restored from a backup asks which other nodes were.
+    RESTORE = 0x030D, "restore";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

@@ -162,7 +162,7 @@ impl Context {
                 reason,
             ));
         }
-        let core = match stored.snapshot {
+        let mut core = match stored.snapshot {
             None => AppliedState::new(self.initial_state()?, None),
             Some(newest) => match (self.restore(&dir, newest), fallback(&stored)) {
                 (Err(error), Some(previous)) if error.is_corruption() => {
@@ -182,6 +182,9 @@ impl Context {
                 (restored, _) => restored?,
             },
         };
+        if let Some(saved) = dir.history_file().load() {
+            core.history.resume(saved);
+        }
         let kept = [stored.snapshot, stored.previous].into_iter().flatten();
         let kept: Vec<PathBuf> = kept.map(|record| dir.path(Some(record.last))).collect();
         dir.remove_others(&kept)?;
@@ -253,10 +256,17 @@ impl Context {
     }
 
     /// Runs openraft on an open store.
-    pub(crate) async fn run(&self, store: Store) -> Result<Instance, RaftStoreError> {
+    pub(crate) async fn run(
+        &self,
+        store: Store,
+        may_campaign: bool,
+    ) -> Result<Instance, RaftStoreError> {
         let limits = &self.options.limits;
         let config = match raft_config(&self.config, &self.options) {
-            Ok(config) => Arc::new(config),
+            Ok(config) => Arc::new(Config {
+                enable_elect: may_campaign,
+                ..config
+            }),
             Err(error) => {
                 store.close().await;
                 return Err(error);
@@ -303,7 +313,7 @@ impl Context {
             lease,
             learners,
         };
-        if let Err(error) = instance.wait_until_loaded(id).await {
+        if let Err(error) = instance.wait_until_loaded(id, may_campaign).await {
             instance.close().await;
             return Err(error);
         }
@@ -338,7 +348,11 @@ impl Store {
 impl Instance {
     /// openraft's first metrics are a default value without members, so wait for the real ones. A
     /// node that has a log must never appear uninitialized, even briefly.
-    async fn wait_until_loaded(&self, own_id: u64) -> Result<(), RaftStoreError> {
+    async fn wait_until_loaded(
+        &self,
+        own_id: u64,
+        may_campaign: bool,
+    ) -> Result<(), RaftStoreError> {
         if self.store.log.has_no_entries() {
             return Ok(());
         }
@@ -347,7 +361,7 @@ impl Instance {
             .metrics(|m| m.last_log_index.is_some(), "loaded state")
             .await;
         let loaded = loaded.map_err(|e| RaftStoreError::Raft(e.to_string()))?;
-        if loaded.membership_config.voter_ids().eq([own_id]) {
+        if may_campaign && loaded.membership_config.voter_ids().eq([own_id]) {
             // The only voter need not wait for openraft's first tick. If the core has died already,
             // the supervisor notices that.
             self.raft.trigger().elect(false).await.unwrap_or_default();

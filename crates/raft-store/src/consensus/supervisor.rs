@@ -7,8 +7,8 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -16,14 +16,16 @@ use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{RaftMetrics, ServerState};
 use rivven_core_types::{LogIndex, RaftGroupId, Term};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 use crate::consensus::instance::{Context, Instance, Store};
+use crate::consensus::rebuild::Rebuild;
 use crate::consensus::snapshot_trigger::SnapshotTrigger;
-use crate::consensus::{leader_watch, timers};
+use crate::consensus::{comparison, leader_watch, timers};
 use crate::error::RaftStoreError;
+use crate::network::history::Findings;
 use crate::runtime::{
-    RaftInstant, SHORTAGE_RETRY, Tasks, WatchReceiver, WatchSender, sleep, spawn, timeout,
+    RaftInstant, SHORTAGE_RETRY, Tasks, WatchReceiver, WatchSender, guard, sleep, spawn, timeout,
 };
 use crate::status::{RaftState, RaftStatus, member};
 use crate::telemetry::{self, Outcomes};
@@ -57,6 +59,13 @@ pub(crate) struct Shared {
     /// Set while the leader says that this node is no member. Its own log does not say so, because
     /// a leader stops replicating to a member as soon as it appends the removal.
     is_removed: AtomicBool,
+    pub(crate) findings: Findings,
+    /// Whether new cores must not campaign.
+    pub(crate) holds_elections: AtomicBool,
+    /// The number of cores that have been started.
+    pub(crate) cores: AtomicU64,
+    pub(super) rebuild: Mutex<Option<Rebuild>>,
+    pub(super) rebuild_requested: Notify,
 }
 
 impl fmt::Debug for Shared {
@@ -165,6 +174,7 @@ async fn status_changed(
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
     StopRequested,
+    RebuildRequested,
     CoreDied,
 }
 
@@ -184,6 +194,11 @@ impl Shared {
             outcomes: Outcomes::new(group),
             tasks: Arc::default(),
             is_removed: AtomicBool::new(false),
+            findings: Findings::default(),
+            holds_elections: AtomicBool::new(false),
+            cores: AtomicU64::new(0),
+            rebuild: Mutex::default(),
+            rebuild_requested: Notify::new(),
         }
     }
 
@@ -240,9 +255,15 @@ impl Shared {
         self.is_removed.store(is_removed, Ordering::Relaxed);
     }
 
+    fn may_campaign(&self) -> bool {
+        !self.holds_elections.load(Ordering::Relaxed)
+    }
+
     /// Starts a Raft core on `store` and makes it the current one.
     pub(crate) async fn run_core(&self, store: Store) -> Result<(), RaftStoreError> {
-        let started = self.tasks.track(self.context.run(store)).await;
+        self.cores.fetch_add(1, Ordering::Relaxed);
+        let run = self.context.run(store, self.may_campaign());
+        let started = self.tasks.track(run).await;
         if started.is_err() {
             self.tasks.stop().await;
         }
@@ -278,15 +299,25 @@ impl Shared {
     pub(crate) async fn supervise(self: Arc<Self>, mut stop: oneshot::Receiver<()>) {
         let mut restarts = VecDeque::new();
         while let Some(instance) = self.instance.load_full() {
-            let context = Arc::clone(&self.context);
-            let timers = spawn(timers::run(Arc::clone(&context), instance.raft.clone()));
-            let watch = spawn(leader_watch::run(context, instance.raft.clone()));
+            let campaigning = self.may_campaign().then(|| {
+                let context = Arc::clone(&self.context);
+                let timers = spawn(timers::run(Arc::clone(&context), instance.raft.clone()));
+                (
+                    timers,
+                    spawn(leader_watch::run(context, instance.raft.clone())),
+                )
+            });
+            let comparing = spawn(comparison::run(Arc::clone(&self), Arc::clone(&instance)));
             let ended = self.watch_core(&instance, &mut stop).await;
-            watch.abort();
-            timers.abort();
-            drop((watch.await, timers.await));
+            comparing.abort();
+            if let Some((timers, watch)) = campaigning {
+                watch.abort();
+                timers.abort();
+                drop((watch.await, timers.await));
+            }
+            drop(comparing.await);
             self.instance.store(None);
-            if ended == Ended::CoreDied {
+            if ended != Ended::StopRequested {
                 self.set_state(RaftState::Restarting, None);
             }
             instance.close().await;
@@ -299,22 +330,36 @@ impl Shared {
             let store = &instance.store;
             let failure = store.log.failure().or_else(|| store.machine.stopped());
             drop(instance);
-            if let Err(reason) = self.restart(failure, &mut restarts, &mut stop).await {
+            let restarted = match failure {
+                Some(reason) => Err(reason),
+                None if ended == Ended::CoreDied => self.restart(&mut restarts, &mut stop).await,
+                None => self.rebuild_as_requested(&mut stop).await,
+            };
+            if let Err(reason) = restarted {
                 self.fail(reason);
                 return;
             }
         }
     }
 
+    async fn rebuild_as_requested(&self, stop: &mut oneshot::Receiver<()>) -> Result<(), String> {
+        let request = guard(&self.rebuild).take();
+        let mut outcome = None;
+        if let Some(request) = request {
+            outcome = Some((self.prepare_rebuild(&request).await, request.done));
+        }
+        if self.reopen(stop).await? {
+            self.publish();
+            drop(outcome.map(|(result, done)| done.send(result)));
+        }
+        Ok(())
+    }
+
     async fn restart(
         &self,
-        failure: Option<String>,
         restarts: &mut VecDeque<RaftInstant>,
         stop: &mut oneshot::Receiver<()>,
     ) -> Result<(), String> {
-        if let Some(reason) = failure {
-            return Err(reason);
-        }
         let now = RaftInstant::now();
         while restarts
             .front()
@@ -334,25 +379,32 @@ impl Shared {
             group = self.group().get(),
             "the Raft core died; building a new one"
         );
+        if self.reopen(stop).await? {
+            self.status.send_if_modified(|status| {
+                status.restarts += 1;
+                true
+            });
+            self.publish();
+        }
+        Ok(())
+    }
+
+    /// Opens the store again, and starts a core on it. Returns false if the node was stopped first.
+    async fn reopen(&self, stop: &mut oneshot::Receiver<()>) -> Result<bool, String> {
         let store = loop {
             match self.context.open().await {
                 Err(error) if error.is_shortage() => {
                     tracing::warn!(group = self.group().get(), %error, "the Raft store cannot be opened yet");
                     if timeout(SHORTAGE_RETRY, &mut *stop).await.is_ok() {
                         self.set_state(RaftState::Stopped, None);
-                        return Ok(());
+                        return Ok(false);
                     }
                 }
                 store => break store.map_err(|e| e.to_string())?,
             }
         };
         self.run_core(store).await.map_err(|e| e.to_string())?;
-        self.status.send_if_modified(|status| {
-            status.restarts += 1;
-            true
-        });
-        self.publish();
-        Ok(())
+        Ok(true)
     }
 
     /// Publishes the status, triggers snapshots and checks for a stalled disk, until `stop`
@@ -383,6 +435,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 _ = &mut *stop => return Ended::StopRequested,
+                () = self.rebuild_requested.notified() => return Ended::RebuildRequested,
                 changed = status_changed(&mut metrics, &published, not_before) => if changed.is_err() {
                     return Ended::CoreDied;
                 },

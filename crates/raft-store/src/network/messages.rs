@@ -8,6 +8,7 @@ use rivven_core_types::{RaftGroupId, RpcError, RpcRequest, RpcResponse};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::storage::history::Digest;
 use crate::types::{Entry, EntryRecord, LastMembershipRecord, LogIdRecord, VoteRecord};
 
 /// Version byte of every message.
@@ -120,6 +121,28 @@ pub(crate) struct LeaderWatchMessage {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaderWatchReply {
     pub(crate) leads: bool,
+}
+
+/// Asks whether the receiver has the sender's history.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HistoryMessage {
+    pub(crate) target: u64,
+    pub(crate) from: u64,
+    /// The sender's current term.
+    pub(crate) term: u64,
+    pub(crate) digest: Digest,
+    /// Whether the sender has found that its history is not the group's, and stops.
+    pub(crate) is_stopping: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum HistoryReply {
+    Same,
+    Differs,
+    /// The receiver has not applied the entry yet, or did so too long ago.
+    Unknown,
+    /// The digests cannot be compared. This is the receiver's.
+    OtherOrigin(Digest),
 }
 
 fn malformed(error: impl ToString) -> RpcError {

@@ -13,6 +13,7 @@ use openraft::storage::Snapshot;
 use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile};
 use tokio::sync::Mutex;
 
+use crate::network::history::{self, Findings};
 use crate::network::messages::{
     AppendMessage, AppendReply, LeaderWatchMessage, LeaderWatchReply, ReadIndexMessage,
     ReadIndexReply, SnapshotMessage, SnapshotReply, TransferMessage, TransferReply, VoteMessage,
@@ -87,6 +88,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) log: &'a LogStore,
     pub(crate) own_id: u64,
     pub(crate) peer: &'a str,
+    pub(crate) findings: &'a Findings,
 }
 
 fn refused(reason: impl ToString) -> RpcError {
@@ -96,7 +98,7 @@ fn refused(reason: impl ToString) -> RpcError {
 impl RequestContext<'_> {
     /// Checks that the message is addressed to this node's current Raft id, and that the sender's
     /// Raft id belongs to the authenticated peer.
-    fn check(&self, target: u64, sender: u64) -> Result<(), RpcError> {
+    pub(crate) fn check(&self, target: u64, sender: u64) -> Result<(), RpcError> {
         if target != self.own_id {
             let text = format!("this node has Raft id {}, not {target}", self.own_id);
             return Err(refused(text));
@@ -139,6 +141,7 @@ impl Receiver {
             RpcKind::RAFT_SNAPSHOT => self.snapshot(&call, request).await,
             RpcKind::RAFT_READ_INDEX => read_index(&call, &request).await,
             RpcKind::RAFT_WATCH_LEADER => watch_leader(&call, &request).await,
+            RpcKind::RAFT_HISTORY => history::respond(&call, &self.machine, &request).await,
             kind => Err(RpcError::UnknownKind { kind }),
         }
     }
@@ -295,6 +298,9 @@ impl Receiver {
             snapshot: done.at.clone(),
         };
         let vote = Vote::from(message.vote);
+        if let Some(last) = message.last {
+            truncate_later_terms(raft, log, vote, last).await?;
+        }
         let reply = raft
             .install_full_snapshot(vote, snapshot)
             .await
@@ -319,6 +325,31 @@ impl Receiver {
             tracing::debug!(%error, "nothing to remove after a snapshot transfer");
         }
     }
+}
+
+/// Removes the entries that precede the end of a committed snapshot but have a later term, such as
+/// that of a forced recovery. They cannot be in the leader's log, and openraft does not expect them.
+async fn truncate_later_terms(
+    raft: &RaftCore,
+    log: &LogStore,
+    vote: Vote,
+    snapshot: LogIdRecord,
+) -> Result<(), RpcError> {
+    let conflicts = |own: &LogId| own.leader_id.term > snapshot.term && own.index < snapshot.index;
+    while let Some(own) = log.last_log_id().filter(conflicts) {
+        // A follower removes an entry for which its leader names another term.
+        let request = AppendEntriesRequest::<TypeConfig> {
+            vote,
+            prev_log_id: Some(LogId::new_term_index(snapshot.term, own.index)),
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let reply = raft.append_entries(request).await.map_err(refused)?;
+        if !reply.is_conflict() || log.last_log_id() == Some(own) {
+            break;
+        }
+    }
+    Ok(())
 }
 
 async fn append(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcResponse, RpcError> {

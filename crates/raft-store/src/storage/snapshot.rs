@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use self::frames::{ImageReader, ImageWriter, Input, Output};
 use crate::error::RaftStoreError;
 use crate::runtime::guard;
+use crate::storage::history::HistoryFile;
 use crate::storage::identity::Identity;
 use crate::types::{LastMembershipRecord, LogId, LogIdRecord, SnapshotMeta};
 
@@ -164,6 +165,10 @@ impl SnapshotDir {
     /// identity file each time, since a node joins a cluster while its store is open. Blocks.
     pub(crate) fn cluster(&self) -> Result<Option<ClusterId>, RaftStoreError> {
         Identity::cluster_of(&self.vfs, &self.data_dir)
+    }
+
+    pub(crate) fn history_file(&self) -> HistoryFile {
+        HistoryFile::new(Arc::clone(&self.vfs), &self.data_dir, self.group)
     }
 
     pub(crate) const fn max_bytes(&self) -> u64 {

@@ -15,11 +15,14 @@ use rivven_core_types::{CommittedEntry, FrozenState, LogIndex, StateMachine, Ter
 use crate::error::RaftStoreError;
 use crate::runtime::worker::Worker;
 use crate::runtime::{RaftInstant, SHORTAGE_RETRY, guard, sleep};
+use crate::storage::history::{Digest, History};
 use crate::storage::log::database::SnapshotRecord;
 use crate::storage::log::store::LogStore;
 use crate::storage::snapshot::{SnapshotDir, SnapshotFile, SnapshotHeader};
 use crate::telemetry;
-use crate::types::{Applied, LastMembership, LogId, SnapshotMeta, TypeConfig, entry_bytes};
+use crate::types::{
+    Applied, LastMembership, LogId, LogIdRecord, SnapshotMeta, TypeConfig, entry_bytes,
+};
 
 /// Maximum number of entries applied under one lock.
 const APPLY_CHUNK_ENTRIES: usize = 256;
@@ -47,6 +50,7 @@ pub(crate) type Prototype = Arc<Mutex<Box<dyn StateMachine>>>;
 pub(crate) struct AppliedState {
     machine: Box<dyn StateMachine>,
     last_applied: Option<LogId>,
+    pub(crate) history: History,
     membership: LastMembership,
     snapshot: Option<(SnapshotMeta, SnapshotFile)>,
     /// Set when the supervisor has discarded this state, so that a leftover task cannot change the
@@ -96,6 +100,7 @@ impl AppliedState {
         Self {
             machine,
             last_applied: meta.last_log_id,
+            history: History::after(meta.last_log_id.map(Into::into)),
             membership: meta.last_membership,
             snapshot,
             closed: false,
@@ -151,6 +156,7 @@ impl AppliedState {
         let mut results = results.into_iter();
         for (entry, responder) in chunk.drain(..) {
             self.last_applied = Some(entry.log_id);
+            self.history.apply(&entry);
             let result = match entry.payload {
                 EntryPayload::Normal(_) => results.next().unwrap_or_default(),
                 EntryPayload::Blank => Bytes::new(),
@@ -198,6 +204,31 @@ impl Machine {
     /// Prevents further changes of this state.
     pub(crate) fn close(&self) {
         guard(&self.core).closed = true;
+    }
+
+    /// Makes this state permanently unusable.
+    pub(crate) fn halt(&self, reason: String) {
+        drop(guard(&self.core).stop(reason));
+    }
+
+    /// See [`History::digest`].
+    pub(crate) fn digest(&self) -> Option<Digest> {
+        guard(&self.core).history.digest()
+    }
+
+    /// See [`History::digest_at`].
+    pub(crate) fn digest_at(&self, last: LogIdRecord) -> Option<Digest> {
+        guard(&self.core).history.digest_at(last)
+    }
+
+    /// Takes over another member's digest, and saves it.
+    pub(crate) async fn adopt_digest(&self, digest: Digest) {
+        guard(&self.core).history.adopt(digest);
+        if let Some(digest) = self.digest() {
+            let file = self.dir.history_file();
+            let saved = self.files.run(move |()| file.save(digest));
+            saved.await.unwrap_or_default();
+        }
     }
 
     /// Why this build cannot apply the log, if it cannot.
@@ -303,6 +334,7 @@ impl Machine {
                 last_log_id: core.last_applied,
                 last_membership: core.membership.clone(),
             },
+            digest: core.history.digest(),
             log_bytes: self.log.bytes_since_snapshot().0,
         }
     }
@@ -313,6 +345,7 @@ pub(crate) struct Builder {
     machine: Machine,
     state: Result<Arc<dyn FrozenState>, String>,
     meta: SnapshotMeta,
+    digest: Option<Digest>,
     log_bytes: u64,
 }
 
@@ -355,10 +388,15 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let machine = &self.machine;
         let (dir, prototype) = (machine.dir.clone(), Arc::clone(&machine.prototype));
         let state = std::mem::replace(&mut self.state, Err("built twice".to_owned()));
-        let meta = self.meta.clone();
-        let written = machine
-            .files
-            .run(move |()| write_verified(&dir, &prototype, &meta, state));
+        let (meta, digest) = (self.meta.clone(), self.digest);
+        let written = machine.files.run(move |()| {
+            let file = write_verified(&dir, &prototype, &meta, state)?;
+            // Before the snapshot is recorded, because a start cannot use an older digest.
+            if let Some(digest) = digest {
+                dir.history_file().save(digest);
+            }
+            Ok::<_, RaftStoreError>(file)
+        });
         let written = written.await?;
         let file = match written {
             Ok(file) => file,

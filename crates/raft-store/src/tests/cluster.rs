@@ -2,6 +2,7 @@
 
 mod distance;
 mod failover;
+mod histories;
 mod snapshots;
 
 use std::collections::BTreeMap;

@@ -276,7 +276,7 @@ async fn lose_power(expected: &[Contents], journal_bytes: usize, number: u64) ->
     let store = again.open().await.unwrap_or_else(|e| panic!("{at}: {e}"));
     check(expected, done, &read_contents(&store).await, &at);
     // openraft must also start on this store.
-    let started = again.run(store).await;
+    let started = again.run(store, true).await;
     let instance = started.unwrap_or_else(|e| panic!("{at}: {e}"));
     instance.close().await;
     is_blown

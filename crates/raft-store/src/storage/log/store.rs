@@ -150,6 +150,12 @@ impl LogStore {
         self.memory().tail.last()
     }
 
+    /// Whether the log is known not to have this entry. Nothing is known of purged entries.
+    pub(crate) fn lacks(&self, entry: LogIdRecord) -> bool {
+        let tail = &self.memory().tail;
+        entry.index >= tail.begin() && tail.terms().term_at(entry.index) != Some(entry.term)
+    }
+
     /// Bytes appended since the newest snapshot, and that snapshot's size.
     pub(crate) fn bytes_since_snapshot(&self) -> (u64, u64) {
         let memory = self.memory();

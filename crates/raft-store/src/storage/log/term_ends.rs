@@ -32,6 +32,12 @@ impl TermEnds {
         self.0.retain(|end| end.index > upto.index);
     }
 
+    /// The term of the entry at `index`, which must not be purged. `None` beyond the log.
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
+        let end = self.0.iter().find(|end| end.index >= index)?;
+        Some(end.leader_id.term)
+    }
+
     /// The last entry of each term within `range`, which must lie inside the log.
     pub(crate) fn within(&self, range: &RangeInclusive<LogId>) -> Vec<LogId> {
         let before_last = range.start().index..range.end().index;
