@@ -13,8 +13,8 @@ use std::time::Duration;
 use rivven_consumer_groups::{GroupError, GroupOffsets};
 use rivven_core_types::{PartitionId, PeerRpc, RaftGroupId, watch};
 use rivven_metadata::{ClusterState, MetadataLevel};
-use rivven_raft_store::RaftHandle;
 use rivven_raft_store::offline::times_forced;
+use rivven_raft_store::{RaftHandle, RaftState, RaftStatus};
 use rivven_transactions::{
     Outcome, Producer, Protocol, TransactionCoordinator, TransactionError, TransactionPorts,
     TransactionalId, TransactionsState,
@@ -34,6 +34,8 @@ use outbox::Outbox;
 
 /// The metadata level from which every node can apply and store transactions.
 const LEVEL: MetadataLevel = MetadataLevel::EIGHTH;
+/// The pause before a failed renewal of the producer ids is repeated.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The transaction coordinator of a node, for a server that speaks Kafka's protocol. Applications use
 /// [`crate::Client::transactional_producer`]. Clones refer to the same service.
@@ -51,6 +53,8 @@ struct Inner {
     markers: Markers,
     outbox: Outbox,
     rpc: Arc<dyn PeerRpc>,
+    /// Raft group 1.
+    raft: RaftHandle,
     metadata: RaftHandle,
     cluster: StateWatch,
     /// The limit on groups and transactions together.
@@ -100,6 +104,7 @@ impl TransactionService {
             markers,
             outbox,
             rpc: context.rpc(),
+            raft: context.rafts.get(RaftGroupId::GROUPS).clone(),
             metadata: context.rafts.metadata().clone(),
             cluster: context.state.clone(),
             max_state_bytes: limits.max_group_state_bytes,
@@ -110,7 +115,24 @@ impl TransactionService {
 
     /// Runs the coordinator and the calls to other nodes until the caller aborts it.
     pub(crate) async fn run(self) {
-        tokio::join!(self.0.coordinator.run(), self.0.outbox.run(&self));
+        let (coordinator, outbox) = (self.0.coordinator.run(), self.0.outbox.run(&self));
+        tokio::join!(coordinator, outbox, self.renew_after_recoveries());
+    }
+
+    /// Ends the transactions that were open before a recovery, without waiting for a request.
+    async fn renew_after_recoveries(&self) {
+        let is_due = |status: &RaftStatus| {
+            let state = self.0.coordinator.state();
+            status.state == RaftState::Leader
+                && state.records().len() > 0
+                && state.generation() < times_forced(status.term)
+        };
+        let mut status = self.0.raft.watch_status();
+        while status.wait_for(is_due).await.is_ok() {
+            if self.coordinator().await.is_err() {
+                tokio::time::sleep(RENEWAL_PAUSE).await;
+            }
+        }
     }
 
     /// Whether every node of the cluster supports transactions. Until the controller has activated
@@ -237,10 +259,18 @@ impl TransactionService {
         if forced > 0 && coordinator.state().generation() < forced {
             coordinator.renew(forced).await?;
         }
+        if self.may_track_starts() && !coordinator.state().tracks_starts() {
+            coordinator.track_starts().await?;
+        }
         let groups =
             inner.groups.applied_state().size_bytes() + inner.shares.current().size_bytes();
         coordinator.set_max_state_bytes(inner.max_state_bytes.saturating_sub(groups));
         Ok(coordinator)
+    }
+
+    /// Whether every node knows the calls and commands that say where a transaction starts.
+    fn may_track_starts(&self) -> bool {
+        self.0.cluster.current().level() >= MetadataLevel::TENTH
     }
 
     fn check_level(&self) -> Result<(), TransactionError> {

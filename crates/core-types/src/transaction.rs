@@ -15,5 +15,6 @@ pub use filter::without_markers_and_aborted;
 pub use ids::{Producer, TransactionNumber, TransactionalId};
 pub use marker::{AbortedTransaction, IsolationLevel, Marker, Outcome};
 pub use ports::{
-    Enlistment, Inquiry, MarkerWriter, Participant, Protocol, Resolution, TransactionAuthority,
+    Enlistment, Inquiry, LogPoint, MarkerWriter, Participant, Protocol, Resolution,
+    TransactionAuthority,
 };

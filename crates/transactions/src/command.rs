@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use rivven_core_types::limits::MAX_COMMAND_BYTES;
 use rivven_core_types::transaction::{
-    Inquiry, Outcome, Producer, Protocol, Resolution, TransactionError, TransactionNumber,
-    TransactionalId,
+    Inquiry, LogPoint, Outcome, Producer, Protocol, Resolution, TransactionError,
+    TransactionNumber, TransactionalId,
 };
 use rivven_core_types::wire::{self, WireError};
 use rivven_core_types::{PartitionId, ProducerId, UnixMillis};
@@ -61,6 +61,10 @@ pub(crate) enum Op {
     Renew(u64),
     /// Aborts the open transaction, if there is one, and fences its producer.
     Abort(TransactionalId),
+    /// Begins to record where transactions start. The operations below need it.
+    TrackStarts,
+    /// Like `Resolve`, with the transaction's first record.
+    ResolveFrom(Inquiry, LogPoint),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -78,6 +82,38 @@ pub(crate) enum Action {
         protocol: Protocol,
         spare: Option<ProducerId>,
     },
+    /// Like `Verify` for V1, and like `AddPartitions` for V2.
+    Enlist {
+        partitions: Vec<PartitionId>,
+        /// Where the log of each partition ended when its leader asked.
+        log_ends: Vec<LogPoint>,
+        protocol: Protocol,
+    },
+}
+
+impl Action {
+    /// The partitions and log ends of an action that only checks that a transaction has them.
+    pub(crate) fn verification(&self) -> Option<(&[PartitionId], &[LogPoint])> {
+        match self {
+            Self::Verify(partitions) => Some((partitions, &[])),
+            Self::Enlist {
+                partitions,
+                log_ends,
+                protocol: Protocol::V1,
+            } => Some((partitions, log_ends)),
+            _ => None,
+        }
+    }
+
+    /// The partitions to which the producer may write once the action has succeeded.
+    pub(crate) fn partitions(&self) -> Option<&[PartitionId]> {
+        match self {
+            Self::AddPartitions(partitions)
+            | Self::Verify(partitions)
+            | Self::Enlist { partitions, .. } => Some(partitions),
+            Self::AddGroup(_) | Self::Stage { .. } | Self::End { .. } => None,
+        }
+    }
 }
 
 /// Identifies a transaction among all others.

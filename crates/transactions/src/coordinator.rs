@@ -138,10 +138,12 @@ impl<T> Core<T> {
             && let Op::Act {
                 id,
                 producer,
-                action: Action::Verify(partitions),
+                action,
             } = &op
+            && let Some((partitions, log_ends)) = action.verification()
             && let Some(record) = view.state.get(id.as_str())
             && let Ok(number) = record.verify(*producer, partitions)
+            && record.covers(partitions, log_ends)
         {
             return self.answer(view, &record.id, op, Ok(Reply::Open(number)), caller);
         }
@@ -278,7 +280,9 @@ fn size_of_op(op: &Op) -> usize {
     const FIXED_BYTES: usize = 80;
     const PARTITION_BYTES: usize = 24;
     let (id, rest) = match op {
-        Op::Barrier | Op::Resolve(_) | Op::Renew(_) => return FIXED_BYTES,
+        Op::Barrier | Op::Resolve(_) | Op::ResolveFrom(..) | Op::Renew(_) | Op::TrackStarts => {
+            return FIXED_BYTES;
+        }
         Op::Init { id, .. }
         | Op::TimeOut(id, _)
         | Op::Complete(id, _)
@@ -288,6 +292,7 @@ fn size_of_op(op: &Op) -> usize {
             Action::AddPartitions(list) | Action::Verify(list) => {
                 (id, list.len() * PARTITION_BYTES)
             }
+            Action::Enlist { partitions, .. } => (id, partitions.len() * 2 * PARTITION_BYTES),
             Action::AddGroup(group) => (id, group.len()),
             Action::Stage { group, data, .. } => (id, group.len() + data.len()),
             Action::End { .. } => (id, 0),

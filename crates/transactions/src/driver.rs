@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::coordination::{Coordinator as _, Driver};
 use rivven_core_types::transaction::{
-    Enlistment, Inquiry, MarkerWriter, Outcome, Producer, Protocol, Resolution,
+    Enlistment, Inquiry, LogPoint, MarkerWriter, Outcome, Producer, Protocol, Resolution,
     TransactionAuthority, TransactionError, TransactionNumber, TransactionalId,
 };
 use rivven_core_types::{
@@ -243,8 +243,8 @@ impl TransactionCoordinator {
         producer: Producer,
         partitions: Vec<PartitionId>,
     ) -> Result<TransactionNumber, TransactionError> {
-        let enlistment = Enlistment::new(id.clone(), producer, partitions, Protocol::V2);
-        self.enlist(enlistment).await
+        let action = Action::AddPartitions(partitions);
+        self.call_for_number(act(id, producer, action)).await
     }
 
     /// Adds a group to the producer's transaction, and begins one if none is open.
@@ -312,6 +312,29 @@ impl TransactionCoordinator {
         self.call(Op::Renew(generation)).await.map(drop)
     }
 
+    /// From now on, no commit takes over the records of an aborted transaction whose marker a log has
+    /// lost. The leader aborts those records instead, which fences their producer.
+    ///
+    /// Call it once every member of the Raft group runs version 0.1.5 or later, because earlier ones
+    /// stop at its entry. A producer of protocol V1 that has aborted a transaction then pays one more
+    /// Raft entry for each later one of its epoch.
+    pub async fn track_starts(&self) -> Result<(), TransactionError> {
+        self.call(Op::TrackStarts).await.map(drop)
+    }
+
+    fn call_for_number(
+        &self,
+        op: Op,
+    ) -> BoxFuture<'static, Result<TransactionNumber, TransactionError>> {
+        let call = self.call(op);
+        Box::pin(async move {
+            match call.await? {
+                Reply::Open(number) => Ok(number),
+                _ => Err(TransactionError::Unavailable),
+            }
+        })
+    }
+
     fn call(&self, op: Op) -> impl Future<Output = OpResult> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         let submit = |service: &mut Service, now| {
@@ -354,24 +377,31 @@ impl TransactionAuthority for TransactionCoordinator {
         &self,
         enlistment: Enlistment,
     ) -> BoxFuture<'static, Result<TransactionNumber, TransactionError>> {
-        let action = match enlistment.protocol {
-            Protocol::V1 => Action::Verify(enlistment.partitions),
-            _ => Action::AddPartitions(enlistment.partitions),
+        let (partitions, protocol) = (enlistment.partitions, enlistment.protocol);
+        let log_end = |p| *enlistment.log_ends.get(p).unwrap_or(&LogPoint::MIN);
+        let action = match protocol {
+            _ if self.state().tracks_starts() => Action::Enlist {
+                log_ends: partitions.iter().map(log_end).collect(),
+                partitions,
+                protocol,
+            },
+            Protocol::V1 => Action::Verify(partitions),
+            _ => Action::AddPartitions(partitions),
         };
-        let call = self.call(act(&enlistment.id, enlistment.producer, action));
-        Box::pin(async move {
-            match call.await? {
-                Reply::Open(number) => Ok(number),
-                _ => Err(TransactionError::Unavailable),
-            }
-        })
+        self.call_for_number(act(&enlistment.id, enlistment.producer, action))
     }
 
     fn resolve(
         &self,
         inquiry: Inquiry,
     ) -> BoxFuture<'static, Result<Resolution, TransactionError>> {
-        let call = self.call(Op::Resolve(inquiry));
+        let first_record = inquiry
+            .first_record
+            .filter(|_| self.state().tracks_starts());
+        let call = self.call(match first_record {
+            Some(first_record) => Op::ResolveFrom(inquiry, first_record),
+            None => Op::Resolve(inquiry),
+        });
         Box::pin(async move {
             match call.await? {
                 Reply::Resolved(_, resolution) => Ok(resolution),

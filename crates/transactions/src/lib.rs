@@ -29,7 +29,7 @@ pub use driver::{ProducerIds, TransactionCoordinator, TransactionPorts};
 pub use metrics::METRICS;
 pub use record::{DecidedTransaction, OpenTransaction, ProducerRecord};
 pub use rivven_core_types::transaction::{
-    Enlistment, Inquiry, Marker, MarkerWriter, Outcome, Participant, Producer, Protocol,
+    Enlistment, Inquiry, LogPoint, Marker, MarkerWriter, Outcome, Participant, Producer, Protocol,
     Resolution, TransactionAuthority, TransactionError, TransactionNumber, TransactionalId,
 };
 pub use rivven_core_types::{BoxFuture, PartitionId, ProducerId, TopicId};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rivven_core_types::transaction::{
-    Marker, Outcome, Producer, TransactionNumber, TransactionalId,
+    LogPoint, Marker, Outcome, Producer, TransactionNumber, TransactionalId,
 };
 use rivven_core_types::{PartitionId, ProducerEpoch, UnixMillis, wire};
 use rpds::RedBlackTreeSetSync;
@@ -31,6 +31,12 @@ pub(crate) trait Member: Ord + Clone + Serialize {
 }
 
 impl Member for PartitionId {
+    fn bytes(&self) -> usize {
+        MEMBER_BYTES
+    }
+}
+
+impl Member for (PartitionId, LogPoint) {
     fn bytes(&self) -> usize {
         MEMBER_BYTES
     }
@@ -84,6 +90,43 @@ impl<T: Member> From<Members<T>> for Vec<T> {
     }
 }
 
+/// For each partition, a place before which a transaction has no record.
+///
+/// In protocol V1 one epoch spans many transactions, and only markers separate them. A log that has
+/// lost an abort marker would give the aborted records to the next transaction. So the starts of the
+/// transactions after an abort are recorded. Other transactions have none, which saves a Raft entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Starts(Option<Members<(PartitionId, LogPoint)>>);
+
+impl Starts {
+    pub(crate) fn recorded(is_recorded: bool) -> Self {
+        Self(is_recorded.then(Members::default))
+    }
+
+    /// Whether a record at `point` can belong to the transaction.
+    pub(crate) fn covers(&self, partition: PartitionId, point: LogPoint) -> bool {
+        let earlier = (partition, LogPoint::MIN)..=(partition, point);
+        (self.0.as_ref()).is_none_or(|starts| starts.set.range(earlier).next().is_some())
+    }
+
+    /// Lets the transaction have records from `point` on.
+    pub(crate) fn extend_to(&mut self, partition: PartitionId, point: LogPoint) {
+        if !self.covers(partition, point)
+            && let Some(starts) = &mut self.0
+        {
+            starts.insert((partition, point));
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, Members::bytes)
+    }
+
+    fn hash(&self) -> Option<u64> {
+        self.0.as_ref().map(|starts| starts.hash)
+    }
+}
+
 /// A transaction that is not decided yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -92,6 +135,8 @@ pub struct OpenTransaction {
     pub started_at: UnixMillis,
     pub(crate) partitions: Members<PartitionId>,
     pub(crate) groups: Members<String>,
+    #[serde(skip)]
+    pub(crate) starts: Starts,
 }
 
 impl OpenTransaction {
@@ -121,6 +166,8 @@ pub struct DecidedTransaction {
     /// The epoch of its records.
     pub(crate) epoch: ProducerEpoch,
     pub(crate) partitions: Members<PartitionId>,
+    #[serde(skip)]
+    pub(crate) starts: Starts,
 }
 
 impl DecidedTransaction {
@@ -161,6 +208,9 @@ pub struct ProducerRecord {
     pub open: Option<OpenTransaction>,
     /// The decided transactions, oldest first. There are at most two.
     pub decided: Vec<DecidedTransaction>,
+    /// The last producer that has aborted a transaction and kept its epoch.
+    #[serde(skip)]
+    pub(crate) aborted_by: Option<Producer>,
 }
 
 impl ProducerRecord {
@@ -181,7 +231,19 @@ impl ProducerRecord {
     pub(crate) fn bytes(&self) -> usize {
         let decided = self.decided.iter().map(|d| d.partitions.bytes());
         let open = self.open.as_ref().map_or(0, OpenTransaction::bytes);
-        RECORD_BYTES + self.id.as_str().len() + open + decided.sum::<usize>()
+        let starts = self.starts().map(Starts::bytes);
+        RECORD_BYTES + self.id.as_str().len() + open + decided.chain(starts).sum::<usize>()
+    }
+
+    /// The starts of the decided transactions, and then of the open one.
+    pub(crate) fn starts(&self) -> impl Iterator<Item = &Starts> {
+        let decided = self.decided.iter().map(|decided| &decided.starts);
+        decided.chain(self.open.iter().map(|open| &open.starts))
+    }
+
+    pub(crate) fn starts_mut(&mut self) -> impl Iterator<Item = &mut Starts> {
+        let decided = self.decided.iter_mut().map(|decided| &mut decided.starts);
+        decided.chain(self.open.iter_mut().map(|open| &mut open.starts))
     }
 
     pub(crate) fn hash(&self) -> u64 {
@@ -193,6 +255,11 @@ impl ProducerRecord {
             .collect();
         let identity = (&self.id, self.producer, self.previous, self.number);
         let rest = (self.timeout_ms, self.updated_at, self.last_outcome);
-        wire::hash(1, &(identity, rest, open, decided))
+        // A record has starts only after an abort. Without one, its hash is that of earlier releases.
+        let starts = self.aborted_by.map_or(0, |producer| {
+            let starts: Vec<_> = self.starts().map(Starts::hash).collect();
+            wire::hash(2, &(producer, starts))
+        });
+        wire::hash(1, &(identity, rest, open, decided)).wrapping_add(starts)
     }
 }

@@ -1,15 +1,20 @@
 //! The snapshot format: a header, and then one record per id. Each is a little-endian `u32` length
-//! followed by the versioned `wire` encoding.
+//! followed by the versioned `wire` encoding. In a state that tracks starts, the header has a later
+//! version, and each record is followed by its [`Starts`].
 
 use std::io::{self, Read, Write};
 
+use rivven_core_types::transaction::Producer;
 use rivven_core_types::{FrozenState, LogIndex, RestoreError, wire};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::command::VERSION;
+use crate::record::{ProducerRecord, Starts};
 use crate::state::TransactionsState;
 
+/// The version of the header of a state that tracks starts.
+const WITH_STARTS: u8 = VERSION + 1;
 /// The maximum size of a record. It fits the three largest transactions that an id can have.
 const MAX_RECORD_BYTES: u32 = 32 * 1024 * 1024;
 
@@ -29,8 +34,20 @@ impl FrozenState for TransactionsState {
             records: self.records().len() as u64,
             hash: self.hash(),
         };
-        write(sink, &header)?;
-        self.records().try_for_each(|record| write(sink, record))
+        let version = if self.tracks_starts {
+            WITH_STARTS
+        } else {
+            VERSION
+        };
+        write(sink, version, &header)?;
+        for record in self.records() {
+            write(sink, VERSION, record)?;
+            if self.tracks_starts {
+                let starts: Vec<&Starts> = record.starts().collect();
+                write(sink, VERSION, &(record.aborted_by, starts))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -40,11 +57,24 @@ impl TransactionsState {
     /// # Errors
     /// The snapshot is truncated, corrupt, or from a later version.
     pub fn read_from(image: &mut dyn Read) -> Result<Self, RestoreError> {
-        let header: Header = read(image)?;
+        let bytes = read_bytes(image)?;
         let mut state = Self::default();
+        state.tracks_starts = bytes.first() == Some(&WITH_STARTS);
+        let version = if state.tracks_starts {
+            WITH_STARTS
+        } else {
+            VERSION
+        };
+        let header: Header = wire::decode(version, &bytes, bytes.len())?;
         (state.applied, state.generation) = (header.applied, header.generation);
         for _ in 0..header.records {
-            state.put(read(image)?);
+            let mut record: ProducerRecord = read(image)?;
+            if state.tracks_starts {
+                let (aborted_by, starts): (Option<Producer>, Vec<Starts>) = read(image)?;
+                record.aborted_by = aborted_by;
+                (record.starts_mut().zip(starts)).for_each(|(own, stored)| *own = stored);
+            }
+            state.put(record);
         }
         if state.hash() != header.hash {
             let reason = "the transactions do not match their hash";
@@ -54,15 +84,20 @@ impl TransactionsState {
     }
 }
 
-fn write(sink: &mut dyn Write, record: &impl Serialize) -> io::Result<()> {
+fn write(sink: &mut dyn Write, version: u8, record: &impl Serialize) -> io::Result<()> {
     let bytes =
-        wire::encode(VERSION, record, MAX_RECORD_BYTES as usize).map_err(io::Error::other)?;
+        wire::encode(version, record, MAX_RECORD_BYTES as usize).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     sink.write_all(&length.to_le_bytes())?;
     sink.write_all(&bytes)
 }
 
 fn read<T: DeserializeOwned>(image: &mut dyn Read) -> Result<T, RestoreError> {
+    let bytes = read_bytes(image)?;
+    Ok(wire::decode(VERSION, &bytes, bytes.len())?)
+}
+
+fn read_bytes(image: &mut dyn Read) -> Result<Vec<u8>, RestoreError> {
     let mut length = [0; 4];
     image.read_exact(&mut length)?;
     let length = u32::from_le_bytes(length);
@@ -74,5 +109,5 @@ fn read<T: DeserializeOwned>(image: &mut dyn Read) -> Result<T, RestoreError> {
         let reason = "a record of the transactions is truncated or too long";
         return Err(RestoreError::Malformed(reason.to_owned()));
     }
-    Ok(wire::decode(VERSION, &bytes, bytes.len())?)
+    Ok(bytes)
 }

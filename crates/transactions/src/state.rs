@@ -21,6 +21,7 @@ pub struct TransactionsState {
     active: RedBlackTreeSetSync<TransactionalId>,
     /// The last generation that retired all producer ids.
     pub(crate) generation: u64,
+    pub(crate) tracks_starts: bool,
     pub(crate) applied: LogIndex,
     hash: u64,
     bytes: usize,
@@ -57,9 +58,15 @@ impl TransactionsState {
         self.generation
     }
 
+    /// Whether [`crate::TransactionCoordinator::track_starts`] has been called.
+    pub const fn tracks_starts(&self) -> bool {
+        self.tracks_starts
+    }
+
     /// A hash of the state. It is 0 for a state that holds nothing.
     pub const fn hash(&self) -> u64 {
-        self.hash.wrapping_add(self.generation)
+        let settings = self.generation ^ (self.tracks_starts as u64) << 63;
+        self.hash.wrapping_add(settings)
     }
 
     /// The estimated memory of the state, in bytes.

@@ -3,6 +3,7 @@
 mod golden;
 mod markers;
 mod protocol;
+mod starts;
 
 use std::collections::BTreeSet;
 use std::future::ready;

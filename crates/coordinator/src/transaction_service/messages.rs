@@ -1,5 +1,6 @@
 //! The messages of `TRANSACTIONS`. `docs/internals/formats.md` specifies them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use rivven_consumer_groups::{GroupError, GroupOffsets};
 use rivven_core_types::limits::MAX_RPC_FRAME_BYTES;
 use rivven_core_types::{PartitionId, RpcError, wire};
 use rivven_transactions::{
-    Enlistment, Inquiry, Marker, Outcome, Producer, Resolution, TransactionError,
+    Enlistment, Inquiry, LogPoint, Marker, Outcome, Producer, Resolution, TransactionError,
     TransactionNumber, TransactionalId,
 };
 use serde::de::DeserializeOwned;
@@ -29,6 +30,10 @@ pub(crate) enum Call {
     Init(TransactionalId, Duration),
     Stage(TransactionalId, Producer, GroupOffsets),
     End(TransactionalId, Producer, Outcome),
+    /// From metadata level 10: `Enlist`, with its log ends.
+    EnlistAt(Enlistment, BTreeMap<PartitionId, LogPoint>),
+    /// From metadata level 10: `Resolve`, with the transaction's first record.
+    ResolveFrom(Inquiry, LogPoint),
 }
 
 impl Call {
@@ -38,7 +43,11 @@ impl Call {
         let (text, items) = match self {
             Self::WriteMarker(_, partitions) => (0, partitions.len()),
             Self::Enlist(asked) => (asked.id.as_str().len(), asked.partitions.len()),
+            Self::EnlistAt(asked, ends) => {
+                (asked.id.as_str().len(), asked.partitions.len() + ends.len())
+            }
             Self::Resolve(_) => (0, 0),
+            Self::ResolveFrom(..) => (0, 1),
             Self::Abort(id) | Self::Init(id, _) | Self::End(id, ..) => (id.as_str().len(), 0),
             Self::Stage(..) => return encode(self).map_or(MAX_RPC_FRAME_BYTES, |b| b.len()),
         };

@@ -75,6 +75,14 @@ impl TransactionService {
             Call::Resolve(asked) => {
                 Answer::Resolved(self.coordinator().await?.resolve(asked).await?)
             }
+            Call::EnlistAt(mut asked, log_ends) => {
+                asked.log_ends = log_ends;
+                Answer::Enlisted(self.coordinator().await?.enlist(asked).await?)
+            }
+            Call::ResolveFrom(mut asked, first_record) => {
+                asked.first_record = Some(first_record);
+                Answer::Resolved(self.coordinator().await?.resolve(asked).await?)
+            }
             Call::Abort(id) => Answer::Aborted(self.coordinator().await?.abort(&id).await?),
             Call::Init(id, timeout) => {
                 Answer::Producer(self.init_producer(&id, timeout, None).await?)

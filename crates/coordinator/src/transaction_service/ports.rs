@@ -56,9 +56,13 @@ impl Role for TransactionCoordinator {
 impl TransactionAuthority for TransactionService {
     fn enlist(
         &self,
-        enlistment: Enlistment,
+        mut enlistment: Enlistment,
     ) -> BoxFuture<'static, Result<TransactionNumber, TransactionError>> {
-        let call = self.call(Call::Enlist(enlistment));
+        let log_ends = std::mem::take(&mut enlistment.log_ends);
+        let call = self.call(match self.may_track_starts() {
+            true => Call::EnlistAt(enlistment, log_ends),
+            false => Call::Enlist(enlistment),
+        });
         Box::pin(async move {
             match call.await? {
                 Answer::Enlisted(number) => Ok(number),
@@ -71,7 +75,11 @@ impl TransactionAuthority for TransactionService {
         &self,
         inquiry: Inquiry,
     ) -> BoxFuture<'static, Result<Resolution, TransactionError>> {
-        let call = self.call(Call::Resolve(inquiry));
+        let first_record = inquiry.first_record.filter(|_| self.may_track_starts());
+        let call = self.call(match first_record {
+            Some(first_record) => Call::ResolveFrom(inquiry, first_record),
+            None => Call::Resolve(inquiry),
+        });
         Box::pin(async move {
             match call.await? {
                 Answer::Resolved(resolution) => Ok(resolution),

@@ -1,5 +1,6 @@
 //! The interfaces between the transaction coordinator and the other parts of a node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::error::TransactionError;
 use super::ids::{Producer, TransactionNumber, TransactionalId};
 use super::marker::{Marker, Outcome};
+use crate::cluster::epochs::{LeaderEpoch, Offset};
 use crate::cluster::ids::{PartitionId, ProducerId};
 use crate::environment::clock::UnixMillis;
 use crate::environment::executor::BoxFuture;
@@ -38,6 +40,24 @@ pub trait MarkerWriter: Send + Sync + 'static {
     ) -> BoxFuture<'static, Vec<PartitionId>>;
 }
 
+/// A place in a partition's history. A place that was written later is greater, even if a lost tail
+/// has given it a lower offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogPoint {
+    epoch: LeaderEpoch,
+    offset: Offset,
+}
+
+impl LogPoint {
+    /// The place before all others.
+    pub const MIN: Self = Self::new(LeaderEpoch::new(i32::MIN), Offset::ZERO);
+
+    /// The place of the record that the leader of `epoch` writes at `offset`.
+    pub const fn new(epoch: LeaderEpoch, offset: Offset) -> Self {
+        Self { epoch, offset }
+    }
+}
+
 /// A leader's request to let a producer write to partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -51,6 +71,10 @@ pub struct Enlistment {
     /// [`Protocol::V2`] adds the partitions to the transaction. [`Protocol::V1`] verifies that the
     /// producer has added them.
     pub protocol: Protocol,
+    /// Where the partitions' logs ended when their leader asked, as far as known. It is not
+    /// serialized.
+    #[serde(skip)]
+    pub log_ends: BTreeMap<PartitionId, LogPoint>,
 }
 
 impl Enlistment {
@@ -66,6 +90,7 @@ impl Enlistment {
             producer,
             partitions,
             protocol,
+            log_ends: BTreeMap::new(),
         }
     }
 }
@@ -81,6 +106,10 @@ pub struct Inquiry {
     /// Whether to abort the producer's transaction, in all its partitions, and fence the producer.
     /// A transaction that is already decided keeps its outcome.
     pub abort: bool,
+    /// The transaction's first record, if known. It tells a transaction whose marker the log has
+    /// lost from a later one of the same epoch. It is not serialized.
+    #[serde(skip)]
+    pub first_record: Option<LogPoint>,
 }
 
 impl Inquiry {
@@ -90,6 +119,7 @@ impl Inquiry {
             producer,
             partition,
             abort: false,
+            first_record: None,
         }
     }
 

@@ -66,6 +66,12 @@ pub struct ActiveProducer {
 }
 
 impl PartitionReplica {
+    /// The ids of the producers whose batches this replica would check.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn producer_ids(&self) -> impl Iterator<Item = ProducerId> {
+        self.producers.known().producers.iter().map(|(id, _)| *id)
+    }
+
     /// The idempotent producers that this replica knows, the most recently active first.
     pub fn active_producers(&self, log: &dyn ReplicaLog) -> Vec<ActiveProducer> {
         let (known, transactions) = (self.producers.known(), self.producers.transactions());

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use rivven_core_types::transaction::{
-    IsolationLevel, Marker, Producer, Protocol, TransactionError, TransactionNumber,
+    IsolationLevel, LogPoint, Marker, Producer, Protocol, TransactionError, TransactionNumber,
 };
 use rivven_core_types::{
     BatchHeader, Durability, LeaderEpoch, MonoTime, Offset, ProducerId, RecordBatch, ReplicaLog,
@@ -58,6 +58,12 @@ pub(crate) enum WriteKind {
 pub(crate) struct AskedAt {
     leader_epoch: LeaderEpoch,
     log_end: Offset,
+}
+
+impl AskedAt {
+    pub(crate) const fn point(self) -> LogPoint {
+        LogPoint::new(self.leader_epoch, self.log_end)
+    }
 }
 
 /// The coordinator's permission to open a transaction.
@@ -153,15 +159,16 @@ impl PartitionReplica {
     }
 
     /// Whether a transactional batch needs the coordinator's permission. It needs none if it
-    /// continues the open transaction, is a retry, or is refused anyway.
+    /// is known to continue the open transaction, is a retry, or is refused anyway.
     pub(crate) fn needs_enlistment(
         &self,
         header: &BatchHeader,
+        protocol: Protocol,
         log: &dyn ReplicaLog,
     ) -> Option<AskedAt> {
         let producer = producer_of(header)?;
         let open = self.producers.transactions().open_of(producer.id);
-        let is_needed = open.is_none_or(|open| open.producer != producer)
+        let is_needed = open.is_none_or(|open| !open.is_continued_by(producer, protocol))
             && matches!(self.role, Role::Leader(_))
             && !self.is_under_min_isr()
             && matches!(
@@ -228,8 +235,8 @@ impl PartitionReplica {
         let (protocol, enlisted) = match (transactional, transactions.open_of(producer.id)) {
             (None, None) => return Ok(check),
             (None, Some(_)) => return Err(TransactionError::InvalidState.into()),
-            (Some((_, enlisted)), Some(open)) => {
-                let is_same = open.producer == producer
+            (Some((protocol, enlisted)), Some(open)) => {
+                let is_same = open.is_continued_by(producer, protocol)
                     && (open.number.zip(enlisted)).is_none_or(|(own, e)| own == e.number);
                 return is_same.then_some(check).ok_or(CONCURRENT);
             }
@@ -270,14 +277,15 @@ impl PartitionReplica {
     ) -> Result<SequenceCheck, ReplicationError> {
         let Producer { id, epoch, .. } = marker.producer;
         let append_if = |holds: bool| holds.then_some(SequenceCheck::Fresh).ok_or(CONCURRENT);
-        if confirmed.is_some() {
-            return append_if(confirmed == self.open_transaction(id));
-        }
         let superseded = |end| Ok(SequenceCheck::Duplicate { base: end, end });
         let (transactions, rank) = (self.producers.transactions(), (epoch, marker.number));
-        if let Some(last) = transactions.last_marker(id)
-            && rank <= last.rank
-        {
+        let repeated = (transactions.last_marker(id)).filter(|last| rank <= last.rank);
+        // A coordinator that was restored may confirm a commit that this log has already. The open
+        // transaction is then a later one.
+        if confirmed.is_some() && !(repeated.is_some() && marker.outcome.is_commit()) {
+            return append_if(confirmed == self.open_transaction(id));
+        }
+        if let Some(last) = repeated {
             return superseded(last.end());
         }
         let Some((current, end)) = self.producers.position_of(id) else {
@@ -337,6 +345,16 @@ impl PartitionReplica {
             first_offset: open.first,
             leader_epoch: self.state.leader_epoch,
         })
+    }
+
+    /// The place of the record at `offset`. For a deleted record it may be a later place.
+    pub(crate) fn point_of(&self, offset: Offset, log: &dyn ReplicaLog) -> LogPoint {
+        let mut epoch = log.last_epoch().unwrap_or(self.state.leader_epoch);
+        let before = |epoch: LeaderEpoch| log.epoch_end(LeaderEpoch::new(epoch.get() - 1));
+        while let Some(earlier) = before(epoch).filter(|earlier| earlier.end > offset) {
+            epoch = earlier.epoch;
+        }
+        LogPoint::new(epoch, offset)
     }
 
     /// Records the number of a transaction, if it is still open.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rivven_core_types::transaction::{
-    Enlistment, TransactionError, TransactionNumber, TransactionalId,
+    Enlistment, LogPoint, TransactionError, TransactionNumber, TransactionalId,
 };
 use rivven_core_types::{
     AlterPartitionProposal, BrokerId, CleaningJob, CleaningProgress, EpochEnd, LeaderEpoch,
@@ -182,7 +182,7 @@ pub(super) struct MarkerWrite {
 #[derive(Debug)]
 pub(super) enum TransactionCommand {
     Markers(Vec<MarkerWrite>),
-    /// The result of a [`Question::Enlist`].
+    /// The result of a [`Question::Enlist`] or a [`Question::Continue`].
     Enlisted {
         partition: PartitionId,
         producer: ProducerId,
@@ -193,6 +193,12 @@ pub(super) enum TransactionCommand {
         partition: PartitionId,
         producer: ProducerId,
         reply: Responder<Option<OpenTransaction>>,
+    },
+    /// Asks for the place of a record.
+    Locate {
+        partition: PartitionId,
+        offset: Offset,
+        reply: Responder<LogPoint>,
     },
     /// The coordinator has told an open transaction's number.
     Numbered {
@@ -207,6 +213,8 @@ pub(super) enum TransactionCommand {
 pub(super) enum Question {
     /// May the producer open a transaction in the partition?
     Enlist(Enlistment),
+    /// May the producer's next batch join this transaction, whose number is not known?
+    Continue(PartitionId, OpenTransaction),
     /// What has become of this transaction? The permit bounds the questions in flight.
     Resolve(PartitionId, OpenTransaction, OwnedSemaphorePermit),
 }
@@ -349,6 +357,11 @@ pub(super) enum Command {
     Remove {
         partitions: Vec<PartitionId>,
         reply: oneshot::Sender<BTreeSet<BrokerId>>,
+    },
+    /// The highest producer id below `below` that the open replicas know.
+    HighestProducer {
+        below: ProducerId,
+        reply: oneshot::Sender<Option<ProducerId>>,
     },
     OpenLogs {
         reply: Responder<Vec<LocalLog>>,

@@ -10,7 +10,8 @@ use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::transaction::{Inquiry, Producer};
 use rivven_core_types::{
     BoxFuture, BrokerId, DiskRoom, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId,
-    PeerIdentity, Reply, RpcKind, RpcRequest, SystemClock, TimestampedOffset, Unpoisoned,
+    PeerIdentity, ProducerId, Reply, RpcKind, RpcRequest, SystemClock, TimestampedOffset,
+    Unpoisoned,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -138,6 +139,24 @@ impl ReplicationManager {
         }
         logs.sort_by_key(|log| log.partition);
         Ok(logs)
+    }
+
+    /// The highest producer id below `below` whose sequence numbers an open replica remembers. A new
+    /// producer with such an id would have its first batches taken for duplicates.
+    ///
+    /// # Errors
+    /// Only [`ReplicationError::Shutdown`].
+    pub async fn highest_producer_id(
+        &self,
+        below: ProducerId,
+    ) -> Result<Option<ProducerId>, ReplicationError> {
+        let mut highest = None;
+        for shard in &self.inner.shards {
+            let (reply, response) = oneshot::channel();
+            send(shard, Command::HighestProducer { below, reply }).await?;
+            highest = highest.max(response.await.map_err(|_| ReplicationError::Shutdown)?);
+        }
+        Ok(highest)
     }
 
     /// Applies committed metadata. It is idempotent, and ignores a partition state older than the

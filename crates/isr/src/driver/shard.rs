@@ -198,6 +198,9 @@ impl Shard {
             Command::Remove { partitions, reply } => {
                 let _gone = reply.send(metadata::remove_all(replicas, &partitions));
             }
+            Command::HighestProducer { below, reply } => {
+                let _gone = reply.send(replicas.logs().highest_producer_id(below));
+            }
             Command::OpenLogs { reply } => {
                 let _gone = reply.send(replicas.open_stored());
             }
@@ -276,6 +279,7 @@ impl Shard {
                 fetch_response::may_block(replicas, *partition, reply)
             }),
             Command::Read(_)
+            | Command::HighestProducer { .. }
             | Command::ListOffset { .. }
             | Command::EpochEnd { .. }
             | Command::Scrubbed(_)

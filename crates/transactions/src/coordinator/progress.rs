@@ -7,7 +7,7 @@ use rivven_core_types::transaction::{TransactionError, TransactionalId};
 use rivven_core_types::{MonoTime, PartitionId};
 
 use super::{Core, MarkerWrite, RETRY_PAUSE, View};
-use crate::command::{Action, Op, OpResult, Reply, TransactionKey};
+use crate::command::{Op, OpResult, Reply, TransactionKey};
 use crate::record::{DecidedTransaction, ProducerRecord};
 
 /// How long a request waits for markers before it gets [`TransactionError::Concurrent`].
@@ -49,10 +49,10 @@ struct Waiter<T> {
 }
 
 /// Whether the operation's success promises that earlier markers are durable.
-pub(super) const fn waits_for_markers(op: &Op) -> bool {
+pub(super) fn waits_for_markers(op: &Op) -> bool {
     match op {
         Op::Init { .. } => true,
-        Op::Act { action, .. } => matches!(action, Action::AddPartitions(_) | Action::Verify(_)),
+        Op::Act { action, .. } => action.partitions().is_some(),
         _ => false,
     }
 }
@@ -62,15 +62,14 @@ impl<T> Waiter<T> {
     fn waits_for(&self, decided: &DecidedTransaction, is_durable: bool) -> bool {
         let (
             Op::Act {
-                producer,
-                action: Action::AddPartitions(partitions) | Action::Verify(partitions),
-                ..
+                producer, action, ..
             },
             Some(Reply::Open(number)),
         ) = (&self.op, &self.reply)
         else {
             return !is_durable;
         };
+        let partitions = action.partitions().unwrap_or_default();
         let is_earlier =
             decided.marker.producer.id != producer.id || decided.marker.number < *number;
         // Within one epoch, a leader cannot tell two transactions apart. The completion must

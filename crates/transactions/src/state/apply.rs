@@ -5,12 +5,12 @@ use rivven_core_types::transaction::{
     Inquiry, Outcome, Participant, Producer, Protocol, Resolution, TransactionError,
     TransactionNumber, TransactionalId,
 };
-use rivven_core_types::{ApplyStop, CommittedEntry, ProducerEpoch, ProducerId, wire};
+use rivven_core_types::{ApplyStop, CommittedEntry, PartitionId, ProducerEpoch, ProducerId, wire};
 
 use super::TransactionsState;
 use super::transitions::Step;
 use crate::command::{Action, Command, Op, OpResult, Reply, VERSION};
-use crate::record::{MEMBER_BYTES, OpenTransaction, ProducerRecord};
+use crate::record::{MEMBER_BYTES, Members, OpenTransaction, ProducerRecord, Starts};
 
 /// The maximum size of one transaction: 100,000 partitions.
 const MAX_TRANSACTION_BYTES: usize = 100_000 * MEMBER_BYTES;
@@ -73,6 +73,11 @@ impl TransactionsState {
                 action,
             } => return self.act(&id, producer, action, step),
             Op::Resolve(inquiry) => return Ok(self.resolve(inquiry, step)),
+            Op::ResolveFrom(mut inquiry, first_record) => {
+                inquiry.first_record = Some(first_record);
+                return Ok(self.resolve(inquiry, step));
+            }
+            Op::TrackStarts => self.tracks_starts = true,
             Op::TimeOut(id, key) => {
                 let record = self.records.get(&id);
                 if let Some(mut record) = record.filter(|r| r.open_key() == Some(key)).cloned() {
@@ -154,6 +159,7 @@ impl TransactionsState {
                 last_outcome: None,
                 open: None,
                 decided: Vec::new(),
+                aborted_by: None,
             };
             if self.bytes + record.bytes() > step.max_bytes - step.max_bytes / TRANSACTION_SHARE {
                 return Err(TransactionError::OverBudget);
@@ -201,6 +207,24 @@ impl TransactionsState {
                 self.extend(record, producer, step, |open| open.groups.insert(group))
             }
             Action::Verify(partitions) => record.verify(producer, &partitions).map(Reply::Open),
+            Action::Enlist {
+                partitions,
+                log_ends,
+                protocol,
+            } => {
+                if protocol == Protocol::V1 {
+                    let number = record.verify(producer, &partitions)?;
+                    if record.covers(&partitions, &log_ends) {
+                        return Ok(Reply::Open(number));
+                    }
+                }
+                self.extend(record, producer, step, |open| {
+                    for (partition, log_end) in partitions.into_iter().zip(log_ends) {
+                        open.partitions.insert(partition);
+                        open.starts.extend_to(partition, log_end);
+                    }
+                })
+            }
             Action::Stage {
                 group,
                 data,
@@ -270,6 +294,9 @@ impl TransactionsState {
             record.check(producer)?;
             if record.open.is_some() {
                 record.decide(outcome, producer, step);
+                if self.tracks_starts && !outcome.is_commit() {
+                    record.aborted_by = Some(producer);
+                }
                 self.update(record, step);
             } else if !repeats {
                 return Err(TransactionError::InvalidState);
@@ -311,12 +338,14 @@ impl TransactionsState {
             return Reply::Resolved(None, Resolution::Unknown);
         };
         let id = Some(record.id.clone());
+        let is_meant = |partitions: &Members<PartitionId>, starts: &Starts| {
+            let (partition, first) = (inquiry.partition, inquiry.first_record);
+            partitions.contains(&partition) && first.is_none_or(|at| starts.covers(partition, at))
+        };
         let decided = |record: &ProducerRecord| {
             let mut decided = record.decided.iter();
             decided
-                .find(|d| {
-                    d.writer() == inquiry.producer && d.partitions.contains(&inquiry.partition)
-                })
+                .find(|d| d.writer() == inquiry.producer && is_meant(&d.partitions, &d.starts))
                 .map(|d| Resolution::Decided(d.marker))
         };
         if let Some(resolution) = decided(&record) {
@@ -336,7 +365,7 @@ impl TransactionsState {
                 resolution = decided(&record);
                 self.update(record, step);
             } else if let Some(open) = &record.open
-                && open.partitions.contains(&inquiry.partition)
+                && is_meant(&open.partitions, &open.starts)
             {
                 let (number, timeout) = (record.number, record.timeout());
                 resolution = Some(Resolution::Open { number, timeout });

@@ -1,11 +1,11 @@
 //! The changes of one record. They check nothing unless they return a `Result`.
 
 use rivven_core_types::transaction::{
-    Marker, Outcome, Participant, Producer, TransactionError, TransactionNumber,
+    LogPoint, Marker, Outcome, Participant, Producer, TransactionError, TransactionNumber,
 };
 use rivven_core_types::{PartitionId, ProducerEpoch, ProducerId, UnixMillis};
 
-use crate::record::{DecidedTransaction, Members, OpenTransaction, ProducerRecord};
+use crate::record::{DecidedTransaction, Members, OpenTransaction, ProducerRecord, Starts};
 
 /// The highest epoch that a producer holds. The next one is left for the marker that fences it.
 const LAST_EPOCH: i16 = i16::MAX - 1;
@@ -42,6 +42,12 @@ impl ProducerRecord {
             .ok_or(TransactionError::InvalidState)
     }
 
+    /// Whether the open transaction may have records from these places on.
+    pub(crate) fn covers(&self, partitions: &[PartitionId], points: &[LogPoint]) -> bool {
+        let mut places = partitions.iter().zip(points);
+        (self.open.as_ref()).is_some_and(|open| places.all(|(p, at)| open.starts.covers(*p, *at)))
+    }
+
     /// Returns the open transaction, and begins one if there is none.
     pub(super) fn begin(
         &mut self,
@@ -61,6 +67,7 @@ impl ProducerRecord {
             started_at: now,
             partitions: Members::default(),
             groups: Members::default(),
+            starts: Starts::recorded(self.aborted_by == Some(self.producer)),
         }))
     }
 
@@ -77,6 +84,7 @@ impl ProducerRecord {
                     marker: Marker::new(next, self.number, outcome),
                     epoch: self.producer.epoch,
                     partitions: open.partitions,
+                    starts: open.starts,
                 });
             }
         }

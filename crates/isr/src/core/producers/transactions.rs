@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rivven_core_types::transaction::{Marker, Producer, TransactionNumber};
+use rivven_core_types::transaction::{Marker, Producer, Protocol, TransactionNumber};
 use rivven_core_types::{MonoTime, Offset, ProducerEpoch, ProducerId};
 
 use super::take;
@@ -19,6 +19,14 @@ pub(crate) struct Open {
     pub(crate) seen: Option<MonoTime>,
     /// When the leader last asked the coordinator about it.
     pub(crate) asked: Option<MonoTime>,
+}
+
+impl Open {
+    /// Whether a batch of `producer` is known to belong to this transaction. In protocol V1 only the
+    /// coordinator can say so, because the log may have lost the marker between the two.
+    pub(crate) fn is_continued_by(&self, producer: Producer, protocol: Protocol) -> bool {
+        self.producer == producer && (protocol != Protocol::V1 || self.number.is_some())
+    }
 }
 
 /// A producer's last marker.

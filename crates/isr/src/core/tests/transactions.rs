@@ -1,7 +1,7 @@
 //! Transactional batches and markers, and the last stable offset.
 
 use rivven_core_types::transaction::{
-    IsolationLevel, Marker, Protocol, TransactionError, TransactionNumber,
+    IsolationLevel, LogPoint, Marker, Protocol, TransactionError, TransactionNumber,
 };
 use rivven_core_types::{Durability, LogConfig, Offset, RecordBatch, ReplicaLog, UnixMillis};
 
@@ -20,7 +20,9 @@ const Q: Producer = producer(8, 0);
 impl Node {
     /// The kind of `batch` once the coordinator has enlisted it under `number`, if it is asked.
     fn enlist(&self, batch: &RecordBatch, protocol: Protocol, number: i32) -> WriteKind {
-        let asked = self.core.needs_enlistment(batch.header(), &self.log);
+        let asked = self
+            .core
+            .needs_enlistment(batch.header(), protocol, &self.log);
         let number = TransactionNumber::new(number);
         WriteKind::Transactional {
             protocol,
@@ -166,6 +168,38 @@ fn truncating_a_marker_reopens_its_transaction() {
     b.mark(commit(P.next_epoch(), 1));
     replicate(&mut b, &mut [&mut a, &mut c]);
     assert_eq!(a.stable(), 3);
+}
+
+#[test]
+fn a_new_leader_lets_no_v1_batch_join_a_transaction_until_the_coordinator_has_named_it() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
+    a.write(P, 0, 1);
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    let first_epoch = a.log.last_epoch().unwrap();
+    b.apply(&led_by(&record(Durability::Fsync), 2, &[2, 3]));
+    let next = data(P, 1);
+    let refused = b.produce_kind(&next, b.enlist(&next, Protocol::V1, 2));
+    assert_eq!(b.result(refused), Some(Err(CONCURRENT)));
+    let open = b.core.open_transaction(P.id).unwrap();
+    let first_record = b.core.point_of(open.first_offset, &b.log);
+    assert_eq!(first_record, LogPoint::new(first_epoch, at(0)));
+    b.core.learn_number(open, TransactionNumber::new(1));
+    b.write(P, 1, 1);
+    assert_eq!(b.log.log_end(), at(2));
+    assert!(b.core.point_of(at(1), &b.log) > LogPoint::new(first_epoch, at(1)));
+}
+
+#[test]
+fn a_confirmed_commit_that_the_log_has_already_ends_no_later_transaction() {
+    let mut a = alone();
+    a.write(P, 0, 1);
+    a.mark(commit(P, 1));
+    a.write(P, 1, 2);
+    let (marker, confirmed) = (commit(P, 1), a.core.open_transaction(P.id));
+    let batch = marker.to_batch(UnixMillis(0)).unwrap();
+    a.produce_kind(&batch, WriteKind::Marker { marker, confirmed });
+    assert_eq!(a.core.open_transaction(P.id), confirmed);
+    assert!(confirmed.is_some());
 }
 
 #[test]

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use super::inner::Inner;
 use super::{ReplicationManager, send};
 use crate::core::transactions::{CONCURRENT, OpenTransaction};
+use crate::driver::api::events::ReplicaEvent;
 use crate::driver::command::{Command, Question, TransactionCommand, shard_of};
 use crate::error::ReplicationError;
 
@@ -67,8 +68,14 @@ impl ReplicationManager {
                     let is_v1 = asked.protocol == Protocol::V1;
                     merged
                         .entry((asked.producer, asked.id.clone(), is_v1))
-                        .and_modify(|all| all.partitions.extend(&asked.partitions))
+                        .and_modify(|all| {
+                            all.partitions.extend(&asked.partitions);
+                            all.log_ends.extend(&asked.log_ends);
+                        })
                         .or_insert(asked);
+                }
+                Question::Continue(partition, open) => {
+                    running.spawn(self.clone().permit_to_continue(partition, open));
                 }
                 Question::Resolve(partition, transaction, permit) => {
                     let manager = self.clone();
@@ -95,9 +102,14 @@ impl ReplicationManager {
             if result == Err(TransactionError::InvalidState) && asked.partitions.len() > 1 {
                 // The producer may have added some of the partitions.
                 let alone = |partition: &PartitionId| {
-                    let (id, one) = (asked.id.clone(), vec![*partition]);
-                    let asked = Enlistment::new(id, asked.producer, one, asked.protocol);
-                    self.clone().enlist(asked)
+                    let mut one = Enlistment::new(
+                        asked.id.clone(),
+                        asked.producer,
+                        vec![*partition],
+                        asked.protocol,
+                    );
+                    one.log_ends.extend(asked.log_ends.get_key_value(partition));
+                    self.clone().enlist(one)
                 };
                 let calls: JoinSet<()> = asked.partitions.iter().map(alone).collect();
                 calls.join_all().await;
@@ -112,6 +124,24 @@ impl ReplicationManager {
                 let _stopped = self.tell(partition, enlisted).await;
             }
         })
+    }
+
+    /// Lets the producer's waiting batches join `open`, if that is its current transaction. Otherwise
+    /// the producer retries them, until `open` has ended.
+    async fn permit_to_continue(self, partition: PartitionId, open: OpenTransaction) {
+        let deadline = self.inner.ports.clock.now() + CALL_TIMEOUT;
+        let inquiry = Inquiry::new(open.producer, partition);
+        let result = match self.resolve(inquiry, open, deadline).await {
+            Ok(Resolution::Open { number, .. }) => Ok(number),
+            Ok(_) => Err(TransactionError::Concurrent),
+            Err(_) => Err(TransactionError::Unavailable),
+        };
+        let enlisted = TransactionCommand::Enlisted {
+            partition,
+            producer: open.producer.id,
+            result,
+        };
+        let _stopped = self.tell(partition, enlisted).await;
     }
 
     /// Tells the coordinator of the epoch for which a partition has refused a batch. If the
@@ -153,11 +183,19 @@ impl ReplicationManager {
     /// Asks the coordinator about an open transaction. Records its number, or writes its marker.
     async fn resolve(
         &self,
-        inquiry: Inquiry,
+        mut inquiry: Inquiry,
         transaction: OpenTransaction,
         deadline: MonoTime,
     ) -> Result<Resolution, ReplicationError> {
         let (partition, producer) = (inquiry.partition, transaction.producer);
+        let first_record = self.ask(partition, |reply| {
+            Command::Transaction(TransactionCommand::Locate {
+                partition,
+                offset: transaction.first_offset,
+                reply,
+            })
+        });
+        inquiry.first_record = Some(first_record.await?);
         let left = deadline.since(self.inner.ports.clock.now());
         let resolution = within(left, self.authority()?.resolve(inquiry)).await?;
         match resolution {
@@ -247,6 +285,14 @@ impl ReplicationManager {
         self.write_marker(partition, marker, Some(open), deadline)
             .await?;
         crate::metrics::ORPHANS_ABORTED.get().increment(1);
+        let mailboxes = &self.inner.mailboxes;
+        if let Some(mailbox) = mailboxes.get(shard_of(partition, mailboxes.len())) {
+            mailbox.events.push(ReplicaEvent::OrphanAborted {
+                partition,
+                producer,
+                first_offset: open.first_offset,
+            });
+        }
         tracing::warn!(%partition, %producer, first_offset = %open.first_offset,
             "aborted an open transaction that the coordinator does not know");
         Ok(Outcome::Abort)

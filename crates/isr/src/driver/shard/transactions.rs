@@ -27,6 +27,16 @@ pub(super) fn handle(replicas: &mut Replicas, writes: &mut Writes, command: Tran
             });
             let _gone = reply.send(found.flatten());
         }
+        TransactionCommand::Locate {
+            partition,
+            offset,
+            reply,
+        } => {
+            let point = replicas.drive(partition, |core, log, _view, _now, _out| {
+                core.point_of(offset, log)
+            });
+            let _gone = reply.send(point);
+        }
         TransactionCommand::Numbered {
             partition,
             transaction,
@@ -53,6 +63,8 @@ pub(super) fn may_block(replicas: &Replicas, command: &TransactionCommand) -> bo
             .iter()
             .any(|marker| produce::may_block(replicas, marker.partition)),
         TransactionCommand::Enlisted { partition, .. } => produce::may_block(replicas, *partition),
-        TransactionCommand::Find { .. } | TransactionCommand::Numbered { .. } => false,
+        TransactionCommand::Find { .. }
+        | TransactionCommand::Locate { .. }
+        | TransactionCommand::Numbered { .. } => false,
     }
 }

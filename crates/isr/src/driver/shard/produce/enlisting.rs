@@ -58,11 +58,19 @@ impl Enlisting {
         let has_room = self.bytes < replicas.context().config.shard_queue_bytes;
         if let Entry::Vacant(vacant) = self.lanes.entry(key) {
             let replica = replicas.logs().get(partition);
-            let Some(asked) = replica.and_then(|r| r.core.needs_enlistment(header, &*r.log)) else {
+            let asked = replica.and_then(|r| r.core.needs_enlistment(header, protocol, &*r.log));
+            let Some(asked) = asked else {
                 return Some(write);
             };
-            let enlistment = Enlistment::new(id.clone(), producer, vec![partition], protocol);
-            let question = Question::Enlist(enlistment);
+            let open = replica.and_then(|replica| replica.core.open_transaction(producer.id));
+            let question = if let Some(open) = open.filter(|open| open.producer == producer) {
+                Question::Continue(partition, open)
+            } else {
+                let mut enlistment =
+                    Enlistment::new(id.clone(), producer, vec![partition], protocol);
+                let _none = enlistment.log_ends.insert(partition, asked.point());
+                Question::Enlist(enlistment)
+            };
             if has_room && replicas.context().questions.try_send(question).is_ok() {
                 let lane = Lane {
                     producer,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rivven_core_types::{
-    LogError, NodeEpoch, Offset, PartitionId, PartitionMap, Shortage, Unpoisoned,
+    LogError, NodeEpoch, Offset, PartitionId, PartitionMap, ProducerId, Shortage, Unpoisoned,
 };
 
 use super::replica::Replica;
@@ -85,6 +85,13 @@ impl Logs {
     /// The partitions whose logs are open.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
         self.open.keys().collect()
+    }
+
+    pub(crate) fn highest_producer_id(&self, below: ProducerId) -> Option<ProducerId> {
+        let ids = self
+            .replicas()
+            .flat_map(|replica| replica.core.producer_ids());
+        ids.filter(|id| *id < below).max()
     }
 
     pub(super) fn replicas(&self) -> impl Iterator<Item = &Replica> {
@@ -301,7 +308,11 @@ impl Logs {
             Ok(()) => {
                 let _failure = self.failed.remove(&partition);
                 crate::metrics::HEALED_REPLICAS.get().increment(1);
-                tracing::warn!(%partition, repaired = true, "a corrupt replica was removed; it is fetched again from the leader");
+                context
+                    .mailbox
+                    .events
+                    .push(ReplicaEvent::CorruptionRepaired { partition });
+                tracing::warn!(%partition, "a corrupt replica was removed; it is fetched again from the leader");
             }
             Err(error) => {
                 tracing::error!(%partition, %error, "cannot remove a corrupt replica");
