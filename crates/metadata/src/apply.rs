@@ -119,6 +119,10 @@ pub(crate) fn apply(
             accept_loss,
         } => brokers::remove(state, index, (broker, node_epoch), accept_loss),
         Command::AlterTopic { name, change } => topics::alter(state, index, &name, &change, &[]),
+        Command::RaiseCounters(counters) => {
+            counters.raise(state, index);
+            Ok(CommandResult::CountersRaised)
+        }
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
         Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use self::levels::LevelCommand;
 use crate::configs::{ConfigChange, ConfigResource, Configs};
+use crate::counters::Counters;
 use crate::levels::MetadataLevel;
 use crate::placement::{PlacementCommand, TopicPlacement};
 use crate::security::SecurityRequest;
@@ -335,6 +336,8 @@ pub enum Command {
         /// Whether `holder` is preferred to the other members. Its log must extend the leader's.
         holder_leads: bool,
     },
+    /// Raises the next producer id and the leader epochs, after the metadata has gone back in time.
+    RaiseCounters(Counters),
 }
 
 /// Who proposes a command.
@@ -410,6 +413,7 @@ impl Command {
             Self::AlterConfigs { .. } => MetadataLevel::FOURTH,
             Self::Security(request) => MetadataLevel::new(request.command().level()),
             Self::ResignLeader { .. } => MetadataLevel::SIXTH,
+            Self::RaiseCounters(counters) => counters.level(),
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),
         }
@@ -436,7 +440,9 @@ impl Command {
                 let sender = request.command().sender();
                 sender.map_or(Origin::AnyNode, Origin::Broker)
             }
-            Self::RemoveBroker { .. } | Self::ElectLongest { .. } => Origin::AnyNode,
+            Self::RemoveBroker { .. } | Self::ElectLongest { .. } | Self::RaiseCounters(_) => {
+                Origin::AnyNode
+            }
             Self::CreateTopic { replicas, .. }
             | Self::Place(PlacementCommand::AddPartitions { replicas, .. }) => {
                 admin(replicas.len())

@@ -49,6 +49,11 @@ impl MetadataLevel {
     /// The ninth level, which allows share groups, and quotas on request time, on partition
     /// changes and on new connections.
     pub const NINTH: Self = Self(9);
+    /// The tenth level, which makes these changes:
+    ///
+    /// - A broker moves the counters past what its logs hold ([`crate::Command::RaiseCounters`]).
+    /// - Raft group 1 records where the transactions after an abort start.
+    pub const TENTH: Self = Self(10);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -87,7 +92,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::NINTH,
+        max: MetadataLevel::TENTH,
     };
 
     /// Returns whether the level is in the range.

@@ -5,6 +5,7 @@ mod apply;
 mod command;
 mod compat;
 mod configs;
+mod counters;
 mod election;
 mod levels;
 mod machine;
@@ -25,6 +26,7 @@ pub use configs::{
     ConfigChange, ConfigKey, ConfigOperation, ConfigResource, ConfigStore, ConfigType, Configs,
     GroupOptions, TopicConfig,
 };
+pub use counters::Counters;
 pub use levels::{LevelRange, MetadataLevel};
 pub use machine::MetadataStateMachine;
 pub use placement::{

@@ -98,6 +98,8 @@ pub enum CommandResult {
     ConfigsAltered,
     /// A [`crate::security::SecurityCommand`] was applied.
     Security(SecurityResult),
+    /// The counters are now at least those of the [`crate::Command::RaiseCounters`].
+    CountersRaised,
 }
 
 impl CommandResult {

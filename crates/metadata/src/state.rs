@@ -490,7 +490,8 @@ impl ClusterState {
         self.changes = ChangeFeed::complete_after(applied);
     }
 
-    pub(crate) const fn next_producer_id(&self) -> ProducerId {
+    /// Returns the lowest producer id that no broker has been given.
+    pub const fn next_producer_id(&self) -> ProducerId {
         self.next_producer_id
     }
 

@@ -4,6 +4,7 @@ mod brokers;
 mod bytes;
 mod config_keys;
 mod configs;
+mod counters;
 mod elr;
 mod execute;
 mod golden;

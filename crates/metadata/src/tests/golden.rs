@@ -16,7 +16,7 @@ use crate::command::Origin;
 use crate::placement::{PlacementCommand, ReplicaTarget};
 use crate::security::SecurityCommand;
 use crate::{
-    Command, CommandResult, ConfigChange, ConfigOperation, ConfigResource, LevelCommand,
+    Command, CommandResult, ConfigChange, ConfigOperation, ConfigResource, Counters, LevelCommand,
     ReplicaClaim, TopicAction, TopicChange, TopicOption,
 };
 use rivven_core_types::{ClusterId, Durability, LeaderEpoch, Offset};
@@ -40,6 +40,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::ElectUnclean { .. } => "ElectUnclean",
         Command::ElectLongest { .. } => "ElectLongest",
         Command::ResignLeader { .. } => "ResignLeader",
+        Command::RaiseCounters(_) => "RaiseCounters",
         Command::RemoveBroker { .. } => "RemoveBroker",
         Command::AlterTopic { .. } => "AlterTopic",
         Command::Place(PlacementCommand::Reassign { .. }) => "Place.Reassign",
@@ -78,7 +79,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
     }
 }
 
-pub(super) const COMMANDS: usize = 36;
+pub(super) const COMMANDS: usize = 37;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
@@ -295,12 +296,17 @@ fn seventh(c: &mut Cluster) {
     c.ok(&super::min_isr::due(c, 4, 2).unwrap());
 }
 
+/// A recovery, which needs no level.
+fn recovered(c: &mut Cluster) {
+    c.ok(&Counters::after_recovery(c.state(), 1).into());
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 12] = [
+    let more: [fn(&mut Cluster); 13] = [
         |_| (),
         later,
         raised,
@@ -313,6 +319,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         settled,
         remembered,
         seventh,
+        recovered,
     ];
     for more in more {
         more(&mut c);
@@ -365,8 +372,8 @@ fn each_command_keeps_its_proposers() {
     );
     assert_eq!(
         any_node,
-        "ElectLongest RemoveBroker Security.AlterQuotas Security.AlterUser Security.Bootstrap \
-         Security.CreateAcls Security.DeleteAcls"
+        "ElectLongest RaiseCounters RemoveBroker Security.AlterQuotas Security.AlterUser \
+         Security.Bootstrap Security.CreateAcls Security.DeleteAcls"
     );
 }
 

@@ -16,8 +16,8 @@ use super::support::{Cluster, b, registration, topic_id, topic_name};
 use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
 use crate::{
-    Command, CommandResult, ConfigResource, ReplicaClaim, TopicAction, TopicChange, TopicOption,
-    TopicSpec,
+    Command, CommandResult, ConfigResource, Counters, ReplicaClaim, TopicAction, TopicChange,
+    TopicOption, TopicSpec,
 };
 
 const BROKERS: u64 = 5;
@@ -97,6 +97,7 @@ impl Draw<'_> {
             2..=6 => Command::UnfenceBroker { broker, node_epoch },
             7 => Command::FenceBroker { broker, node_epoch },
             8 => Command::BeginControlledShutdown { broker, node_epoch },
+            9 if self.chance(20) => Counters::after_recovery(self.cluster.state(), 1).into(),
             9 => Command::AllocateProducerIds { broker, node_epoch },
             10 => Command::RemoveBroker {
                 broker,
