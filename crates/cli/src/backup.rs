@@ -3,6 +3,7 @@
 mod create;
 mod files;
 mod manifest;
+mod proceed;
 mod restore;
 mod verify;
 
@@ -22,7 +23,8 @@ use super::failure::Failure;
 #[command(after_help = "Examples:
   rivven-node backup create backups/node-1 --config node.yaml
   rivven-node backup verify backups/node-1 backups/node-2 backups/node-3
-  rivven-node backup restore backups/node-1 --data-dir /var/lib/rivven")]
+  rivven-node backup restore backups/node-1 --data-dir /var/lib/rivven
+  rivven-node backup proceed --without node-3 --config node.yaml")]
 pub(super) struct BackupArgs {
     #[command(subcommand)]
     action: Action,
@@ -43,10 +45,20 @@ enum Action {
         #[arg(required = true, value_name = "BACKUP")]
         backups: Vec<PathBuf>,
     },
-    /// Fill a new or empty data directory from a backup
+    /// Fill a new or empty data directory from a backup, and mark it as restored
     Restore {
         /// The directory that `backup create` wrote
         backup: PathBuf,
+        #[command(flatten)]
+        node: NodeArgs,
+    },
+    /// Let the restore of a cluster go on without the nodes that have no backup
+    ///
+    /// Run it for one restored node, while that is stopped. The named nodes are given up for good.
+    Proceed {
+        /// The nodes that have neither their data nor a backup
+        #[arg(long, required = true, value_name = "A,B", value_delimiter = ',')]
+        without: Vec<NodeName>,
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -79,6 +91,7 @@ pub(super) fn run(args: BackupArgs, console: Console) -> Result<(), Failure> {
     match args.action {
         Action::Create { backup, node } => create::run(&node.resolve()?.0, &backup, console),
         Action::Verify { backups } => verify::run(&backups, console),
+        Action::Proceed { without, node } => proceed::run(&node.resolve()?.0, &without, console),
         Action::Restore { backup, node } => {
             let (data_dir, name) = node.resolve()?;
             restore::run(&backup, &data_dir, name.as_ref(), console)

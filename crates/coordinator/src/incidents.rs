@@ -88,6 +88,19 @@ impl IncidentLog {
         Self::open(vfs, clock, Arc::clone(&ports.io), data_dir).await
     }
 
+    /// A log on a disk of its own.
+    #[cfg(test)]
+    pub(crate) fn in_memory() -> Self {
+        Self {
+            history: watch::Sender::new(History::of(Vec::new())),
+            saved: Arc::default(),
+            path: file::NAME.into(),
+            vfs: Arc::new(rivven_core_types::test_util::MemVfs::new()),
+            clock: Arc::new(rivven_core_types::test_util::ManualClock::default()),
+            io: Arc::new(rivven_raft_store::ThreadExecutor),
+        }
+    }
+
     async fn open(
         vfs: Arc<dyn Vfs>,
         clock: Arc<dyn Clock>,

@@ -19,6 +19,7 @@ mod formation;
 #[doc(hidden)]
 pub mod fuzzing;
 mod groups;
+mod incidents;
 mod membership;
 mod messages;
 mod metrics;
@@ -83,12 +84,13 @@ pub use environment::network::{
 };
 pub use error::CoordinatorError;
 pub use groups::GroupService;
+pub use incidents::*;
 pub use membership::listing::{ClusterNode, MemberRole};
 pub use node::health::{ClusterHealth, HealthState};
 pub use node::{ClusterCoordinator, CoordinatorState};
 #[doc(hidden)]
 pub use raft::state_watch::StateWatch;
-pub use recovery::lost_quorum;
+pub use recovery::{lost_quorum, restore};
 pub use rivven_core_types::partition_for_key;
 pub use rivven_core_types::transaction::IsolationLevel;
 pub use settings::{ClusterConfig, ConfigError, RaftConfig, SecuritySettings};

@@ -292,19 +292,31 @@ pub(crate) struct ClaimsReply {
     /// other fields, where earlier releases ignore it.
     #[serde(skip)]
     pub(crate) was_restored: bool,
+    /// Whether an operator has marked that restore. Sent after `was_restored`, if the request has a
+    /// body. That of an earlier release has none.
+    #[serde(skip)]
+    pub(crate) is_marked: bool,
 }
 
 impl ClaimsReply {
-    pub(crate) fn to_response(&self) -> Result<RpcResponse, RpcError> {
+    pub(crate) fn to_response(&self, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
         Ok(RpcResponse {
             meta: encode(self)?,
-            body: encode(&self.was_restored)?,
+            body: match request.body.is_empty() {
+                true => encode(&self.was_restored)?,
+                false => encode(&(self.was_restored, self.is_marked))?,
+            },
         })
     }
 
     pub(crate) fn from_response(response: &RpcResponse) -> Result<Self, RpcError> {
+        let (was_restored, is_marked) = match decode(&response.body) {
+            Ok(both) => both,
+            Err(_) => (!response.body.is_empty() && decode(&response.body)?, false),
+        };
         Ok(Self {
-            was_restored: !response.body.is_empty() && decode(&response.body)?,
+            was_restored,
+            is_marked,
             ..decode(&response.meta)?
         })
     }

@@ -3,6 +3,7 @@
 
 mod after_lost_quorum;
 pub(crate) mod builder;
+mod counters;
 mod data_dir;
 mod launch;
 mod registration;
@@ -34,6 +35,7 @@ use crate::error::CoordinatorError;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::groups::state_machine::SharedState;
+use crate::incidents::IncidentLog;
 use crate::membership::addresses::follow_addresses;
 use crate::membership::changes::Members;
 use crate::messages::MemberInfo;
@@ -123,14 +125,30 @@ impl ClusterCoordinator {
             (raft_stores.open(&config, &ports, &identity, gated, machines)).await?;
             data_dir::adopt_ballast(ballast, &ports).await?;
             let recovery = data_dir::load_recovery(&config, &ports).await?;
+            let mark = data_dir::load_restore_mark(&config, &ports).await?;
+            if mark
+                .as_ref()
+                .is_some_and(|mark| mark.is_unsettled(&recovery))
+            {
+                raft_stores.hold_elections();
+            }
+            let incidents = IncidentLog::load(&ports, &config.data_dir).await?;
             let logs = data_dir::open_log_store(&config, &ports, store, &replicas).await?;
             let boot_id = data_dir::next_boot_id(&config, &ports).await?;
             let generations = data_dir::load_generations(&config, &ports).await?;
             data_dir::anchor(&anchored, &config, &ports).await?;
             let rafts = raft_stores.start().await?;
-            Ok::<_, CoordinatorError>((recovery, logs, boot_id, generations, rafts))
+            Ok::<_, CoordinatorError>((
+                recovery,
+                mark,
+                incidents,
+                logs,
+                boot_id,
+                generations,
+                rafts,
+            ))
         };
-        let (recovery, logs, boot_id, generations, rafts) = match opened.await {
+        let (recovery, mark, incidents, logs, boot_id, generations, rafts) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 // The caller may start again at once, so free the directory and the port first.
@@ -157,10 +175,12 @@ impl ClusterCoordinator {
             rafts,
             state,
             proposer,
+            incidents,
         };
-        let generations = Generations::new(&context, generations, recovery, gate);
+        let producer_ids = Arc::new(ProducerIds::new(Arc::clone(&recovery)));
+        let generations = Generations::new(&context, generations, recovery, mark, gate);
         let mut groups = group_service(&context, shared.groups.clone(), limits);
-        let (replicas, producer_ids) = (Arc::new(replicas), Arc::<ProducerIds>::default());
+        let replicas = Arc::new(replicas);
         let session = watch::Sender::new(SessionStatus::NONE);
         let share_coordinator = share_service::coordinator(&context, &mut groups, &shared);
         let transactions = TransactionService::new(
@@ -253,7 +273,9 @@ impl ClusterCoordinator {
         tasks.spawn_control(watchers::watch_generations(Arc::clone(inner)));
         for raft in context.rafts.iter() {
             tasks.spawn_control(watchers::watch_raft(Arc::clone(inner), raft.clone()));
+            tasks.spawn_control(watchers::watch_histories(Arc::clone(inner), raft.clone()));
         }
+        tasks.spawn_control(context.incidents.clone().run());
         // The group coordinator runs on the data runtime: a large partition assignment or a burst
         // of offset commits must not delay the controller.
         tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
@@ -314,7 +336,8 @@ impl ClusterCoordinator {
     ) -> Result<(), CoordinatorError> {
         let inner = &self.inner;
         let (context, tasks) = (&inner.context, &inner.lifecycle);
-        after_lost_quorum::resume(inner, &logs).await?;
+        after_lost_quorum::resume(inner, Some(&logs)).await?;
+        tasks.spawn_control(after_lost_quorum::follow_restores(Arc::clone(inner)));
         tasks.spawn_control({
             let controller = Arc::clone(&controller);
             async move { controller.run().await }
@@ -332,6 +355,7 @@ impl ClusterCoordinator {
         let (replication, feed) =
             (inner.replicas).start(context, &session, local.id, logs, authority);
         tasks.spawn_data(feed);
+        counters::check(self, local.id, &replication).await;
         if inner.generations.recovery().accepts_loss() {
             tasks.spawn_control(after_lost_quorum::elect_accepting_loss(self.clone()));
         }

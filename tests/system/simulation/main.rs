@@ -10,6 +10,7 @@ mod failed_syncs;
 mod isolation;
 mod jepsen;
 mod lost_quorum;
+mod restores;
 mod slow_links;
 mod timestamps;
 mod topics;

@@ -106,6 +106,7 @@ fn write(manifest: &mut Manifest, data_dir: &Path, backup: &Path) -> Result<(), 
         checksums.push(sha256);
         Ok(())
     })?;
+    files::complete(&data)?;
     check_unchanged(manifest, data_dir)?;
     for (entry, sha256) in manifest.files.values_mut().zip(checksums) {
         entry.sha256 = sha256;

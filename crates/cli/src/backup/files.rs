@@ -17,6 +17,8 @@ use crate::failure::Failure;
 const LOST_AND_FOUND: &str = "lost+found";
 /// This file only holds disk space back, and a node creates it when it starts.
 const BALLAST: &str = "BALLAST";
+/// The mark of a restore, which each restore writes anew. It may have a temporary file too.
+const MARK: &str = "RESTORE";
 /// The content of `IDENTITY` during a copy. No build starts a node on it, whereas a node would take
 /// a directory without the file for a new one.
 const UNFINISHED: &str = "# rivven-node backup has not finished writing this directory.\n";
@@ -43,7 +45,7 @@ pub(super) fn progress(bytes: u64) -> ProgressBar {
         .with_finish(ProgressFinish::AndClear)
 }
 
-/// Everything below `root` but the ballast, by relative path. Follows symbolic links, because a part
+/// Everything below `root` but the ballast and the mark of a restore, by relative path. Follows symbolic links, because a part
 /// of a data directory may be on another disk.
 pub(super) fn list(root: &Path) -> Result<BTreeMap<PathBuf, Metadata>, Failure> {
     let mut found = BTreeMap::new();
@@ -51,7 +53,7 @@ pub(super) fn list(root: &Path) -> Result<BTreeMap<PathBuf, Metadata>, Failure> 
     while let Some(relative) = pending.pop() {
         for name in names(&root.join(&relative))? {
             let relative = relative.join(name);
-            if relative.as_os_str() == BALLAST {
+            if relative.as_os_str() == BALLAST || relative.with_extension("").as_os_str() == MARK {
                 continue;
             }
             let path = root.join(&relative);
@@ -220,7 +222,7 @@ impl Target {
 
 /// Copies the directories and files of `manifest` into the empty directory `to`, with the recorded
 /// modes and times, and gives them to `owner`. `check` receives each path and its SHA-256.
-/// A node starts on `to` only if the whole copy is durable.
+/// No node starts on `to` before [`complete`].
 pub(super) fn copy(
     manifest: &Manifest,
     (from, to): (&Path, &Path),
@@ -251,9 +253,24 @@ pub(super) fn copy(
         set_mode(&path, *mode)?;
         sync(&path)?;
     }
-    sync(to)?;
-    fs::rename(&next_identity, &identity).map_err(cannot("replace", &identity))?;
     sync(to)
+}
+
+/// Lets a node start on the result of [`copy`].
+pub(super) fn complete(to: &Path) -> Result<(), Failure> {
+    let identity = to.join(IDENTITY);
+    fs::rename(to.join(NEXT_IDENTITY), &identity).map_err(cannot("replace", &identity))?;
+    sync(to)
+}
+
+/// If root has written the mark of a restore, gives it to the owner of the data directory.
+pub(super) fn give_mark_to_owner(data_dir: &Path) -> Result<(), Failure> {
+    let dir = fs::metadata(data_dir).map_err(cannot("read", data_dir))?;
+    let is_root = rustix::process::geteuid().is_root();
+    set_owner(
+        &data_dir.join(MARK),
+        is_root.then(|| (dir.uid(), dir.gid())),
+    )
 }
 
 fn copy_file(

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use rivven_cluster::types::NodeName;
+use rivven_cluster::coordinator::restore::mark_restored;
+use rivven_cluster::types::{NodeName, OsVfs};
 
 use super::files::{self, Target, cannot};
 use super::manifest::{DATA, Manifest};
@@ -49,7 +50,10 @@ pub(super) fn run(
         }
         files::copy(&manifest, (&data, data_dir), owner, |path, sha256| {
             verify::compare_checksum(&manifest, path, &sha256).map_err(refuse)
-        })
+        })?;
+        mark_restored(&OsVfs, data_dir).map_err(|error| Failure::Failed(error.to_string()))?;
+        files::give_mark_to_owner(data_dir)?;
+        files::complete(data_dir)
     })?;
     let summary = manifest.summary();
     console.print(&summary, || {

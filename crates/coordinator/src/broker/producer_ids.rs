@@ -2,25 +2,32 @@
 //! never issues an id twice.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::ProducerId;
+use rivven_core_types::{ProducerId, ProposeError};
 use rivven_isr::LocalBroker;
 use rivven_metadata::{Command, CommandResult};
 use tokio::sync::Mutex;
 
 use crate::error::CoordinatorError;
 use crate::raft::proposals::MetadataProposer;
+use crate::recovery::quorum_record::RecoveryFile;
 
 /// This broker's block of unused producer ids.
-#[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
     // The lock is deliberately held during the proposal: one block is allocated at a time, and
     // concurrent callers take their ids from it.
     block: Mutex<Range<i64>>,
+    recovery: Arc<RecoveryFile>,
 }
 
 impl ProducerIds {
+    pub(crate) fn new(recovery: Arc<RecoveryFile>) -> Self {
+        let block = Mutex::default();
+        Self { block, recovery }
+    }
+
     /// Returns the next id. Allocates a new block if the current one is used up.
     pub(crate) async fn next(
         &self,
@@ -36,7 +43,12 @@ impl ProducerIds {
             broker: local.id,
             node_epoch: local.node_epoch,
         };
-        match proposer.commit(&command, deadline).await?.result {
+        let allocated = proposer.commit(&command, deadline).await?;
+        if self.recovery.is_pending() {
+            let reason = "a recovery has yet to move the producer ids".to_owned();
+            return Err(ProposeError::Unavailable { reason }.into());
+        }
+        match allocated.result {
             CommandResult::ProducerIdBlock { first, len } => {
                 let first = first.get();
                 *block = first.saturating_add(1)..first.saturating_add(i64::from(len));

@@ -21,6 +21,7 @@ use crate::context::NodeContext;
 use crate::controller::Controller;
 use crate::controller::log_sizes::{Reporter, SizeReport};
 use crate::error::CoordinatorError;
+use crate::incidents::IncidentLog;
 use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
@@ -98,6 +99,7 @@ pub(crate) struct BrokerSession {
     raft: RaftHandle,
     rpc: Arc<dyn PeerRpc>,
     clock: Arc<dyn Clock>,
+    incidents: IncidentLog,
     state: StateWatch,
     proposer: MetadataProposer,
     controller: Arc<Controller>,
@@ -131,6 +133,7 @@ impl BrokerSession {
             raft: context.rafts.metadata().clone(),
             rpc: context.rpc(),
             clock: Arc::clone(&context.ports.clock),
+            incidents: context.incidents.clone(),
             state: context.state.clone(),
             proposer: context.proposer.clone(),
             controller,
@@ -218,6 +221,7 @@ impl BrokerSession {
             &self.state,
             &replication,
             &*self.clock,
+            &self.incidents,
             unclean,
             poll,
         );

@@ -137,7 +137,7 @@ impl ClusterCoordinator {
     pub(crate) fn why_inactive(&self) -> Option<String> {
         let inner = &self.inner;
         if let Some(reason) = inner.generations.quarantine_reason() {
-            return Some(reason.to_owned());
+            return Some(reason);
         }
         let (status, session, state) = (self.raft_status(), self.session(), self.cluster_state());
         let voters: Vec<_> = status.voters.iter().map(|v| v.name.as_str()).collect();

@@ -26,6 +26,7 @@ impl ClusterCoordinator {
         self.wait_for_controlled_shutdown().await;
         inner.generations.exchange_at_shutdown().await;
         inner.detector.leave().await;
+        let _is_saved = context.incidents.save().await;
         self.abandon().await;
     }
 

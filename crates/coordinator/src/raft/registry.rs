@@ -88,6 +88,13 @@ impl RaftStores {
         Ok(())
     }
 
+    /// Keeps all groups from campaigning once they start. Even a sole voter's log then stays as it is.
+    pub(crate) fn hold_elections(&mut self) {
+        for node in &mut self.0 {
+            node.get_mut().handle().hold_elections();
+        }
+    }
+
     /// Starts all groups and returns their handles.
     pub(crate) async fn start(&mut self) -> Result<RaftGroups, RaftStoreError> {
         for node in &mut self.0 {

@@ -7,6 +7,7 @@
 //! - They then fence the lost brokers before any survivor registers. A survivor that registered
 //!   first would leave an ISR that is large enough without it, and so would not become an eligible
 //!   leader replica (ELR, KIP-966).
+//! - They move the producer ids and the leader epochs past those that the lost nodes may have issued.
 //! - The last replica of a partition makes its whole log readable.
 //! - Partitions without a survivor in the ISR or the ELR stay offline, unless the operator has
 //!   accepted the loss.

@@ -1,19 +1,18 @@
 //! The file `RECOVERY`: which nodes survived the last loss of quorum, and what remains to be done.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use rivven_core_types::{PeerIdentity, RaftNodeId, RpcError, Vfs, wire};
+use rivven_core_types::{PeerIdentity, RaftNodeId, RpcError, Vfs};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
+use super::record_file;
 use crate::error::CoordinatorError;
 use crate::sync::lock;
 
 const FILE_NAME: &str = "RECOVERY";
-const VERSION: u8 = 1;
-const MAX_FILE_BYTES: usize = 1 << 20;
 /// The error text sent to a node that a recovery has excluded. That node matches this text, so it
 /// is part of the protocol.
 const EXCLUSION: &str = "the cluster was recovered without this node";
@@ -56,47 +55,22 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn load(vfs: &dyn Vfs, data_dir: &Path) -> Result<Self, CoordinatorError> {
-        let path = data_dir.join(FILE_NAME);
-        let read = || {
-            if !vfs.exists(&path)? {
-                return Ok(Self::default());
-            }
-            let bytes = vfs.read_file(&path, MAX_FILE_BYTES)?;
-            Self::decode(&bytes).map_err(|reason| {
-                let text = format!("cannot read {}: {reason}", path.display());
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            })
-        };
-        read().map_err(CoordinatorError::DataDir)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Self, String> {
-        match bytes.split_last_chunk() {
-            Some((body, crc)) if u32::from_le_bytes(*crc) == crc32c::crc32c(body) => {
-                wire::decode(VERSION, body, MAX_FILE_BYTES).map_err(|e| e.to_string())
-            }
-            _ => Err("the checksum does not match".to_owned()),
-        }
+        Ok(record_file::load(vfs, &data_dir.join(FILE_NAME))?.unwrap_or_default())
     }
 
     pub(super) fn store(&self, vfs: &dyn Vfs, data_dir: &Path) -> Result<(), CoordinatorError> {
-        let write = || {
-            let body = wire::encode(VERSION, self, MAX_FILE_BYTES).map_err(io::Error::other)?;
-            let bytes = [&body[..], &crc32c::crc32c(&body).to_le_bytes()].concat();
-            vfs.write_file_atomically(&data_dir.join(FILE_NAME), &bytes)
-        };
-        write().map_err(CoordinatorError::DataDir)
+        record_file::store(vfs, &data_dir.join(FILE_NAME), self)
     }
 }
 
-/// The `RECOVERY` file of a running node. `load` and the `finish_` methods block.
+/// The `RECOVERY` file of a running node. `load`, `begin` and the `finish_` methods block.
 pub(crate) struct RecoveryFile {
     vfs: Arc<dyn Vfs>,
     data_dir: PathBuf,
-    /// `cohort` and `lost` do not change while the node runs, so they need no lock.
-    cohort: Cohort,
-    lost: BTreeSet<RaftNodeId>,
     record: Mutex<Record>,
+    /// Held while the file is written.
+    writing: Mutex<()>,
+    begun: Notify,
 }
 
 impl RecoveryFile {
@@ -108,28 +82,28 @@ impl RecoveryFile {
         Ok(Self {
             vfs,
             data_dir: data_dir.to_owned(),
-            cohort: record.cohort.clone(),
-            lost: record.lost.clone(),
             record: Mutex::new(record),
+            writing: Mutex::default(),
+            begun: Notify::new(),
         })
     }
 
-    pub(crate) const fn cohort(&self) -> &Cohort {
-        &self.cohort
+    pub(crate) fn cohort(&self) -> Cohort {
+        lock(&self.record).cohort.clone()
     }
 
     pub(crate) fn is_survivor(&self, node: RaftNodeId) -> bool {
-        self.cohort.survivors.contains(&node)
+        lock(&self.record).cohort.survivors.contains(&node)
     }
 
     pub(crate) fn is_lost(&self, node: RaftNodeId) -> bool {
-        self.lost.contains(&node)
+        lock(&self.record).lost.contains(&node)
     }
 
     /// Rejects a peer that a recovery has excluded.
     pub(crate) fn admit(&self, peer: &PeerIdentity) -> Result<(), RpcError> {
-        if self.lost.is_empty() || !self.is_lost(RaftNodeId::derive(&peer.name, &peer.incarnation))
-        {
+        let has_lost = !lock(&self.record).lost.is_empty();
+        if !has_lost || !self.is_lost(RaftNodeId::derive(&peer.name, &peer.incarnation)) {
             return Ok(());
         }
         Err(RpcError::Refused(EXCLUSION.to_owned()))
@@ -142,11 +116,34 @@ impl RecoveryFile {
 
     /// Whether this node must compare its Raft logs with those of other survivors before it votes.
     pub(crate) fn awaits_survivors(&self) -> bool {
-        self.cohort.survivors.len() > 1 && self.is_pending()
+        let record = lock(&self.record);
+        record.cohort.survivors.len() > 1 && record.stage == Stage::Forced
     }
 
     pub(crate) fn accepts_loss(&self) -> bool {
         lock(&self.record).accept_loss
+    }
+
+    /// Records that the running node has made the survivors of `cohort` the voters.
+    pub(super) fn begin(
+        &self,
+        cohort: Cohort,
+        lost: BTreeSet<RaftNodeId>,
+        accept_loss: bool,
+    ) -> Result<(), CoordinatorError> {
+        self.update(|record| {
+            record.lost.extend(lost);
+            record.lost.retain(|id| !cohort.survivors.contains(id));
+            (record.stage, record.cohort) = (Stage::Forced, cohort);
+            record.accept_loss = accept_loss;
+        })?;
+        self.begun.notify_one();
+        Ok(())
+    }
+
+    /// Waits for the next [`Self::begin`], or returns for an earlier one.
+    pub(crate) async fn begun(&self) {
+        self.begun.notified().await;
     }
 
     pub(crate) fn finish_fencing(&self) -> Result<(), CoordinatorError> {
@@ -158,6 +155,7 @@ impl RecoveryFile {
     }
 
     fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), CoordinatorError> {
+        let _writing = lock(&self.writing);
         let mut record = lock(&self.record).clone();
         change(&mut record);
         record.store(&*self.vfs, &self.data_dir)?;

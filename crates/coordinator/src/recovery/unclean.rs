@@ -28,7 +28,7 @@ use futures_util::{StreamExt as _, stream};
 use rivven_core_types::watch;
 use rivven_core_types::{
     BrokerId, FencedState, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
-    RpcKind, limits,
+    RpcKind, RpcRequest, limits,
 };
 use rivven_isr::ReplicaRole;
 use rivven_metadata::{
@@ -36,12 +36,13 @@ use rivven_metadata::{
 };
 use tokio::time::Instant;
 
-use self::logging::{log_recovery, report_offline_logs};
+use self::logging::{report_offline_logs, report_recovery};
 use super::generation::Generations;
 use crate::broker::partition_events::Topic;
 use crate::broker::replicas::Replicas;
 use crate::broker::session::SessionStatus;
 use crate::context::NodeContext;
+use crate::incidents::IncidentLog;
 use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
@@ -70,6 +71,26 @@ type Claims = BTreeMap<(PartitionId, BrokerId), Option<ReplicaClaim>>;
 struct BrokerClaims {
     claims: Claims,
     was_restored: bool,
+    is_marked: bool,
+}
+
+/// The brokers whose responses satisfy `holds`.
+fn brokers_with(
+    responses: &[BrokerClaims],
+    holds: fn(&BrokerClaims) -> bool,
+) -> BTreeSet<BrokerId> {
+    let claims = responses
+        .iter()
+        .filter(|r| holds(r))
+        .flat_map(|r| r.claims.keys());
+    claims.map(|(_, broker)| *broker).collect()
+}
+
+/// What a broker knows of a restore of its data directory.
+#[derive(Default)]
+struct Restored {
+    was_restored: bool,
+    is_marked: bool,
 }
 
 /// Both sides of an unclean recovery: the controller asks for the ends of the replicas' logs, and
@@ -81,8 +102,8 @@ pub(crate) struct UncleanRecovery {
     proposer: MetadataProposer,
     replicas: Arc<Replicas>,
     session: watch::Receiver<SessionStatus>,
-    /// Whether this broker's data directory was restored from a backup.
-    was_restored: Box<dyn Fn() -> bool + Send + Sync>,
+    restored: Box<dyn Fn() -> Restored + Send + Sync>,
+    incidents: IncidentLog,
 }
 
 impl UncleanRecovery {
@@ -99,7 +120,11 @@ impl UncleanRecovery {
             proposer: context.proposer.clone(),
             replicas,
             session,
-            was_restored: Box::new(move || generations.was_restored()),
+            restored: Box::new(move || Restored {
+                was_restored: generations.was_restored(),
+                is_marked: generations.restore().is_restored(),
+            }),
+            incidents: context.incidents.clone(),
         }
     }
 
@@ -122,11 +147,8 @@ impl UncleanRecovery {
                     self.claims_by(broker, its.collect(), &state)
                 });
                 let responses = join_all(asked).await;
-                let restored = responses
-                    .iter()
-                    .filter(|broker_reply| broker_reply.was_restored);
-                let restored = restored.flat_map(|broker_reply| broker_reply.claims.keys());
-                let restored: BTreeSet<BrokerId> = restored.map(|(_, broker)| *broker).collect();
+                let restored = brokers_with(&responses, |r| r.was_restored);
+                let marked = brokers_with(&responses, |r| r.is_marked);
                 let claims: Claims = responses.into_iter().flat_map(|a| a.claims).collect();
                 stuck = report_offline_logs(&claims, &stuck, &state);
                 let now = Instant::now();
@@ -145,7 +167,9 @@ impl UncleanRecovery {
                 let due: Vec<_> = due.collect();
                 stream::iter(due)
                     .take_while(|_| future::ready(is_controller()))
-                    .for_each_concurrent(MAX_PROPOSALS, |(p, claims)| self.recover(p, claims))
+                    .for_each_concurrent(MAX_PROPOSALS, |(p, claims)| {
+                        self.recover(p, claims, &marked)
+                    })
                     .await;
                 let is_recent = |since: &Instant| now - *since < RECOVERY_DEADLINE;
                 let may_recover = |id: &_| ready_since.get(id).is_some_and(is_recent);
@@ -155,7 +179,13 @@ impl UncleanRecovery {
         }
     }
 
-    async fn recover(&self, partition: PartitionState, claims: Vec<ReplicaClaim>) {
+    /// `marked` are the brokers that an operator has restored.
+    async fn recover(
+        &self,
+        partition: PartitionState,
+        claims: Vec<ReplicaClaim>,
+        marked: &BTreeSet<BrokerId>,
+    ) {
         let (id, partition_epoch) = (partition.id, partition.partition_epoch);
         let command = Command::RecoverPartition {
             partition: id,
@@ -165,7 +195,10 @@ impl UncleanRecovery {
         match self.proposer.commit(&command, PROPOSE_DEADLINE).await {
             Ok(committed) => {
                 crate::metrics::PARTITION_RECOVERIES.get().increment(1);
-                log_recovery(id, &committed.result, &self.state.current());
+                // The operator knows that a backup lacks the records that came after it.
+                if !partition.last_known_isr.iter().all(|b| marked.contains(b)) {
+                    report_recovery(&committed.result, &self.state.current(), &self.incidents);
+                }
             }
             Err(error) => {
                 let state = self.state.current();
@@ -239,6 +272,7 @@ impl UncleanRecovery {
                 }
             };
             broker_reply.was_restored |= reply.was_restored;
+            broker_reply.is_marked |= reply.is_marked;
             for ((id, _), claim) in some.iter().zip(reply.claims) {
                 let claim = match claim {
                     LogClaim::NotYet => continue,
@@ -274,7 +308,9 @@ impl UncleanRecovery {
         if name == self.own_name {
             return self.claims(request);
         }
-        let call = messages::request(RpcKind::LOG_CLAIMS, request, CALL_DEADLINE)?;
+        let mut call = messages::request(RpcKind::LOG_CLAIMS, request, CALL_DEADLINE)?;
+        // Asks for `ClaimsReply::is_marked`.
+        call.body = messages::encode(&())?;
         let response = self.rpc.call(&name, call).await?;
         ClaimsReply::from_response(&response)
     }
@@ -303,17 +339,19 @@ impl UncleanRecovery {
             Some(_) | None => LogClaim::NotYet,
         };
         let claims = request.partitions.iter().map(claim).collect();
+        let restored = (self.restored)();
         Ok(ClaimsReply {
             node_epoch: local.node_epoch,
             claims,
-            was_restored: (self.was_restored)(),
+            was_restored: restored.was_restored,
+            is_marked: restored.is_marked,
         })
     }
 
     /// Handles `LOG_CLAIMS`.
-    pub(crate) fn handle_claims(&self, meta: &[u8]) -> Reply {
-        let reply = messages::decode(meta).and_then(|request| self.claims(&request));
-        Reply::Now(reply.and_then(|reply| reply.to_response()))
+    pub(crate) fn handle_claims(&self, request: &RpcRequest) -> Reply {
+        let reply = messages::decode(&request.meta).and_then(|asked| self.claims(&asked));
+        Reply::Now(reply.and_then(|reply| reply.to_response(request)))
     }
 }
 
@@ -416,7 +454,8 @@ mod tests {
                 node.state.clone(),
             ),
             own_name,
-            was_restored: Box::new(|| false),
+            restored: Box::new(Restored::default),
+            incidents: IncidentLog::in_memory(),
             state: node.state.clone(),
             rpc,
             replicas: Arc::new(Replicas::new(Arc::new(ManualClock::default()))),
@@ -483,6 +522,7 @@ mod tests {
                 node_epoch,
                 claims: vec![claim; asked.partitions.len()],
                 was_restored: false,
+                is_marked: false,
             };
             Box::pin(async move {
                 if id < b(4) {

@@ -1,5 +1,5 @@
-//! The steps that a surviving node takes at its first start after a quorum recovery. See
-//! [`crate::lost_quorum`].
+//! The steps that a surviving node takes after its voters were replaced, by `recover-quorum` or by a
+//! restore. See [`crate::lost_quorum`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::{BrokerId, FencedState, LogError, LogStore, PartitionId, PartitionState};
-use rivven_metadata::{BrokerRecord, ClusterState, Command};
+use rivven_metadata::{BrokerRecord, ClusterState, Command, Counters, MetadataLevel};
+use rivven_raft_store::offline::times_forced;
 
 use crate::broker::logs::NodeLogs;
 use crate::broker::partition_events::Topic;
@@ -19,16 +20,20 @@ use crate::recovery::quorum_record::RecoveryFile;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Number of producer id blocks to skip. The lost nodes may have allocated blocks that the
+/// Number of producer id blocks to skip below metadata level 10. The lost nodes may have allocated blocks that the
 /// survivors do not know of, and the batches of a second producer with the same id would be dropped
 /// as duplicates.
 const SKIPPED_PRODUCER_BLOCKS: usize = 100;
 /// Maximum number of concurrent unclean elections.
 const MAX_ELECTIONS: usize = 64;
 
-/// Completes a pending recovery from a lost quorum: fences the lost brokers, skips producer ids and
-/// raises high watermarks. Must return before this node's controller fences any broker.
-pub(super) async fn resume(inner: &Inner, logs: &NodeLogs) -> Result<(), CoordinatorError> {
+/// Completes a pending recovery from a lost quorum: fences the lost brokers, moves the counters, and
+/// raises the high watermarks of `logs`. At a start, it must return before this node's controller
+/// fences any broker.
+pub(super) async fn resume(inner: &Inner, logs: Option<&NodeLogs>) -> Result<(), CoordinatorError> {
+    while inner.generations.restore().is_unsettled() {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
     if !inner.generations.recovery().is_pending() {
         return Ok(());
     }
@@ -36,15 +41,15 @@ pub(super) async fn resume(inner: &Inner, logs: &NodeLogs) -> Result<(), Coordin
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     fence_non_members(inner).await;
-    while let Err(error) = skip_producer_ids(inner).await {
-        tracing::warn!(%error, "cannot skip producer ids yet");
+    while let Err(error) = move_counters(inner).await {
+        tracing::warn!(%error, "cannot move the producer ids and leader epochs yet");
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let file = Arc::clone(inner.generations.recovery());
-    let (logs, state) = (logs.clone(), inner.context.state.current());
+    let (logs, state) = (logs.cloned(), inner.context.state.current());
     let name = inner.context.name().clone();
     let finish = move || {
-        if let Some(own) = state.broker_by_name(&name) {
+        if let Some((own, logs)) = state.broker_by_name(&name).zip(logs) {
             let is_alone = |partition: &&PartitionState| {
                 let mut others = partition.replicas.iter().filter(|b| **b != own.id);
                 others.all(|other| is_lost(*other, &state, &file))
@@ -55,6 +60,16 @@ pub(super) async fn resume(inner: &Inner, logs: &NodeLogs) -> Result<(), Coordin
         file.finish_fencing()
     };
     blocking::outlast_shortage(&inner.context.ports.io, "rivven-recovery", finish).await
+}
+
+/// Completes each recovery that the restore of other nodes begins while this one runs.
+pub(super) async fn follow_restores(inner: Arc<Inner>) {
+    loop {
+        inner.generations.recovery().begun().await;
+        if let Err(error) = resume(&inner, None).await {
+            return inner.lifecycle.fail(error);
+        }
+    }
 }
 
 fn is_lost(broker: BrokerId, state: &ClusterState, file: &RecoveryFile) -> bool {
@@ -123,8 +138,14 @@ pub(super) async fn fence_non_members(inner: &Inner) {
     }
 }
 
-async fn skip_producer_ids(inner: &Inner) -> Result<(), CoordinatorError> {
+async fn move_counters(inner: &Inner) -> Result<(), CoordinatorError> {
     let state = inner.context.state.current();
+    if state.level() >= MetadataLevel::TENTH || inner.generations.restore().has_plan() {
+        let recoveries = times_forced(inner.context.rafts.metadata().term());
+        let command = Counters::after_recovery(&state, recoveries).into();
+        return (inner.context.proposer.commit(&command, DEADLINE).await).map(drop);
+    }
+    // A survivor may run an earlier release, which knows only this command.
     let Some(own) = state.broker_by_name(inner.context.name()) else {
         return Ok(());
     };

@@ -1,6 +1,6 @@
 //! Opens a node's persistent state other than the Raft stores: its identity, its restart counter,
-//! the generation counters that reveal a restored backup, the record of the last quorum recovery,
-//! and the partition logs.
+//! the generation counters that reveal a restored backup, the records of a restore and of the last
+//! quorum recovery, and the partition logs.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::environment::blocking;
 use crate::error::CoordinatorError;
 use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::RecoveryFile;
+use crate::recovery::restore::Mark;
 
 /// Maximum size of the boot counter file, in bytes.
 const MAX_BOOT_FILE_BYTES: usize = 64;
@@ -132,4 +133,15 @@ pub(super) async fn load_recovery(
         RecoveryFile::load(vfs, &dir)
     });
     file.await?.map(Arc::new)
+}
+
+pub(super) async fn load_restore_mark(
+    config: &CoordinatorConfig,
+    ports: &CoordinatorPorts,
+) -> Result<Option<Mark>, CoordinatorError> {
+    let (vfs, dir) = (Arc::clone(&ports.vfs), config.data_dir.clone());
+    blocking::run(&ports.io, "rivven-identity", move || {
+        Mark::load(&*vfs, &dir)
+    })
+    .await?
 }

@@ -113,13 +113,15 @@ impl RpcHandler for Router {
             }
             RpcKind::MEMBER_PROBE => probe::handle(self.detector.boot_id().unwrap_or(self.boot_id)),
             RpcKind::GENERATION => self.generations.handle_announcement(peer, &request.meta),
-            RpcKind::LOG_CLAIMS => self.recovery.handle_claims(&request.meta),
+            RpcKind::RESTORE => self.generations.handle_restore(peer, &request),
+            RpcKind::LOG_CLAIMS => self.recovery.handle_claims(&request),
             RpcKind::RAFT_APPEND
             | RpcKind::RAFT_VOTE
             | RpcKind::RAFT_PRE_VOTE
             | RpcKind::RAFT_SNAPSHOT
             | RpcKind::RAFT_TRANSFER
             | RpcKind::RAFT_READ_INDEX
+            | RpcKind::RAFT_HISTORY
             | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
             RpcKind::QUORUM_STATUS => self.handle_client(|node| quorum::handle(&node)),
             RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),

@@ -1,5 +1,5 @@
 //! Background tasks that find peers at new addresses, and that detect this node's removal, a data
-//! directory that is an older copy or is gone, or a failed Raft store.
+//! directory that is an older copy or is gone, or a Raft store that has failed or diverged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use rivven_raft_store::{RaftHandle, RaftState};
 use crate::environment::anchored::AnchoredVfs;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
+use crate::incidents::Incident;
 use crate::node::{ClusterCoordinator, Inner};
 
 /// How often the node checks that its data directory is still there.
@@ -95,5 +96,21 @@ pub(super) async fn watch_raft(inner: Arc<Inner>, raft: RaftHandle) {
         let reason = status.failure.unwrap_or_else(|| "unknown".to_owned());
         let error = rivven_core_types::ProposeError::Unavailable { reason };
         inner.lifecycle.fail(error.into());
+    }
+}
+
+/// Raises an incident for each member that has stopped because its history is not the group's.
+pub(super) async fn watch_histories(inner: Arc<Inner>, raft: RaftHandle) {
+    let (mut diverged, mut reported) = (raft.watch_diverged(), 0);
+    loop {
+        let names = diverged.borrow_and_update().clone();
+        for node in names.iter().skip(reported).cloned() {
+            let group = raft.group();
+            (inner.context.incidents).raise(Incident::HistoryDiffers { node, group });
+        }
+        reported = names.len();
+        if diverged.changed().await.is_err() {
+            return;
+        }
     }
 }

@@ -104,6 +104,42 @@ async fn a_cluster_is_restored_at_new_addresses_from_a_rolling_backup() {
     cluster.check_no_panic().unwrap();
 }
 
+#[tokio::test]
+async fn a_restore_waits_for_a_node_without_a_backup_until_an_operator_names_it() {
+    let options = ClusterOptions::with_long_timeouts();
+    let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let topics = Topics::of(&cluster);
+    topics.text("create orders -p 3");
+    topics.feed("produce orders -K :", &lines("kept"));
+    let expected = topics.records("orders");
+    let proceed = |config: &Path, missing: &str| {
+        let mut command = Command::new(NODE);
+        command.args(["backup", "proceed", "--without", missing, "--config"]);
+        run(command.arg(config), b"")
+    };
+    let first = cluster.node(0).config_path();
+    assert_fails(&proceed(&first, "node-3"), 2, "in use");
+    (0..3).for_each(|index| cluster.kill(index).unwrap());
+    assert_fails(&proceed(&first, "node-3"), 2, "does not wait for a restore");
+    let store = tempfile::tempdir().unwrap();
+    for index in 0..2 {
+        let place = store.path().join(index.to_string());
+        let config = cluster.node(index).config_path();
+        success(backup("create", &place, ("--config", &config)));
+        cluster.wipe(index).unwrap();
+        success(backup("restore", &place, ("--config", &config)));
+    }
+    for wrong in ["node-1", "node-33"] {
+        assert_fails(&proceed(&first, wrong), 2, "knows: node-2, node-3");
+    }
+    assert!(success(proceed(&first, "node-3")).contains("without node-3"));
+    (0..2).for_each(|index| cluster.spawn(index).unwrap());
+    let kafka = KafkaClient::new(cluster.bootstrap());
+    kafka.led_topic("orders", LIMIT).await.unwrap();
+    assert_eq!(topics.records("orders"), expected);
+    cluster.check_no_panic().unwrap();
+}
+
 /// Tries the commands on the stopped cluster, in directories of its own.
 fn refuse_what_would_lose_data(cluster: &ProcessCluster, backups: &[PathBuf]) {
     let scratch = tempfile::tempdir().unwrap();

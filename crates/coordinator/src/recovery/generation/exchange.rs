@@ -4,6 +4,8 @@
 //! until it has caught up. The survivors of a lost quorum go through the same quarantine, which
 //! elects the most up-to-date log among them.
 
+mod restored;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,6 +28,7 @@ use crate::messages;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
+use crate::recovery::restore::{Mark, Restore};
 use crate::sync::lock;
 
 /// How often a node advances and announces its generation.
@@ -52,6 +55,8 @@ struct Progress {
     has_asked_all: bool,
     /// Whether the broker has decided which replicas to register as having lost records.
     is_registering: bool,
+    /// Whether `GENERATIONS` says that a marked data directory is stale.
+    has_saved_staleness: bool,
     /// The peers to which the last announcement failed, with the error.
     unresponsive: BTreeMap<NodeName, String>,
 }
@@ -64,6 +69,7 @@ pub(crate) struct Generations {
     incarnation: Incarnation,
     file: Arc<RecordFile>,
     recovery: Arc<RecoveryFile>,
+    restore: Restore,
     gate: SharedGate,
     progress: Mutex<Progress>,
     rafts: RaftGroups,
@@ -84,8 +90,12 @@ impl Generations {
         context: &NodeContext,
         file: RecordFile,
         recovery: Arc<RecoveryFile>,
+        mark: Option<Mark>,
         gate: SharedGate,
     ) -> Self {
+        if mark.as_ref().is_some_and(Mark::is_waiting) {
+            file.set_stale();
+        }
         let NodeContext { config, ports, .. } = context;
         let at_start = file.record().generation;
         let progress = Progress {
@@ -97,6 +107,7 @@ impl Generations {
             contradiction: None,
             has_asked_all: false,
             is_registering: false,
+            has_saved_staleness: false,
             unresponsive: BTreeMap::new(),
         };
         let this = Self {
@@ -104,6 +115,7 @@ impl Generations {
             address: config.node.cluster_addr.clone(),
             incarnation: context.own.incarnation,
             file: Arc::new(file),
+            restore: Restore::new(context, mark, Arc::clone(&recovery)),
             recovery,
             gate,
             progress: Mutex::new(progress),
@@ -133,8 +145,12 @@ impl Generations {
         &self.recovery
     }
 
+    pub(crate) const fn restore(&self) -> &Restore {
+        &self.restore
+    }
+
     fn is_quarantined(&self) -> bool {
-        self.file.is_stale() || self.recovery.awaits_survivors()
+        self.file.is_stale() || self.restore.is_unsettled() || self.recovery.awaits_survivors()
     }
 
     /// Whether this node's logs may lack committed records because it was restored.
@@ -143,14 +159,17 @@ impl Generations {
     }
 
     /// Describes why this node may not vote or lead yet, if its data directory is the cause.
-    pub(crate) fn quarantine_reason(&self) -> Option<&'static str> {
-        if self.recovery.awaits_survivors() {
-            Some("it waits for all other survivors of the lost quorum")
+    pub(crate) fn quarantine_reason(&self) -> Option<String> {
+        let reason = if self.restore.is_unsettled() {
+            return Some(self.restore.describe_wait());
+        } else if self.recovery.awaits_survivors() {
+            "it waits for all other survivors of the lost quorum"
         } else if self.file.is_stale() || lock(&self.progress).contradiction.is_some() {
-            Some("its data directory is an older copy, and it must catch up from the other voters")
+            "its data directory is an older copy, and it must catch up from the other voters"
         } else {
-            None
-        }
+            return None;
+        };
+        Some(reason.to_owned())
     }
 
     /// Describes the voters that did not respond when this node last announced its generation.
@@ -301,8 +320,9 @@ impl Generations {
         let mut leaders = BTreeSet::new();
         let mut round = 0u32;
         loop {
-            let peers = &self.witnesses() | &leaders;
-            let mut reports = self.compare_with_all(&peers).await;
+            let survivors = self.other_survivors();
+            let peers = &(&self.witnesses() | &leaders) | &(&self.restore.peers() | &survivors);
+            let reports = self.compare_with_all(&peers).await;
             let excluded_by = self.gate.lock().excluded_by.clone();
             if let Some(by) = excluded_by {
                 let name = self.name.clone();
@@ -318,6 +338,12 @@ impl Generations {
                 if let Err(error) = self.become_stale(witness, seen).await {
                     return error;
                 }
+            } else if self.restore.is_unsettled() {
+                quarantines = Quarantines::default();
+                leaders = self.learn_leaders(&reports);
+                round = round.wrapping_add(1);
+                self.settle_restore(&reports, round).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             } else if self.gate.lock().is_open() {
                 leaders.clear();
                 // Advance only while a peer responds. Otherwise an isolated copy of the data
@@ -326,11 +352,14 @@ impl Generations {
                     self.tidy_record();
                     self.advance().await;
                 }
+                self.end_restore().await;
                 tokio::time::sleep(INTERVAL).await;
             } else {
-                reports.retain(|peer, report| !self.disagrees_on_recovery(peer, report));
+                let (unaware, reports): (BTreeMap<_, _>, _) = (reports.into_iter())
+                    .partition(|(peer, report)| self.disagrees_on_recovery(peer, report));
+                self.restore.offer_plan(unaware.keys()).await;
                 leaders = self.learn_leaders(&reports);
-                quarantines.steer(&self.name, &self.rafts, &self.gate, &reports);
+                quarantines.steer(&self.name, &survivors, &self.rafts, &self.gate, &reports);
                 round = round.wrapping_add(1);
                 if round.is_multiple_of(REPORT_ROUNDS) {
                     let silent = peers.iter().filter(|peer| !reports.contains_key(*peer));
@@ -356,7 +385,7 @@ impl Generations {
         self.recovery.awaits_survivors()
             && (self.recovery.is_lost(id)
                 || self.recovery.is_survivor(id)
-                    && report.cohort.as_ref() != Some(self.recovery.cohort()))
+                    && report.cohort.as_ref() != Some(&self.recovery.cohort()))
     }
 
     /// Distinguishes a clone, whose original still runs, from a restored backup. Returns a peer
@@ -416,10 +445,13 @@ impl Generations {
         }
         self.save_condition().await?;
         let mut progress = lock(&self.progress);
-        tracing::warn!(
-            witness = %by, found = progress.announced.at_start, expected = seen.current,
-            "the data directory is an older copy; this node neither votes nor leads until it has caught up"
-        );
+        // The operator knows of a marked restore.
+        if !self.restore.is_restored() {
+            tracing::warn!(
+                witness = %by, found = progress.announced.at_start, expected = seen.current,
+                "the data directory is an older copy; this node neither votes nor leads until it has caught up"
+            );
+        }
         crate::metrics::CLUSTER_STALE_DATA_DIR.get().increment(1);
         (progress.announced.at_start, progress.announced.current) = (skipped - 1, skipped);
         progress.contradiction = None;
@@ -440,24 +472,14 @@ impl Generations {
         leaders.into_keys().collect()
     }
 
-    /// Drops the generations of former members. Clears the `Restored` condition once all partitions
-    /// of this node have leaders.
+    /// Drops the generations of former members.
     fn tidy_record(&self) {
         let status = self.rafts.metadata().status();
         let members = status.voters.iter().chain(&status.learners);
-        let state = self.state.current();
         let mut record = self.file.record();
         record
             .peers
             .retain(|name, _| members.clone().any(|m| m.name == *name));
-        if record.condition == Condition::Restored
-            && lock(&self.progress).is_registering
-            && let Some(own) = state.broker_by_name(&self.name)
-            && own.is_active()
-            && state.partitions_of(own.id).all(|p| p.leader.is_some())
-        {
-            record.condition = Condition::Current;
-        }
     }
 
     /// Waits until every voter has been asked to compare generations and any quarantine is over.
@@ -491,12 +513,6 @@ impl Generations {
             tokio::time::sleep(RETRY_INTERVAL / 2).await;
         }
         self.file.is_stale()
-    }
-
-    /// Records that the stale node has registered its replicas as having lost records.
-    pub(crate) async fn finish_restore(&self) -> Result<(), CoordinatorError> {
-        self.file.record().condition = Condition::Restored;
-        self.save_condition().await
     }
 
     /// Exchanges final generations before a controlled shutdown. Each side can then detect every
@@ -594,7 +610,7 @@ impl Generations {
             generation: lock(&self.progress).announced,
             seen,
             groups,
-            cohort: sent.is_stale.then(|| self.recovery.cohort().clone()),
+            cohort: sent.is_stale.then(|| self.recovery.cohort()),
         }
     }
 }

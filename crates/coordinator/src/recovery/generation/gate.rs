@@ -57,7 +57,7 @@ impl Gate {
             Access::Follow(trusted) if trusted != peer => false,
             // A leadership transfer would start a campaign.
             Access::Follow(_) if way == Direction::Inbound => kind != RpcKind::RAFT_TRANSFER,
-            Access::Follow(_) => kind == RpcKind::RAFT_READ_INDEX,
+            Access::Follow(_) => matches!(kind, RpcKind::RAFT_READ_INDEX | RpcKind::RAFT_HISTORY),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Decides which peer a stale node (one whose data directory is an older copy) may follow in each
 //! Raft group, and when it has caught up and may campaign again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rivven_core_types::{LogIndex, NodeName, RaftNodeId, Term};
@@ -73,10 +73,11 @@ pub(super) struct Quarantines([Quarantine; GROUP_COUNT]);
 
 impl Quarantines {
     /// Updates which Raft messages `gate` lets pass, for each group in which this node (`own`) has
-    /// not caught up yet.
+    /// not caught up yet. The other `survivors` of a pending recovery count as the voters.
     pub(super) fn steer(
         &mut self,
         own: &NodeName,
+        survivors: &BTreeSet<NodeName>,
         rafts: &RaftGroups,
         gate: &SharedGate,
         reports: &BTreeMap<NodeName, Report>,
@@ -84,7 +85,11 @@ impl Quarantines {
         for (index, (raft, quarantine)) in rafts.iter().zip(&mut self.0).enumerate() {
             let status = raft.status();
             let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
-            if other_voters.is_empty() {
+            if !survivors.is_empty() {
+                // The leader's log replaces the entry that made them the voters, until this node
+                // has caught up.
+                other_voters = survivors.iter().cloned().collect();
+            } else if other_voters.is_empty() {
                 // The data directory was copied before this node joined the group, so use the
                 // voters of its other groups.
                 other_voters.extend(rafts.other_voters(own));
@@ -116,8 +121,8 @@ pub(super) async fn report_group(
     lease: Duration,
     state: &StateWatch,
 ) -> GroupReport {
-    // Fails unless this node leads and the peer is a member.
-    let may_revert = raft.allow_log_reversion(member).await.is_ok();
+    // Fails unless the peer is a member.
+    let may_revert = raft.is_leader() && raft.allow_log_reversion(member).await.is_ok();
     let membership = raft.membership().ok();
     let confirmed = membership.filter(|_| raft.is_followed(lease));
     let leadership = confirmed.map(|membership| Leadership {

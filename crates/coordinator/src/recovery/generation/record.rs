@@ -173,12 +173,17 @@ impl RecordFile {
         self.record().condition == Condition::Stale
     }
 
+    /// Makes the data directory count as an older copy, as of the next [`Self::save`].
+    pub(crate) fn set_stale(&self) {
+        self.record().condition = Condition::Stale;
+    }
+
     pub(super) fn record(&self) -> MutexGuard<'_, Record> {
         lock(&self.record)
     }
 
     /// Writes the record durably and returns the generation that it holds.
-    pub(super) fn save(&self) -> io::Result<u64> {
+    pub(crate) fn save(&self) -> io::Result<u64> {
         let _writing = lock(&self.writing);
         let record = self.record().clone();
         let text = record.encode();

@@ -18,6 +18,7 @@ use crate::raft::registry::{GROUPS, index_of};
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::{Cohort, Record, Stage};
+use crate::recovery::restore::Mark;
 
 /// A survivor's copy of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,7 +104,8 @@ impl RecoveryPlan {
         let record = next_record(earlier, known.chain(brokers), ids);
         let generations = RecordFile::load(Arc::clone(vfs), data_dir);
         let generations = generations.map_err(CoordinatorError::DataDir)?;
-        let own = (metadata.raft_id, generations.is_stale());
+        let is_marked = Mark::load(&**vfs, data_dir)?.is_some_and(|mark| mark.is_waiting());
+        let own = (metadata.raft_id, generations.is_stale() || is_marked);
         let partitions = classify_all(vfs, data_dir, &state, own, &survivors)?;
         Ok(Self {
             groups: reports.iter().map(outlook).collect(),
@@ -131,7 +133,7 @@ impl RecoveryPlan {
             accept_loss,
             ..self.record.clone()
         };
-        let forced = record_around(&**vfs, dir, record, || {
+        let forced = record_around(vfs, dir, record, || {
             // Skip a group whose log is empty here: another survivor replicates it to this node. If
             // it is empty on all survivors, the controller initializes the group.
             for outlook in &self.groups {
@@ -168,24 +170,40 @@ pub fn force_single(
     }
     let earlier = Record::load(&**vfs, data_dir)?;
     let record = next_record(earlier, member_ids(&report), [report.raft_id].into());
-    record_around(&**vfs, data_dir, record, force)
+    record_around(vfs, data_dir, record, force)
 }
 
 /// Runs `force` between two writes of the `RECOVERY` file, so that the node cannot start until
 /// `force` has succeeded. `force` returns the position of the log entry that overwrote the metadata
 /// group's voters.
 fn record_around(
-    vfs: &dyn Vfs,
+    vfs: &Arc<dyn Vfs>,
     data_dir: &Path,
     mut record: Record,
     force: impl FnOnce() -> Result<LogPosition, CoordinatorError>,
 ) -> Result<LogPosition, CoordinatorError> {
-    record.store(vfs, data_dir)?;
+    record.store(&**vfs, data_dir)?;
+    take_over_restore(vfs, data_dir)?;
     let forced = force()?;
     record.stage = Stage::Forced;
     record.cohort.times_forced = offline::times_forced(forced.term);
-    record.store(vfs, data_dir)?;
+    record.store(&**vfs, data_dir)?;
     Ok(forced)
+}
+
+/// The operator has named the survivors, so a restored node waits for no others. Its replicas still
+/// count as having lost records.
+fn take_over_restore(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<(), CoordinatorError> {
+    let Some(mark) = Mark::load(&**vfs, data_dir)? else {
+        return Ok(());
+    };
+    if mark.is_waiting() {
+        let generations = RecordFile::load(Arc::clone(vfs), data_dir);
+        let generations = generations.map_err(CoordinatorError::DataDir)?;
+        generations.set_stale();
+        generations.save().map_err(CoordinatorError::DataDir)?;
+    }
+    mark.without_plan().store(&**vfs, data_dir)
 }
 
 fn next_record(

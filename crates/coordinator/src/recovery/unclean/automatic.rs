@@ -181,6 +181,7 @@ mod tests {
                 node_epoch: broker.node_epoch,
                 claims: vec![claim; asked.partitions.len()],
                 was_restored: false,
+                is_marked: false,
             });
             let body = Bytes::new();
             Box::pin(async move { Ok(RpcResponse { meta: meta?, body }) })

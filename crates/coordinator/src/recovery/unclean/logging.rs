@@ -1,4 +1,4 @@
-//! The log lines that tell an operator how a recovery has ended, or what blocks it.
+//! Tells an operator how a recovery has ended, or what blocks it.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +7,25 @@ use rivven_metadata::{ClusterState, CommandResult};
 
 use super::Claims;
 use crate::broker::partition_events::Topic;
+use crate::incidents::{Incident, IncidentLog};
 
-/// The field `unclean_recovery` makes the line a notice of the node.
-pub(super) fn log_recovery(partition: PartitionId, result: &CommandResult, state: &ClusterState) {
-    let topic = state.topic_by_id(&partition.topic).map(|t| t.name.as_str());
-    let leader = if let CommandResult::PartitionElected { partition } = result {
-        partition.leader.and_then(|id| state.broker(id))
-    } else {
-        None
+pub(super) fn report_recovery(
+    result: &CommandResult,
+    state: &ClusterState,
+    incidents: &IncidentLog,
+) {
+    let CommandResult::PartitionElected { partition } = result else {
+        return;
     };
-    let leader = leader.map(|broker| broker.info.name.as_str());
+    let Some(leader) = partition.leader.and_then(|id| state.broker(id)) else {
+        return;
+    };
+    let (partition, leader) = (partition.id, leader.info.name.clone());
     tracing::warn!(
-        topic, %partition, leader, unclean_recovery = true,
+        topic = %Topic(state, &partition), %partition, %leader,
         "recovered from the longest log left; records that no log has are lost"
     );
+    incidents.raise(Incident::UncleanRecovery { partition, leader });
 }
 
 /// Logs the offline logs that block a recovery, except those already in `reported`. Returns all of

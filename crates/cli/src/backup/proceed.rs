@@ -1,0 +1,53 @@
+//! `backup proceed`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rivven_cluster::coordinator::{CoordinatorError, restore};
+use rivven_cluster::raft::{Identity, offline};
+use rivven_cluster::types::{NodeName, OsVfs, RaftGroupId, Vfs};
+use serde_json::json;
+
+use super::create::lock_stores;
+use super::files;
+use crate::console::Console;
+use crate::failure::Failure;
+
+/// Lets the restore of the node in `data_dir` go on without the `missing` nodes.
+pub(super) fn run(data_dir: &Path, missing: &[NodeName], console: Console) -> Result<(), Failure> {
+    let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
+    let identity = Identity::read(&vfs, data_dir).map_err(|error| {
+        let dir = data_dir.display();
+        Failure::BadInput(format!("{dir} is not a node's data directory: {error}"))
+    })?;
+    // The inspection takes the same locks, with a less helpful error.
+    drop(lock_stores(data_dir, &identity, "")?);
+    let store = offline::inspect(&vfs, data_dir, RaftGroupId::METADATA);
+    let store = store.map_err(|error| Failure::Failed(error.to_string()))?;
+    let members = store.voters.iter().chain(&store.learners);
+    let mut others: Vec<&str> = members.map(|member| member.name.as_str()).collect();
+    others.retain(|name| *name != identity.node_name.as_str());
+    others.sort_unstable();
+    if let Some(unknown) = missing.iter().find(|n| !others.contains(&n.as_str())) {
+        return Err(Failure::BadInput(format!(
+            "{unknown} is none of the other nodes that the backup of {} knows: {}",
+            identity.node_name,
+            others.join(", ")
+        )));
+    }
+    let _locks = lock_stores(data_dir, &identity, "")?;
+    restore::proceed_without(&*vfs, data_dir, missing).map_err(|error| match error {
+        CoordinatorError::InvalidRequest(reason) => Failure::BadInput(reason),
+        error => Failure::Failed(error.to_string()),
+    })?;
+    files::give_mark_to_owner(data_dir)?;
+    let names: Vec<&str> = missing.iter().map(NodeName::as_str).collect();
+    let node = identity.node_name.as_str();
+    console.print(&json!({ "node_id": node, "without": names }), || {
+        format!(
+            "The restore will go on without {}. Start {node} and all other nodes.",
+            names.join(", ")
+        )
+    });
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Restores from backups (`docs/decisions/0026-a-restore-is-a-known-event.md`).
+//!
+//! Whoever fills a data directory from a backup calls [`mark_restored`]. The node then takes no part
+//! in Raft until it has asked the other members which of them were restored too:
+//!
+//! - If the voters that were not restored still have every committed entry, it catches up from them,
+//!   like any node on an older copy of its data directory.
+//! - Otherwise the cluster has lost its quorum. The nodes wait for all members, and then recover as
+//!   [`crate::lost_quorum`] describes, with all of them as survivors.
+//!
+//! # Invariants
+//! - A marked node neither votes nor campaigns before it has decided.
+//! - A plan is durable before it changes a Raft store, and is carried out again after a crash.
+
+mod decision;
+mod exchange;
+mod mark;
+
+use std::path::Path;
+
+use rivven_core_types::{NodeName, Vfs};
+
+pub(crate) use self::exchange::Restore;
+pub(crate) use self::mark::Mark;
+use crate::error::CoordinatorError;
+
+/// Marks the data directory of a stopped node as restored from a backup. Call it after each such
+/// copy, before the node starts. Blocks on disk I/O.
+///
+/// # Errors
+/// [`CoordinatorError::DataDir`] if the mark cannot be written.
+pub fn mark_restored(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), CoordinatorError> {
+    Mark::restored().store(vfs, data_dir)
+}
+
+/// Lets a restore go on without the `missing` nodes, and excludes them permanently. It is enough to
+/// name them in the data directory of one restored node, which must be stopped. A second call
+/// replaces the names of the first. Blocks on disk I/O.
+///
+/// # Errors
+/// [`CoordinatorError::InvalidRequest`] if the node does not wait for a restore.
+/// [`CoordinatorError::DataDir`] if the mark cannot be read or written.
+pub fn proceed_without(
+    vfs: &dyn Vfs,
+    data_dir: &Path,
+    missing: &[NodeName],
+) -> Result<(), CoordinatorError> {
+    let Some(mut mark) = Mark::load(vfs, data_dir)?.filter(|mark| mark.is_waiting) else {
+        return Err(CoordinatorError::InvalidRequest(format!(
+            "{} does not wait for a restore: it was not restored from a backup, or has gone on already",
+            data_dir.display()
+        )));
+    };
+    mark.missing = missing.iter().cloned().collect();
+    mark.store(vfs, data_dir)
+}

@@ -1,0 +1,353 @@
+//! A node's part in a restore: it exchanges standings with the other members, and carries out the
+//! decision.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rivven_core_types::{
+    Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
+    SharedIoExecutor, Vfs, limits, wire,
+};
+use rivven_raft_store::Member;
+use rivven_raft_store::offline::times_forced;
+
+use super::decision::{Decision, Node, Plan, Responses, Standing, decide};
+use super::mark::Mark;
+use crate::context::NodeContext;
+use crate::environment::blocking;
+use crate::environment::network::ClusterNetwork;
+use crate::error::CoordinatorError;
+use crate::raft::registry::RaftGroups;
+use crate::recovery::quorum_record::{Cohort, RecoveryFile};
+use crate::sync::lock;
+
+const VERSION: u8 = 1;
+const CALL_DEADLINE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct Progress {
+    mark: Option<Mark>,
+    /// A plan that another node has sent, and that is not durable here yet.
+    offered: Option<Plan>,
+    /// The members that other nodes know. This node's own log may be too old to have them.
+    heard_of: BTreeSet<NodeName>,
+    /// The members for which this node waits.
+    silent: Vec<NodeName>,
+}
+
+/// This node's side of a restore.
+pub(crate) struct Restore {
+    own: Node,
+    progress: Mutex<Progress>,
+    recovery: Arc<RecoveryFile>,
+    rafts: RaftGroups,
+    network: Arc<dyn ClusterNetwork>,
+    call_deadline: Duration,
+    vfs: Arc<dyn Vfs>,
+    io: SharedIoExecutor,
+    data_dir: PathBuf,
+}
+
+fn encode(standing: &Standing) -> Result<bytes::Bytes, RpcError> {
+    wire::encode(VERSION, standing, limits::MAX_CONTROL_FRAME_BYTES)
+        .map_err(|error| RpcError::Malformed(error.to_string()))
+}
+
+fn decode(bytes: &[u8]) -> Result<Standing, RpcError> {
+    wire::decode(VERSION, bytes, limits::MAX_CONTROL_FRAME_BYTES)
+        .map_err(|error| RpcError::Malformed(error.to_string()))
+}
+
+impl Restore {
+    pub(crate) fn new(
+        context: &NodeContext,
+        mark: Option<Mark>,
+        recovery: Arc<RecoveryFile>,
+    ) -> Self {
+        Self {
+            own: Node {
+                raft_id: context.own.raft_id,
+                name: context.own.name.clone(),
+                address: context.own.address.clone(),
+            },
+            progress: Mutex::new(Progress {
+                mark,
+                ..Progress::default()
+            }),
+            recovery,
+            rafts: context.rafts.clone(),
+            network: Arc::clone(&context.network.rpc),
+            call_deadline: context.config.raft.deadline(CALL_DEADLINE),
+            vfs: Arc::clone(&context.ports.vfs),
+            io: Arc::clone(&context.ports.io),
+            data_dir: context.config.data_dir.clone(),
+        }
+    }
+
+    fn mark(&self) -> Option<Mark> {
+        lock(&self.progress).mark.clone()
+    }
+
+    fn has_mark_that(&self, holds: impl FnOnce(&Mark) -> bool) -> bool {
+        lock(&self.progress).mark.as_ref().is_some_and(holds)
+    }
+
+    /// Whether this node's data directory is marked as restored.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.has_mark_that(|mark| mark.is_restored)
+    }
+
+    /// Whether this node has yet to learn which others were restored.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.has_mark_that(Mark::is_waiting)
+    }
+
+    /// Whether the nodes have planned the current recovery themselves. None of them then runs an
+    /// earlier release.
+    pub(crate) fn has_plan(&self) -> bool {
+        self.has_mark_that(|mark| mark.plan.is_some())
+    }
+
+    /// The survivors in the plan, if there is one.
+    pub(crate) fn survivors(&self) -> Vec<Member> {
+        let plan = self.mark().and_then(|mark| mark.plan);
+        plan.iter()
+            .flat_map(|plan| &plan.survivors)
+            .map(Member::from)
+            .collect()
+    }
+
+    /// The plan that this node has accepted and not carried out yet.
+    fn due_plan(&self) -> Option<Plan> {
+        let progress = lock(&self.progress);
+        let stored = progress.mark.as_ref().and_then(|mark| mark.plan.as_ref());
+        let plan = progress.offered.as_ref().or(stored)?;
+        plan.is_due(&self.recovery).then(|| plan.clone())
+    }
+
+    /// Whether the node must stay out of Raft, and call [`Self::step`].
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.is_waiting() || self.due_plan().is_some()
+    }
+
+    /// Says for whom an unsettled node waits.
+    pub(crate) fn describe_wait(&self) -> String {
+        let progress = lock(&self.progress);
+        let names: Vec<&str> = progress.silent.iter().map(NodeName::as_str).collect();
+        match names.join(",") {
+            names if names.is_empty() => "it takes part in a restore from backups".to_owned(),
+            names => format!(
+                "it was restored from a backup, and waits for {names}. Start them. For those without \
+                 a backup, stop this node and run `rivven-node backup proceed --without NODE`"
+            ),
+        }
+    }
+
+    /// The nodes that a waiting node must hear from.
+    pub(crate) fn peers(&self) -> BTreeSet<NodeName> {
+        if !self.is_waiting() {
+            return BTreeSet::new();
+        }
+        let status = self.rafts.metadata().status();
+        let members = status.voters.into_iter().chain(status.learners);
+        let mut peers = lock(&self.progress).heard_of.clone();
+        peers.extend(members.map(|member| member.name));
+        peers.remove(&self.own.name);
+        peers
+    }
+
+    fn standing(&self, is_older_copy: bool) -> Standing {
+        // A plan is stored before it raises the terms, so the terms are read first.
+        let terms = self.rafts.iter().map(|raft| times_forced(raft.term()));
+        let recoveries = terms.fold(self.recovery.cohort().times_forced, u64::max);
+        let (metadata, mark) = (self.rafts.metadata(), self.mark().unwrap_or_default());
+        let status = metadata.status();
+        Standing {
+            node: self.own.clone(),
+            is_older_copy,
+            last_log: metadata.last_log_id(),
+            voters: status.voters.into_iter().map(Node::from).collect(),
+            learners: status.learners.into_iter().map(Node::from).collect(),
+            recoveries,
+            missing: mark.missing,
+            plan: mark.plan,
+        }
+    }
+
+    /// Lets a waiting node reach the sender of `standing`, and the members that it knows.
+    fn learn_from(&self, standing: &Standing) {
+        if !self.is_waiting() {
+            return;
+        }
+        let known = self.peers();
+        let is_new = |node: &&Node| !known.contains(&node.name) && node.name != self.own.name;
+        for node in standing.members().filter(is_new).chain([&standing.node]) {
+            self.network
+                .add_peer(node.name.clone(), node.address.clone());
+            lock(&self.progress).heard_of.insert(node.name.clone());
+        }
+    }
+
+    /// Handles `RESTORE`.
+    pub(crate) fn handle(
+        &self,
+        peer: &PeerIdentity,
+        request: &RpcRequest,
+        is_older_copy: bool,
+    ) -> Reply {
+        let respond = || {
+            let (theirs, own) = (decode(&request.body)?, self.standing(is_older_copy));
+            if theirs.node.name != peer.name {
+                let text = format!(
+                    "{} has sent the standing of {}",
+                    peer.name, theirs.node.name
+                );
+                return Err(RpcError::Refused(text));
+            }
+            self.learn_from(&theirs);
+            // A waiting node finds the plan itself, after it has compared generations.
+            if let Some(plan) = theirs.plan.filter(|plan| own.is_due_for(plan))
+                && !self.is_unsettled()
+            {
+                lock(&self.progress).offered = Some(plan);
+            }
+            Ok(RpcResponse {
+                meta: bytes::Bytes::new(),
+                body: encode(&own)?,
+            })
+        };
+        Reply::Now(respond())
+    }
+
+    async fn ask(&self, peer: &NodeName, own: &Standing) -> Result<Standing, RpcError> {
+        let request = RpcRequest {
+            kind: RpcKind::RESTORE,
+            lane: Lane::Control,
+            meta: bytes::Bytes::new(),
+            body: encode(own)?,
+            deadline: self.call_deadline,
+        };
+        decode(&self.network.call(peer, request).await?.body)
+    }
+
+    /// Sends this node's plan, if it has one, to the survivors among `peers`. Those that were not
+    /// restored learn of it in no other way.
+    pub(crate) async fn offer_plan(&self, peers: impl Iterator<Item = &NodeName>) {
+        if self.has_plan() {
+            let own = self.standing(true);
+            join_all(peers.map(|peer| self.ask(peer, &own))).await;
+        }
+    }
+
+    /// Takes an unsettled node one step further. `compared` are the peers that have just compared
+    /// generations with it, and `has_leader` says whether one of them leads with a quorum.
+    pub(crate) async fn step(
+        &self,
+        compared: &BTreeSet<NodeName>,
+        has_leader: bool,
+    ) -> Result<(), CoordinatorError> {
+        let decision = match self.due_plan() {
+            Some(plan) => Decision::Recover(plan),
+            None => self.poll(compared, has_leader).await,
+        };
+        let mut mark = self.mark().unwrap_or_default();
+        mark.is_waiting = false;
+        match decision {
+            Decision::Wait(silent) => lock(&self.progress).silent = silent,
+            Decision::CatchUp => {
+                for raft in self.rafts.iter() {
+                    raft.allow_elections().await?;
+                }
+                self.save(Some(mark)).await?;
+                tracing::info!(
+                    "this node was restored from a backup, and catches up from the others"
+                );
+            }
+            Decision::Recover(plan) => {
+                mark.plan = Some(plan.clone());
+                self.save(Some(mark)).await?;
+                self.carry_out(plan).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn poll(&self, compared: &BTreeSet<NodeName>, has_leader: bool) -> Decision {
+        let own = self.standing(true);
+        let answers = join_all(compared.iter().map(|peer| self.ask(peer, &own))).await;
+        let mut responses = Responses {
+            has_leader,
+            ..Responses::default()
+        };
+        for (peer, answer) in compared.iter().cloned().zip(answers) {
+            match answer {
+                Ok(standing) => {
+                    self.learn_from(&standing);
+                    responses.standings.insert(peer, standing);
+                }
+                Err(RpcError::UnknownKind { .. }) => drop(responses.earlier_releases.insert(peer)),
+                Err(error) => tracing::debug!(%peer, %error, "no standing"),
+            }
+        }
+        decide(&own, &responses)
+    }
+
+    /// Does on the running node what `recover-quorum` does on a stopped one. It can be repeated.
+    async fn carry_out(&self, plan: Plan) -> Result<(), CoordinatorError> {
+        let survivors: Vec<Member> = plan.survivors.iter().map(Member::from).collect();
+        for other in survivors.iter().filter(|s| s.name != self.own.name) {
+            self.network
+                .add_peer(other.name.clone(), other.address.clone());
+        }
+        for raft in self.rafts.iter() {
+            // Without a running core, the log would seem empty.
+            raft.membership()?;
+            // Another survivor replicates a group whose log is empty here.
+            match raft.last_log_id() {
+                Some(_) => raft.force_voters(&survivors).await?,
+                None => raft.allow_elections().await?,
+            }
+        }
+        let names: Vec<&str> = survivors.iter().map(|s| s.name.as_str()).collect();
+        tracing::info!(nodes = ?names, missing = plan.lost.len(), "restoring the cluster from the newest data of these nodes");
+        let cohort = Cohort {
+            times_forced: plan.number,
+            survivors: survivors.iter().map(|s| s.raft_id).collect(),
+        };
+        // The operator has given up the missing nodes, and the records that only they had.
+        let accept_loss = self.is_restored() && !plan.lost.is_empty();
+        let recovery = Arc::clone(&self.recovery);
+        let begin = move || recovery.begin(cohort, plan.lost, accept_loss);
+        blocking::run(&self.io, "rivven-identity", begin).await?
+    }
+
+    /// Removes the mark. Call it when this node's partitions have leaders again.
+    pub(crate) async fn finish(&self) {
+        let is_done =
+            self.has_mark_that(|_| true) && !self.is_unsettled() && !self.recovery.is_pending();
+        if is_done && let Err(error) = self.save(None).await {
+            tracing::warn!(%error, "cannot remove the mark of a restore");
+        }
+    }
+
+    async fn save(&self, mark: Option<Mark>) -> Result<(), CoordinatorError> {
+        let (vfs, dir, stored) = (Arc::clone(&self.vfs), self.data_dir.clone(), mark.clone());
+        let save = move || write(&*vfs, &dir, stored.as_ref());
+        blocking::run(&self.io, "rivven-identity", save).await??;
+        let mut progress = lock(&self.progress);
+        let plan = mark.as_ref().and_then(|mark| mark.plan.as_ref());
+        progress.offered.take_if(|offered| Some(&*offered) == plan);
+        (progress.mark, progress.silent) = (mark, Vec::new());
+        Ok(())
+    }
+}
+
+fn write(vfs: &dyn Vfs, data_dir: &Path, mark: Option<&Mark>) -> Result<(), CoordinatorError> {
+    mark.map_or_else(
+        || Mark::remove(vfs, data_dir),
+        |mark| mark.store(vfs, data_dir),
+    )
+}
