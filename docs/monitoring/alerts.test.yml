@@ -91,6 +91,8 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="corruption_found",node="c"}'
         values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="history_differs",node="c"}'
+        values: 1x70
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 0m
@@ -136,6 +138,7 @@ tests:
           - { labels: '{alertname="RivvenTransactionMarkersStuck", cause="transaction_markers_stuck", transaction="t"}', value: 1 }
           - { labels: '{alertname="RivvenOrphanAborted", cause="orphan_aborted", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenCorruptionFound", cause="corruption_found", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenHistoryDiffers", cause="history_differs", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenSettingsDiffer", cause="settings_differ", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenListenerMismatch", cause="listener_mismatch", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenAddressUnreachable", cause="address_unreachable", node="c"}', value: 1 }

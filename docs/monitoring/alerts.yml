@@ -323,6 +323,19 @@ groups:
             It may be committed in other partitions. `rivven-node status` names the partition and the offset.
           runbook: docs/operate/troubleshooting.md#orphan-aborted
 
+      - alert: RivvenHistoryDiffers
+        expr: |
+          max by (job, cause, node) (
+            rivven_health_finding{cause="history_differs"} or rivven_health_notice{cause="history_differs"}
+          )
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} has stopped, because its Raft history differs from that of its group"
+          description: >-
+            Replace the node, unless you have done so since. `rivven-node status` names the Raft group.
+          runbook: docs/operate/disaster-recovery.md#replace-a-lost-node
+
       - alert: RivvenCorruptionFound
         expr: |
           max by (job, cause, node) (
