@@ -114,7 +114,7 @@ spec:
                     app.kubernetes.io/name: rivven
       containers:
         - name: rivven-node
-          image: rivven-node:0.1.4
+          image: rivven-node:0.1.5
           env:
             - name: POD_NAME
               valueFrom:
