@@ -18,7 +18,6 @@ use tokio::sync::Mutex;
 
 use crate::environment::{CoordinatorPorts, blocking};
 use crate::error::CoordinatorError;
-use crate::node::ClusterCoordinator;
 use history::History;
 pub use incident::{Incident, IncidentRecord};
 pub use subscription::{IncidentEvent, IncidentSubscription};
@@ -63,11 +62,6 @@ impl Drop for Closer {
 }
 
 impl IncidentLog {
-    /// The log of `node`.
-    pub fn of(node: &ClusterCoordinator) -> Self {
-        node.context().incidents.clone()
-    }
-
     /// The incidents that the node keeps, oldest first. Some may be from before its start.
     pub fn recent(&self) -> Vec<IncidentRecord> {
         self.history.borrow().records()

@@ -84,7 +84,7 @@ pub use environment::network::{
 };
 pub use error::CoordinatorError;
 pub use groups::GroupService;
-pub use incidents::*;
+pub use incidents::{Incident, IncidentEvent, IncidentLog, IncidentRecord, IncidentSubscription};
 pub use membership::listing::{ClusterNode, MemberRole};
 pub use node::health::{ClusterHealth, HealthState};
 pub use node::{ClusterCoordinator, CoordinatorState};

@@ -5,6 +5,7 @@ pub(crate) mod announcements;
 pub(crate) mod default_min_isr;
 pub(crate) mod extensions;
 pub(crate) mod health;
+mod incidents;
 mod isolation;
 pub(crate) mod lifecycle;
 mod readiness;

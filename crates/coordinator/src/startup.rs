@@ -177,7 +177,8 @@ impl ClusterCoordinator {
             proposer,
             incidents,
         };
-        let producer_ids = Arc::new(ProducerIds::new(Arc::clone(&recovery)));
+        let file = Arc::clone(&recovery);
+        let producer_ids = Arc::new(ProducerIds::new(move || file.is_pending()));
         let generations = Generations::new(&context, generations, recovery, mark, gate);
         let mut groups = group_service(&context, shared.groups.clone(), limits);
         let replicas = Arc::new(replicas);

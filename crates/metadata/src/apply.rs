@@ -2,6 +2,7 @@
 
 mod brokers;
 mod configs;
+mod counters;
 mod levels;
 mod min_isr;
 mod partitions;
@@ -119,10 +120,7 @@ pub(crate) fn apply(
             accept_loss,
         } => brokers::remove(state, index, (broker, node_epoch), accept_loss),
         Command::AlterTopic { name, change } => topics::alter(state, index, &name, &change, &[]),
-        Command::RaiseCounters(counters) => {
-            counters.raise(state, index);
-            Ok(CommandResult::CountersRaised)
-        }
+        Command::RaiseCounters(to) => Ok(counters::raise(state, index, to)),
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
         Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),

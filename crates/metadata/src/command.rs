@@ -1,13 +1,14 @@
 //! The commands that Raft replicates.
 
+pub(crate) mod counters;
 pub(crate) mod levels;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::counters::Counters;
 use self::levels::LevelCommand;
 use crate::configs::{ConfigChange, ConfigResource, Configs};
-use crate::counters::Counters;
 use crate::levels::MetadataLevel;
 use crate::placement::{PlacementCommand, TopicPlacement};
 use crate::security::SecurityRequest;

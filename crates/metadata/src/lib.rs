@@ -5,7 +5,6 @@ mod apply;
 mod command;
 mod compat;
 mod configs;
-mod counters;
 mod election;
 mod levels;
 mod machine;
@@ -20,13 +19,13 @@ mod state;
 mod tests;
 mod topic_options;
 
+pub use command::counters::Counters;
 pub use command::levels::{LevelCommand, MinIsrReport, Registration, Settlement};
 pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
 pub use configs::{
     ConfigChange, ConfigKey, ConfigOperation, ConfigResource, ConfigStore, ConfigType, Configs,
     GroupOptions, TopicConfig,
 };
-pub use counters::Counters;
 pub use levels::{LevelRange, MetadataLevel};
 pub use machine::MetadataStateMachine;
 pub use placement::{

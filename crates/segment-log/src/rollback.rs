@@ -10,8 +10,6 @@
 mod conversion;
 mod files;
 mod table;
-#[cfg(test)]
-mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

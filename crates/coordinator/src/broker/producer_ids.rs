@@ -2,7 +2,6 @@
 //! never issues an id twice.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_core_types::{ProducerId, ProposeError};
@@ -12,20 +11,22 @@ use tokio::sync::Mutex;
 
 use crate::error::CoordinatorError;
 use crate::raft::proposals::MetadataProposer;
-use crate::recovery::quorum_record::RecoveryFile;
 
 /// This broker's block of unused producer ids.
 pub(crate) struct ProducerIds {
     // The lock is deliberately held during the proposal: one block is allocated at a time, and
     // concurrent callers take their ids from it.
     block: Mutex<Range<i64>>,
-    recovery: Arc<RecoveryFile>,
+    /// Whether a recovery has yet to move the producer ids.
+    is_recovering: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl ProducerIds {
-    pub(crate) fn new(recovery: Arc<RecoveryFile>) -> Self {
-        let block = Mutex::default();
-        Self { block, recovery }
+    pub(crate) fn new(is_recovering: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self {
+            block: Mutex::default(),
+            is_recovering: Box::new(is_recovering),
+        }
     }
 
     /// Returns the next id. Allocates a new block if the current one is used up.
@@ -44,7 +45,7 @@ impl ProducerIds {
             node_epoch: local.node_epoch,
         };
         let allocated = proposer.commit(&command, deadline).await?;
-        if self.recovery.is_pending() {
+        if (self.is_recovering)() {
             let reason = "a recovery has yet to move the producer ids".to_owned();
             return Err(ProposeError::Unavailable { reason }.into());
         }

@@ -194,7 +194,6 @@ impl UncleanRecovery {
         };
         match self.proposer.commit(&command, PROPOSE_DEADLINE).await {
             Ok(committed) => {
-                crate::metrics::PARTITION_RECOVERIES.get().increment(1);
                 // The operator knows that a backup lacks the records that came after it.
                 if !partition.last_known_isr.iter().all(|b| marked.contains(b)) {
                     report_recovery(&committed.result, &self.state.current(), &self.incidents);

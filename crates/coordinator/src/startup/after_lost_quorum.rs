@@ -142,7 +142,7 @@ async fn move_counters(inner: &Inner) -> Result<(), CoordinatorError> {
     let state = inner.context.state.current();
     if state.level() >= MetadataLevel::TENTH || inner.generations.restore().has_plan() {
         let recoveries = times_forced(inner.context.rafts.metadata().term());
-        let command = Counters::after_recovery(&state, recoveries).into();
+        let command = Counters::after_recovery(state.next_producer_id(), recoveries).into();
         return (inner.context.proposer.commit(&command, DEADLINE).await).map(drop);
     }
     // A survivor may run an earlier release, which knows only this command.

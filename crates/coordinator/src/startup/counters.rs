@@ -32,7 +32,9 @@ impl Found {
             .map(|(_, e)| *e)
             .max();
         let producer = self.producer.filter(|id| *id >= state.next_producer_id());
-        (producer.is_some() || epoch.is_some()).then(|| Counters::beyond(state, producer, epoch))
+        // A forgotten epoch proves that ids may have been forgotten too.
+        let highest = producer.or_else(|| epoch.map(|_| state.next_producer_id()))?;
+        Some(Counters::beyond(highest, epoch))
     }
 }
 

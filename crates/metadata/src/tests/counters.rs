@@ -10,7 +10,7 @@ use crate::{Counters, Rejection};
 fn a_recovery_moves_every_leader_epoch_once_and_keeps_the_leaders() {
     let (mut c, id) = Cluster::with_partition();
     let before = c.partition(id);
-    let command = Counters::after_recovery(c.state(), 2).into();
+    let command = Counters::after_recovery(c.state().next_producer_id(), 2).into();
     c.ok(&command);
     let after = c.partition(id);
     assert_eq!(after.leader_epoch.get(), 2_000_000);
@@ -25,7 +25,7 @@ fn a_recovery_moves_every_leader_epoch_once_and_keeps_the_leaders() {
 fn what_a_log_holds_needs_level_10_and_cannot_use_up_the_counters() {
     let (mut c, id) = Cluster::with_partition();
     let (producer, epoch) = (ProducerId::new(i64::MAX), LeaderEpoch::new(i32::MAX));
-    let command = Counters::beyond(c.state(), Some(producer), Some(epoch)).into();
+    let command = Counters::beyond(producer, Some(epoch)).into();
     assert!(matches!(c.refused(&command), Rejection::LevelTooLow { .. }));
     for broker in 1..=3 {
         c.ok(&upgrade(broker, 1, 1, 10));

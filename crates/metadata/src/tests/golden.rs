@@ -298,7 +298,7 @@ fn seventh(c: &mut Cluster) {
 
 /// A recovery, which needs no level.
 fn recovered(c: &mut Cluster) {
-    c.ok(&Counters::after_recovery(c.state(), 1).into());
+    c.ok(&Counters::after_recovery(c.state().next_producer_id(), 1).into());
 }
 
 #[test]

@@ -97,7 +97,9 @@ impl Draw<'_> {
             2..=6 => Command::UnfenceBroker { broker, node_epoch },
             7 => Command::FenceBroker { broker, node_epoch },
             8 => Command::BeginControlledShutdown { broker, node_epoch },
-            9 if self.chance(20) => Counters::after_recovery(self.cluster.state(), 1).into(),
+            9 if self.chance(20) => {
+                Counters::after_recovery(self.cluster.state().next_producer_id(), 1).into()
+            }
             9 => Command::AllocateProducerIds { broker, node_epoch },
             10 => Command::RemoveBroker {
                 broker,

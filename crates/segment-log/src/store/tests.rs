@@ -6,6 +6,7 @@ mod kept;
 mod prepared_logs;
 mod removal;
 mod restart;
+mod rollbacks;
 mod shutdown;
 mod stored_logs;
 mod unwritten_logs;

@@ -14,6 +14,7 @@ pub(super) fn report_recovery(
     state: &ClusterState,
     incidents: &IncidentLog,
 ) {
+    crate::metrics::PARTITION_RECOVERIES.get().increment(1);
     let CommandResult::PartitionElected { partition } = result else {
         return;
     };
