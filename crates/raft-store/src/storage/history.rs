@@ -199,6 +199,6 @@ mod tests {
     #[test]
     fn the_digest_is_stable() {
         let digest = applied(History::default(), 0..3, "a").digest().unwrap();
-        assert_eq!(digest.sum, 0);
+        assert_eq!(digest.sum, 0xf014_bcc7_812d_5e89);
     }
 }
