@@ -208,6 +208,8 @@ pub struct ClusterReport {
     pub is_current: bool,
     /// Why this node is not in a cluster yet. `None` once it is.
     pub joining: Option<Vec<String>>,
+    /// The nodes for which this node waits, because it was restored from a backup.
+    pub awaited_by_restore: Vec<NodeName>,
     /// This node and its peers. Until it has joined, its peers are the configured members.
     pub nodes: Vec<PeerReport>,
     /// The latest report of each partition. It is the same `Arc` as before if none has changed.

@@ -68,6 +68,8 @@ pub(super) enum Standing {
     NoQuorum,
     /// The node is in no cluster yet, for these reasons.
     Joining(Vec<String>),
+    /// The node was restored from a backup, and waits for these nodes.
+    Restoring(Vec<NodeName>),
 }
 
 impl Standing {
@@ -76,6 +78,7 @@ impl Standing {
             Self::Current => None,
             Self::NoQuorum => Some("it has no contact with a quorum"),
             Self::Joining(_) => Some("it has not joined a cluster"),
+            Self::Restoring(_) => Some("it was restored from a backup"),
         }
     }
 }
@@ -155,7 +158,15 @@ pub(super) fn is_outage(cause: Cause) -> bool {
 fn add_faults(facts: &Facts<'_>, findings: &mut Vec<Finding>) {
     let (mut faults, mut symptoms) = (faults::findings(facts), 0);
     faults.sort_by_key(|(fault, _)| (fault.severity, fault.cause));
-    for (fault, is_symptom) in faults {
+    for (mut fault, is_symptom) in faults {
+        if fault.cause == Cause::HistoryDiffers {
+            // Starting such a node again does not help.
+            let is_effect =
+                |f: &mut Finding| f.cause == Cause::NodeDown && f.subjects == fault.subjects;
+            for mut down in findings.extract_if(.., is_effect) {
+                fault.consequences.append(&mut down.consequences);
+            }
+        }
         let explains = |root: &&mut Finding| match root.cause {
             // A reload fails on the same files.
             Cause::RestartWouldFail => {

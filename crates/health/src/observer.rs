@@ -80,7 +80,8 @@ impl Observer {
         let standing = match report.joining {
             Some(reasons) => Standing::Joining(reasons),
             None if report.is_current => Standing::Current,
-            None => Standing::NoQuorum,
+            None if report.awaited_by_restore.is_empty() => Standing::NoQuorum,
+            None => Standing::Restoring(report.awaited_by_restore),
         };
         let stale = standing.stale_reason().map(|reason| Staleness {
             reason: reason.to_owned(),

@@ -45,7 +45,8 @@ pub(super) fn run(data_dir: &Path, missing: &[NodeName], console: Console) -> Re
     let node = identity.node_name.as_str();
     console.print(&json!({ "node_id": node, "without": names }), || {
         format!(
-            "The restore will go on without {}. Start {node} and all other nodes.",
+            "The restore will go on without {}, and exclude them permanently. Start {node} and the \
+             remaining nodes.",
             names.join(", ")
         )
     });

@@ -133,6 +133,10 @@ impl ClusterCoordinator {
         (!is_member).then(|| self.inner.bootstrapper.waiting_for())
     }
 
+    pub(crate) fn awaited_by_restore(&self) -> Vec<NodeName> {
+        self.inner.generations.restore().awaited()
+    }
+
     /// Why this member's broker is not active, if it is not.
     pub(crate) fn why_inactive(&self) -> Option<String> {
         let inner = &self.inner;

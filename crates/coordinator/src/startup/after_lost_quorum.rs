@@ -123,6 +123,11 @@ pub(super) async fn fence_non_members(inner: &Inner) {
         let Some(lost) = state.brokers().find(is_due) else {
             return;
         };
+        // Only the leader may fence another broker.
+        if !inner.context.rafts.metadata().is_leader() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        }
         let command = Command::FenceBroker {
             broker: lost.id,
             node_epoch: lost.node_epoch,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::offsets_topic;
+use rivven_cluster::types::NodeName;
 
 use super::{Facts, NodeFacts, Standing, finding, list};
 use crate::contact::Contact;
@@ -40,6 +41,15 @@ pub(super) fn standing(facts: &Facts<'_>) -> Option<Finding> {
     let (cause, (message, action)) = match &facts.standing {
         Standing::Current => return None,
         Standing::NoQuorum => (Cause::QuorumLost, no_quorum(facts)),
+        Standing::Restoring(awaited) => {
+            let awaited: Vec<_> = awaited.iter().map(NodeName::as_str).collect();
+            let awaited = list(&awaited);
+            let message = format!("{own} was restored from a backup, and waits for {awaited}.");
+            let action = format!(
+                "Start {awaited}. If a node has no backup, see `rivven-node backup proceed --help`."
+            );
+            (Cause::QuorumLost, (message, action))
+        }
         Standing::Joining(reasons) => {
             let absent = names(facts, |node| !node.contact.responds());
             let why = match (absent.is_empty(), reasons.is_empty()) {

@@ -24,9 +24,17 @@ pub(super) fn notices(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 }
 
 fn merged(facts: &Facts<'_>, wants_notices: bool) -> Vec<(Finding, bool)> {
+    // A member that has stopped for its history is a finding only until it has been replaced.
+    let is_notice = |fault: &FaultReport| match Cause::of(&fault.cause) {
+        Cause::HistoryDiffers if fault.severity != NOTICE => {
+            let mut named = facts.nodes.iter().filter(|node| node.name == fault.detail);
+            named.all(|node| node.contact.responds())
+        }
+        _ => fault.severity == NOTICE,
+    };
     let faults = facts.evidence().flat_map(|(node, evidence)| {
         let faults = evidence.faults.iter();
-        let wanted = faults.filter(move |fault| (fault.severity == NOTICE) == wants_notices);
+        let wanted = faults.filter(move |fault| is_notice(fault) == wants_notices);
         wanted.map(move |fault| ((&fault.cause, &fault.what), (node.name.as_str(), fault)))
     });
     let merged = grouped(faults).into_iter();
@@ -43,8 +51,7 @@ fn history_differs(what: &str, reported: &[(&str, &FaultReport)]) -> Finding {
     let mut names: Vec<_> = reported.iter().map(|(_, f)| f.detail.as_str()).collect();
     names.sort_by(|a, b| natural_order(a, b));
     names.dedup();
-    let has = if names.len() == 1 { "has" } else { "have" };
-    let message = format!("{} {has} stopped: {what}.", list(&names));
+    let message = format!("{} had to stop: {what}.", list(&names));
     let action = "Unless you have done so since, replace each such node, as in \
                   docs/operate/disaster-recovery.md#replace-a-lost-node.";
     let (cause, severity) = (Cause::HistoryDiffers, Severity::Warning);

@@ -60,7 +60,7 @@ pub(super) fn availability(facts: &Facts<'_>, node: &NodeFacts) -> Option<Findin
     };
     // Without a quorum, a wrong secret is likely the reason.
     let severity = match (cause, &facts.standing) {
-        (Cause::WrongSecret | Cause::PeerRejected, Standing::NoQuorum | Standing::Joining(_)) => {
+        (Cause::WrongSecret | Cause::PeerRejected, standing) if *standing != Standing::Current => {
             Severity::Critical
         }
         _ => Severity::Warning,

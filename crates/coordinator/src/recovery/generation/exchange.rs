@@ -598,6 +598,8 @@ impl Generations {
         {
             tracing::debug!(%error, peer = %peer.name, "cannot store a peer's generation");
         }
+        // A restore changes the logs before the cohort, so the cohort is read first.
+        let cohort = sent.is_stale.then(|| self.recovery.cohort());
         let mut groups = Vec::new();
         if sent.is_stale {
             let member = RaftNodeId::derive(&peer.name, &peer.incarnation);
@@ -610,7 +612,7 @@ impl Generations {
             generation: lock(&self.progress).announced,
             seen,
             groups,
-            cohort: sent.is_stale.then(|| self.recovery.cohort()),
+            cohort,
         }
     }
 }

@@ -133,6 +133,11 @@ impl Restore {
         self.is_waiting() || self.due_plan().is_some()
     }
 
+    /// The members without which this node cannot decide.
+    pub(crate) fn awaited(&self) -> Vec<NodeName> {
+        lock(&self.progress).silent.clone()
+    }
+
     /// Says for whom an unsettled node waits.
     pub(crate) fn describe_wait(&self) -> String {
         let progress = lock(&self.progress);

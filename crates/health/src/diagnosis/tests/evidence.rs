@@ -232,11 +232,15 @@ fn a_history_that_differs_names_the_member_and_not_those_that_report_it() {
     let differs = |severity| vec![fault(Cause::HistoryDiffers, severity, what, "node-3")];
     scene.evidence(1).faults = differs(Some(Severity::Warning));
     scene.evidence(2).faults = differs(Some(Severity::Warning));
+    let running = std::mem::replace(&mut scene.node(3).contact, Contact::Closed);
+    assert_eq!(scene.summary(), "degraded: history_differs node-3");
     let found = scene.findings().remove(0);
-    assert_eq!(found.cause, Cause::HistoryDiffers);
-    assert_eq!(found.subjects, ["node-3"]);
-    assert_eq!(found.message, format!("node-3 has stopped: {what}."));
+    assert_eq!(found.message, format!("node-3 had to stop: {what}."));
     assert!(found.action.contains("#replace-a-lost-node"));
+
+    scene.node(3).contact = running;
+    assert!(scene.findings().is_empty());
+    assert!(notices(&scene.facts()).contains(&found));
 
     scene.evidence(1).faults = differs(None);
     scene.evidence(2).faults.clear();

@@ -38,6 +38,12 @@ fn a_stale_view_is_never_healthy_and_does_not_judge_partitions() {
     assert_eq!(scene.summary(), expected);
     let expected = "Quorum lost: node-1 reaches 1 of 3 voters and needs 2.";
     assert_eq!(scene.findings()[0].message, expected);
+
+    scene.standing = Standing::Restoring(vec![NodeName::new("node-3").unwrap()]);
+    let found = scene.findings().remove(0);
+    let expected = "node-1 was restored from a backup, and waits for node-3.";
+    assert_eq!(found.message, expected);
+    assert!(found.action.contains("backup proceed"), "{}", found.action);
 }
 
 #[test]
