@@ -166,6 +166,7 @@ impl Positions {
         high_watermarks: &[(PartitionId, Offset)],
     ) -> io::Result<()> {
         if self.writer().is_none() {
+            self.table().checkpoint_in_memory(high_watermarks);
             return Ok(());
         }
         let stamp = self.table().stamp.saturating_add(1);

@@ -13,7 +13,7 @@
 use std::io;
 
 use rivven_core_types::{
-    CompactionState, LogError, Offset, PartitionId, ReplicaLog, UnixMillis, wire,
+    CompactionState, LogConfig, LogError, Offset, PartitionId, ReplicaLog, UnixMillis, wire,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,8 +60,9 @@ struct Packed {
     mark: Option<Offset>,
     has_unsynced_dir_entry: bool,
     generation: u64,
-    segment_bytes: u64,
-    retention: Retention,
+    /// `None` stands for the default in both, which most logs have.
+    segment_bytes: Option<u64>,
+    retention: Option<Retention>,
     scrubber: Scrubber,
     checkpoint: Checkpoint,
     evictor: Evictor,
@@ -81,8 +82,9 @@ impl IdleLog {
             mark: log.mark.value(),
             has_unsynced_dir_entry: log.flusher.gate().has_unsynced_dir_entry(),
             generation: log.flusher.generation(),
-            segment_bytes: log.appender.segment_bytes(),
-            retention: log.retention.clone(),
+            segment_bytes: Some(log.appender.segment_bytes())
+                .filter(|bytes| *bytes != LogConfig::default().segment_bytes),
+            retention: Some(log.retention.clone()).filter(|own| *own != Retention::default()),
             scrubber: log.scrubber,
             checkpoint: log.checkpoint,
             evictor: log.evictor.clone(),
@@ -121,16 +123,18 @@ impl IdleLog {
         if packed.has_unsynced_dir_entry {
             flusher.gate().add_dir_entry();
         }
+        let segment_bytes =
+            (packed.segment_bytes).unwrap_or_else(|| LogConfig::default().segment_bytes);
         Ok(SegmentLog {
             segments,
             epochs: LeaderEpochs::new(epochs, packed.has_unsaved_epoch),
             health: Health::default(),
-            appender: Appender::new(packed.segment_bytes, context.config.index_interval_bytes),
+            appender: Appender::new(segment_bytes, context.config.index_interval_bytes),
             flusher,
             mark: DurableMark::restore(files, &dir, packed.mark),
             evictor: packed.evictor,
             hints: ReadHints::default(),
-            retention: packed.retention,
+            retention: packed.retention.unwrap_or_default(),
             scrubber: packed.scrubber,
             unfinished: Unfinished::default(),
             checkpoint: packed.checkpoint,

@@ -37,7 +37,7 @@ impl Span {
 }
 
 /// A topic's retention settings, and the rules that apply them.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Retention {
     config: LogConfig,
 }

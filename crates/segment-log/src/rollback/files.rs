@@ -18,7 +18,7 @@ const POSITIONS: &str = "POSITIONS";
 pub(super) const SLOT_BYTES: usize = 64;
 const STAMP_BYTES: usize = FRAME_BYTES + 8;
 const POSITION_BYTES: usize = FRAME_BYTES + 32;
-const NO_EPOCH: i32 = -1;
+pub(super) const NO_EPOCH: i32 = -1;
 
 /// How far a log is known to have had committed records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{Offset, PartitionId};
+use rivven_core_types::{LeaderEpoch, Offset, PartitionId, PartitionMap};
 
-use super::files::{self, Position, SLOT_BYTES};
+use super::files::{self, NO_EPOCH, Position, SLOT_BYTES};
 use crate::state_files::epoch_table::EpochTable;
 
 /// A slot that must be written. Without an `entry` it is free.
@@ -22,7 +22,7 @@ struct Entry {
     position: Position,
     /// The log end. `None` for a log that this store has not opened, such as one of another store.
     end: Option<Offset>,
-    /// The log's epochs. Empty while the position is at the log end, so that idle logs stay small.
+    /// The log's epochs. Empty while the position is at the log end.
     epochs: EpochTable,
 }
 
@@ -53,11 +53,46 @@ impl Entry {
     }
 }
 
+/// The entry of a used log whose position is its end. Most logs are idle, so it is kept small.
+#[derive(Debug, Clone, Copy)]
+struct IdleEntry {
+    offset: Offset,
+    epoch: i32,
+    slot: u32,
+}
+
+impl IdleEntry {
+    fn of(entry: &Entry) -> Option<Self> {
+        let Position { offset, epoch } = entry.position;
+        (entry.is_used && entry.end == Some(offset)).then(|| Self {
+            offset,
+            epoch: epoch.map_or(NO_EPOCH, LeaderEpoch::get),
+            slot: entry.slot,
+        })
+    }
+
+    fn expand(self) -> Entry {
+        let epoch = (self.epoch != NO_EPOCH).then(|| LeaderEpoch::new(self.epoch));
+        Entry {
+            slot: self.slot,
+            is_used: true,
+            position: Position {
+                offset: self.offset,
+                epoch,
+            },
+            end: Some(self.offset),
+            epochs: EpochTable::default(),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Table {
     /// The highest stamp that is durable inside the directory.
     pub(super) stamp: u64,
     entries: BTreeMap<PartitionId, Entry>,
+    /// The entries that were idle at the last checkpoint. They are not in `entries`.
+    idle: PartitionMap<IdleEntry>,
     /// The number of slots for positions. They follow the stamp's.
     slots: u32,
     free: Vec<u32>,
@@ -68,6 +103,7 @@ impl Table {
         let mut table = Self {
             stamp,
             entries: BTreeMap::new(),
+            idle: PartitionMap::default(),
             slots: 0,
             free: Vec::new(),
         };
@@ -77,7 +113,22 @@ impl Table {
         table
     }
 
+    /// Moves a log's entry to `entries`, if it is idle.
+    fn wake(&mut self, partition: PartitionId) {
+        let idle = self.idle.remove(&partition);
+        self.entries
+            .extend(idle.map(|idle| (partition, idle.expand())));
+    }
+
+    /// The slots that are in use, and their contents.
+    fn stored(&self) -> impl Iterator<Item = (u32, (PartitionId, Position))> {
+        let of = |id: PartitionId, entry: &Entry| Some((entry.slot, entry.stored(id)?));
+        let idle = (self.idle.iter()).filter_map(move |(id, idle)| of(id, &idle.expand()));
+        idle.chain(self.entries.iter().filter_map(move |(id, e)| of(*id, e)))
+    }
+
     fn entry(&mut self, partition: PartitionId) -> &mut Entry {
+        self.wake(partition);
         self.entries.entry(partition).or_insert_with(|| Entry {
             slot: self.free.pop().unwrap_or_else(|| {
                 self.slots += 1;
@@ -91,11 +142,18 @@ impl Table {
     }
 
     pub(super) fn offsets(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
-        let stored = self.entries.iter().filter_map(|(id, e)| e.stored(*id));
-        stored.map(|(partition, position)| (partition, position.offset))
+        self.stored()
+            .map(|(_, (partition, position))| (partition, position.offset))
     }
 
     pub(super) fn observe(&mut self, partition: PartitionId, end: Offset, epochs: &EpochTable) {
+        if self
+            .idle
+            .get(&partition)
+            .is_some_and(|idle| idle.offset == end)
+        {
+            return;
+        }
         let entry = self.entry(partition);
         (entry.is_used, entry.end) = (true, Some(end));
         if end != entry.position.offset && entry.epochs.last() != epochs.last() {
@@ -119,9 +177,32 @@ impl Table {
             entry.is_used
         });
         for (partition, offset) in high_watermarks.iter().filter(|(_, o)| *o > Offset::ZERO) {
-            let entry = self.entry(*partition);
-            entry.move_to(entry.position.offset.max(*offset));
+            if !self.idle.contains_key(partition) {
+                let entry = self.entry(*partition);
+                entry.move_to(entry.position.offset.max(*offset));
+            }
         }
+        self.pack_idle();
+    }
+
+    /// Like [`Self::checkpoint`], while no file is kept. It leaves all signs of a loss as they are.
+    pub(super) fn checkpoint_in_memory(&mut self, high_watermarks: &[(PartitionId, Offset)]) {
+        for (partition, offset) in high_watermarks {
+            if let Some(entry) = self.entries.get_mut(partition)
+                && entry.end >= Some(entry.position.offset)
+            {
+                entry.move_to(entry.position.offset.max(*offset));
+            }
+        }
+        self.pack_idle();
+    }
+
+    fn pack_idle(&mut self) {
+        self.entries.retain(|partition, entry| {
+            let idle = IdleEntry::of(entry);
+            idle.map(|idle| self.idle.insert(*partition, idle))
+                .is_none()
+        });
     }
 
     pub(super) fn record(
@@ -130,6 +211,7 @@ impl Table {
         high_watermark: Offset,
         log_end: Offset,
     ) -> Option<Change> {
+        self.wake(partition);
         if high_watermark == Offset::ZERO && !self.entries.contains_key(&partition) {
             return None;
         }
@@ -146,6 +228,7 @@ impl Table {
         end: Offset,
         epochs: &EpochTable,
     ) -> Option<Change> {
+        self.wake(partition);
         let entry = self.entries.get_mut(&partition)?;
         let before = entry.position;
         entry.epochs = epochs.clone();
@@ -156,6 +239,7 @@ impl Table {
     }
 
     pub(super) fn forget(&mut self, partition: PartitionId) -> Option<Change> {
+        self.wake(partition);
         let slot = self.entries.remove(&partition)?.slot;
         self.free.push(slot);
         Some(Change {
@@ -169,10 +253,8 @@ impl Table {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut slots = vec![[0; SLOT_BYTES]; self.slots as usize + 1];
         slots[0] = files::encode_stamp(self.stamp);
-        for (partition, entry) in &self.entries {
-            if let Some((partition, position)) = entry.stored(*partition) {
-                slots[entry.slot as usize] = files::encode(partition, position);
-            }
+        for (slot, (partition, position)) in self.stored() {
+            slots[slot as usize] = files::encode(partition, position);
         }
         slots.into_flattened()
     }

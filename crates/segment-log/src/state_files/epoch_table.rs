@@ -15,10 +15,20 @@ const MAX_EPOCHS: usize = (frame::MAX_EPOCHS_FILE_BYTES - 64) / ENTRY_BYTES;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EpochTable {
-    entries: Vec<(LeaderEpoch, Offset)>,
+    /// No `Vec`, because every idle log has one and it rarely changes.
+    entries: Box<[(LeaderEpoch, Offset)]>,
 }
 
 impl EpochTable {
+    /// Changes the entries. Returns whether their number has changed.
+    fn edit(&mut self, change: impl FnOnce(&mut Vec<(LeaderEpoch, Offset)>)) -> bool {
+        let mut entries = std::mem::take(&mut self.entries).into_vec();
+        let before = entries.len();
+        change(&mut entries);
+        self.entries = entries.into();
+        self.entries.len() != before
+    }
+
     /// The epochs and their start offsets.
     pub(crate) fn entries(&self) -> &[(LeaderEpoch, Offset)] {
         &self.entries
@@ -57,9 +67,10 @@ impl EpochTable {
     /// Drops every entry with an equal or greater epoch or start offset, then adds this one
     /// (Kafka's `LeaderEpochFileCache.assign`).
     pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
-        self.entries.retain(|(e, s)| *e < epoch && *s < start);
-        self.entries.reserve_exact(1);
-        self.entries.push((epoch, start));
+        self.edit(|entries| {
+            entries.retain(|(e, s)| *e < epoch && *s < start);
+            entries.push((epoch, start));
+        });
     }
 
     /// See [`rivven_core_types::ReplicaLog::epoch_end`].
@@ -92,9 +103,7 @@ impl EpochTable {
 
     /// Drops the entries that start at or beyond `end`. Returns whether there were any.
     pub(crate) fn truncate(&mut self, end: Offset) -> bool {
-        let before = self.entries.len();
-        self.entries.retain(|(_, start)| *start < end);
-        self.entries.len() != before
+        self.edit(|entries| entries.retain(|(_, start)| *start < end))
     }
 
     /// Whether an epoch starts beyond `end`.
@@ -105,9 +114,7 @@ impl EpochTable {
     /// Drops the entries that start beyond `end`, and returns whether there were any. An epoch
     /// without records may start exactly at `end` (KAFKA-7415).
     pub(crate) fn drop_beyond(&mut self, end: Offset) -> bool {
-        let before = self.entries.len();
-        self.entries.retain(|(_, start)| *start <= end);
-        self.entries.len() != before
+        self.edit(|entries| entries.retain(|(_, start)| *start <= end))
     }
 
     /// Drops the epochs that are entirely below `log_start`. Returns whether anything changed.
@@ -118,7 +125,7 @@ impl EpochTable {
         let Some(first) = after.checked_sub(1) else {
             return false;
         };
-        self.entries.drain(..first);
+        self.edit(|entries| drop(entries.drain(..first)));
         match self.entries.first_mut() {
             Some((_, start)) if *start != log_start => {
                 *start = log_start;
@@ -135,7 +142,7 @@ impl EpochTable {
             Some((last, _)) if epoch < last => false,
             Some((last, _)) if epoch == last => true,
             _ => {
-                self.entries.push((epoch, base));
+                self.edit(|entries| entries.push((epoch, base)));
                 true
             }
         }
@@ -163,6 +170,7 @@ impl EpochTable {
             }
             entries.push((epoch, start));
         }
+        let entries = entries.into();
         Ok(Some(Self { entries }))
     }
 

@@ -428,20 +428,28 @@ impl Table {
     }
 }
 
+/// The sessions that watch a log. No `Vec`, because every idle replica has one.
+pub(crate) type Watchers = Box<[Weak<Session>]>;
+
 /// Notifies every session that watches a log, and removes closed sessions.
-pub(crate) fn notify(watchers: &mut Vec<Weak<Session>>, action: impl Fn(&Session)) {
-    watchers.retain(|watcher| match watcher.upgrade() {
-        Some(session) => {
-            action(&session);
-            true
-        }
-        None => false,
-    });
+pub(crate) fn notify(watchers: &mut Watchers, action: impl Fn(&Session)) {
+    for session in watchers.iter().filter_map(Weak::upgrade) {
+        action(&session);
+    }
+    forget_closed(watchers);
+}
+
+pub(crate) fn forget_closed(watchers: &mut Watchers) {
+    let is_open = |watcher: &Weak<Session>| watcher.strong_count() > 0;
+    if !watchers.iter().all(is_open) {
+        let all = std::mem::take(watchers).into_iter();
+        *watchers = all.filter(is_open).collect();
+    }
 }
 
 /// Adds a session to those that are notified when a log changes, replacing an older session of the
 /// same broker. A late fetch of the older session changes nothing.
-pub(crate) fn watch(watchers: &mut Vec<Weak<Session>>, session: &Arc<Session>) {
+pub(crate) fn watch(watchers: &mut Watchers, session: &Arc<Session>) {
     let this = Arc::downgrade(session);
     let key = (session.node_epoch, session.id);
     let stays = |watcher: &Weak<Session>| {
@@ -453,13 +461,12 @@ pub(crate) fn watch(watchers: &mut Vec<Weak<Session>>, session: &Arc<Session>) {
     if watchers.iter().any(stays) {
         return;
     }
-    watchers.retain(|watcher| {
+    let others = std::mem::take(watchers).into_iter().filter(|watcher| {
         watcher
             .upgrade()
             .is_some_and(|other| other.broker != session.broker)
     });
-    watchers.reserve_exact(1);
-    watchers.push(this);
+    *watchers = others.chain([this]).collect();
 }
 
 #[cfg(test)]

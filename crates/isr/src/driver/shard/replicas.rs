@@ -17,7 +17,7 @@ use crate::core::transactions::WriteKind;
 use crate::core::{ClusterView, Flushed, Output, PartitionReplica, ProduceIn};
 use crate::driver::api::LocalLog;
 use crate::driver::command::{FlushDone, Positions, Wanted};
-use crate::driver::fetch::session::notify;
+use crate::driver::fetch::session::{forget_closed, notify};
 use crate::driver::fetcher::signal;
 use crate::error::ReplicationError;
 use acks::PendingAcks;
@@ -486,7 +486,7 @@ impl Replicas {
             if !outputs.is_empty() {
                 pending.push((partition, outputs));
             }
-            replica.watchers.retain(|w| w.strong_count() > 0);
+            forget_closed(&mut replica.watchers);
             lagging += replica.core.lagging_followers(max, &*replica.log).len();
         }
         for (partition, mut outputs) in pending {

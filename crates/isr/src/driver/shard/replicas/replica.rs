@@ -1,13 +1,11 @@
 //! One open replica in a shard.
 
-use std::sync::Weak;
-
 use rivven_core_types::{FlushTicket, Offset, PartitionId, ReplicaLog};
 
 use super::positions::SentPositions;
 use crate::core::PartitionReplica;
 use crate::driver::api::events::ReplicaEvent;
-use crate::driver::fetch::session::Session;
+use crate::driver::fetch::session::Watchers;
 use crate::driver::shard::committed_tail::TailCopy;
 
 /// A replica's state machine and its log.
@@ -15,7 +13,7 @@ pub(crate) struct Replica {
     pub(crate) core: PartitionReplica,
     pub(crate) log: Box<dyn ReplicaLog>,
     /// The follower sessions to notify when this log changes.
-    pub(crate) watchers: Vec<Weak<Session>>,
+    pub(crate) watchers: Watchers,
     pub(crate) sent: SentPositions,
     /// The copy of committed records that are about to be truncated.
     pub(crate) tail_copy: Option<Box<TailCopy>>,
@@ -39,7 +37,7 @@ impl Replica {
             has_unsynced_catch_up: false,
             core,
             log,
-            watchers: Vec::new(),
+            watchers: Watchers::default(),
             sent: SentPositions::default(),
             tail_copy: None,
             has_size_limit: false,

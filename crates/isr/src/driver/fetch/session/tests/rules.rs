@@ -249,7 +249,7 @@ fn a_log_is_watched_by_the_newest_session_of_a_broker_whoever_comes_last() {
     let next = sessions.of(BROKER, &header(7, 5, 0, 0)).unwrap();
     let reborn = sessions.of(BROKER, &header(8, 1, 0, 0)).unwrap();
     let unknown = sessions.of(BrokerId::new(3), &header(9, 9, 0, 0)).unwrap();
-    let mut watchers = Vec::new();
+    let mut watchers = Box::default();
     // The last fetch of an earlier session may reach a log after the first of a later one.
     for session in [&unknown, &next, &first, &reborn, &next, &first] {
         watch(&mut watchers, session);
