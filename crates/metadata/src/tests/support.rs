@@ -322,12 +322,17 @@ fn check_after(command: Option<&Command>, before: &ClusterState, after: &Cluster
         let needs_new_leader_epoch = p.leader != old.leader
             || old.replicas.iter().any(is_removed)
             || is_laxer && before.level() >= MetadataLevel::SECOND;
-        // One command may both replace an ISR member and complete the reassignment.
         let raised = p.leader_epoch.get() - old.leader_epoch.get();
-        assert!(
-            (raised > 0) == needs_new_leader_epoch && (0..=2).contains(&raised),
-            "{old:?} -> {p:?}"
-        );
+        let is_right = match command {
+            Some(Command::RaiseCounters(to)) => {
+                !needs_new_leader_epoch
+                    && (0..=(to.leader_epoch.get() - old.leader_epoch.get()).max(0))
+                        .contains(&raised)
+            }
+            // One command may both replace an ISR member and complete the reassignment.
+            _ => (raised > 0) == needs_new_leader_epoch && (0..=2).contains(&raised),
+        };
+        assert!(is_right, "{old:?} -> {p:?}");
         let is_in_feed = after.partition_changed_at(&p.id) > Some(before.applied());
         assert_eq!(is_in_feed, p != old);
     }

@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::transaction::{
-    Enlistment, Inquiry, IsolationLevel, Marker, Outcome, Producer, Protocol, Resolution,
+    Enlistment, Inquiry, IsolationLevel, LogPoint, Marker, Outcome, Producer, Protocol, Resolution,
     TransactionAuthority, TransactionError, TransactionNumber, TransactionalId,
 };
 use rivven_core_types::{
-    BoxFuture, Durability, Offset, PartitionId, ReplicaLog, split_stored_batches,
+    BoxFuture, Durability, LeaderEpoch, Offset, PartitionId, ReplicaLog, split_stored_batches,
 };
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -198,9 +198,14 @@ async fn pipelined_batches_keep_their_order_behind_an_enlistment() {
     }
     assert_eq!(next_epoch.await, Err(TransactionError::Concurrent.into()));
     let id = TransactionalId::new("orders").unwrap();
-    let asked = |who| Enlistment::new(id.clone(), who, vec![cluster.partition], Protocol::V1);
+    let asked = |who, log_end| {
+        let mut asked = Enlistment::new(id.clone(), who, vec![cluster.partition], Protocol::V1);
+        let log_end = LogPoint::new(LeaderEpoch::new(0), at(log_end));
+        asked.log_ends.insert(cluster.partition, log_end);
+        asked
+    };
     let enlistments = coordinator.enlistments.lock().unwrap();
-    assert_eq!(*enlistments, [asked(P), asked(P.next_epoch())]);
+    assert_eq!(*enlistments, [asked(P, 0), asked(P.next_epoch(), 1)]);
 }
 
 #[tokio::test(start_paused = true)]
