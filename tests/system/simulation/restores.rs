@@ -180,17 +180,36 @@ async fn a_log_moves_the_counters_that_older_metadata_has_forgotten() {
 async fn a_node_with_another_history_stops_and_an_incident_names_it() {
     let mut fixture = Fixture::new(3, 3, 2).await;
     let copies = [0, 1].map(|n| fixture.back_up(n));
+    // Both histories go on in the same term, so Raft takes their entries for equal.
+    kill_all(&mut fixture);
+    for n in 0..3 {
+        fixture.cluster.boot(n).await.unwrap();
+    }
+    fixture.wait_healthy().await;
+    let term = any(&fixture.cluster).raft_status().term;
     for n in 0..20 {
         create(&fixture.cluster, &format!("late-{n}")).await;
     }
+    fixture.pass(5).await;
     let newest = fixture.back_up(2);
     kill_all(&mut fixture);
     for (n, copy) in copies.into_iter().enumerate() {
         fixture.restore(n, copy).await;
     }
     fixture.write(1).await;
+    assert_eq!(any(&fixture.cluster).raft_status().term, term);
     fixture.restore(2, newest).await;
     let third = fixture.cluster.nodes[2].coordinator.clone().unwrap();
+    // The third node has seen later generations of the others. They exit, and are started again.
+    for n in 0..2 {
+        let older = fixture.cluster.nodes[n].coordinator.clone().unwrap();
+        let has_exited = |_: &SimCluster| older.watch_failure().borrow().is_some();
+        assert!(fixture.cluster.wait(LIMIT, has_exited).await);
+    }
+    (0..2).for_each(|n| fixture.cluster.kill(n));
+    for n in 0..2 {
+        fixture.cluster.boot(n).await.unwrap();
+    }
     let has_failed = |_: &SimCluster| third.watch_failure().borrow().is_some();
     assert!(fixture.cluster.wait(LIMIT, has_failed).await);
     let failure = format!("{:?}", third.watch_failure().borrow());
@@ -198,7 +217,8 @@ async fn a_node_with_another_history_stops_and_an_incident_names_it() {
     fixture.cluster.kill(2);
     let names_it = |i: &Incident| matches!(i, Incident::HistoryDiffers { node, .. } if node.as_str() == "node-3");
     assert!(incidents(&fixture.cluster).iter().any(names_it));
-    fixture.write(1).await;
+    let has_leader = |cluster: &SimCluster| cluster.controller().is_some();
+    assert!(fixture.cluster.wait(LIMIT, has_leader).await);
 }
 
 #[tokio::test(start_paused = true)]
