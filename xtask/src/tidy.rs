@@ -93,11 +93,6 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
             &read("Cargo.toml")?,
             &read_optional_at(&workspace, ".cargo/config.toml"),
         ),
-        manifests::check_openraft_pins(
-            &read("Cargo.lock")?,
-            &read("Cargo.toml")?,
-            &read("crates/raft-store/Cargo.toml")?,
-        ),
         manifests::check_top_level(&entries(&workspace.root)?),
         sources::check(&sources),
         cycles::check(&sources),

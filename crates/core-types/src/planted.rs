@@ -176,16 +176,8 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "Raft section 8: a command whose Raft core has died is reported as applied, although its outcome is unknown",
     ),
     bug(
-        "raft-store.leader-restored",
-        "openraft: a restarted leader continues in its term without its unsynced entries",
-    ),
-    bug(
         "raft-store.lease-outlives-the-promise",
         "a leader's read lease lasts longer than its voters' promise not to elect another leader",
-    ),
-    bug(
-        "raft-store.promise-forgotten",
-        "a restarted voter votes for a new leader while the old leader's lease is still valid",
     ),
     bug(
         "raft-store.snapshot-without-barrier",

@@ -305,9 +305,6 @@ pub struct RaftNodeOptions {
     /// Enables lease reads ([`RaftHandle::lease_barrier`](crate::RaftHandle::lease_barrier)). Off
     /// by default.
     ///
-    /// Each start then takes `election_timeout_max_ms` longer: the node waits until any lease that
-    /// it granted to a leader before the restart has expired.
-    ///
     /// All voters must enable it and use the same `election_timeout_max_ms`. Their clocks must run
     /// within 5 % of real time and must never stop, even while a machine sleeps or a virtual
     /// machine is suspended or migrated.

@@ -3,9 +3,9 @@
 //! the leader's process exits. It also compares the members' histories.
 
 mod comparison;
+mod heartbeats;
 pub(crate) mod instance;
 mod leader_watch;
 mod rebuild;
 mod snapshot_trigger;
 pub(crate) mod supervisor;
-mod timers;

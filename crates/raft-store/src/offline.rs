@@ -284,7 +284,7 @@ fn members(membership: &Membership, voters: bool) -> Vec<Member> {
     let ids: Vec<u64> = if voters {
         membership.voter_ids().collect()
     } else {
-        membership.learner_ids().collect()
+        membership.non_write_voter_ids().collect()
     };
     let known = |id: u64| Some(member(id, membership.get_node(&id)?));
     ids.into_iter().filter_map(known).collect()

@@ -25,7 +25,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Command, u64, PeerNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, PeerNode>;
+    type Payload = EntryPayload<Command, Membership>;
     type Entry = openraft::Entry<CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = crate::runtime::NodeRuntime;
     type Responder<T>
@@ -43,8 +45,8 @@ pub(crate) type LogId = openraft::LogId<CommittedLeaderId<u64>>;
 pub(crate) type Vote = <TypeConfig as RaftTypeConfig>::Vote;
 pub(crate) type Entry = <TypeConfig as RaftTypeConfig>::Entry;
 pub(crate) type Membership = openraft::Membership<u64, PeerNode>;
-pub(crate) type LastMembership = StoredMembership<CommittedLeaderId<u64>, u64, PeerNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId<u64>, u64, PeerNode>;
+pub(crate) type LastMembership = StoredMembership<CommittedLeaderId<u64>, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId<u64>, Membership>;
 
 /// An opaque command.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -87,36 +87,6 @@ pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
     findings
 }
 
-/// openraft accepts newer releases of its own parts, and a user's lock file is not ours. So
-/// raft-store must depend on each part, at exactly the version of openraft.
-pub(super) fn check_openraft_pins(lock: &str, root: &str, raft_store: &str) -> Vec<Finding> {
-    let locked: Vec<String> = lines(lock).map(|(_, line)| line).collect();
-    let parts = locked.windows(2).filter_map(|pair| {
-        let name = pair.first()?.strip_prefix("name=")?.trim_matches('"');
-        let version = pair.last()?.strip_prefix("version=")?.trim_matches('"');
-        name.starts_with("openraft").then_some((name, version))
-    });
-    // A lock file is sorted by name, so openraft itself comes first.
-    let Some((_, version)) = parts.clone().next() else {
-        return Vec::new();
-    };
-    let pin = format!("\"={version}\"");
-    let is_pinned = |name: &str| {
-        let key = format!("{name}=");
-        lines(root).any(|(_, line)| line.starts_with(&key) && line.contains(&pin))
-            && has_line(
-                raft_store,
-                "dependencies",
-                &format!("{name}.workspace=true"),
-            )
-    };
-    let loose = parts.filter(|(name, _)| !is_pinned(name));
-    let text = format!("raft-store must depend on it, pinned to {pin}");
-    loose
-        .map(|(name, _)| Finding::new("openraft-pin", name, text.clone()))
-        .collect()
-}
-
 /// The top folder holds exactly what a newcomer expects there.
 pub(super) fn check_top_level(entries: &[String]) -> Vec<Finding> {
     const ALLOWED: [&str; 13] = [
@@ -212,23 +182,6 @@ mod tests {
         assert_eq!(check_profiles("", "").len(), 2);
         let flags = "[build]\nrustflags = [\"-Cpanic=abort\"]\n";
         assert_eq!(check_profiles(good, flags).len(), 1);
-    }
-
-    #[test]
-    fn a_part_of_openraft_that_users_resolve_freely_is_found() {
-        let package = |name| format!("[[package]]\nname = \"{name}\"\nversion = \"1.0.0\"\n");
-        let lock = ["openraft", "openraft-rt", "redb"].map(package).concat();
-        let root = "openraft = { version = \"=1.0.0\" }\nopenraft-rt = \"=1.0.0\"\n";
-        let user = "[dependencies]\nopenraft.workspace = true\nopenraft-rt.workspace = true\n";
-        let loose = |root: &str, user: &str| -> Vec<String> {
-            let found = check_openraft_pins(&lock, root, user);
-            found.into_iter().map(|f| f.place).collect()
-        };
-        assert!(loose(root, user).is_empty());
-        let unpinned = root.replace("rt = \"=", "rt = \"");
-        assert_eq!(loose(&unpinned, user), ["openraft-rt"]);
-        let unused = user.replace("openraft-rt", "redb");
-        assert_eq!(loose(root, &unused), ["openraft-rt"]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::network::lease::Lease;
 use crate::network::receiver::Receiver;
 use crate::network::sender::Network;
 use crate::runtime::worker::Worker;
-use crate::runtime::{carry, guard, sleep};
+use crate::runtime::{carry, guard};
 use crate::storage::identity::Identity;
 use crate::storage::log::database::{Change, Db, SnapshotRecord, Stored, database_path};
 use crate::storage::log::disk::DiskLog;
@@ -61,8 +61,7 @@ pub(crate) struct Instance {
     pub(crate) learners: Learners,
 }
 
-/// Builds openraft's configuration. Four of its defaults lose data or do not suit this crate; a
-/// test below checks the overrides.
+/// Builds openraft's configuration. A test below checks the overrides that matter most.
 pub(crate) fn raft_config(
     config: &RaftNodeConfig,
     options: &RaftNodeOptions,
@@ -71,8 +70,9 @@ pub(crate) fn raft_config(
     let built = Config {
         cluster_name: format!("rivven-{}", options.group),
         // openraft uses this as the deadline of a heartbeat's response, so it must exceed the round
-        // trip. `timers` sends the heartbeats, at the configured interval.
+        // trip. `heartbeats` sends them, at the configured interval.
         heartbeat_interval: config.election_timeout_min_ms.saturating_sub(1),
+        enable_tick: false,
         election_timeout_min: config.election_timeout_min_ms,
         election_timeout_max: config.election_timeout_max_ms,
         install_snapshot_timeout: millis(options.limits.install_snapshot_timeout),
@@ -81,8 +81,7 @@ pub(crate) fn raft_config(
         max_in_snapshot_log_to_keep: options.limits.logs_kept_behind_snapshot,
         purge_batch_size: options.limits.purge_batch_entries,
         enable_pre_vote: Some(true),
-        // A restarted leader must campaign again. It has lost its unsynced log tail, so in the same
-        // term it would write new entries at indexes where followers hold the old ones.
+        // A restarted leader would campaign without a pre-vote, and so depose its successor.
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         ..Config::default()
@@ -273,12 +272,6 @@ impl Context {
             }
         };
         let promise = Duration::from_millis(self.config.election_timeout_max_ms);
-        if self.options.lease_reads {
-            // A follower that accepts an AppendEntries request promises not to vote for a while,
-            // and openraft does not persist that. Wait until any promise from before the restart
-            // has expired, since a leader's lease may still rely on it.
-            sleep(promise).await;
-        }
         let lease = Arc::new(Lease::new(promise));
         let learners = Learners::default();
         let network = Network {
@@ -362,7 +355,7 @@ impl Instance {
             .await;
         let loaded = loaded.map_err(|e| RaftStoreError::Raft(e.to_string()))?;
         if may_campaign && loaded.membership_config.voter_ids().eq([own_id]) {
-            // The only voter need not wait for openraft's first tick. If the core has died already,
+            // The only voter need not wait for an election timeout. If the core has died already,
             // the supervisor notices that.
             self.raft.trigger().elect(false).await.unwrap_or_default();
         }
@@ -384,7 +377,6 @@ impl Instance {
 mod tests {
     use super::*;
 
-    /// With openraft's defaults, a restarted leader continues in its old term and loses data.
     #[test]
     fn a_restarted_leader_campaigns_again_and_other_unsafe_defaults_are_off() {
         let options = RaftNodeOptions::default();

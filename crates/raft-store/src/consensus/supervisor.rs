@@ -21,7 +21,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use crate::consensus::instance::{Context, Instance, Store};
 use crate::consensus::rebuild::Rebuild;
 use crate::consensus::snapshot_trigger::SnapshotTrigger;
-use crate::consensus::{comparison, leader_watch, timers};
+use crate::consensus::{comparison, heartbeats, leader_watch};
 use crate::error::RaftStoreError;
 use crate::network::history::Findings;
 use crate::runtime::{
@@ -86,7 +86,7 @@ fn translate(group: RaftGroupId, restarts: u64, metrics: &RaftMetrics<TypeConfig
         known.collect::<Vec<_>>()
     };
     let voters = members(membership.voter_ids().collect());
-    let learners = members(membership.membership().learner_ids().collect());
+    let learners = members(membership.membership().non_write_voter_ids().collect());
     let leader = metrics
         .current_leader
         .and_then(|id| membership.get_node(&id));
@@ -301,19 +301,20 @@ impl Shared {
         while let Some(instance) = self.instance.load_full() {
             let campaigning = self.may_campaign().then(|| {
                 let context = Arc::clone(&self.context);
-                let timers = spawn(timers::run(Arc::clone(&context), instance.raft.clone()));
+                let heartbeats =
+                    spawn(heartbeats::run(Arc::clone(&context), instance.raft.clone()));
                 (
-                    timers,
+                    heartbeats,
                     spawn(leader_watch::run(context, instance.raft.clone())),
                 )
             });
             let comparing = spawn(comparison::run(Arc::clone(&self), Arc::clone(&instance)));
             let ended = self.watch_core(&instance, &mut stop).await;
             comparing.abort();
-            if let Some((timers, watch)) = campaigning {
+            if let Some((heartbeats, watch)) = campaigning {
                 watch.abort();
-                timers.abort();
-                drop((watch.await, timers.await));
+                heartbeats.abort();
+                drop((watch.await, heartbeats.await));
             }
             drop(comparing.await);
             self.instance.store(None);

@@ -85,7 +85,7 @@ impl RaftHandle {
         Ok(RaftMembership {
             outgoing: named(membership, all.difference(&newest).copied()),
             voters: named(membership, newest),
-            learners: named(membership, membership.learner_ids()),
+            learners: named(membership, membership.non_write_voter_ids()),
             matched: matched
                 .filter(|(member, _)| **member != own)
                 .filter_map(|(member, at)| Some((id(member), LogIndex::new(at.as_ref()?.index))))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use openraft::errors::{ClientWriteError, RaftError};
+use openraft::raft::WriteOption;
 use rivven_core_types::limits::MAX_COMMAND_BYTES;
 use rivven_core_types::{BoxFuture, LogIndex, ProposeError, Proposed, Proposer, RaftGroupId};
 
@@ -121,7 +122,7 @@ impl RaftHandle {
         let wait = async {
             let written = instance
                 .raft
-                .client_write_many(commands.into_iter().map(Command));
+                .client_write_many(commands.into_iter().map(Command), WriteOption::default());
             let mut written = written.await.map_err(unknown)?;
             while let Some(one) = written.next().await {
                 outcomes.push(match one {

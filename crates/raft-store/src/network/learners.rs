@@ -42,7 +42,7 @@ impl Learners {
             let membership = metrics.membership_config.membership();
             let voters = membership.get_joint_config();
             !voters.iter().any(|set| set.contains(&id))
-                && membership.learner_ids().nth(FEW).is_some()
+                && membership.non_write_voter_ids().nth(FEW).is_some()
         })
     }
 }

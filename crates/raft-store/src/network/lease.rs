@@ -2,10 +2,8 @@
 //! section 6.4.1).
 //!
 //! A voter that accepts an AppendEntries request grants no vote for the next
-//! `election_timeout_max`. openraft keeps a lease on that basis too. However, it may count a
-//! response as also acknowledging a later request that the voter has not seen, and start the lease
-//! at that request's send time. Its lease then outlasts the promise by the response's latency. This
-//! module uses the send time of the request that was actually acknowledged.
+//! `election_timeout_max`. openraft keeps a lease on that basis too, but allows for no drift of the
+//! clocks. This module does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -21,12 +21,7 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 's,
     F: Future<Output: Send> + Send + 's,
 {
-    let state = (
-        Box::pin(until_purged(input).fuse()),
-        FuturesOrdered::new(),
-        None,
-        call,
-    );
+    let state = (input.fuse(), FuturesOrdered::new(), None, call);
     stream::unfold(
         state,
         move |(mut input, mut calls, mut held, call)| async move {
@@ -59,20 +54,6 @@ where
     )
 }
 
-/// Ends `input` after a request that lacks committed entries, because the log no longer has them.
-/// openraft would repeat that request for ever. It looks for newer work only when a stream ends.
-fn until_purged<S>(input: S) -> impl Stream<Item = S::Item>
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-{
-    stream::unfold(Some(input), |input| async move {
-        let mut input = input?;
-        let rpc = input.next().await?;
-        let is_purged = rpc.entries.is_empty() && rpc.prev_log_id < rpc.leader_commit;
-        Some((rpc, (!is_purged).then_some(input)))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -95,14 +76,6 @@ mod tests {
             entries: (prev + 1..=prev + entries).map(entry).collect(),
             leader_commit: Some(id(commit)),
         }
-    }
-
-    #[tokio::test]
-    async fn a_stream_ends_once_its_entries_are_purged() {
-        let input = stream::iter([request(5, 2, 9), request(7, 0, 9)]).chain(stream::pending());
-        let call = |rpc: AppendEntriesRequest<TypeConfig>| async move { rpc.entries.len() };
-        let sent = pipelined(input, || 2, call).collect::<Vec<_>>();
-        assert_eq!(sent.now_or_never(), Some(vec![2, 0]));
     }
 
     #[tokio::test]

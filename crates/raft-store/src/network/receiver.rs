@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::ReadPolicy;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::storage::Snapshot;
 use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile};
@@ -345,7 +345,7 @@ async fn truncate_later_terms(
             leader_commit: None,
         };
         let reply = raft.append_entries(request).await.map_err(refused)?;
-        if !reply.is_conflict() || log.last_log_id() == Some(own) {
+        if !matches!(reply, Err(AppendError::Conflict { .. })) || log.last_log_id() == Some(own) {
             break;
         }
     }
@@ -373,14 +373,13 @@ async fn append(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcRe
         let text = "the entries do not follow the previous log id";
         return Err(RpcError::Malformed(text.to_owned()));
     }
+    let last = rpc.last_log_id();
     let reply = call.raft.append_entries(rpc).await.map_err(refused)?;
     encode_reply(&match reply {
-        AppendEntriesResponse::Success => AppendReply::Success,
-        AppendEntriesResponse::PartialSuccess(last) => {
-            AppendReply::PartialSuccess(last.map(Into::into))
-        }
-        AppendEntriesResponse::Conflict => AppendReply::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote((&vote).into()),
+        Ok(upto) if upto == last => AppendReply::Success,
+        Ok(upto) => AppendReply::PartialSuccess(upto.map(Into::into)),
+        Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+        Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote((&vote).into()),
     })
 }
 
@@ -388,7 +387,14 @@ async fn vote(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcResp
     let message: VoteMessage = decode_request(request)?;
     call.check(message.target, message.vote.node)?;
     let mut rpc = VoteRequest::<TypeConfig>::new(message.vote.into(), message.last.map(Into::into));
-    rpc.leadership_transfer = message.transfer;
+    if message.transfer {
+        // A successor campaigns in the next term, and a term has one leader. So this is the vote of
+        // the leader that has chosen it, or else a transfer that this node need not honour.
+        let own = call.raft.with_raft_state(|state| *state.vote_ref()).await;
+        let is_predecessor =
+            |own: &Vote| message.vote.term.checked_sub(1) == Some(own.leader_id.term);
+        rpc.leadership_transfer_from = own.ok().filter(is_predecessor);
+    }
     let reply: VoteResponse<TypeConfig> = if request.kind == RpcKind::RAFT_VOTE {
         call.raft.vote(rpc).await.map_err(refused)?
     } else {

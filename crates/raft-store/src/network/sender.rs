@@ -11,8 +11,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rivven_core_types::{Lane, NodeName, PeerRpc, RaftGroupId, RpcError, RpcKind, RpcRequest};
 use serde::Serialize;
@@ -52,8 +52,7 @@ const LOSS_CHECKS: u32 = 6;
 /// short. Single ones time out on a dead peer or a new connection.
 const VOTES_BEFORE_WARNING: u64 = 8;
 
-type AppendResponse = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
-type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendResponse = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The settings and handles that this node's Raft RPC clients, one per peer, have in common.
 #[derive(Clone)]
@@ -188,7 +187,7 @@ impl Peer {
         option: &RPCOption,
     ) -> AppendResponse {
         if self.is_for_heartbeats && !self.needs_heartbeat(rpc.vote.leader_id.term) {
-            return Ok(AppendEntriesResponse::Success);
+            return Ok(Ok(rpc.prev_log_id));
         }
         let body = encode_entries(&rpc.entries).map_err(|e| failure(&e))?;
         let deadline = if self.is_for_heartbeats {
@@ -219,13 +218,17 @@ impl Peer {
             let term = rpc.vote.leader_id.term;
             self.network.lease.promised(self.target, term, sent);
         }
-        Ok(match reply {
-            AppendReply::Success => AppendEntriesResponse::Success,
-            AppendReply::PartialSuccess(last) => {
-                AppendEntriesResponse::PartialSuccess(last.map(Into::into))
+        Ok(match (reply, rpc.prev_log_id) {
+            (AppendReply::Success, _) => Ok(rpc.last_log_id()),
+            (AppendReply::PartialSuccess(last), _) => Ok(last.map(Into::into)),
+            (AppendReply::Conflict, Some(log_id)) => {
+                Err(AppendError::Conflict { log_id, hint: None })
             }
-            AppendReply::Conflict => AppendEntriesResponse::Conflict,
-            AppendReply::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+            (AppendReply::Conflict, None) => {
+                let text = "a conflict at the start of the log".to_owned();
+                return Err(failure(&RpcError::Malformed(text)));
+            }
+            (AppendReply::HigherVote(vote), _) => Err(AppendError::HigherVote(vote.into())),
         })
     }
 
@@ -282,7 +285,7 @@ impl Peer {
             target: self.target,
             vote: (&rpc.vote).into(),
             last: rpc.last_log_id.map(Into::into),
-            transfer: rpc.leadership_transfer,
+            transfer: rpc.leadership_transfer_from.is_some(),
         };
         // openraft drops this future at its own deadline, so expire just before that.
         let deadline = option.hard_ttl() - option.hard_ttl() / 50;
@@ -445,70 +448,33 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     /// request may overtake its predecessor and get a log conflict for a gap that the predecessor
     /// then fills. Such a conflict is reported as a lost connection, or openraft would conclude
     /// that the follower has lost acknowledged entries.
-    ///
-    /// openraft counts a response as also acknowledging the later requests that end at the same
-    /// entry, and confirms reads and extends its lease from the time of those. That is wrong once
-    /// the peer's promise may have expired, as on a slow link or after a pause of this process. So
-    /// if later requests exist, such a late response acknowledges only what precedes its request,
-    /// and the next response covers the rest.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResponse>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let peer: &'s Self = self;
-        let issued = Arc::new(AtomicU64::new(0));
-        let counter = Arc::clone(&issued);
-        let input = input.inspect(move |_| {
-            counter.fetch_add(1, Ordering::Relaxed);
-        });
-        let counter = Arc::clone(&issued);
         let max_in_flight = || peer.max_in_flight();
         let calls = Box::pin(pipelined(input, max_in_flight, move |rpc| {
-            let prev = rpc.prev_log_id;
-            let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
-            // `pipelined` only ever sends the newest request.
-            let number = counter.load(Ordering::Relaxed);
-            let late_at = RaftInstant::after(if rpc.entries.is_empty() {
-                option.hard_ttl()
-            } else {
-                peer.network.promise
-            });
-            let option = option.clone();
-            async move { (prev, last, number, late_at, peer.append(rpc, &option).await) }
+            let (last, option) = (rpc.last_log_id(), option.clone());
+            async move { (last, peer.append(rpc, &option).await) }
         }));
-        let state = (Some(calls), None, issued);
-        let results = stream::unfold(state, move |(calls, mut matched, issued)| async move {
-            let mut calls = calls?;
-            loop {
-                let (prev, last, number, late_at, response) = calls.next().await?;
-                let response = match response {
-                    Ok(response) => response,
-                    Err(error) => return Some((Err(error), (None, matched, issued))),
-                };
-                if response.is_conflict() && prev <= matched {
+        let results = stream::unfold(Some((calls, None)), move |state| async move {
+            let (mut calls, matched) = state?;
+            let (last, response) = calls.next().await?;
+            match response {
+                Ok(Ok(upto)) if upto == last => Some((response, Some((calls, upto)))),
+                Ok(Err(AppendError::Conflict { log_id, .. })) if Some(log_id) <= matched => {
                     tracing::debug!(peer = %peer.name, ?matched, "an append overtook the one before it");
-                    let lost = RpcError::ConnectionLost {
-                        peer: peer.name.clone(),
-                    };
-                    return Some((Err(failure(&lost)), (None, matched, issued)));
+                    let peer = peer.name.clone();
+                    Some((Err(failure(&RpcError::ConnectionLost { peer })), None))
                 }
-                let mut result = response.into_stream_result(prev, last);
-                matched = result.as_ref().map_or(matched, |upto| *upto);
                 // Requests sent after a failed or partly accepted one depend on entries that the
                 // follower lacks.
-                let continues = result.as_ref().is_ok_and(|upto| *upto == last);
-                let is_newest = number == issued.load(Ordering::Relaxed);
-                if result.is_ok() && !is_newest && late_at.left().is_zero() {
-                    if continues && prev == last {
-                        continue;
-                    }
-                    result = Ok(prev);
-                }
-                return Some((Ok(result), (continues.then_some(calls), matched, issued)));
+                _ => Some((response, None)),
             }
         });
         Box::pin(async move { Ok(Box::pin(results) as BoxStream<'s, _>) })

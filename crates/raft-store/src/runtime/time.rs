@@ -23,6 +23,14 @@ impl openraft::rt::Instant for RaftInstant {
     fn now() -> Self {
         Self(scope::now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
+    }
 }
 
 impl RaftInstant {

@@ -34,8 +34,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(10);
 
 pub(crate) type MachineSnapshot = Snapshot<
     openraft::vote::leader_id_std::CommittedLeaderId<u64>,
-    u64,
-    crate::types::PeerNode,
+    crate::types::Membership,
     SnapshotFile,
 >;
 

@@ -21,7 +21,6 @@ pub(crate) const SUITES: [(&str, &str); 24] = [
     ("raft-store.core-death-not-noticed", "rivven-raft-store"),
     ("raft-store.dead-core-acknowledges", "rivven-raft-store"),
     ("raft-store.lease-outlives-the-promise", "rivven-raft-store"),
-    ("raft-store.promise-forgotten", "rivven-raft-store"),
     ("raft-store.snapshot-without-barrier", "rivven-raft-store"),
     ("raft-store.truncation-not-stored", "rivven-raft-store"),
     ("segment-log.flush-outlives-a-cut", "rivven-segment-log"),
