@@ -59,6 +59,22 @@ pub trait StateMachine: Send + 'static {
 
     /// A hash of the state. It is equal on all nodes at the same log index.
     fn hash(&self) -> u64;
+
+    /// A hash that the members compare while they run, or `None` for no comparison. A member whose
+    /// digest differs from the majority's stops, so every build must compute it alike. Commands
+    /// wait for this call, which comes at most every two seconds.
+    ///
+    /// If the initial state has no digest, none is ever compared.
+    fn digest(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether no call ever blocks or takes more than some milliseconds. Such a state machine runs
+    /// on an async worker, which saves two thread switches per batch. Any other runs on an I/O
+    /// thread, where it delays neither heartbeats nor other tasks.
+    fn is_quick(&self) -> bool {
+        false
+    }
 }
 
 /// Checks whether a command can be applied. The error gives the reason.

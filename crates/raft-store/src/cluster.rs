@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use crate::cluster::client::RaftClient;
 use crate::cluster::link::Route;
 use crate::runtime::sleep;
+use crate::status::{Member, RaftStatus};
 
 /// Interval between probes of a member whose address in `initial_members` differs from its address
 /// in the Raft membership.
@@ -78,9 +79,19 @@ async fn follow_membership(client: &RaftClient) {
 /// configured one if the member was replaced on another host.
 async fn find_moved_members(client: &RaftClient) {
     let configured = &client.handle.context().config.initial_members;
-    let mut use_configured = true;
+    let (mut use_configured, mut status) = (true, client.handle.watch_status());
     loop {
         sleep(ADDRESS_CHECK).await;
+        let is_moved = |member: &Member| {
+            let mut listed = configured
+                .iter()
+                .filter(|listed| listed.name == member.name);
+            member.name != client.name && listed.any(|listed| listed.address != member.address)
+        };
+        let has_moved = |now: &RaftStatus| now.voters.iter().chain(&now.learners).any(is_moved);
+        if status.wait_for(has_moved).await.is_err() {
+            return;
+        }
         for member in client.other_members() {
             let listed = configured.iter().find(|listed| listed.name == member.name);
             let Some(listed) = listed.filter(|listed| listed.address != member.address) else {

@@ -12,7 +12,7 @@ use rivven_core_types::{
 
 use crate::error::RaftStoreError;
 use crate::runtime::RuntimeHooks;
-use crate::runtime::executor::ThreadExecutor;
+use crate::runtime::executor::DEFAULT_EXECUTOR;
 
 /// Maximum heartbeat interval and election timeout, in milliseconds.
 const MAX_TIMEOUT_MS: u64 = 60_000;
@@ -39,7 +39,8 @@ pub struct RaftNodeConfig {
     /// a follower starts an election only after this time plus a random timeout.
     pub election_timeout_max_ms: u64,
     /// Number of applied entries between two snapshots. After a snapshot of 1 MiB or more, the next
-    /// one also waits until the log has grown by that size.
+    /// one also waits until the log has grown by that size. It then waits until 50 times as much time
+    /// has passed as the last one took, or until the log has grown by 64 MiB.
     pub snapshot_threshold: u64,
     /// The voters that form the group, at most 7. All of them must be configured with the same
     /// list, except that a node may omit itself from its own. A list that names other nodes
@@ -296,7 +297,9 @@ pub struct RaftNodeOptions {
     pub vfs: Arc<dyn Vfs>,
     /// The source of random bytes for identities and transfer ids.
     pub entropy: Arc<dyn Entropy>,
-    /// Runs the log writer, the log reader and the snapshot writer.
+    /// Runs the log writer, the log reader, the snapshot writer and the state machine. By default
+    /// each has a thread, except that all groups added with
+    /// [`beside`](crate::RaftNodeBuilder::beside) share at most 21 threads.
     pub io: SharedIoExecutor,
     /// Resource limits.
     pub limits: RaftLimits,
@@ -317,7 +320,7 @@ impl Default for RaftNodeOptions {
             group: RaftGroupId::METADATA,
             vfs: Arc::new(OsVfs),
             entropy: Arc::new(OsEntropy),
-            io: Arc::new(ThreadExecutor),
+            io: Arc::clone(&DEFAULT_EXECUTOR),
             limits: RaftLimits::default(),
             runtime: RuntimeHooks::default(),
             lease_reads: false,

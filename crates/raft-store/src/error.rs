@@ -126,7 +126,7 @@ pub enum RaftStoreError {
         codec: u8,
     },
     /// The store is already open, in this process or another. Retry after it has been closed.
-    #[error("the Raft store {} is in use by another process", path.display())]
+    #[error("the Raft store {} is in use by another process, or by a node that was dropped without `shutdown`", path.display())]
     AlreadyOpen {
         /// The database file.
         path: PathBuf,

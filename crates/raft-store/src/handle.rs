@@ -23,6 +23,7 @@ use crate::consensus::supervisor::Shared;
 use crate::error::RaftStoreError;
 use crate::network::messages::raft_group_of;
 use crate::network::receiver::RequestContext;
+use crate::network::rest::{RestReply, Resting};
 use crate::runtime::timeout;
 use crate::status::{RaftState, RaftStatus, StatusWatch, Voter};
 use crate::types::{PeerNode, TypeConfig};
@@ -242,7 +243,8 @@ impl RaftHandle {
     }
 
     /// Starts a leadership transfer to the voter `to`. Use [`RaftHandle::watch_status`] to see it
-    /// complete. If `to` lags, the transfer may fail without an error.
+    /// complete. If `to` lags, the transfer may fail without an error. `to` then leads until the
+    /// next election, whatever the election priorities are.
     ///
     /// # Errors
     /// [`RaftStoreError::NotLeader`], [`RaftStoreError::UnknownMember`], or those of
@@ -262,9 +264,10 @@ impl RaftHandle {
         if id.get() == self.shared.context.raft_id() {
             // On a transfer to itself, openraft would stop accepting writes and wait for an
             // election that no other node can win.
+            self.shared.claims.pin(status.term.get());
             return Ok(());
         }
-        let transfer = async { instance.raft.trigger().transfer_leader(id.get()).await };
+        let transfer = instance.transfer_leadership(id.get());
         let transfer = async { timeout(LOCAL_DEADLINE, transfer).await };
         match self.enter(transfer).await {
             Ok(done) => done.map_err(core_error),
@@ -274,12 +277,40 @@ impl RaftHandle {
         }
     }
 
+    /// Sets this member's election priority, which is 0 at each start. A voter takes the leadership
+    /// over from one with a lower priority, some seconds after it has caught up. Any voter can win
+    /// an election, so priorities never lengthen an outage.
+    ///
+    /// If the leader's priority is lowered, a member with a higher one notices within 30 s.
+    pub fn set_election_priority(&self, priority: u8) {
+        self.shared.claims.priority.send_replace(priority);
+    }
+
     /// The last applied index and the state machine's hash at that index. Hashes of different nodes
     /// are comparable at equal indexes. `None` if nothing is applied or the node is not running.
+    /// The call blocks while a command is applied.
     pub fn state_hash(&self) -> Option<(LogIndex, u64)> {
         let instance = self.shared.instance.load_full()?;
         let (index, hash) = instance.store.machine.hash();
         index.map(|index| (index, hash))
+    }
+
+    /// Handles this group's part of a `RAFT_REST` request.
+    pub(crate) fn follow_at_rest(&self, leader: &NodeName, resting: Resting) -> RestReply {
+        let Some(instance) = &*self.shared.instance.load() else {
+            return RestReply::Absent;
+        };
+        self.in_scope(|| {
+            instance
+                .rest
+                .follow(&instance.raft, leader.as_str(), resting)
+        })
+    }
+
+    /// Whether the group is idle, and its heartbeats are shared with other groups.
+    pub(crate) fn is_resting(&self) -> bool {
+        let instance = self.shared.instance.load();
+        instance.as_ref().is_some_and(|core| core.rest.is_resting())
     }
 
     fn dispatch(
@@ -303,6 +334,9 @@ impl RaftHandle {
                 own_id,
                 peer: peer.as_str(),
                 findings: &shared.findings,
+                claims: &shared.claims,
+                rest: &instance.rest,
+                roles: &instance.roles,
             };
             instance.receiver.serve(call, request).await
         };
@@ -324,6 +358,8 @@ impl RpcHandler for RaftHandle {
                 | RpcKind::RAFT_READ_INDEX
                 | RpcKind::RAFT_WATCH_LEADER
                 | RpcKind::RAFT_HISTORY
+                | RpcKind::RAFT_STATE
+                | RpcKind::RAFT_CLAIM
         );
         if !ours {
             return Reply::Now(Err(RpcError::UnknownKind { kind: request.kind }));

@@ -31,6 +31,7 @@ pub use handle::{RaftHandle, RaftMembership};
 pub use network::messages::raft_group_of;
 pub use node::RaftNode;
 pub use node::builder::RaftNodeBuilder;
+pub use node::disk::{DiskClient, DiskNode, DiskState};
 pub use node::key_value::{
     KvCommand, KvReader, KvResult, KvStateMachine, MAX_KV_KEY_BYTES, MAX_KV_TOTAL_BYTES,
     MAX_KV_VALUE_BYTES,
@@ -52,4 +53,5 @@ pub use runtime::executor::ThreadExecutor;
 pub use runtime::{Held, NodeScope};
 pub use schema::record::Encoded;
 pub use status::{Member, RaftState, RaftStatus, StatusWatch, Voter};
+pub use storage::disk_state::table::DiskTable;
 pub use storage::identity::Identity;

@@ -1,7 +1,8 @@
 //! [`RaftNode`]: opens, starts and shuts down one member of a Raft group. The folder holds its
-//! builder and the two ready-made state machines.
+//! builder and the ready-made state machines.
 
 pub(crate) mod builder;
+pub(crate) mod disk;
 pub(crate) mod key_value;
 pub(crate) mod remote_client;
 pub(crate) mod state_watch;
@@ -31,8 +32,10 @@ use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
 use crate::node::builder::RaftNodeBuilder;
 use crate::node::key_value::{KvReader, KvStateMachine};
+use crate::runtime::executor::DEFAULT_EXECUTOR;
 use crate::runtime::{RuntimeHooks, guard};
 use crate::schema::record::FIRST_VERSION;
+use crate::storage::engine::StateSpec;
 use crate::storage::identity::Identity;
 
 enum Stage {
@@ -119,12 +122,12 @@ impl RaftNode {
         Self::open_dir(config, options, None, Link::default()).await
     }
 
-    /// Opens a node that has no network yet. Without `machine` it uses the built-in key-value state
+    /// Opens a node that has no network yet. Without `state` it uses the built-in key-value state
     /// machine.
     pub(crate) async fn open_dir(
         config: RaftNodeConfig,
-        options: RaftNodeOptions,
-        machine: Option<Box<dyn StateMachine>>,
+        mut options: RaftNodeOptions,
+        state: Option<StateSpec>,
         mut link: Link,
     ) -> Result<Self, RaftStoreError> {
         config.validate()?;
@@ -134,8 +137,8 @@ impl RaftNode {
             &config.name()?,
             &*options.entropy,
         )?;
-        let (machine, kv) = match machine {
-            Some(machine) => (machine, None),
+        let (state, kv) = match state {
+            Some(state) => (state, None),
             None => {
                 let machine = KvStateMachine::new();
                 let reader = machine.reader();
@@ -143,12 +146,23 @@ impl RaftNode {
                     command_version: FIRST_VERSION,
                     reader: reader.clone().into_reader(),
                 });
-                (Box::new(machine) as Box<dyn StateMachine>, Some(reader))
+                (StateSpec::in_memory(Box::new(machine)), Some(reader))
             }
         };
         let link = Arc::new(link);
-        let rpc = Arc::clone(&link);
-        let mut node = Self::open(config, identity, options, machine, rpc).await?;
+        let neighbours = Arc::clone(&link.host.neighbours);
+        if link.is_guest && Arc::ptr_eq(&options.io, &DEFAULT_EXECUTOR) {
+            options.io = Arc::clone(&neighbours.pool) as _;
+        }
+        let context = Context {
+            config,
+            options,
+            identity: Mutex::new(identity),
+            state,
+            neighbours,
+            rpc: Arc::clone(&link) as _,
+        };
+        let mut node = Self::open_context(context).await?;
         node.kv = kv;
         node.client.link = link;
         node.has_own_rpc = false;
@@ -179,16 +193,20 @@ impl RaftNode {
         rpc: Arc<dyn PeerRpc>,
     ) -> Result<Self, RaftStoreError> {
         config.validate()?;
-        let name = identity.node_name.clone();
-        let context = Arc::new(Context {
+        let context = Context {
             config,
             options,
             identity: Mutex::new(identity),
-            initial_image: state_machine.freeze(),
-            admission: state_machine.admission(),
-            prototype: Arc::new(Mutex::new(state_machine)),
+            state: StateSpec::in_memory(state_machine),
+            neighbours: Arc::default(),
             rpc,
-        });
+        };
+        Self::open_context(context).await
+    }
+
+    async fn open_context(context: Context) -> Result<Self, RaftStoreError> {
+        let name = guard(&context.identity).node_name.clone();
+        let context = Arc::new(context);
         let store = context.options.runtime.enter(context.open()).await?;
         let shared = Arc::new(Shared::new(context));
         let client = RaftClient {

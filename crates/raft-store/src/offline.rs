@@ -18,11 +18,11 @@ use rivven_core_types::{
 pub use self::force::{force_single, force_voters, inspect_before_forcing, times_forced};
 use crate::error::RaftStoreError;
 use crate::status::{Member, member};
+use crate::storage::applied::committed;
 use crate::storage::identity::Identity;
 use crate::storage::log::database::{Db, SnapshotRecord, database_path};
 use crate::storage::log::disk::replay;
 use crate::storage::snapshot::SnapshotDir;
-use crate::storage::state_machine::committed;
 use crate::types::{Entry, LastMembership, LogId, Membership};
 
 /// Maximum size of a database that can be inspected, in bytes. It is held in memory.

@@ -11,6 +11,7 @@
 mod clock;
 pub(crate) mod executor;
 mod pause;
+pub(crate) mod pool;
 mod rng;
 mod scope;
 mod tasks;
@@ -28,6 +29,7 @@ use openraft::rt::{
     AsyncRuntime, Instant as _, Mpsc, MpscReceiver as _, OptionalSend, TryRecvError,
 };
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
+use rand_core::Rng as _;
 use rivven_core_types::Unpoisoned;
 
 pub use pause::Held;
@@ -46,6 +48,13 @@ const GATHER: Duration = Duration::from_micros(200);
 /// Locks a mutex and ignores poisoning, because a node outlives the panic of its Raft core.
 pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unpoisoned()
+}
+
+/// A random duration from the node's generator, in whole microseconds.
+pub(crate) fn random_below(bound: Duration) -> Duration {
+    let bound = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX);
+    let draw = rng::NodeRng::current().next_u64();
+    Duration::from_micros(draw.checked_rem(bound).unwrap_or(0))
 }
 
 /// openraft's runtime. Only openraft's test suite creates a value of this type. A node runs on the

@@ -2,6 +2,7 @@
 //! records, the check that stored data still means the same, and the serde features that the
 //! encoding cannot carry.
 
+pub(crate) mod digest;
 mod omitted;
 pub(crate) mod record;
 pub(crate) mod shape;

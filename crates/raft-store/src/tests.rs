@@ -15,3 +15,4 @@ mod snapshot_install;
 pub(crate) mod store;
 mod support;
 mod versions;
+mod wired;

@@ -51,6 +51,13 @@ rpc_kinds! {
     RAFT_BOOTSTRAP = 0x0109, "raft_bootstrap";
     /// A member of a Raft group compares the digest of its history with another member's.
     RAFT_HISTORY = 0x010A, "raft_history";
+    /// A node renews the leadership of all its idle Raft groups at one peer, in place of their
+    /// heartbeats.
+    RAFT_REST = 0x010B, "raft_rest";
+    /// A follower with a higher election priority asks its leader for the leadership.
+    RAFT_CLAIM = 0x010C, "raft_claim";
+    /// The leader of a Raft group compares the digests of the members' states.
+    RAFT_STATE = 0x010D, "raft_state";
     /// A follower's fetch of records from a partition leader.
     REPLICA_FETCH = 0x0201, "replica_fetch";
     /// In replication with a fixed leader and no controller, a follower reports its replica state

@@ -12,6 +12,7 @@ use rivven_core_types::{
 };
 
 use crate::cluster::client::RaftClient;
+use crate::consensus::neighbours::Neighbours;
 use crate::runtime::guard;
 
 /// A node's endpoint and cluster id, and the groups that run on it. A store opens before the
@@ -24,6 +25,7 @@ pub(crate) struct Host {
     /// The addresses that the groups have put into the endpoint's address book.
     addresses: Mutex<BTreeMap<NodeName, Address>>,
     groups: Mutex<Groups>,
+    pub(crate) neighbours: Arc<Neighbours>,
 }
 
 #[derive(Default)]

@@ -3,14 +3,17 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
+use rivven_core_types::limits::MAX_CONTROL_FRAME_BYTES;
 use rivven_core_types::{
-    PeerIdentity, RaftNodeId, Reply, RpcError, RpcHandler, RpcKind, RpcRequest,
+    PeerIdentity, RaftGroupId, RaftNodeId, Reply, RpcError, RpcHandler, RpcKind, RpcRequest,
+    RpcResponse, wire,
 };
 
 use crate::cluster::client::RaftClient;
 use crate::cluster::link::Host;
 use crate::cluster::{bootstrap, forward};
-use crate::network::messages::raft_group_of;
+use crate::network::messages::{VERSION, encode_reply, raft_group_of};
+use crate::network::rest::{RestReply, Resting};
 use crate::runtime::guard;
 
 /// The handler of an application's own requests. It can be set while the node runs.
@@ -38,6 +41,25 @@ impl Router {
         let text = format!("{own} and {peer} have not joined the same cluster");
         Err(RpcError::Refused(text))
     }
+
+    /// Handles `RAFT_REST`, which is for many groups.
+    fn rest(&self, peer: &PeerIdentity, request: &RpcRequest) -> Result<RpcResponse, RpcError> {
+        let groups = wire::decode(VERSION, &request.body, MAX_CONTROL_FRAME_BYTES);
+        let groups: Vec<Resting> = groups.map_err(|e| RpcError::Malformed(e.to_string()))?;
+        let is_ours = peer.cluster.is_some() && peer.cluster == *guard(&self.host.cluster);
+        let follow = |resting: Resting| {
+            let group = self.host.group(RaftGroupId::new(resting.group));
+            let Some(client) = group.filter(|_| is_ours) else {
+                return RestReply::Absent;
+            };
+            let reply = client.handle.follow_at_rest(&peer.name, resting);
+            if reply == RestReply::Rests {
+                client.link.has_heard_leader.store(true, Ordering::Relaxed);
+            }
+            reply
+        };
+        encode_reply(&groups.into_iter().map(follow).collect::<Vec<_>>())
+    }
 }
 
 impl RpcHandler for Router {
@@ -49,6 +71,9 @@ impl RpcHandler for Router {
                 Some(handler) => handler.handle(peer, request),
                 None => Reply::Now(Err(RpcError::UnknownKind { kind })),
             };
+        }
+        if kind == RpcKind::RAFT_REST {
+            return Reply::Now(self.rest(peer, &request));
         }
         let client = match self.admit(peer, &request) {
             Ok(client) => client,

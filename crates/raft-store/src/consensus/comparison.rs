@@ -24,6 +24,8 @@ use crate::storage::state_machine::Machine;
 
 /// The time between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the group rests.
+const RESTING_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of one request, unless the election timeout is longer.
 const DEADLINE: Duration = Duration::from_secs(1);
 /// How often the voters are asked after a difference. They may not have applied the entry yet.
@@ -37,7 +39,7 @@ pub(crate) async fn run(shared: Arc<Shared>, instance: Arc<Instance>) -> Option<
         shared,
         instance,
     };
-    let mut metrics = comparer.instance.raft.server_metrics();
+    let mut metrics = comparer.instance.roles.clone();
     // The last digest that needs no further comparison, and the leader at that time.
     let mut settled = None;
     loop {
@@ -57,7 +59,7 @@ pub(crate) async fn run(shared: Arc<Shared>, instance: Arc<Instance>) -> Option<
         tokio::select! {
             biased;
             changed = metrics.changed() => changed.ok()?,
-            () = sleep(INTERVAL) => {}
+            () = sleep(if comparer.instance.rest.is_resting() { RESTING_INTERVAL } else { INTERVAL }) => {}
         }
     }
 }

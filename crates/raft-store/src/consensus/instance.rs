@@ -6,27 +6,30 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::{Config, Raft, SnapshotPolicy};
-use rivven_core_types::{
-    Admission, FrozenState, OpenMode, PeerRpc, RaftGroupId, StateMachine, Vfs,
-};
+use rivven_core_types::{OpenMode, PeerRpc, RaftGroupId, Vfs};
 use tokio::sync::mpsc;
 
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
+use crate::consensus::neighbours::Neighbours;
 use crate::error::RaftStoreError;
 use crate::network::learners::Learners;
 use crate::network::lease::Lease;
 use crate::network::receiver::Receiver;
+use crate::network::rest::Rest;
+use crate::network::roles::{self, Roles};
 use crate::network::sender::Network;
 use crate::runtime::worker::Worker;
 use crate::runtime::{carry, guard};
+use crate::storage::applied::AppliedState;
+use crate::storage::engine::{Engine, Source, StateSpec};
 use crate::storage::identity::Identity;
-use crate::storage::log::database::{Change, Db, SnapshotRecord, Stored, database_path};
+use crate::storage::log::database::{Db, Stored, database_path};
 use crate::storage::log::disk::DiskLog;
 use crate::storage::log::store::{LogStore, Memory};
 use crate::storage::log::writer::Writer;
 use crate::storage::snapshot::SnapshotDir;
-use crate::storage::state_machine::{AppliedState, Machine, Prototype, RaftCore};
-use crate::telemetry;
+use crate::storage::startup::Startup;
+use crate::storage::state_machine::{Machine, RaftCore, Workers};
 
 /// Maximum wait for a peer to write one chunk of a snapshot.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
@@ -34,22 +37,32 @@ const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum wait for a newly started openraft instance to report the log state that it has loaded.
 const LOAD_DEADLINE: Duration = Duration::from_secs(30);
 
+/// How many batches may wait for a slow state machine. When more do, the Raft core stops responding.
+/// A batch takes about 100 bytes, since its entries stay in the log.
+const MAX_WAITING_BATCHES: u64 = 1 << 20;
+
 /// Everything that is needed to open and reopen a store.
 pub(crate) struct Context {
     pub(crate) config: RaftNodeConfig,
     pub(crate) options: RaftNodeOptions,
     pub(crate) identity: Mutex<Identity>,
-    pub(crate) prototype: Prototype,
-    pub(crate) initial_image: Arc<dyn FrozenState>,
-    pub(crate) admission: Admission,
+    pub(crate) state: StateSpec,
+    pub(crate) neighbours: Arc<Neighbours>,
     pub(crate) rpc: Arc<dyn PeerRpc>,
 }
 
-/// An open store: the Raft log, the state machine and the I/O thread for snapshot files.
+/// What the blocking part of opening a store yields.
+struct Opened {
+    log: DiskLog,
+    stored: Stored,
+    state: (Engine, AppliedState),
+    dir: SnapshotDir,
+}
+
+/// An open store: the Raft log and the state machine.
 pub(crate) struct Store {
     pub(crate) log: LogStore,
     pub(crate) machine: Machine,
-    files: Worker<()>,
 }
 
 /// A running openraft instance (the Raft core), with its store, request handler and leader lease.
@@ -59,6 +72,8 @@ pub(crate) struct Instance {
     pub(crate) receiver: Receiver,
     pub(crate) lease: Arc<Lease>,
     pub(crate) learners: Learners,
+    pub(crate) roles: Roles,
+    pub(crate) rest: Arc<Rest>,
 }
 
 /// Builds openraft's configuration. A test below checks the overrides that matter most.
@@ -80,6 +95,7 @@ pub(crate) fn raft_config(
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: options.limits.logs_kept_behind_snapshot,
         purge_batch_size: options.limits.purge_batch_entries,
+        state_machine_channel_size: Some(MAX_WAITING_BATCHES),
         enable_pre_vote: Some(true),
         // A restarted leader would campaign without a pre-vote, and so depose its successor.
         enable_leader_restore: Some(false),
@@ -141,7 +157,7 @@ impl Context {
     }
 
     /// Does all blocking work of opening the store, as one job on an I/O thread.
-    fn open_files(&self) -> Result<(DiskLog, Stored, AppliedState, SnapshotDir), RaftStoreError> {
+    fn open_files(&self) -> Result<Opened, RaftStoreError> {
         let limits = &self.options.limits;
         let vfs = Arc::clone(&self.options.vfs);
         let dir = SnapshotDir::open(
@@ -152,74 +168,25 @@ impl Context {
         )?;
         let log = self.open_log()?;
         let mut stored = log.db().load(limits.tail_cache_bytes)?;
-        let covered = stored.snapshot.map_or(0, |s| s.last.index + 1);
-        if stored.purged.is_some_and(|purged| purged.index >= covered) {
-            let reason = "the log is purged, and no snapshot covers the purged entries";
-            return Err(RaftStoreError::corrupt(
-                self.path(),
-                "snapshot record",
-                reason,
-            ));
-        }
-        let mut core = match stored.snapshot {
-            None => AppliedState::new(self.initial_state()?, None),
-            Some(newest) => match (self.restore(&dir, newest), fallback(&stored)) {
-                (Err(error), Some(previous)) if error.is_corruption() => {
-                    tracing::error!(
-                        %error,
-                        "the newest snapshot cannot be read; falling back to the previous one"
-                    );
-                    telemetry::snapshot_fallback(self.group());
-                    let core = self.restore(&dir, previous)?;
-                    log.commit(&[Change::Snapshot {
-                        newest: previous,
-                        previous: None,
-                    }])?;
-                    stored = log.db().load(limits.tail_cache_bytes)?;
-                    core
-                }
-                (restored, _) => restored?,
-            },
+        let owner = guard(&self.identity).incarnation;
+        let startup = Startup {
+            log: &log,
+            stored: &mut stored,
+            dir: &dir,
+            owner,
+            tail_bytes: limits.tail_cache_bytes,
         };
-        if let Some(saved) = dir.history_file().load() {
-            core.history.resume(saved);
-        }
-        let kept = [stored.snapshot, stored.previous].into_iter().flatten();
-        let kept: Vec<PathBuf> = kept.map(|record| dir.path(Some(record.last))).collect();
-        dir.remove_others(&kept)?;
-        Ok((log, stored, core, dir))
-    }
-
-    fn restore(
-        &self,
-        dir: &SnapshotDir,
-        record: SnapshotRecord,
-    ) -> Result<AppliedState, RaftStoreError> {
-        let path = dir.path(Some(record.last));
-        let corrupt = |reason: &str| RaftStoreError::corrupt(&path, "snapshot", reason);
-        let snapshot = dir.open_snapshot(&path)?;
-        if snapshot.header.last != Some(record.last) {
-            return Err(corrupt("it is not the snapshot that the database records"));
-        }
-        let meta = snapshot.header.meta().map_err(|reason| corrupt(&reason))?;
-        let file = snapshot.file.clone();
-        let machine = snapshot.restore(&**guard(&self.prototype))?;
-        Ok(AppliedState::new(machine, Some((meta, file))))
-    }
-
-    /// Builds a state machine in the initial state, by restoring a snapshot of the unused one that
-    /// the application supplied (the prototype).
-    fn initial_state(&self) -> Result<Box<dyn StateMachine>, RaftStoreError> {
-        let broken = |reason: String| RaftStoreError::Config {
-            field: "state_machine",
-            reason,
-        };
-        let mut image = Vec::new();
-        self.initial_image
-            .write_to(&mut image)
-            .map_err(|e| broken(e.to_string()))?;
-        let machine = guard(&self.prototype).restore(&mut image.as_slice());
-        machine.map_err(|e| broken(format!("it cannot restore its own initial state: {e}")))
+        let state = startup.state(&self.state.source).inspect_err(|_| {
+            if let Source::Disk(store) = &self.state.source {
+                store.abandon();
+            }
+        })?;
+        Ok(Opened {
+            log,
+            stored,
+            state,
+            dir,
+        })
     }
 
     /// Opens the log, restores the state machine from its snapshot, and starts the I/O threads.
@@ -230,7 +197,12 @@ impl Context {
         let context = Arc::clone(self);
         let opened = files.run(move |()| context.open_files()).await;
         let opened = opened.map_err(RaftStoreError::io("open", self.path()));
-        let (disk, stored, core, dir) = match opened.and_then(|opened| opened) {
+        let Opened {
+            log: disk,
+            stored,
+            state,
+            dir,
+        } = match opened.and_then(|opened| opened) {
             Ok(opened) => opened,
             Err(error) => {
                 files.close().await;
@@ -245,13 +217,10 @@ impl Context {
         io.spawn("raft-log", Box::pin(carry(writer.run(receiver))));
         let reader = Worker::spawn(io, "raft-read", db);
         let log = LogStore::new(memory, queue, reader, limits.max_append_bytes);
-        let prototype = Arc::clone(&self.prototype);
-        let machine = Machine::new(core, prototype, dir, files.clone(), log.clone());
-        Ok(Store {
-            log,
-            machine,
-            files,
-        })
+        let apply = (!self.state.is_quick).then(|| Worker::spawn(io, "raft-apply", ()));
+        let (source, workers) = (self.state.source.clone(), Workers { files, apply });
+        let machine = Machine::new(state, source, dir, workers, log.clone());
+        Ok(Store { log, machine })
     }
 
     /// Runs openraft on an open store.
@@ -277,8 +246,7 @@ impl Context {
         let network = Network {
             group: self.group(),
             rpc: Arc::clone(&self.rpc),
-            dir: store.machine.dir().clone(),
-            files: store.files.clone(),
+            machine: store.machine.clone(),
             chunk_bytes: limits.snapshot_chunk_bytes,
             bytes_per_second: limits.snapshot_bytes_per_second,
             promise,
@@ -300,11 +268,16 @@ impl Context {
         };
         learners.follow(raft.server_metrics());
         let instance = Instance {
+            roles: roles::watch(&raft),
             raft,
             store,
             receiver: Receiver::new(machine),
             lease,
             learners,
+            rest: Arc::new(Rest::new(
+                promise,
+                may_campaign && !self.options.lease_reads,
+            )),
         };
         if let Err(error) = instance.wait_until_loaded(id, may_campaign).await {
             instance.close().await;
@@ -312,14 +285,6 @@ impl Context {
         }
         Ok(instance)
     }
-}
-
-/// The snapshot before the newest one, if the log still has every entry that follows it.
-fn fallback(stored: &Stored) -> Option<SnapshotRecord> {
-    let previous = stored.previous?;
-    let purged = stored.purged.map_or(0, |purged| purged.index + 1);
-    let gap = stored.begin.max(purged) > previous.last.index + 1;
-    (!gap).then_some(previous)
 }
 
 fn is_empty(vfs: &dyn Vfs, path: &Path) -> Result<bool, RaftStoreError> {
@@ -332,9 +297,9 @@ fn is_empty(vfs: &dyn Vfs, path: &Path) -> Result<bool, RaftStoreError> {
 impl Store {
     /// Stops applying entries, makes queued writes durable, and closes every file.
     pub(crate) async fn close(&self) {
-        self.machine.close();
+        self.machine.begin_closing();
         self.log.close().await;
-        self.files.close().await;
+        self.machine.close().await;
     }
 }
 
@@ -362,9 +327,17 @@ impl Instance {
         Ok(())
     }
 
+    /// Starts a leadership transfer. The leader wakes first, or a failed transfer would lead to no
+    /// election.
+    pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), String> {
+        self.rest.wake();
+        let transfer = self.raft.trigger().transfer_leader(to).await;
+        transfer.map_err(|error| error.to_string())
+    }
+
     /// Stops the core, then closes the store.
     pub(crate) async fn close(&self) {
-        self.store.machine.close();
+        self.store.machine.begin_closing();
         self.store.log.begin_closing();
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "the Raft core did not end cleanly");

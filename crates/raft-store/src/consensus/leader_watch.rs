@@ -4,6 +4,8 @@
 //! its kernel closes its connections and the request fails. The voter then requests pre-votes
 //! (Ongaro's thesis, section 9.6) until there is a new leader.
 //!
+//! The groups on one listener that follow the same peer take turns to keep one such request open.
+//!
 //! Safety does not depend on this signal. A pre-vote changes no vote and no term, and no node,
 //! including this one, grants one before the lease of its last leader has expired. A live leader is
 //! therefore unaffected when one of its connections breaks. If no signal arrives, as after a power
@@ -16,12 +18,12 @@ use bytes::Bytes;
 use openraft::metrics::RaftServerMetrics;
 use rivven_core_types::{Lane, NodeName, RpcError, RpcKind, RpcRequest};
 
-use crate::consensus::instance::Context;
+use crate::consensus::instance::{Context, Instance};
 use crate::network::messages::{
     LeaderWatchMessage, LeaderWatchReply, decode_reply, encode_request,
 };
-use crate::runtime::{RaftInstant, WatchReceiver, sleep, timeout};
-use crate::storage::state_machine::RaftCore;
+use crate::network::roles::Roles;
+use crate::runtime::{RaftInstant, sleep, timeout};
 use crate::types::{TypeConfig, Vote};
 
 /// How long the leader holds a follower's watch request open. The follower then sends a new one.
@@ -33,8 +35,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Pre-vote attempts per heartbeat interval. Pre-votes are refused until the lost leader's lease
 /// expires, so frequent attempts start the election soon after that.
 const ATTEMPTS: u32 = 5;
-
-type Metrics = WatchReceiver<RaftServerMetrics<TypeConfig>>;
 
 /// The leader that this voter follows.
 struct WatchedLeader {
@@ -65,44 +65,47 @@ fn watched_leader(metrics: &RaftServerMetrics<TypeConfig>) -> Option<WatchedLead
 
 /// Watches each leader in turn, and requests pre-votes when the connection to it is lost. Runs
 /// until openraft stops.
-pub(crate) async fn run(context: Arc<Context>, raft: RaftCore) {
-    let mut metrics = raft.server_metrics();
+pub(crate) async fn run(context: Arc<Context>, instance: Arc<Instance>) -> Option<()> {
+    let mut metrics = instance.roles.clone();
     loop {
         let leader = watched_leader(&metrics.borrow_and_update());
         let Some(leader) = leader else {
-            if metrics.changed().await.is_err() {
-                return;
-            }
+            metrics.changed().await.ok()?;
             continue;
         };
-        let is_lost = async {
-            let call = timeout(HOLD + SLACK, hold(&context, &leader)).await;
-            match call {
-                Ok(Err(RpcError::ConnectionLost { .. })) => true,
-                Ok(Ok(true)) => false,
+        tokio::select! {
+            biased;
+            changed = metrics.changed() => changed.ok()?,
+            () = connection_lost(&context, &leader) => {
+                campaign(&context, &instance, &mut metrics, &leader).await.ok()?;
+            }
+        }
+    }
+}
+
+/// Returns when the watch of any group has lost its connection to `leader`.
+async fn connection_lost(context: &Context, leader: &WatchedLeader) {
+    let peer = context.neighbours.peer(&leader.name);
+    let mut losses = peer.losses.subscribe();
+    let watch = async {
+        loop {
+            let turn = peer.watching.lock().await;
+            match timeout(HOLD + SLACK, hold(context, leader)).await {
+                Ok(Err(RpcError::ConnectionLost { .. })) => return peer.losses.send_replace(()),
+                Ok(Ok(true)) => {}
                 // The watched node is no longer the leader, or is unreachable. The metrics will
                 // report the next leader.
                 _ => {
+                    drop(turn);
                     sleep(PAUSE).await;
-                    false
                 }
             }
-        };
-        let is_lost = tokio::select! {
-            biased;
-            changed = metrics.changed() => match changed {
-                Ok(()) => false,
-                Err(_) => return,
-            },
-            is_lost = is_lost => is_lost,
-        };
-        if is_lost
-            && campaign(&context, &raft, &mut metrics, &leader)
-                .await
-                .is_err()
-        {
-            return;
         }
+    };
+    tokio::select! {
+        biased;
+        _ = losses.changed() => {}
+        () = watch => {}
     }
 }
 
@@ -126,7 +129,7 @@ async fn hold(context: &Context, leader: &WatchedLeader) -> Result<bool, RpcErro
 }
 
 /// This node's current vote and leader.
-fn vote_and_leader(metrics: &mut Metrics) -> (Vote, Option<u64>) {
+fn vote_and_leader(metrics: &mut Roles) -> (Vote, Option<u64>) {
     let now = metrics.borrow_and_update();
     (now.vote, now.current_leader)
 }
@@ -135,8 +138,8 @@ fn vote_and_leader(metrics: &mut Metrics) -> (Vote, Option<u64>) {
 /// have passed.
 async fn campaign(
     context: &Context,
-    raft: &RaftCore,
-    metrics: &mut Metrics,
+    instance: &Instance,
+    metrics: &mut Roles,
     leader: &WatchedLeader,
 ) -> Result<(), ()> {
     let config = &context.config;
@@ -167,8 +170,12 @@ async fn campaign(
             }
             () = sleep(pause) => {}
         }
-        raft.trigger().elect(true).await.map_err(drop)?;
-        pause = step;
+        // openraft knows nothing of a promise to a resting leader.
+        pause = instance.rest.promise_left();
+        if pause.is_zero() {
+            instance.raft.trigger().elect(true).await.map_err(drop)?;
+            pause = step;
+        }
     }
     Ok(())
 }

@@ -1,9 +1,12 @@
 //! Decides when to take a snapshot, and how much of the log to keep after one.
 
+use std::time::Duration;
+
 use rivven_core_types::LogIndex;
 
 use super::instance::Instance;
 use super::supervisor::Shared;
+use crate::runtime::RaftInstant;
 
 /// When the log has grown by this multiple of the minimum bytes between snapshots (see
 /// `RaftLimits::snapshot_min_log_bytes`), a snapshot is due regardless of the number of entries.
@@ -12,6 +15,10 @@ const BYTES_ONLY_FACTOR: u64 = 4;
 const BYTES_ONLY_BASE: u64 = 64 * 1024 * 1024;
 /// From this size on, a snapshot waits until the log has grown by as much as the last one.
 const LARGE_SNAPSHOT_BYTES: u64 = 1024 * 1024;
+/// It also waits this many times as long as the last one took, so that snapshots take 2 % of the time.
+const PAUSE_FACTOR: u32 = 50;
+/// The log grows by at most this many bytes during that pause, which bounds the next start.
+const MAX_PAUSE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// When the last snapshot was requested, and how much the log had grown before it.
 #[derive(Debug, Default)]
@@ -27,6 +34,13 @@ pub(super) struct SnapshotTrigger {
     /// and below in bytes. Their ratio gives the average entry size.
     entries: u64,
     bytes: u64,
+    /// The end of the pause after the last snapshot.
+    pause_ends: Option<RaftInstant>,
+}
+
+/// `size` is that of the last snapshot, and `grown` the log's growth since.
+const fn is_large_one_due(size: u64, grown: u64, pause_left: Duration) -> bool {
+    grown >= size && (pause_left.is_zero() || grown >= MAX_PAUSE_BYTES)
 }
 
 impl SnapshotTrigger {
@@ -44,9 +58,14 @@ impl SnapshotTrigger {
             self.covered = covered;
             // openraft ignores a request while it builds a snapshot, so count from that snapshot.
             (self.triggered, self.bytes_at_trigger) = (0, 0);
+            let pause = instance.store.machine.snapshot_cost() * PAUSE_FACTOR;
+            self.pause_ends = Some(RaftInstant::after(pause));
             self.purge_by_size(shared, instance).await;
         }
         let machine = &instance.store.machine;
+        if machine.is_log_needed_after_export().await {
+            return;
+        }
         let corrupt = machine.dir().take_corrupt();
         let corrupt = corrupt.filter(|path| machine.holds(path));
         if let Some(path) = &corrupt {
@@ -63,9 +82,10 @@ impl SnapshotTrigger {
         // The size of a snapshot that has failed is unknown. The log before it stands in for it,
         // so attempts become ever rarer.
         let size = snapshot_bytes.max(self.bytes_at_trigger);
+        let pause_left = self.pause_ends.map_or(Duration::ZERO, RaftInstant::left);
         let is_due = since >= shared.context.config.snapshot_threshold
             && log_bytes >= min_bytes
-            && (size < LARGE_SNAPSHOT_BYTES || grown >= size);
+            && (size < LARGE_SNAPSHOT_BYTES || is_large_one_due(size, grown, pause_left));
         let base = if min_bytes > 0 {
             min_bytes
         } else {
@@ -81,6 +101,7 @@ impl SnapshotTrigger {
             bytes_at_trigger: log_bytes,
             entries: applied.saturating_sub(covered),
             bytes: log_bytes,
+            pause_ends: None,
         };
         if let Err(error) = instance.raft.trigger().snapshot().await {
             tracing::warn!(%error, "cannot trigger a snapshot");
@@ -103,5 +124,21 @@ impl SnapshotTrigger {
         if let Err(error) = instance.raft.trigger().purge_log(upto).await {
             tracing::warn!(%error, "cannot purge the log");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_snapshot_waits_for_its_pause_until_the_log_is_long() {
+        const MIB: u64 = 1024 * 1024;
+        let (over, running) = (Duration::ZERO, Duration::from_secs(1));
+        assert!(is_large_one_due(2 * MIB, 2 * MIB, over));
+        assert!(!is_large_one_due(2 * MIB, MIB, over));
+        assert!(!is_large_one_due(2 * MIB, 63 * MIB, running));
+        assert!(is_large_one_due(2 * MIB, 64 * MIB, running));
+        assert!(!is_large_one_due(100 * MIB, 64 * MIB, over));
     }
 }

@@ -12,17 +12,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use futures_util::future::join_all;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{RaftMetrics, ServerState};
 use rivven_core_types::{LogIndex, RaftGroupId, Term};
 use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::task::JoinHandle;
 
 use crate::consensus::instance::{Context, Instance, Store};
 use crate::consensus::rebuild::Rebuild;
 use crate::consensus::snapshot_trigger::SnapshotTrigger;
-use crate::consensus::{comparison, heartbeats, leader_watch};
+use crate::consensus::{claims, comparison, heartbeats, leader_watch, states};
 use crate::error::RaftStoreError;
+use crate::network::claims::Claims;
 use crate::network::history::Findings;
 use crate::runtime::{
     RaftInstant, SHORTAGE_RETRY, Tasks, WatchReceiver, WatchSender, guard, sleep, spawn, timeout,
@@ -43,6 +46,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 /// [`DISK_STALL`].
 const DISK_CHECK: Duration = Duration::from_millis(250);
 
+/// Takes the place of that interval while the group rests.
+const RESTING_CHECK: Duration = Duration::from_secs(5);
 /// A write that waits longer than this counts as a disk stall, and the leader transfers leadership.
 /// A leader that cannot write blocks the group, while its heartbeats prevent an election.
 const DISK_STALL: Duration = Duration::from_secs(1);
@@ -59,7 +64,10 @@ pub(crate) struct Shared {
     /// Set while the leader says that this node is no member. Its own log does not say so, because
     /// a leader stops replicating to a member as soon as it appends the removal.
     is_removed: AtomicBool,
+    /// Signals a change of `is_removed`.
+    standing_changed: Notify,
     pub(crate) findings: Findings,
+    pub(crate) claims: Claims,
     /// Whether new cores must not campaign.
     pub(crate) holds_elections: AtomicBool,
     /// The number of cores that have been started.
@@ -194,7 +202,9 @@ impl Shared {
             outcomes: Outcomes::new(group),
             tasks: Arc::default(),
             is_removed: AtomicBool::new(false),
+            standing_changed: Notify::new(),
             findings: Findings::default(),
+            claims: Claims::default(),
             holds_elections: AtomicBool::new(false),
             cores: AtomicU64::new(0),
             rebuild: Mutex::default(),
@@ -250,9 +260,10 @@ impl Shared {
         self.is_removed.load(Ordering::Relaxed)
     }
 
-    /// The supervisor publishes the change at its next check of the disk.
     pub(crate) fn set_removed(&self, is_removed: bool) {
-        self.is_removed.store(is_removed, Ordering::Relaxed);
+        if self.is_removed.swap(is_removed, Ordering::Relaxed) != is_removed {
+            self.standing_changed.notify_one();
+        }
     }
 
     fn may_campaign(&self) -> bool {
@@ -297,26 +308,12 @@ impl Shared {
 
     /// Runs until `stop` resolves or its sender is dropped, or until the node fails permanently.
     pub(crate) async fn supervise(self: Arc<Self>, mut stop: oneshot::Receiver<()>) {
-        let mut restarts = VecDeque::new();
+        let (mut restarts, _running) = (VecDeque::new(), self.context.neighbours.enter());
         while let Some(instance) = self.instance.load_full() {
-            let campaigning = self.may_campaign().then(|| {
-                let context = Arc::clone(&self.context);
-                let heartbeats =
-                    spawn(heartbeats::run(Arc::clone(&context), instance.raft.clone()));
-                (
-                    heartbeats,
-                    spawn(leader_watch::run(context, instance.raft.clone())),
-                )
-            });
-            let comparing = spawn(comparison::run(Arc::clone(&self), Arc::clone(&instance)));
+            let duties = self.start_duties(&instance);
             let ended = self.watch_core(&instance, &mut stop).await;
-            comparing.abort();
-            if let Some((heartbeats, watch)) = campaigning {
-                watch.abort();
-                heartbeats.abort();
-                drop((watch.await, heartbeats.await));
-            }
-            drop(comparing.await);
+            duties.iter().for_each(JoinHandle::abort);
+            drop(join_all(duties).await);
             self.instance.store(None);
             if ended != Ended::StopRequested {
                 self.set_state(RaftState::Restarting, None);
@@ -341,6 +338,23 @@ impl Shared {
                 return;
             }
         }
+    }
+
+    /// Spawns the tasks that accompany a Raft core.
+    fn start_duties(self: &Arc<Self>, instance: &Arc<Instance>) -> Vec<JoinHandle<Option<()>>> {
+        let (shared, context) = (|| Arc::clone(self), || Arc::clone(&self.context));
+        let instance = || Arc::clone(instance);
+        let mut duties = Vec::new();
+        if self.may_campaign() {
+            duties.push(spawn(heartbeats::run(context(), instance())));
+            duties.push(spawn(leader_watch::run(context(), instance())));
+            duties.push(spawn(claims::run(shared(), instance())));
+        }
+        duties.push(spawn(comparison::run(shared(), instance())));
+        if self.context.state.is_compared {
+            duties.push(spawn(states::run(shared(), instance())));
+        }
+        duties
     }
 
     async fn rebuild_as_requested(&self, stop: &mut oneshot::Receiver<()>) -> Result<(), String> {
@@ -433,6 +447,11 @@ impl Shared {
             }
             trigger.snapshot_if_due(self, instance).await;
             let not_before = RaftInstant::after(PROGRESS_INTERVAL);
+            // Any write changes the status, which ends the longer pause.
+            let pause = match instance.rest.is_resting() && instance.store.log.waited().is_zero() {
+                true => RESTING_CHECK,
+                false => next_disk_check.left(),
+            };
             tokio::select! {
                 biased;
                 _ = &mut *stop => return Ended::StopRequested,
@@ -440,7 +459,8 @@ impl Shared {
                 changed = status_changed(&mut metrics, &published, not_before) => if changed.is_err() {
                     return Ended::CoreDied;
                 },
-                () = sleep(next_disk_check.left()) => {}
+                () = self.standing_changed.notified() => {}
+                () = sleep(pause) => {}
             }
             if next_disk_check.left() == Duration::ZERO {
                 next_disk_check = RaftInstant::after(disk_check);
@@ -476,7 +496,7 @@ impl Shared {
             successor,
             "the disk has stalled; transferring leadership"
         );
-        let transfer = async { instance.raft.trigger().transfer_leader(successor).await };
+        let transfer = instance.transfer_leadership(successor);
         if let Ok(Err(error)) = timeout(DISK_CHECK, transfer).await {
             tracing::warn!(%error, "cannot transfer leadership");
         }

@@ -92,7 +92,13 @@ impl RaftHandle {
                 .collect(),
             silent_for: heartbeats
                 .filter(|(member, _)| **member != own)
-                .filter_map(|(member, at)| Some((id(member), now - **at.as_ref()?)))
+                .filter_map(|(member, at)| {
+                    let rested = instance
+                        .rest
+                        .acks
+                        .last_promise(*member, metrics.current_term);
+                    Some((id(member), now - at.map(|at| *at).max(rested)?))
+                })
                 .collect(),
             committed: metrics.membership_config.log_id() == committed,
         })
@@ -155,7 +161,15 @@ impl RaftHandle {
         // Use the node's own clock, which may be simulated.
         let now = self.in_scope(RaftInstant::now);
         let acked = metrics.last_quorum_acked.map(|at| now - *at);
-        is_alone || acked.is_some_and(|age| age <= within)
+        let has_rested = |voter: &&u64| {
+            let at = instance
+                .rest
+                .acks
+                .last_promise(**voter, metrics.current_term);
+            **voter == metrics.id || at.is_some_and(|at| now - at <= within)
+        };
+        let rests = |set: &BTreeSet<u64>| set.iter().filter(has_rested).count() > set.len() / 2;
+        is_alone || acked.is_some_and(|age| age <= within) || voters.iter().all(rests)
     }
 
     /// Adds a learner, which receives the log but does not vote. Returns when the change is
@@ -288,7 +302,10 @@ impl RaftHandle {
     ) -> Result<(), RaftStoreError> {
         let instance = self.running()?;
         let what = format!("{change}");
-        let change = async { instance.raft.change_membership(change, true).await };
+        let change = async {
+            instance.rest.wake_for_write(&instance.raft).await;
+            instance.raft.change_membership(change, true).await
+        };
         let change = async { timeout(deadline, change).await };
         match self.enter(change).await {
             Ok(Ok(_)) => {

@@ -51,7 +51,7 @@ impl RaftHandle {
             if length > max {
                 return Err(ProposeError::TooLarge { length, max });
             }
-            (self.shared.context.admission)(command)
+            (self.shared.context.state.admission)(command)
                 .map_err(|reason| ProposeError::NotUnderstood { reason })?;
         }
         Ok(())
@@ -70,7 +70,11 @@ impl RaftHandle {
             .proposals
             .try_acquire()
             .map_err(|_| ProposeError::Overloaded)?;
-        match timeout(deadline, instance.raft.client_write(Command(command))).await {
+        let write = async {
+            instance.rest.wake_for_write(&instance.raft).await;
+            instance.raft.client_write(Command(command)).await
+        };
+        match timeout(deadline, write).await {
             Ok(Ok(written)) => Ok(done(written.log_id, written.data)),
             Ok(Err(RaftError::APIError(error))) => Err(failed(error)),
             Ok(Err(error)) => Err(unknown(error)),
@@ -120,6 +124,7 @@ impl RaftHandle {
             .map_err(|_| ProposeError::Overloaded)?;
         let mut outcomes = Vec::with_capacity(count);
         let wait = async {
+            instance.rest.wake_for_write(&instance.raft).await;
             let written = instance
                 .raft
                 .client_write_many(commands.into_iter().map(Command), WriteOption::default());

@@ -9,13 +9,24 @@ use crate::error::RaftStoreError;
 use crate::status::Member;
 
 impl RaftHandle {
-    /// The members that have stopped because their history is not that of the group.
+    /// The members that have stopped because their history or their state is not that of the group.
     ///
     /// Such a member is in [`RaftState::Failed`](crate::RaftState::Failed). It names itself here, and
     /// tells its leader. If it was the leader, it tells the voters. The list starts empty with each
     /// process.
     pub fn watch_diverged(&self) -> watch::Receiver<Vec<NodeName>> {
         self.shared.findings.diverged.subscribe()
+    }
+
+    /// How the members' states have differed, if a comparison has found that since this process
+    /// started. It names the log entries and each member's digest. The cause is an `apply` that is
+    /// not deterministic.
+    ///
+    /// A member that differs from a majority of the voters stops; see [`Self::watch_diverged`].
+    /// Without such a majority, all members keep running.
+    pub fn state_mismatch(&self) -> Option<String> {
+        let mismatch = self.shared.findings.mismatch.borrow();
+        mismatch.as_ref().map(|found| found.description.clone())
     }
 
     /// Keeps the node from campaigning, even as the only voter, until [`Self::allow_elections`] or

@@ -7,14 +7,17 @@ use rivven_core_types::{NodeName, RpcError, RpcRequest, RpcResponse, watch};
 
 use super::messages::{HistoryMessage, HistoryReply, decode_request, encode_reply};
 use super::receiver::RequestContext;
+use super::states::Mismatch;
 use crate::storage::state_machine::Machine;
 
 /// What the comparisons have found. It outlives a Raft core.
 pub(crate) struct Findings {
     /// Whether a follower's history has differed from that of this leader.
     pub(crate) is_doubted: AtomicBool,
-    /// The members that have stopped for their history, as far as this one was told.
+    /// The members that have stopped for their history or their state, as far as this one was told.
     pub(crate) diverged: watch::Sender<Vec<NodeName>>,
+    /// The last difference between the members' states.
+    pub(crate) mismatch: watch::Sender<Option<Mismatch>>,
 }
 
 impl Default for Findings {
@@ -22,6 +25,7 @@ impl Default for Findings {
         Self {
             is_doubted: AtomicBool::new(false),
             diverged: watch::Sender::new(Vec::new()),
+            mismatch: watch::Sender::new(None),
         }
     }
 }

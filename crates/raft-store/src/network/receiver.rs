@@ -13,12 +13,16 @@ use openraft::storage::Snapshot;
 use rivven_core_types::{RpcError, RpcKind, RpcRequest, RpcResponse, VfsFile};
 use tokio::sync::Mutex;
 
+use crate::network::claims::{self, Claims};
 use crate::network::history::{self, Findings};
 use crate::network::messages::{
     AppendMessage, AppendReply, LeaderWatchMessage, LeaderWatchReply, ReadIndexMessage,
     ReadIndexReply, SnapshotMessage, SnapshotReply, TransferMessage, TransferReply, VoteMessage,
     VoteReply, decode_entries, decode_request, encode_reply,
 };
+use crate::network::rest::Rest;
+use crate::network::roles::Roles;
+use crate::network::states;
 use crate::runtime::{spawn, timeout};
 use crate::storage::log::store::LogStore;
 use crate::storage::snapshot::SnapshotFile;
@@ -89,6 +93,9 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) own_id: u64,
     pub(crate) peer: &'a str,
     pub(crate) findings: &'a Findings,
+    pub(crate) claims: &'a Claims,
+    pub(crate) rest: &'a Rest,
+    pub(crate) roles: &'a Roles,
 }
 
 fn refused(reason: impl ToString) -> RpcError {
@@ -142,6 +149,8 @@ impl Receiver {
             RpcKind::RAFT_READ_INDEX => read_index(&call, &request).await,
             RpcKind::RAFT_WATCH_LEADER => watch_leader(&call, &request).await,
             RpcKind::RAFT_HISTORY => history::respond(&call, &self.machine, &request).await,
+            RpcKind::RAFT_STATE => states::respond(&call, &self.machine, &request).await,
+            RpcKind::RAFT_CLAIM => claims::respond(&call, &request).await,
             kind => Err(RpcError::UnknownKind { kind }),
         }
     }
@@ -395,7 +404,10 @@ async fn vote(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcResp
             |own: &Vote| message.vote.term.checked_sub(1) == Some(own.leader_id.term);
         rpc.leadership_transfer_from = own.ok().filter(is_predecessor);
     }
-    let reply: VoteResponse<TypeConfig> = if request.kind == RpcKind::RAFT_VOTE {
+    let reply = if rpc.leadership_transfer_from.is_none() && call.rest.refuses_vote() {
+        let own = call.raft.with_raft_state(|state| *state.vote_ref()).await;
+        VoteResponse::new(own.map_err(refused)?, call.log.last_log_id(), false)
+    } else if request.kind == RpcKind::RAFT_VOTE {
         call.raft.vote(rpc).await.map_err(refused)?
     } else {
         call.raft.pre_vote(rpc).await.map_err(refused)?
@@ -434,7 +446,7 @@ async fn watch_leader(
     let message: LeaderWatchMessage = decode_request(request)?;
     call.check(message.target, message.from)?;
     let hold = Duration::from_millis(message.hold_ms).min(MAX_HOLD);
-    let mut metrics = call.raft.server_metrics();
+    let mut metrics = call.roles.clone();
     let deposed = async {
         while metrics.borrow_and_update().current_leader == Some(call.own_id) {
             metrics.changed().await?;
@@ -455,6 +467,9 @@ async fn transfer(
 ) -> Result<RpcResponse, RpcError> {
     let message: TransferMessage = decode_request(request)?;
     call.check(message.target, message.from.node)?;
+    if message.to == call.own_id {
+        call.claims.on_transfer(message.from.term);
+    }
     let last = message.last.map(Into::into);
     let rpc = TransferLeaderRequest::<TypeConfig>::new(message.from.into(), message.to, last);
     let reply = call

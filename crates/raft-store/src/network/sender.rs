@@ -25,10 +25,9 @@ use crate::network::messages::{
     VoteMessage, VoteReply, decode_reply, encode_entries, encode_request,
 };
 use crate::network::pipeline::pipelined;
-use crate::runtime::worker::Worker;
 use crate::runtime::{RaftInstant, sleep, timeout};
-use crate::storage::snapshot::{SnapshotDir, SnapshotFile};
-use crate::storage::state_machine::MachineSnapshot;
+use crate::storage::snapshot::SnapshotFile;
+use crate::storage::state_machine::{Machine, MachineSnapshot};
 use crate::types::{PeerNode, TypeConfig, Vote};
 
 /// Initial and maximum backoff after a failure.
@@ -37,6 +36,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 /// How often a snapshot chunk is resent before the transfer attempt fails.
 const CHUNK_RETRIES: u32 = 5;
 
+/// A peer that has accepted no request for this long is taken to be down.
+const SILENCE: Duration = Duration::from_secs(10);
 /// Maximum AppendEntries requests in flight to one peer. While the peer syncs one batch, the next
 /// ones arrive, and it syncs those together.
 const APPENDS_IN_FLIGHT: usize = 8;
@@ -59,8 +60,7 @@ type AppendResponse = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 pub(crate) struct Network {
     pub(crate) group: RaftGroupId,
     pub(crate) rpc: Arc<dyn PeerRpc>,
-    pub(crate) dir: SnapshotDir,
-    pub(crate) files: Worker<()>,
+    pub(crate) machine: Machine,
     pub(crate) chunk_bytes: usize,
     /// Rate limit of a snapshot transfer; 0 means unlimited.
     pub(crate) bytes_per_second: u64,
@@ -120,8 +120,8 @@ fn failure(error: &RpcError) -> RPCError<TypeConfig> {
     }
 }
 
-/// Whether the error is transient, so that resending the chunk may succeed.
-const fn is_transient(error: &RpcError) -> bool {
+/// Whether the error is transient, so that sending the request again may succeed.
+pub(crate) const fn is_transient(error: &RpcError) -> bool {
     matches!(
         error,
         RpcError::Timeout { .. }
@@ -308,8 +308,14 @@ impl Peer {
     async fn send(
         &self,
         vote: Vote,
-        snapshot: MachineSnapshot,
+        held: MachineSnapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, RpcError> {
+        let Network { machine, lease, .. } = &self.network;
+        let needed_for = self.network.install_deadline + SILENCE;
+        let heard = lease.last_promise(self.target, vote.leader_id.term);
+        let responds = heard.is_some_and(|at| !(at + SILENCE).left().is_zero());
+        let snapshot = machine.snapshot_to_send(held, responds.then_some(needed_for));
+        let snapshot = snapshot.await.map_err(RpcError::Refused)?;
         let mut message = SnapshotMessage {
             target: self.target,
             vote: (&vote).into(),
@@ -332,6 +338,7 @@ impl Peer {
             let micros =
                 (bytes.len() as u64 * 1_000_000).checked_div(self.network.bytes_per_second);
             let next_chunk_at = RaftInstant::after(Duration::from_micros(micros.unwrap_or(0)));
+            machine.keep_export(needed_for);
             match self.send_chunk(&message, bytes, is_last).await {
                 Ok(SnapshotReply::Installed(vote)) => {
                     return Ok(SnapshotResponse::new(vote.into()));
@@ -403,18 +410,19 @@ impl Peer {
     }
 
     async fn check_for_corruption(&self, file: &SnapshotFile) {
-        let (dir, path) = (self.network.dir.clone(), file.path.clone());
+        let (dir, path) = (self.network.machine.dir().clone(), file.path.clone());
         let checked = self
             .network
-            .files
+            .machine
+            .files()
             .run(move |()| dir.check_for_corruption(&path));
         checked.await.unwrap_or_default();
     }
 
     async fn read_chunk(&self, file: &SnapshotFile, offset: u64) -> Result<Bytes, RpcError> {
-        let (dir, file) = (self.network.dir.clone(), file.clone());
+        let (dir, file) = (self.network.machine.dir().clone(), file.clone());
         let most = u64::try_from(self.network.chunk_bytes).unwrap_or(u64::MAX);
-        let read = self.network.files.run(move |()| {
+        let read = self.network.machine.files().run(move |()| {
             let length = file.bytes.saturating_sub(offset).min(most);
             let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
             let source = dir.open_file(&file.path).map_err(|e| e.to_string())?;

@@ -11,10 +11,14 @@ use crate::cluster::router::Fallback;
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
 use crate::error::RaftStoreError;
 use crate::node::RaftNode;
+use crate::node::disk::{self, DiskNode, DiskState};
 use crate::node::typed::{QueryableState, ReplicatedState, TypedNode};
 use crate::node::typed_machine::{Answer, TypedMachine, answer};
+use crate::schema::record::FIRST_VERSION;
 use crate::schema::shape::Shapes;
 use crate::schema::stored::{self, Schema};
+use crate::storage::disk_state::DiskStore;
+use crate::storage::engine::StateSpec;
 
 /// Configures and starts a node; see [`RaftNode::builder`].
 ///
@@ -33,7 +37,8 @@ struct Parts {
     /// A group that runs on this node already, and the id of the new one.
     beside: Option<(RaftClient, RaftGroupId)>,
     fallback: Fallback,
-    machine: Option<Box<dyn StateMachine>>,
+    state: Option<StateSpec>,
+    priority: u8,
     listener: Option<Box<dyn Bind>>,
     handler: Option<Arc<dyn RpcHandler>>,
 }
@@ -60,7 +65,8 @@ impl<S> RaftNodeBuilder<S> {
     /// The configuration must have the `node_id` and `data_dir` of `first`, whose options are the
     /// default. Each group has its own log, leader and members, so add and remove a member in each.
     /// The groups can shut down in any order, and the last one closes the listener. A node can have
-    /// up to 64 groups.
+    /// up to 1,024 groups. They share their threads and, when idle, their heartbeats. Their leaders
+    /// spread over the voters.
     pub fn beside(mut self, first: &RaftNode, group: RaftGroupId) -> Self {
         self.parts.beside = Some((first.client(), group));
         self.parts.fallback = Arc::clone(&first.fallback);
@@ -70,6 +76,13 @@ impl<S> RaftNodeBuilder<S> {
     /// Sets the handler of the application's own requests; see [`RaftNode::serve`].
     pub fn serve(mut self, handler: Arc<dyn RpcHandler>) -> Self {
         self.parts.handler = Some(handler);
+        self
+    }
+
+    /// Sets this member's election priority; see
+    /// [`RaftHandle::set_election_priority`](crate::RaftHandle::set_election_priority).
+    pub const fn election_priority(mut self, priority: u8) -> Self {
+        self.parts.priority = priority;
         self
     }
 
@@ -87,7 +100,8 @@ impl RaftNodeBuilder {
             options: None,
             beside: None,
             fallback: Fallback::default(),
-            machine: None,
+            state: None,
+            priority: 0,
             listener: None,
             handler: None,
         };
@@ -111,7 +125,7 @@ impl RaftNodeBuilder {
     /// Replicates a state machine that encodes its own commands and snapshots. [`RaftNode::open`]
     /// states the requirements. [`state`](Self::state) takes less code.
     pub fn state_machine(mut self, machine: impl StateMachine) -> Self {
-        self.parts.machine = Some(Box::new(machine));
+        self.parts.state = Some(StateSpec::in_memory(Box::new(machine)));
         self
     }
 
@@ -122,6 +136,30 @@ impl RaftNodeBuilder {
     /// the node is not standalone and has no listener.
     pub async fn start(self) -> Result<RaftNode, RaftStoreError> {
         self.parts.start(None).await
+    }
+
+    /// Like [`start`](Self::start), for a state that is kept on disk and may be larger than memory.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start). [`RaftStoreError::SchemaChanged`] if the commands have changed
+    /// without a new version.
+    pub async fn start_on_disk<S: DiskState>(mut self) -> Result<DiskNode<S>, RaftStoreError> {
+        let (options, _) = self.parts.place()?;
+        let dir = &self.parts.config.data_dir;
+        let store = DiskStore::new(options.vfs, dir, options.group, disk::apply::<S>);
+        let store = Arc::new(store);
+        let admission = |command: &[u8]| disk::decode_command::<S>(command).map(drop);
+        self.parts.state = Some(StateSpec::on_disk(Arc::clone(&store), admission));
+        let application = Application {
+            command_version: S::COMMAND_VERSION,
+            reader: Box::new(|_| Err("a state on disk serves no `RemoteClient`".to_owned())),
+        };
+        let schema = Schema {
+            state: (FIRST_VERSION, Shapes::of::<()>()),
+            command: (S::COMMAND_VERSION, Shapes::of::<S::Command>()),
+        };
+        let node = self.parts.start(Some((application, schema))).await?;
+        Ok(DiskNode::new(node, store))
     }
 }
 
@@ -143,7 +181,7 @@ impl<S: ReplicatedState> RaftNodeBuilder<S> {
             state: (S::STATE_VERSION, Shapes::of::<S>()),
             command: (S::COMMAND_VERSION, Shapes::of::<S::Command>()),
         };
-        self.parts.machine = Some(Box::new(machine));
+        self.parts.state = Some(StateSpec::in_memory(Box::new(machine)));
         let node = self.parts.start(Some((application, schema))).await?;
         Ok(TypedNode::new(node, live))
     }
@@ -208,8 +246,9 @@ impl Parts {
             }
             changed_schema = (!schema.check(&*vfs, &path)?).then_some(schema);
         }
-        let mut node = RaftNode::open_dir(self.config, options, self.machine, link).await?;
+        let mut node = RaftNode::open_dir(self.config, options, self.state, link).await?;
         node.fallback = self.fallback;
+        node.handle().set_election_priority(self.priority);
         if let Some(listener) = self.listener {
             node.set_listener(listener);
         }

@@ -281,6 +281,10 @@ impl StateMachine for KvStateMachine {
         }
     }
 
+    fn is_quick(&self) -> bool {
+        true
+    }
+
     fn hash(&self) -> u64 {
         self.restored
             .as_ref()

@@ -55,6 +55,11 @@ pub trait ReplicatedState: Clone + Serialize + DeserializeOwned + Send + Sync + 
     /// changes, and implement [`migrate_command`](Self::migrate_command). The leader refuses such
     /// commands while it knows a member whose build has a lower version.
     const COMMAND_VERSION: u32 = FIRST_VERSION;
+    /// Whether the members compare digests of their states; see
+    /// [`RaftHandle::state_mismatch`](crate::RaftHandle::state_mismatch). The order within maps and
+    /// sets does not count. Turn it off if the state has serialized fields that may differ between
+    /// members, or if commands must never wait for a pass over the whole state.
+    const COMPARES_STATE: bool = true;
 
     /// Applies a committed command.
     ///

@@ -96,7 +96,7 @@ impl<S: ReplicatedState> TypedMachine<S> {
 }
 
 /// Decodes a value of the version `own`, or converts one of a lower version.
-fn upgrade<T: DeserializeOwned>(
+pub(super) fn upgrade<T: DeserializeOwned>(
     value: Encoded<'_>,
     (constant, own): (&str, u32),
     migrate: fn(Encoded<'_>) -> Result<T, String>,
@@ -181,6 +181,10 @@ impl<S: ReplicatedState> StateMachine for TypedMachine<S> {
             drop(live);
             self.live.changes.send_replace(());
         }
+    }
+
+    fn digest(&self) -> Option<u64> {
+        S::COMPARES_STATE.then(|| crate::schema::digest::of(&*self.state()))?
     }
 
     fn hash(&self) -> u64 {

@@ -1,8 +1,14 @@
 //! Executors for I/O loops: [`ThreadExecutor`] in production, [`InlineExecutor`] in the simulator.
 
+use std::sync::{Arc, LazyLock};
 use std::thread;
 
-use rivven_core_types::{BoxFuture, IoExecutor};
+use rivven_core_types::{BoxFuture, IoExecutor, SharedIoExecutor};
+
+/// The executor of the default options. A further group on a listener recognizes it, and uses the
+/// listener's pool in its place.
+pub(crate) static DEFAULT_EXECUTOR: LazyLock<SharedIoExecutor> =
+    LazyLock::new(|| Arc::new(ThreadExecutor));
 
 /// Runs each I/O task on an operating-system thread of its own, so that blocking calls never stall
 /// an async worker. One slow fsync on a worker could cause a missed election.

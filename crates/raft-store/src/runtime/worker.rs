@@ -9,6 +9,7 @@ use rivven_core_types::IoExecutor;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::runtime::carry;
+use crate::runtime::pool::take_turns;
 
 /// Maximum number of queued jobs. When the queue is full, senders wait.
 const MAX_QUEUED_JOBS: usize = 256;
@@ -52,6 +53,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
                         if catch_unwind(AssertUnwindSafe(|| run(&state))).is_err() {
                             tracing::error!("a job on an I/O thread panicked");
                         }
+                        take_turns().await;
                     }
                     Job::Close(done) => {
                         drop(state);

@@ -31,6 +31,14 @@ pub(crate) struct Digest {
     pub(crate) sum: u64,
 }
 
+/// Adds a word to a hash, with the finalizer of SplitMix64.
+pub(crate) const fn mix(sum: u64, word: u64) -> u64 {
+    let x = sum ^ word;
+    let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ x >> 31
+}
+
 /// Leaves out a membership's content: the survivors of a lost quorum may each write their own
 /// addresses into the same entry.
 fn checksum(entry: &Entry) -> u64 {
@@ -39,13 +47,6 @@ fn checksum(entry: &Entry) -> u64 {
             (command.0.len() as u64) << 32 | u64::from(crc32c::crc32c(&command.0))
         }
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    };
-    // The finalizer of SplitMix64.
-    let mix = |sum: u64, word: u64| {
-        let x = sum ^ word;
-        let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ x >> 31
     };
     let words = [entry.log_id.leader_id.term, entry.log_id.index, content];
     words.into_iter().fold(0x9e37_79b9_7f4a_7c15, mix)
@@ -100,6 +101,19 @@ impl History {
     /// The digest at the last applied entry.
     pub(crate) fn digest(&self) -> Option<Digest> {
         self.digest_at(self.last?)
+    }
+
+    /// The digest that results from applying `entries`.
+    pub(crate) fn digest_after<'a>(
+        &self,
+        entries: impl Iterator<Item = &'a Entry>,
+    ) -> Option<Digest> {
+        let (mut sum, mut last) = (self.recent.back().copied().unwrap_or(0), self.last);
+        for entry in entries {
+            (sum, last) = (sum.wrapping_add(checksum(entry)), Some(entry.log_id.into()));
+        }
+        let (origin, last) = (self.origin, last?);
+        (self.awaited.is_none()).then_some(Digest { origin, last, sum })
     }
 
     /// The digest at the index of `last`, if that entry is among the recent ones.

@@ -20,12 +20,16 @@ use crate::runtime::guard;
 
 /// Name of the identity file within the data directory.
 const FILE_NAME: &str = "IDENTITY";
-/// The format that this build writes.
+/// The format of a file with up to [`FEW_GROUPS`].
 const FORMAT: u32 = 1;
+/// The format of a file with more. It looks the same, but keeps earlier releases out, which would
+/// forget the further groups.
+const MANY_GROUPS_FORMAT: u32 = 2;
+const FEW_GROUPS: usize = 64;
 /// Maximum size of the identity file, in bytes.
 const MAX_FILE_BYTES: usize = 16 * 1024;
 /// Maximum number of Raft groups on one node.
-const MAX_GROUPS: usize = 64;
+const MAX_GROUPS: usize = 1024;
 
 /// Serializes changes of identity files, so that two groups in one process never overwrite each
 /// other's change with a stale copy.
@@ -164,6 +168,9 @@ impl Identity {
     pub(crate) fn mark_store_created(&mut self, group: RaftGroupId) -> Result<(), RaftStoreError> {
         self.change(|stored| {
             stored.stores_created.insert(group);
+            if stored.stores_created.len() > FEW_GROUPS {
+                stored.format = MANY_GROUPS_FORMAT;
+            }
             if stored.stores_created.len() > MAX_GROUPS {
                 return Err(RaftStoreError::Config {
                     field: "group",
@@ -254,11 +261,11 @@ impl Identity {
         }
         let fields = Fields { path, body: body.0 };
         let format: u32 = fields.get("format")?;
-        if format > FORMAT {
+        if format > MANY_GROUPS_FORMAT {
             return Err(RaftStoreError::FormatTooNew {
                 path: path.to_owned(),
                 found: format,
-                supported: FORMAT,
+                supported: MANY_GROUPS_FORMAT,
             });
         }
         let cluster = fields.text("cluster_id")?;

@@ -12,7 +12,7 @@ mod frames;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -222,12 +222,32 @@ impl SnapshotDir {
         header: &SnapshotHeader,
         state: &dyn FrozenState,
     ) -> Result<SnapshotFile, RaftStoreError> {
-        let path = self.building();
+        self.write_at(&self.building(), header, |image| state.write_to(image))
+    }
+
+    /// The header of a snapshot of this group. Blocks.
+    pub(crate) fn header(&self, meta: &SnapshotMeta) -> Result<SnapshotHeader, RaftStoreError> {
+        Ok(SnapshotHeader {
+            group: self.group.get(),
+            cluster: self.cluster()?.map(|id| *id.as_bytes()),
+            last: meta.last_log_id.map(Into::into),
+            membership: (&meta.last_membership).into(),
+        })
+    }
+
+    /// Writes a snapshot durably to `path`. `write` supplies its image.
+    pub(crate) fn write_at(
+        &self,
+        path: &Path,
+        header: &SnapshotHeader,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<SnapshotFile, RaftStoreError> {
+        let path = path.to_owned();
         let mut output = Output::new(self.create(&path)?, self.max_bytes);
         let run = |output: &mut Output| {
             begin(output, header)?;
             let mut image = ImageWriter::new(output);
-            state.write_to(&mut image)?;
+            write(&mut image)?;
             image.finish()?;
             output.file.sync_data()
         };
@@ -306,7 +326,11 @@ impl SnapshotDir {
 
     /// Whether the snapshot that ends at `last` was found corrupt.
     pub(crate) fn is_corrupt(&self, last: LogIdRecord) -> bool {
-        self.corruption().path == Some(self.path(Some(last)))
+        self.is_corrupt_file(&self.path(Some(last)))
+    }
+
+    pub(crate) fn is_corrupt_file(&self, path: &Path) -> bool {
+        self.corruption().path.as_deref() == Some(path)
     }
 
     /// Reads and checks the header of a file. The image, the encoded state that follows, is checked
@@ -374,11 +398,19 @@ pub(crate) struct OpenSnapshot {
 impl OpenSnapshot {
     /// Restores the state with `prototype.restore`, which must read the encoded state to its end.
     pub(crate) fn restore(
-        mut self,
+        self,
         prototype: &dyn StateMachine,
     ) -> Result<Box<dyn StateMachine>, RaftStoreError> {
+        self.read(|image| prototype.restore(image))
+    }
+
+    /// Passes the image to `restore`, which must read it to its end.
+    pub(crate) fn read<T>(
+        mut self,
+        restore: impl FnOnce(&mut dyn Read) -> Result<T, RestoreError>,
+    ) -> Result<T, RaftStoreError> {
         let path = &self.file.path;
-        let restored = prototype.restore(&mut self.image);
+        let restored = restore(&mut self.image);
         // A read error takes precedence over whatever the state machine returned.
         if let Some(failure) = self.image.failure.take() {
             return Err(failure);

@@ -207,7 +207,16 @@ async fn a_state_behind_a_snapshot_and_a_purged_log_survives_a_restart() {
                 .await
                 .unwrap();
             node.start().await.unwrap();
-            assert_eq!(node.handle().state_hash().unwrap().1, hash.1);
+            let handle = node.handle();
+            let (applied, found) = handle.state_hash().unwrap();
+            assert_eq!(found, hash.1);
+            // The node has two snapshots again for the next round.
+            handle.trigger_snapshot().await.unwrap();
+            let written = |s: &crate::RaftStatus| s.snapshot >= Some(applied);
+            handle
+                .wait_status(DEADLINE, "a snapshot", written)
+                .await
+                .unwrap();
             node.shutdown().await;
         }
     }

@@ -162,11 +162,8 @@ fn a_planted_answer_before_the_barrier_loses_a_confirmed_snapshot() {
     std::panic::catch_unwind(lost).unwrap_err();
 }
 
-/// openraft records a snapshot as the newest write even if it ends before unsynced log entries.
-/// With debug assertions its core then panics; without, its cursor moves back. In both cases the
-/// node soon has a running core and every entry that it was sent.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry() {
+async fn a_snapshot_behind_the_unsynced_log_costs_no_core_and_no_entry() {
     let (node, target) = follower().await;
     let handle = node.handle();
     node.scope.set_sync_delay(Duration::from_secs(2));
@@ -189,11 +186,10 @@ async fn a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry(
     committed.await.unwrap();
     let (message, file) = chunk(target, 18);
     let installed = send(handle.clone(), RpcKind::RAFT_SNAPSHOT, message, file).await;
-    assert_eq!(installed.is_ok(), !cfg!(debug_assertions), "{installed:?}");
+    installed.unwrap();
     drop(waiting.await);
     node.scope.set_sync_delay(Duration::ZERO);
-    let restarts = u64::from(cfg!(debug_assertions));
-    let rebuilt = |s: &crate::RaftStatus| s.restarts == restarts && s.state == RaftState::Follower;
+    let rebuilt = |s: &crate::RaftStatus| s.restarts == 0 && s.state == RaftState::Follower;
     let rebuilt = handle.wait_status(DEADLINE, "a core that follows", rebuilt);
     rebuilt.await.unwrap();
     let reply = send(handle, RpcKind::RAFT_APPEND, append(25, 25), Bytes::new()).await;
@@ -202,16 +198,6 @@ async fn a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry(
     let node = after_power_loss(node).await;
     let last = node.handle().status().last_log;
     assert_eq!(last, Some(LogIndex::new(25)));
-}
-
-/// The core panics here only with debug assertions.
-#[cfg(debug_assertions)]
-#[test]
-#[ignore = "runs in cargo xtask soak planted"]
-fn a_planted_supervisor_that_trusts_the_running_state_leaves_the_node_without_a_core() {
-    let _planted = plant("raft-store.core-death-not-noticed").unwrap();
-    let dead = a_snapshot_behind_the_unsynced_log_costs_one_core_at_most_and_no_entry;
-    std::panic::catch_unwind(dead).unwrap_err();
 }
 
 async fn after_power_loss(node: TestNode) -> TestNode {

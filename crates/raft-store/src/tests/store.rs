@@ -12,6 +12,7 @@ use rivven_core_types::{OpenMode, Rng, StateMachine, Vfs};
 
 use super::support::{self, name};
 use crate::consensus::instance::{Context, Store};
+use crate::storage::engine::StateSpec;
 use crate::storage::log::vfs_backend::VfsBackend;
 use crate::storage::snapshot::SnapshotFile;
 use crate::types::{Command, Entry, LogId, SnapshotMeta, Vote};
@@ -40,9 +41,8 @@ pub(super) fn context_of(
         config,
         options,
         identity: std::sync::Mutex::new(identity),
-        admission: |_| Ok(()),
-        initial_image: machine.freeze(),
-        prototype: Arc::new(std::sync::Mutex::new(machine)),
+        state: StateSpec::in_memory(machine),
+        neighbours: Arc::default(),
         rpc: support::Net::default().from(&name("node-1")),
     })
 }
@@ -125,9 +125,8 @@ async fn a_limited_read_stops_at_the_byte_limit_but_gives_at_least_one_entry() {
             options,
             config: context.config.clone(),
             identity: std::sync::Mutex::new(identity),
-            admission: |_| Ok(()),
-            initial_image: Arc::clone(&context.initial_image),
-            prototype: Arc::clone(&context.prototype),
+            state: context.state.clone(),
+            neighbours: Arc::default(),
             rpc: Arc::clone(&context.rpc),
         })
         .open()

@@ -38,6 +38,14 @@ impl VfsBackend {
         }
     }
 
+    pub(crate) fn has_deferred(&self) -> bool {
+        // While another thread holds the lock, it may be writing to the disk.
+        !self
+            .deferred
+            .try_lock()
+            .is_ok_and(|deferred| deferred.is_empty())
+    }
+
     /// Runs the deferred operations. After a shortage of space, the call can be repeated.
     pub(crate) fn write_deferred(&self) -> io::Result<()> {
         let mut deferred = guard(&self.deferred);

@@ -15,6 +15,7 @@ use rivven_core_types::RaftGroupId;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::RaftStoreError;
+use crate::runtime::pool::take_turns;
 use crate::runtime::worker::{Worker, close_and_drain};
 use crate::runtime::{RaftInstant, SHORTAGE_RETRY, guard, sleep, sync_delay, timeout};
 use crate::storage::log::database::{Change, SharedDb};
@@ -137,6 +138,7 @@ impl Writer {
                 closed.send(()).unwrap_or_default();
                 return;
             }
+            take_turns().await;
         }
     }
 

@@ -35,7 +35,15 @@ fn a_planted_ack_of_a_core_that_has_panicked_loses_a_write() {
     std::panic::catch_unwind(lost).unwrap_err();
 }
 
-/// A bug in openraft can panic the core of a busy leader (its issue 2116), and there may be others.
+#[test]
+#[ignore = "runs in cargo xtask soak planted"]
+fn a_planted_supervisor_that_trusts_the_running_state_leaves_the_node_without_a_core() {
+    let _planted = plant("raft-store.core-death-not-noticed").unwrap();
+    let dead = panics_of_leaders_before_they_have_replicated_cost_no_acknowledged_write;
+    std::panic::catch_unwind(dead).unwrap_err();
+}
+
+/// A bug in openraft can panic the core of a busy leader, as its issue 2116 did.
 /// Each panic must cost less than a second and no acknowledged write.
 #[tokio::test(start_paused = true)]
 async fn ticket_2116_twenty_panics_of_leaders_under_load_cost_less_than_a_second_each_and_no_write()

@@ -17,7 +17,7 @@ const GOLDEN: &str = "5256534e02001900000001000107070707070707070707070707070707
 struct Image(Vec<u8>);
 
 impl FrozenState for Image {
-    fn write_to(&self, sink: &mut dyn io::Write) -> io::Result<()> {
+    fn write_to(&self, sink: &mut dyn Write) -> io::Result<()> {
         sink.write_all(&self.0)
     }
 }
