@@ -42,6 +42,12 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         if options.only.as_deref() == Some("soak") {
             soak(options).await?;
         }
+        if options.only.as_deref() == Some("groups") {
+            crate::groups::groups().await?;
+        }
+        if options.only.as_deref() == Some("large-state") {
+            crate::large_state::large_state()?;
+        }
         if wanted("reads") {
             reads(options).await?;
         }

@@ -13,9 +13,15 @@
 mod cases;
 mod catchup;
 mod cluster;
+#[path = "../../../crates/raft-store/examples/disk_store.rs"]
+#[allow(dead_code, reason = "the example has a `main` of its own")]
+mod disk_store;
 #[cfg(feature = "compare")]
 mod etcd;
+mod groups;
+mod large_state;
 mod load;
+mod member;
 mod node;
 mod peer;
 #[cfg(feature = "compare")]
@@ -43,10 +49,10 @@ struct Options {
     /// How often the core of the leader is made to panic during soak
     #[arg(long, value_name = "N", default_value_t = 0)]
     panics: u32,
-    /// Only this case. journal and soak run only if they are named. soak fails if an acknowledged
+    /// Only this case. groups, large-state, journal and soak run only if they are named. soak fails if an acknowledged
     /// write is lost or nothing is acknowledged for a second, and counts the cores that died
     #[arg(long, value_name = "CASE")]
-    #[arg(value_parser = ["single", "three", "reads", "failover", "restart", "catchup", "journal", "soak"])]
+    #[arg(value_parser = ["single", "three", "reads", "failover", "restart", "catchup", "groups", "large-state", "journal", "soak"])]
     only: Option<String>,
     /// Also runs etcd with three members under the same loads and kills, if it is installed
     #[arg(long)]
@@ -54,6 +60,12 @@ struct Options {
     /// Runs a node.
     #[arg(long, hide = true, num_args = 4)]
     node: Option<Vec<String>>,
+    /// Runs a node with many groups.
+    #[arg(long, hide = true, num_args = 3)]
+    groups: Option<Vec<String>>,
+    /// Runs the example `disk_store`.
+    #[arg(long, hide = true, num_args = 3)]
+    disk: Option<Vec<String>>,
     /// `cargo bench` passes it.
     #[arg(long, hide = true)]
     bench: bool,
@@ -61,9 +73,11 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = <Options as clap::Parser>::parse();
-    let outcome = match &options.node {
-        Some(arguments) => node::run(arguments),
-        None => cases::run(&options),
+    let outcome = match (&options.node, &options.groups, &options.disk) {
+        (Some(arguments), ..) => node::run(arguments).map_err(Into::into),
+        (_, Some(arguments), _) => groups::run(arguments),
+        (.., Some(arguments)) => disk_store::run(arguments),
+        _ => cases::run(&options).map_err(Into::into),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
