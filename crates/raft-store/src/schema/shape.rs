@@ -38,13 +38,17 @@ pub(super) struct Shape {
     pub(super) names: Vec<String>,
 }
 
-/// What is known of each place in a type. Parts behind a `Deserialize` that validates its input
-/// may be missing.
+/// What is known of each place in a type. [`Shapes::trace`] names the places that are missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shapes(pub(super) BTreeMap<Path, Shape>);
 
 impl Shapes {
     pub(crate) fn of<T: DeserializeOwned>() -> Self {
+        Self::trace::<T>().0
+    }
+
+    /// Also returns the names of the places that could not be reached.
+    pub(crate) fn trace<T: DeserializeOwned>() -> (Self, Vec<String>) {
         let name = std::any::type_name::<T>();
         let is_plain = !name.contains(['<', '(', '[']);
         let short = name.rsplit("::").next().filter(|_| is_plain);
@@ -59,6 +63,22 @@ impl Shapes {
              and postcard cannot decode it",
             shape.place
         ))
+    }
+
+    /// The fields that `earlier` lacks although it has the place around them. The build that
+    /// recorded it stopped at a field that rejected its placeholder.
+    pub(crate) fn unrecorded(&self, earlier: &Self) -> Vec<String> {
+        let has = |path: &[u32]| earlier.0.contains_key(path);
+        let is_cut = |path: &Path| match path.split_last() {
+            Some((&step, parent)) if step > 0 && !has(path) => match earlier.0.get(parent) {
+                Some(around) => matches!(around.kind, Kind::Fields(_)),
+                // The element of a map has no shape of its own.
+                None => has(&[parent, &[0]].concat()),
+            },
+            _ => false,
+        };
+        let cut = self.0.iter().filter(|(path, _)| is_cut(path));
+        cut.map(|(_, shape)| shape.place.clone()).collect()
     }
 
     /// The first difference by which bytes of the `earlier` type would be misread as this one.
