@@ -11,6 +11,7 @@ pub(crate) mod router;
 pub(crate) mod sessions;
 pub(crate) mod standalone;
 pub(crate) mod standing;
+pub(crate) mod upgrade;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 
 pub(crate) mod builder;
 pub(crate) mod key_value;
+mod live;
 pub(crate) mod remote_client;
 pub(crate) mod state_watch;
 pub(crate) mod typed;

@@ -13,7 +13,7 @@ use rivven_core_types::{
 use crate::cluster::bootstrap::{self, PROBE_INTERVAL};
 use crate::cluster::link::Link;
 use crate::cluster::membership_change::{self, Change, ChangeOutcome};
-use crate::cluster::{forward, standing};
+use crate::cluster::{forward, upgrade};
 use crate::config::InitialMember;
 use crate::error::RaftStoreError;
 use crate::handle::RaftHandle;
@@ -150,14 +150,16 @@ impl RaftClient {
         commands: Vec<Bytes>,
         deadline: Duration,
     ) -> Result<Outcomes, ProposeError> {
-        standing::check_versions(self, &commands)?;
-        self.handle.propose_batch(commands, deadline).await
+        let until = RaftInstant::after(deadline);
+        let commands = upgrade::commands::admit(self, commands, deadline).await?;
+        self.handle.propose_batch(commands, until.left()).await
     }
 
     /// Waits until this node has applied every entry that was committed before the call, and
     /// returns that index. A read of the local state is then linearizable.
     ///
-    /// Unlike [`RaftHandle::read_barrier`], it retries across elections.
+    /// Unlike [`RaftHandle::read_barrier`], it retries across elections. For a typed state use
+    /// [`TypedClient::read`](crate::TypedClient::read), which is also linearizable during an upgrade.
     ///
     /// # Errors
     /// [`ProposeError::Unavailable`]: no leader confirmed the read before the deadline, or this
@@ -313,6 +315,7 @@ impl RaftClient {
         let mut pause = last.is_some();
         loop {
             if pause {
+                self.link.doubt.notify_one();
                 sleep(RETRY_PAUSE.min(until.left())).await;
             }
             self.check_running()?;
@@ -331,7 +334,7 @@ impl RaftClient {
         }
     }
 
-    fn check_running(&self) -> Result<(), String> {
+    pub(super) fn check_running(&self) -> Result<(), String> {
         if self.handle.instance().is_ok() && !self.handle.is_removed() {
             return Ok(());
         }

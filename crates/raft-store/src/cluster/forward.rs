@@ -16,7 +16,7 @@ use rivven_core_types::{
 use serde::{Deserialize, Serialize};
 
 use super::membership_change::{self, Change, ChangeOutcome};
-use super::remote;
+use super::{remote, upgrade};
 use crate::cluster::client::{Outcomes, RaftClient};
 use crate::network::messages::{
     VERSION, decode_reply, decode_request, encode_reply, encode_request,
@@ -34,6 +34,11 @@ pub(crate) enum Request {
     /// A linearizable read for a client outside the group. The query and its answer are sent as
     /// one command and its result.
     ClientRead,
+    /// A member asks any other for its `STATE_VERSION`. `wanted_at` is an index at which the sender
+    /// is provisional although the leader is not, and asks the leader for a switch.
+    StateVersion {
+        wanted_at: Option<u64>,
+    },
 }
 
 /// [`ProposeError`] on the wire.
@@ -121,13 +126,13 @@ pub(crate) struct Leader<'a> {
 }
 
 impl<'a> Leader<'a> {
-    fn of(client: &'a RaftClient, name: &'a NodeName) -> Self {
+    pub(super) fn of(client: &'a RaftClient, name: &'a NodeName) -> Self {
         let (rpc, group) = (&*client.link, client.handle.group());
         Self { rpc, group, name }
     }
 }
 
-async fn call(
+pub(super) async fn call(
     leader: Leader<'_>,
     (request, body): (Request, Bytes),
     deadline: Duration,
@@ -149,13 +154,11 @@ pub(crate) async fn propose(
     commands: &[Bytes],
     deadline: Duration,
 ) -> Result<Outcomes, ProposeError> {
-    send(
+    let (to, restate) = (
         Leader::of(client, leader),
-        Request::Commands,
-        commands,
-        deadline,
-    )
-    .await
+        client.link.upgrade.as_ref().map(|it| it.restate),
+    );
+    upgrade::commands::send(to, || Request::Commands, (commands, restate), deadline).await
 }
 
 /// Sends a request with commands or a query once. An `Err` means that nothing was appended.
@@ -219,6 +222,9 @@ pub(super) async fn serve(
     request: RpcRequest,
 ) -> Result<RpcResponse, RpcError> {
     let kind = decode_request(&request)?;
+    if let Request::StateVersion { wanted_at } = kind {
+        return upgrade::serve(&client, sender, wanted_at);
+    }
     if matches!(kind, Request::Commands | Request::Change(_))
         && client.handle.is_leader()
         && client.handle.member(sender).is_none()

@@ -10,8 +10,10 @@ use rivven_core_types::{
     Address, BoxFuture, ClusterId, Endpoint, NodeName, PeerRpc, RaftGroupId, RaftNodeId, RpcError,
     RpcRequest, RpcResponse,
 };
+use tokio::sync::Notify;
 
 use crate::cluster::client::RaftClient;
+use crate::cluster::upgrade::Upgrade;
 use crate::runtime::guard;
 
 /// A node's endpoint and cluster id, and the groups that run on it. A store opens before the
@@ -72,13 +74,23 @@ impl Host {
 }
 
 /// Answers the encoded query of a client outside the group from the local state.
-pub(crate) type Reader = Box<dyn Fn(&[u8]) -> Result<Bytes, String> + Send + Sync>;
+pub(crate) type Reader =
+    Box<dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
 
 /// What a typed state or the built-in map offers beyond [`crate::StateMachine`]. Its commands are
 /// records with a version and a session.
 pub(crate) struct Application {
     pub(crate) command_version: u32,
     pub(crate) reader: Reader,
+}
+
+/// What another member has last said about its build.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Build {
+    /// Its command version; 0 for a build that reads only plain records.
+    pub(crate) version: u32,
+    /// Whether it has responded to the last request.
+    pub(crate) responds: bool,
 }
 
 /// One group's use of its [`Host`], and its progress in forming.
@@ -90,11 +102,14 @@ pub(crate) struct Link {
     /// Why the group has not formed yet, for error messages.
     pub(crate) obstacles: Mutex<Vec<String>>,
     pub(crate) application: Option<Application>,
+    /// Set for a typed state.
+    pub(crate) upgrade: Option<Arc<Upgrade>>,
     /// Whether a leader has sent entries or a heartbeat since this was last cleared.
     pub(crate) has_heard_leader: AtomicBool,
-    /// The command version of each other member that has responded; 0 for a build that reads only
-    /// plain records. `None` until all were asked once.
-    pub(crate) command_versions: Mutex<Option<BTreeMap<RaftNodeId, u32>>>,
+    /// Signals a reason to check whether this node is still a member.
+    pub(crate) doubt: Notify,
+    /// The build of each other member that has responded. `None` until all were asked once.
+    pub(crate) command_versions: Mutex<Option<BTreeMap<RaftNodeId, Build>>>,
 }
 
 impl Link {

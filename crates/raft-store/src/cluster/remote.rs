@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::bootstrap;
 use super::client::{Outcomes, RaftClient, is_retriable, reason_of};
-use super::forward::{self, Leader, Request};
+use super::forward::{Leader, Request};
 use super::sessions::{ClientId, CommandId, EXPIRED};
+use super::upgrade::commands::{self, Restate};
 use crate::config::InitialMember;
 use crate::network::messages::decode_reply;
 use crate::runtime::{RaftInstant, guard, sleep, timeout_at};
@@ -58,13 +59,18 @@ pub(super) async fn read(
 ) -> Result<Outcomes, ProposeError> {
     let generation = client.handle.core_generation();
     let index = client.handle.read_barrier(deadline).await?;
-    let application = client.link.application.as_ref();
-    let answer = |query: &Bytes| {
-        let answer = application.map_or(Ok(Bytes::new()), |it| (it.reader)(query));
-        let result = answer.map_err(|reason| ProposeError::NotUnderstood { reason })?;
-        Ok(Proposed { index, result })
-    };
-    let answers = queries.iter().map(answer).collect();
+    if let Some(upgrade) = &client.link.upgrade {
+        upgrade.check_final()?;
+    }
+    let mut answers = Vec::new();
+    for query in queries {
+        let answer = match &client.link.application {
+            Some(application) => (application.reader)(query.clone()).await,
+            None => Ok(Bytes::new()),
+        };
+        let answer = answer.map_err(|reason| ProposeError::NotUnderstood { reason });
+        answers.push(answer.map(|result| Proposed { index, result }));
+    }
     if client.handle.core_generation() != generation {
         let reason = "the Raft core has restarted".to_owned();
         return Err(ProposeError::Unavailable { reason });
@@ -247,6 +253,7 @@ impl Remote {
     pub(crate) async fn propose(
         &self,
         (version, plain): (u32, Bytes),
+        restate: Option<Restate>,
         deadline: Duration,
     ) -> Result<Proposed, ProposeError> {
         let until = RaftInstant::after(deadline);
@@ -257,7 +264,12 @@ impl Remote {
             let awaited = self.begin();
             let command = record::join(version, &awaited.1.encode(), plain.clone());
             let mut is_in_doubt = false;
-            let sent = self.repeat(|| Request::ClientCommands, command, until, &mut is_in_doubt);
+            let sent = self.repeat(
+                || Request::ClientCommands,
+                (command, restate),
+                until,
+                &mut is_in_doubt,
+            );
             let reason = match sent.await {
                 Ok(proposed) if proposed.result != EXPIRED => return Ok(proposed),
                 Ok(_) if is_in_doubt => "the group has forgotten this client's session".to_owned(),
@@ -277,7 +289,7 @@ impl Remote {
     ) -> Result<Bytes, ProposeError> {
         let until = RaftInstant::after(deadline);
         let read = self
-            .repeat(|| Request::ClientRead, query, until, &mut false)
+            .repeat(|| Request::ClientRead, (query, None), until, &mut false)
             .await;
         Ok(read?.result)
     }
@@ -287,7 +299,7 @@ impl Remote {
     async fn repeat(
         &self,
         request: fn() -> Request,
-        body: Bytes,
+        (body, restate): (Bytes, Option<Restate>),
         until: RaftInstant,
         is_in_doubt: &mut bool,
     ) -> Result<Proposed, ProposeError> {
@@ -297,7 +309,8 @@ impl Remote {
         loop {
             let name = &self.leader(until).await.map_err(unavailable)?;
             let leader = Leader { rpc, group, name };
-            let sent = forward::send(leader, request(), &body, patience.min(until.left())).await;
+            let deadline = patience.min(until.left());
+            let sent = commands::send(leader, request, (&body, restate), deadline).await;
             let missing = || Err(unavailable(format!("{name} sent no result")));
             let reason = match sent.and_then(|mut all| all.pop().unwrap_or_else(missing)) {
                 Ok(proposed) => {

@@ -6,22 +6,25 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use rivven_core_types::{Address, PeerIdentity, ProposeError, RaftNodeId, RpcError};
+use rivven_core_types::{Address, PeerIdentity, RaftNodeId, RpcError};
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::{self, PROBE_DEADLINE, PROBE_INTERVAL, Report, Request};
-use super::standalone;
+use super::forward::Leader;
+use super::link::Build;
+use super::{standalone, upgrade};
 use crate::cluster::client::RaftClient;
 use crate::network::learners;
+use crate::network::messages::decode_reply;
 use crate::runtime::{guard, sleep};
-use crate::schema::record;
-use crate::status::Member;
+use crate::status::{Member, RaftStatus, StatusWatch};
 
 /// Pause between two rounds of requests that are expected to fail for a while.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Interval between checks for its removal on a member that has no reason to suspect it.
+const CALM: Duration = Duration::from_secs(5);
 
 /// The response to [`Request::Hello`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,7 +46,38 @@ async fn hello(
     bootstrap::call(client, &peer.name, &Request::Hello { moved_to }).await
 }
 
-fn own_command_version(client: &RaftClient) -> u32 {
+/// Asks a member for its command version. It is 0 for a build that does not know the request.
+pub(super) async fn command_version(of: Leader<'_>, deadline: Duration) -> Result<u32, RpcError> {
+    let mut request = Request::Hello { moved_to: None }.to_rpc(of.group)?;
+    request.deadline = request.deadline.min(deadline);
+    match of.rpc.call(of.name, request).await {
+        Ok(response) => decode_reply(&response).map(|it: Standing| it.command_version),
+        Err(RpcError::Malformed(_)) => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits until the leader or a member differs from those in `seen`.
+async fn regrouped(watch: &mut StatusWatch, seen: &RaftStatus) {
+    let differs = |now: &RaftStatus| {
+        (now.term, &now.leader) != (seen.term, &seen.leader)
+            || (&now.voters, &now.learners) != (&seen.voters, &seen.learners)
+    };
+    if watch.wait_for(differs).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Waits for [`PAUSE`] if work is left, and otherwise until [`regrouped`].
+async fn rest(watch: &mut StatusWatch, seen: &RaftStatus, is_work_left: bool) {
+    tokio::select! {
+        biased;
+        () = regrouped(watch, seen) => {}
+        () = sleep(PAUSE), if is_work_left => {}
+    }
+}
+
+pub(super) fn own_command_version(client: &RaftClient) -> u32 {
     let application = client.link.application.as_ref();
     application.map_or(0, |application| application.command_version)
 }
@@ -71,6 +105,10 @@ pub(super) async fn serve(
             } else {
                 try_address(client, &member, &address).await
             };
+        }
+        // The leader greets a member that it has removed.
+        (Some(member), None) if handle.published_leader().as_ref() == Some(&member.name) => {
+            client.link.doubt.notify_one();
         }
         (None, _) if handle.read_barrier(PROBE_DEADLINE).await.is_ok() => {
             standing.is_removed = handle
@@ -115,6 +153,8 @@ pub(super) async fn maintain(client: &RaftClient) {
         announce_address(client),
         learn_command_versions(client),
         invite_learners(client),
+        greet_removed(client),
+        upgrade::driver::run(client),
     );
 }
 
@@ -122,8 +162,11 @@ pub(super) async fn maintain(client: &RaftClient) {
 async fn notice_removal(client: &RaftClient) {
     let handle = &client.handle;
     let silence = Duration::from_millis(handle.context().config.election_timeout_max_ms);
+    let mut watch = handle.watch_status();
     loop {
-        if client.link.has_heard_leader.swap(false, Ordering::Relaxed) {
+        let seen = watch.borrow().clone();
+        let has_heard = client.link.has_heard_leader.swap(false, Ordering::Relaxed);
+        if has_heard {
             handle.set_removed(false);
         } else if !handle.is_removed() && !handle.is_followed(silence) {
             let members = client.other_members();
@@ -138,6 +181,15 @@ async fn notice_removal(client: &RaftClient) {
                 }
             }
         }
+        if seen.leader.is_some() && !handle.is_removed() {
+            tokio::select! {
+                biased;
+                () = sleep(CALM) => continue,
+                () = client.link.doubt.notified() => {}
+                () = regrouped(&mut watch, &seen) => {}
+            }
+            client.link.has_heard_leader.store(false, Ordering::Relaxed);
+        }
         sleep(silence).await;
         let own = client.raft_id().get();
         if handle
@@ -145,6 +197,21 @@ async fn notice_removal(client: &RaftClient) {
             .is_ok_and(|core| core.learners.is_one_of_many(own))
         {
             sleep(learners::HEARTBEAT_INTERVAL).await;
+        }
+    }
+}
+
+/// Prompts each member that this node removes as the leader to ask for its standing.
+async fn greet_removed(client: &RaftClient) {
+    let mut watch = client.handle.watch_status();
+    let mut seen = watch.borrow().clone();
+    loop {
+        regrouped(&mut watch, &seen).await;
+        let before = std::mem::replace(&mut seen, watch.borrow().clone());
+        let mut gone = [before.voters, before.learners].concat();
+        gone.retain(|member| client.handle.member(member.raft_id).is_none());
+        if client.handle.is_leader() {
+            join_all(gone.iter().map(|member| hello(client, member, None))).await;
         }
     }
 }
@@ -168,8 +235,12 @@ fn new_address(client: &RaftClient) -> Option<Address> {
 /// Tells the other members of a new address, which needs no leader, and records it in the
 /// membership once one of them has reached it.
 async fn announce_address(client: &RaftClient) {
+    let mut watch = client.handle.watch_status();
     loop {
-        if let Some(address) = new_address(client).filter(|_| !client.handle.is_removed()) {
+        let seen = watch.borrow().clone();
+        let address = new_address(client).filter(|_| !client.handle.is_removed());
+        let has_moved = address.is_some();
+        if let Some(address) = address {
             let members = client.other_members();
             let told = members
                 .iter()
@@ -182,78 +253,57 @@ async fn announce_address(client: &RaftClient) {
                 tracing::warn!(%error, %address, "cannot record this node's new address yet");
             }
         }
-        sleep(PAUSE).await;
+        rest(&mut watch, &seen, has_moved).await;
     }
 }
 
-/// Asks each member for its command version until it has this node's. Only a voter needs them.
+/// Asks each member for its command version until it has this node's. Only a voter needs them. A
+/// new leader asks all again, since one may have gone back to an earlier build.
 async fn learn_command_versions(client: &RaftClient) {
     let own = own_command_version(client);
-    let mut known = BTreeMap::new();
+    let mut watch = client.handle.watch_status();
+    let (mut known, mut led) = (BTreeMap::<RaftNodeId, Build>::new(), None);
     while client.link.application.is_some() {
-        let voters = client.handle.status().voters;
-        if voters.iter().any(|voter| voter.name == client.name) {
+        let seen = watch.borrow().clone();
+        let mut is_work_left = false;
+        if seen.voters.iter().any(|voter| voter.name == client.name) {
+            let leads = seen.leader.as_ref() == Some(&client.name);
+            let is_elected = leads && led.replace(seen.term) != Some(seen.term);
             let mut members = client.other_members();
             known.retain(|id, _| members.iter().any(|member| member.raft_id == *id));
-            members.retain(|member| known.get(&member.raft_id).is_none_or(|has| *has < own));
-            let asked = members.iter().map(|member| hello(client, member, None));
-            for (member, standing) in members.iter().zip(join_all(asked).await) {
-                match standing {
-                    Ok(standing) => known.insert(member.raft_id, standing.command_version),
-                    // A build that does not know the request.
-                    Err(RpcError::Malformed(_)) => known.insert(member.raft_id, 0),
-                    Err(_) => None,
-                };
+            let is_behind = |build: Option<&Build>| build.is_none_or(|it| it.version < own);
+            members.retain(|member| is_elected || is_behind(known.get(&member.raft_id)));
+            let asked = members
+                .iter()
+                .map(|member| command_version(Leader::of(client, &member.name), PROBE_DEADLINE));
+            for (member, version) in members.iter().zip(join_all(asked).await) {
+                let (id, responds) = (member.raft_id, version.is_ok());
+                if let Some(version) = version.ok().or_else(|| Some(known.get(&id)?.version)) {
+                    known.insert(id, Build { version, responds });
+                }
+                is_work_left |= is_behind(known.get(&id));
             }
             *guard(&client.link.command_versions) = Some(known.clone());
         }
-        sleep(PAUSE).await;
-    }
-}
-
-/// Refuses commands that would stop a member whose build is known to be older.
-pub(super) fn check_versions(client: &RaftClient, commands: &[Bytes]) -> Result<(), ProposeError> {
-    if client.link.application.is_none() || client.link.endpoint().is_none() {
-        return Ok(());
-    }
-    let versions = commands.iter().filter_map(|c| record::extended_version(c));
-    let Some(needed) = versions.max() else {
-        return Ok(());
-    };
-    let known = guard(&client.link.command_versions);
-    let Some(known) = &*known else {
-        let reason = "the leader is asking the members for their versions".to_owned();
-        return Err(ProposeError::Unavailable { reason });
-    };
-    let mut behind = known.iter().filter(|(_, has)| **has < needed);
-    match behind.find_map(|(id, _)| client.handle.member(*id)) {
-        Some(Member { name, .. }) => Err(ProposeError::NotUnderstood {
-            reason: format!(
-                "{name} runs a build that cannot apply this command (COMMAND_VERSION {needed}): \
-                 upgrade or remove it"
-            ),
-        }),
-        None => Ok(()),
+        rest(&mut watch, &seen, is_work_left).await;
     }
 }
 
 /// Gives the cluster id to learners that were added with
 /// [`RaftHandle::add_learner`](crate::RaftHandle::add_learner). They refuse the log without it.
 async fn invite_learners(client: &RaftClient) {
+    let mut watch = client.handle.watch_status();
     loop {
+        let seen = watch.borrow().clone();
+        let mut new = Vec::new();
         if client.handle.is_leader()
             && let Ok(now) = client.handle.membership()
         {
-            let is_new = |learner: &&Member| !now.matched.contains_key(&learner.raft_id);
-            join_all(
-                now.learners
-                    .iter()
-                    .filter(is_new)
-                    .map(|learner| invite(client, learner)),
-            )
-            .await;
+            new = now.learners;
+            new.retain(|learner| !now.matched.contains_key(&learner.raft_id));
+            join_all(new.iter().map(|learner| invite(client, learner))).await;
         }
-        sleep(PAUSE).await;
+        rest(&mut watch, &seen, !new.is_empty()).await;
     }
 }
 

@@ -8,12 +8,14 @@ use rivven_core_types::{Bind, RaftGroupId, RpcHandler, StateMachine};
 use crate::cluster::client::RaftClient;
 use crate::cluster::link::{Application, Link};
 use crate::cluster::router::Fallback;
+use crate::cluster::upgrade::lineage::Lineage;
+use crate::cluster::upgrade::{Upgrade, driver};
 use crate::config::{RaftNodeConfig, RaftNodeOptions};
 use crate::error::RaftStoreError;
 use crate::node::RaftNode;
 use crate::node::typed::{QueryableState, ReplicatedState, TypedNode};
-use crate::node::typed_machine::{Answer, TypedMachine, answer};
-use crate::schema::shape::Shapes;
+use crate::node::typed_machine::{Answer, TypedMachine, answer, restate};
+use crate::schema::past::{self, Past};
 use crate::schema::stored::{self, Schema};
 
 /// Configures and starts a node; see [`RaftNode::builder`].
@@ -121,7 +123,8 @@ impl RaftNodeBuilder {
     /// As [`RaftNode::with_config`] and [`RaftNode::start`]. [`RaftStoreError::NotStartable`] if
     /// the node is not standalone and has no listener.
     pub async fn start(self) -> Result<RaftNode, RaftStoreError> {
-        self.parts.start(None).await
+        let (options, link) = self.parts.place()?;
+        self.parts.start(options, link, None).await
     }
 }
 
@@ -131,20 +134,23 @@ impl<S: ReplicatedState> RaftNodeBuilder<S> {
     /// # Errors
     /// As [`RaftNode::with_config`] and [`RaftNode::start`]. [`RaftStoreError::NotStartable`] if
     /// the node is not standalone and has no listener. [`RaftStoreError::SchemaChanged`] if `S` or
-    /// its commands have changed without a new version.
+    /// its commands have changed without a new version. [`RaftStoreError::Unavailable`] if a
+    /// standalone node cannot switch to a new `STATE_VERSION`.
     pub async fn start(mut self) -> Result<TypedNode<S>, RaftStoreError> {
-        let machine = TypedMachine::new(self.state);
+        let (options, mut link) = self.parts.place()?;
+        let schema = Schema::of::<S, S::Command>(S::STATE_VERSION, S::COMMAND_VERSION);
+        let (past, unsaved) = self.parts.compare(&options, schema)?;
+        let lineage = Arc::new(Lineage::new(S::STATE_VERSION, &past));
+        let machine = TypedMachine::new(self.state, Arc::clone(&lineage));
         let live = machine.live();
-        let application = Application {
+        link.application = Some(Application {
             command_version: S::COMMAND_VERSION,
             reader: machine.reader(self.answer),
-        };
-        let schema = Schema {
-            state: (S::STATE_VERSION, Shapes::of::<S>()),
-            command: (S::COMMAND_VERSION, Shapes::of::<S::Command>()),
-        };
+        });
+        let upgrade = Upgrade::new(lineage, past, machine.capture(), restate::<S>);
+        link.upgrade = Some(Arc::new(upgrade));
         self.parts.machine = Some(Box::new(machine));
-        let node = self.parts.start(Some((application, schema))).await?;
+        let node = self.parts.start(options, link, Some(unsaved)).await?;
         Ok(TypedNode::new(node, live))
     }
 }
@@ -155,6 +161,36 @@ impl<S: QueryableState> RaftNodeBuilder<S> {
     pub fn answer_queries(mut self) -> Self {
         self.answer = Some(answer::<S>);
         self
+    }
+}
+
+/// What the data directory does not yet say about this build's types.
+struct Unsaved {
+    past: bool,
+    schema: Option<Schema>,
+}
+
+impl Unsaved {
+    /// Completes the start of a node with a typed state.
+    async fn save(self, client: &RaftClient) -> Result<(), RaftStoreError> {
+        let Some(upgrade) = &client.link.upgrade else {
+            return Ok(());
+        };
+        // First, because the new schema file no longer tells which version came before.
+        if self.past {
+            upgrade.save(client).await?;
+        }
+        let context = client.handle.context();
+        if let Some(schema) = self.schema {
+            let vfs = Arc::clone(&context.options.vfs);
+            let path = stored::path(&context.config.data_dir, context.group());
+            let write = move || stored::write(&*vfs, &path, &schema);
+            client.handle.run_on_files(write).await?;
+        }
+        if context.config.standalone {
+            driver::finish_alone(client, upgrade).await?;
+        }
+        Ok(())
     }
 }
 
@@ -194,20 +230,32 @@ impl Parts {
         Ok((options, link))
     }
 
-    async fn start(self, typed: Option<(Application, Schema)>) -> Result<RaftNode, RaftStoreError> {
-        let (options, mut link) = self.place()?;
-        let (vfs, path) = (
-            Arc::clone(&options.vfs),
-            stored::path(&self.config.data_dir, options.group),
-        );
-        let mut changed_schema = None;
-        if let Some((application, schema)) = typed {
-            link.application = Some(application);
-            if let Some(cause) = schema.state.1.unsupported() {
-                tracing::warn!(%cause, "snapshots of this state will fail");
-            }
-            changed_schema = (!schema.check(&*vfs, &path)?).then_some(schema);
+    /// Compares `schema` with the types that the data directory was last used with.
+    fn compare(
+        &self,
+        options: &RaftNodeOptions,
+        schema: Schema,
+    ) -> Result<(Past, Unsaved), RaftStoreError> {
+        if let Some(cause) = schema.state.1.unsupported() {
+            tracing::warn!(%cause, "snapshots of this state will fail");
         }
+        let (vfs, dir, group) = (&*options.vfs, &self.config.data_dir, options.group);
+        let before = schema.check(vfs, &stored::path(dir, group))?;
+        let (past, is_unsaved) =
+            Past::load(vfs, &past::path(dir, group), before.as_ref(), &schema)?;
+        let unsaved = Unsaved {
+            past: is_unsaved,
+            schema: (before.as_ref() != Some(&schema)).then_some(schema),
+        };
+        Ok((past, unsaved))
+    }
+
+    async fn start(
+        self,
+        options: RaftNodeOptions,
+        link: Link,
+        unsaved: Option<Unsaved>,
+    ) -> Result<RaftNode, RaftStoreError> {
         let mut node = RaftNode::open_dir(self.config, options, self.machine, link).await?;
         node.fallback = self.fallback;
         if let Some(listener) = self.listener {
@@ -220,10 +268,9 @@ impl Parts {
         // Record the types only once they have read the store, or a wrong build would lock the
         // right one out.
         if started.is_ok()
-            && let Some(schema) = changed_schema
+            && let Some(unsaved) = unsaved
         {
-            let write = move || schema.write(&*vfs, &path);
-            started = node.handle().run_on_files(write).await;
+            started = unsaved.save(&node.client()).await;
         }
         if let Err(error) = started {
             // Close the store now, so that the caller can open the directory again.

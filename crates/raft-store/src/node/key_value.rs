@@ -190,10 +190,11 @@ impl KvReader {
 
     /// Serves the reads of clients outside the group. A query is a [`KvCommand::Get`].
     pub(super) fn into_reader(self) -> Reader {
-        Box::new(move |query| match decode_command(query)? {
+        let answer = move |query: &[u8]| match decode_command(query)? {
             (_, KvCommand::Get { key }) => Ok(KvResult::Value(self.get(&key)).encode()),
             _ => Err("the query is not a `Get`".to_owned()),
-        })
+        };
+        Box::new(move |query| Box::pin(std::future::ready(answer(&query))))
     }
 
     /// The number of keys.

@@ -18,10 +18,10 @@ use crate::cluster::remote::{Connection, Remote};
 use crate::config::InitialMember;
 use crate::error::RaftStoreError;
 use crate::node::key_value::{KvCommand, KvResult, KvStateMachine};
-use crate::node::typed::{QueryableState, ReplicatedState, decode_output};
-use crate::node::typed_machine::decode_state;
+use crate::node::typed::{QueryableState, ReplicatedState, decode_fetched, decode_output};
+use crate::node::typed_machine::restate;
 use crate::runtime::RaftInstant;
-use crate::schema::record::{self, FIRST_VERSION, PLAIN, Record};
+use crate::schema::record::{self, FIRST_VERSION, PLAIN};
 
 /// A client of a Raft group that is no member of it and has no data directory. `S` is the group's
 /// [`ReplicatedState`], or [`KvStateMachine`] for the built-in map. Cheap to clone.
@@ -156,7 +156,10 @@ impl<S: ReplicatedState> RemoteClient<S> {
     pub async fn propose(&self, command: S::Command) -> Result<S::Output, ProposeError> {
         let plain = record::plain(&command, MAX_COMMAND_BYTES).map_err(not_encoded)?;
         let command = (S::COMMAND_VERSION, plain);
-        decode_output(self.remote.propose(command, self.deadline).await?)
+        let proposed = self
+            .remote
+            .propose(command, Some(restate::<S>), self.deadline);
+        decode_output(proposed.await?)
     }
 
     /// Reads linearizably from a copy of the whole state, which must encode to less than 8 MiB.
@@ -167,8 +170,7 @@ impl<S: ReplicatedState> RemoteClient<S> {
     /// [`ProposeError::NotUnderstood`] if the group has another state type.
     pub async fn read<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, ProposeError> {
         let state = self.remote.read(Bytes::new(), self.deadline).await?;
-        let record = Record::parse(&state).map_err(not_understood)?;
-        Ok(query(&decode_state(record.value).map_err(not_understood)?))
+        Ok(query(&decode_fetched(&state)?))
     }
 }
 
@@ -195,7 +197,9 @@ impl RemoteClient<KvStateMachine> {
         if matches!(command, KvCommand::Get { .. }) {
             return self.ask(plain).await;
         }
-        let proposed = self.remote.propose((FIRST_VERSION, plain), self.deadline);
+        let proposed = self
+            .remote
+            .propose((FIRST_VERSION, plain), None, self.deadline);
         decode_output(proposed.await?)
     }
 }

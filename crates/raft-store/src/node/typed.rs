@@ -12,12 +12,14 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::client::RaftClient;
 use crate::cluster::forward::not_encoded;
+use crate::cluster::upgrade::reads;
 use crate::error::RaftStoreError;
 use crate::node::RaftNode;
+use crate::node::live::Live;
 use crate::node::state_watch::StateWatch;
-use crate::node::typed_machine::Live;
-use crate::runtime::RaftInstant;
-use crate::schema::record::{self, Encoded, FIRST_VERSION, PLAIN};
+use crate::node::typed_machine::decode_state;
+use crate::runtime::{RaftInstant, timeout_at};
+use crate::schema::record::{self, Encoded, FIRST_VERSION, PLAIN, Record};
 
 /// A value that Raft replicates by applying the same commands in the same order on every member.
 ///
@@ -33,6 +35,9 @@ use crate::schema::record::{self, Encoded, FIRST_VERSION, PLAIN};
 /// `skip_serializing_if`) do not work. Such a command is refused. Such a state gets no snapshot, so
 /// its log is kept; [`RaftHandle::snapshot_failure`](crate::RaftHandle::snapshot_failure) names the
 /// field.
+///
+/// While a clone of the state is cheap, commands are applied to a copy, so that readers do not wait
+/// for them. A clone must therefore equal its original and share nothing mutable with it.
 ///
 /// A snapshot is encoded in memory on an I/O thread. The first command that is applied meanwhile
 /// clones the state. For a state too large for that, implement
@@ -50,10 +55,14 @@ pub trait ReplicatedState: Clone + Serialize + DeserializeOwned + Send + Sync + 
     /// The version of the state's type, which every snapshot records. Raise it when the type
     /// changes, and implement [`migrate_state`](Self::migrate_state). A build never reads a later
     /// version than its own.
+    ///
+    /// All members change the version at one log entry, once every voter that responds has it. Until
+    /// then a member of the earlier version leads, and an upgraded member's own state is provisional.
     const STATE_VERSION: u32 = FIRST_VERSION;
     /// The version of the command type, which every log entry records. Raise it when the type
-    /// changes, and implement [`migrate_command`](Self::migrate_command). The leader refuses such
-    /// commands while it knows a member whose build has a lower version.
+    /// changes, and implement [`migrate_command`](Self::migrate_command). While a member has a
+    /// lower version, a command is written under that version if it means the same there and the
+    /// member decodes it. Any other command is refused until the member is upgraded.
     const COMMAND_VERSION: u32 = FIRST_VERSION;
 
     /// Applies a committed command.
@@ -69,7 +78,8 @@ pub trait ReplicatedState: Clone + Serialize + DeserializeOwned + Send + Sync + 
     fn before_apply(&mut self, _index: LogIndex, _term: Term) {}
 
     /// Converts a snapshot with a lower [`STATE_VERSION`](Self::STATE_VERSION): decode `old` as the
-    /// type of its version, and build the current state from that.
+    /// type of its version, and build the current state from that. It also converts the state that
+    /// an earlier upgrade has written into the log, and that of a leader which is not upgraded yet.
     ///
     /// # Errors
     /// The reason why it cannot be converted. The node then stops and changes nothing.
@@ -106,6 +116,13 @@ pub(super) fn decode_output<T: DeserializeOwned>(proposed: Proposed) -> Result<T
     wire::decode(PLAIN, &result, usize::MAX).map_err(|error| ProposeError::Unknown {
         reason: format!("entry {index} was applied, but its output is unreadable: {error}"),
     })
+}
+
+/// Decodes or migrates the state that a leader has sent.
+pub(super) fn decode_fetched<S: ReplicatedState>(record: &[u8]) -> Result<S, ProposeError> {
+    let record = Record::parse(record).map_err(|error| error.to_string());
+    let state = record.and_then(|record| decode_state(record.value));
+    state.map_err(|reason| ProposeError::NotUnderstood { reason })
 }
 
 /// Proposes typed commands and reads the state, on any member. Cheap to clone and to move into
@@ -164,30 +181,47 @@ impl<S: ReplicatedState> TypedClient<S> {
     }
 
     /// Reads linearizably: `query` sees every command that completed on any member before this
-    /// call. Commands wait while `query` runs, so keep it short.
+    /// call. Commands may wait while `query` runs, so keep it short.
+    ///
+    /// Until the group has switched to this build's [`STATE_VERSION`](ReplicatedState::STATE_VERSION),
+    /// each read fetches the leader's state and migrates it.
     ///
     /// # Errors
-    /// As [`RaftClient::read_barrier`].
+    /// As [`RaftClient::read_barrier`]. [`ProposeError::Unavailable`] also if the state must be
+    /// fetched and encodes to 8 MiB or more.
     pub async fn read<T>(&self, query: impl FnOnce(&S) -> T) -> Result<T, ProposeError> {
         let until = RaftInstant::after(self.raw.deadline);
         let mut client = self.raw.clone();
         loop {
-            let generation = self.live.read().generation;
+            let generation = self.live.generation();
             client.read_barrier().await?;
-            let live = self.live.read();
-            // If the generation has changed, a restart of the Raft core may have reset the state to
-            // a snapshot that is older than the read barrier. Try again in that case.
-            if live.generation == generation {
-                return Ok(query(&live.state));
+            let upgrade = self.raw.link.upgrade.as_deref();
+            if let Some(upgrade) = upgrade.filter(|it| it.lineage.is_provisional()) {
+                if let Some(record) = reads::leaders_state(&client, upgrade, until).await? {
+                    return Ok(query(&decode_fetched(&record)?));
+                }
+            } else {
+                let reading = timeout_at(until, self.live.read()).await;
+                let reading = reading.map_err(|_| ProposeError::Unavailable {
+                    reason: "a command was still being applied at the deadline".to_owned(),
+                })?;
+                // If the generation has changed, a restart of the Raft core may have reset the state
+                // to a snapshot that is older than the read barrier. Try again in that case.
+                if reading.generation == generation {
+                    return Ok(reading.with(query));
+                }
             }
             client.deadline = until.left();
         }
     }
 
     /// Reads this member's state without contacting the leader. The state may be stale, even
-    /// right after a proposal on this member.
+    /// right after a proposal on this member, and provisional during an upgrade.
+    ///
+    /// If the state is too large to clone for each batch, this blocks while a command is applied.
+    /// On a multi-thread runtime other tasks go on meanwhile. Reads can be nested.
     pub fn read_local<T>(&self, query: impl FnOnce(&S) -> T) -> T {
-        query(&self.live.read().state)
+        self.live.read_blocking().with(query)
     }
 
     /// Watches this member's state.

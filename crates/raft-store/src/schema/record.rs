@@ -33,7 +33,11 @@ pub struct Encoded<'a> {
     pub(crate) plain: &'a [u8],
 }
 
-impl Encoded<'_> {
+impl<'a> Encoded<'a> {
+    pub(crate) const fn new(version: u32, plain: &'a [u8]) -> Self {
+        Self { version, plain }
+    }
+
     /// The version that the writing build declared.
     pub const fn version(&self) -> u32 {
         self.version

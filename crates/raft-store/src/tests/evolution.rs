@@ -217,6 +217,47 @@ async fn changed_types_are_migrated_with_a_new_version_and_refused_without() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_standalone_node_switches_its_state_version_when_it_starts() {
+    let vfs = MemVfs::new();
+    let mut node = start::<Sum>(&vfs).await.unwrap();
+    node.propose(Change::Add(100)).await.unwrap();
+    node.shutdown().await;
+    let mut node = start::<Later<2, 2>>(&vfs).await.unwrap();
+    node.shutdown().await;
+    let error = refusal::<Sum>(&vfs).await;
+    let expected = "switches the group to STATE_VERSION 2, and this build has 1";
+    assert!(error.contains(expected), "{error}");
+    let node = start::<Later<2, 2>>(&vfs).await.unwrap();
+    let added = node.raft().propose(vec![1, 0, 1].into()).await.unwrap();
+    assert_eq!(added.result, [1, 101][..]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_watch_is_a_stream_that_begins_at_its_creation() {
+    use std::panic::{RefUnwindSafe, UnwindSafe};
+
+    use futures_util::{FutureExt as _, StreamExt as _};
+    const fn has_auto_traits(_: &(impl Send + Sync + Unpin + UnwindSafe + RefUnwindSafe)) {}
+
+    let mut node = start::<Sum>(&MemVfs::new()).await.unwrap();
+    let mut watch = node.watch();
+    has_auto_traits(&watch);
+    node.propose(Change::Add(1)).await.unwrap();
+    assert_eq!(watch.next().now_or_never(), Some(Some(())));
+    // A cancelled wait loses no change, and a read marks one as seen.
+    assert_eq!(watch.next().now_or_never(), None);
+    node.propose(Change::Add(1)).await.unwrap();
+    assert_eq!(watch.next().now_or_never(), Some(Some(())));
+    assert_eq!(watch.next().now_or_never(), None);
+    node.propose(Change::Add(1)).await.unwrap();
+    assert_eq!(watch.read(|sum| sum.0), 3);
+    assert_eq!(watch.next().now_or_never(), None);
+    node.propose(Change::Add(1)).await.unwrap();
+    node.shutdown().await;
+    assert_eq!(watch.count().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unversioned_state_has_the_released_encoding_and_needs_no_schema_file() {
     let vfs = MemVfs::new();
     let mut node = start::<Sum>(&vfs).await.unwrap();

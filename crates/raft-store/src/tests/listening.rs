@@ -4,6 +4,7 @@ mod groups;
 mod hosts;
 mod members;
 mod remote;
+mod upgrades;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

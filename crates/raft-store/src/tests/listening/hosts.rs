@@ -12,8 +12,11 @@ use rivven_core_types::{BindError, BoxFuture, ClusterId, OsEntropy};
 use rivven_transport::Listener;
 
 use crate::cluster::bootstrap::Request;
-use crate::network::messages::decode_request;
+use crate::cluster::forward;
+use crate::network::messages::{decode_entries, decode_request};
 use crate::runtime::guard;
+use crate::schema::switch;
+use crate::storage::state_machine::committed;
 use crate::tests::support::{self, DEADLINE};
 use crate::{
     Address, Bind, Endpoint, InitialMember, NodeName, PeerIdentity, PeerRpc, RaftNode,
@@ -64,6 +67,13 @@ pub(super) struct Hosts {
     /// Makes every peer respond to `Hello` as a build that does not know it.
     pub(super) refuse_hello: Arc<AtomicBool>,
     pub(super) lost: Arc<AtomicU32>,
+    /// A node that responds to `StateVersion` as a release that does not know it.
+    pub(super) released: Arc<Mutex<Option<NodeName>>>,
+    /// The number of small appends with an entry of a switch.
+    pub(super) switch_appends: Arc<AtomicU32>,
+    /// How many more bytes of large appends are delivered. `None` for no limit.
+    pub(super) large_append_bytes: Arc<Mutex<Option<usize>>>,
+    pub(super) append_refused: Arc<tokio::sync::Notify>,
 }
 
 impl Hosts {
@@ -75,6 +85,35 @@ impl Hosts {
 
     pub(super) fn is_bound(&self, address: &str) -> bool {
         guard(&self.bound).contains_key(&address.parse().unwrap())
+    }
+
+    /// The error with which an upgrade test wants this request to fail, if any.
+    fn intercept(&self, peer: &NodeName, request: &RpcRequest) -> Option<RpcError> {
+        if request.kind == RpcKind::RAFT_PROPOSE
+            && guard(&self.released).as_ref() == Some(peer)
+            && let Ok(forward::Request::StateVersion { .. }) = decode_request(request)
+        {
+            return Some(RpcError::Malformed("no such variant".to_owned()));
+        }
+        if request.kind != RpcKind::RAFT_APPEND {
+            return None;
+        }
+        let bytes = request.body.len();
+        if bytes <= 4096 {
+            let entries = decode_entries(&request.body).unwrap();
+            let mut commands = entries.iter().filter_map(committed);
+            let is_switch = commands.any(|entry| switch::Entry::is(&entry.command));
+            self.switch_appends
+                .fetch_add(is_switch.into(), Ordering::SeqCst);
+            return None;
+        }
+        let mut left = guard(&self.large_append_bytes);
+        let left = left.as_mut()?;
+        *left = left.saturating_sub(bytes);
+        (*left == 0).then(|| {
+            self.append_refused.notify_one();
+            RpcError::ConnectionLost { peer: peer.clone() }
+        })
     }
 
     pub(super) fn wipe(&self, node: &str) {
@@ -160,6 +199,9 @@ impl PeerRpc for Mapped {
             && matches!(decode_request(&request), Ok(Request::Hello { .. }))
         {
             return Box::pin(async { Err(RpcError::Malformed("no such variant".to_owned())) });
+        }
+        if let Some(error) = hosts.intercept(&peer, &request) {
+            return Box::pin(async { Err(error) });
         }
         self.inner.add_peer(peer.clone(), bound.into());
         let is_proposal = request.kind == RpcKind::RAFT_PROPOSE;
