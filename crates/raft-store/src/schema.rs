@@ -3,8 +3,13 @@
 //! encoding cannot carry.
 
 pub(crate) mod digest;
+mod fit;
 mod omitted;
+pub(crate) mod past;
 pub(crate) mod record;
 pub(crate) mod shape;
 pub(crate) mod stored;
+pub(crate) mod switch;
+#[cfg(test)]
+mod tests;
 mod tracer;

@@ -17,6 +17,7 @@ use crate::cluster::forward::not_encoded;
 use crate::error::RaftStoreError;
 use crate::node::RaftNode;
 use crate::node::typed::decode_output;
+use crate::node::typed_machine::{restate_with, upgrade};
 use crate::runtime::{NodeRuntime, RaftInstant};
 use crate::schema::record::{self, Encoded, FIRST_VERSION, PLAIN, Record};
 use crate::storage::disk_state::DiskStore;
@@ -64,8 +65,15 @@ pub(super) fn decode_command<S: DiskState>(bytes: &[u8]) -> Result<S::Command, S
     if !header.is_empty() {
         return Err("a state on disk keeps no sessions of a `RemoteClient`".to_owned());
     }
-    let version = ("COMMAND_VERSION", S::COMMAND_VERSION);
-    super::typed_machine::upgrade(value, version, S::migrate_command)
+    command_of::<S>(value)
+}
+
+fn command_of<S: DiskState>(value: Encoded<'_>) -> Result<S::Command, String> {
+    upgrade(value, ("COMMAND_VERSION", S::COMMAND_VERSION), S::migrate_command)
+}
+
+pub(super) fn restate<S: DiskState>(command: &[u8], version: u32) -> Option<Bytes> {
+    restate_with(command, version, command_of::<S>)
 }
 
 pub(super) fn apply<S: DiskState>(
