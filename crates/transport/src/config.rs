@@ -127,12 +127,17 @@ pub enum Compression {
 /// [`crate::lane_limit`].
 #[derive(Debug, Clone)]
 pub struct TransportLimits {
-    /// Maximum number of requests of one connection that are handled concurrently. At the limit the
-    /// node stops reading the connection, so flow control slows the peer down. Default: 256.
+    /// Maximum number of requests of one connection that are handled concurrently. Further requests
+    /// wait in order, up to `max_pending_calls` plus `max_waiting_calls` of them, and can be
+    /// cancelled meanwhile. Default: 256.
     pub max_in_flight_requests: usize,
-    /// Maximum bytes that one connection may hold in requests being handled and in partly received
-    /// bodies. At the limit the node stops reading the connection. A body for which no memory
-    /// becomes free fails with `Overloaded`. Default: 64 MiB.
+    /// Maximum bytes that one connection may hold in requests that run, wait or are partly
+    /// received. Another 1 MiB of small requests may wait for that memory. Beyond that, the node
+    /// stops reading the connection for up to 2 s, and a request for which no memory becomes free
+    /// fails with `Overloaded`.
+    ///
+    /// As a caller, the node keeps the bodies above 64 KiB that await a response on one connection
+    /// within the same limit, except on the control lane. Default: 64 MiB.
     pub max_in_flight_bytes: usize,
     /// Like `max_in_flight_bytes`, for all connections of the RPC and bulk lanes together. The
     /// control lane has a separate budget of 64 MiB, so that records never delay a Raft append or a

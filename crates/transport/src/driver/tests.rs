@@ -2,6 +2,7 @@
 
 mod builder;
 mod calls;
+mod cancellation;
 #[cfg(feature = "quic")]
 mod early;
 mod executed;

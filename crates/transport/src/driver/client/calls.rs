@@ -1,11 +1,14 @@
 //! The client side of a connection: sending calls and tracking those that await a response.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{Lane, PeerIdentity, RpcError, RpcRequest, limits};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{
+    OwnedSemaphorePermit, Semaphore, SemaphorePermit, TryAcquireError, mpsc, oneshot,
+};
 use tokio::time::{Instant, timeout_at};
 use tracing::{Instrument as _, Span};
 
@@ -18,7 +21,7 @@ use crate::driver::connection::writer::{Outgoing, write_loop};
 use crate::driver::lock;
 use crate::driver::metrics::{self, ConnectionGauge};
 use crate::driver::shared::{Phase, Shared};
-use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, lane_limit};
+use crate::frame::{FrameDecoder, FrameEncoder, FrameHeader, FrameType, PART_BYTES, lane_limit};
 use crate::handshake::Established;
 
 /// The permits that a call needs: one as a call that awaits a response, one for its bytes in the
@@ -50,7 +53,13 @@ pub(crate) struct Connection {
     /// Permits for calls that await a response or wait to be sent.
     admitted: Semaphore,
     /// Permits for calls that await a response.
-    slots: Semaphore,
+    slots: Arc<Semaphore>,
+    /// Permits for the bytes of large bodies whose calls await a response. A peer with the same
+    /// `max_in_flight_bytes` has memory for all of them, so none keeps it from reading.
+    large_bodies: Semaphore,
+    max_large_bytes: usize,
+    /// The ids of cancelled calls that found the send queue full. Each keeps its permit of `slots`.
+    late_cancels: mpsc::Sender<u32>,
     /// Permits for bytes in the send queue.
     bytes: Arc<Semaphore>,
     compress: bool,
@@ -61,22 +70,44 @@ pub(crate) struct Connection {
 struct PendingCall<'a> {
     connection: &'a Connection,
     id: u32,
-    /// Whether the call may still be among the pending calls.
-    is_pending: bool,
+    /// The call's permit of `slots`, while it may still be among the pending calls.
+    slot: Option<SemaphorePermit<'a>>,
 }
 
 impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
-        if !self.is_pending {
+        let Some(slot) = self.slot.take() else {
+            return;
+        };
+        let connection = self.connection;
+        if lock(&connection.pending).calls.remove(&self.id).is_none() {
             return;
         }
-        let abandoned = lock(&self.connection.pending).calls.remove(&self.id);
-        if abandoned.is_some() {
-            // Best effort: without the cancellation, the peer drops the request at its deadline.
-            let cancel = Outgoing::bare(FrameType::Cancel, self.id);
-            let _sent = self.connection.queue.try_send(cancel).is_ok();
+        // Without the cancellation, the request would keep its place at the peer until its deadline.
+        let cancel = Outgoing::bare(FrameType::Cancel, self.id);
+        if connection.queue.try_send(cancel).is_err()
+            && connection.late_cancels.try_send(self.id).is_ok()
+        {
+            slot.forget();
         }
     }
+}
+
+/// Queues the cancellations that found the send queue full, and frees their slots. Never returns.
+async fn send_late_cancels(
+    mut ids: mpsc::Receiver<u32>,
+    queue: &mpsc::WeakSender<Outgoing>,
+    slots: &Semaphore,
+) -> Infallible {
+    while let Some(id) = ids.recv().await {
+        if let Some(queue) = queue.upgrade() {
+            // A closed queue means that the connection is gone, and with it the request.
+            let cancel = Outgoing::bare(FrameType::Cancel, id);
+            let _sent = queue.send(cancel).await.is_ok();
+        }
+        slots.add_permits(1);
+    }
+    std::future::pending().await
 }
 
 impl Connection {
@@ -109,6 +140,8 @@ impl Connection {
             is_graceful: false,
             calls: BTreeMap::new(),
         }));
+        let slots = Arc::new(Semaphore::new(limits.max_pending_calls));
+        let (late_cancels, cancelled) = mpsc::channel(limits.max_pending_calls);
         let connection = Arc::new(Self {
             peer: peer.clone(),
             lane,
@@ -116,7 +149,10 @@ impl Connection {
             queue: queue.clone(),
             pending: Arc::clone(&pending),
             admitted: Semaphore::new(limits.max_pending_calls + limits.max_waiting_calls),
-            slots: Semaphore::new(limits.max_pending_calls),
+            slots: Arc::clone(&slots),
+            large_bodies: Semaphore::new(limits.max_in_flight_bytes),
+            max_large_bytes: limits.max_in_flight_bytes,
+            late_cancels,
             bytes: Arc::new(Semaphore::new(limits.send_queue_bytes)),
             compress: shared.compresses(lane, abilities),
         });
@@ -138,6 +174,7 @@ impl Connection {
                     end.map_or_else(|e| ("io", e.to_string()), |()| ("unused", String::new()))
                 }
                 end = responses.read(reader, &liveness, &queue) => end,
+                never = send_late_cancels(cancelled, &queue, &slots) => match never {},
                 () = shared.reached(Phase::Closed) => ("shutdown", String::new()),
             };
             metrics::disconnected("out", reason);
@@ -146,6 +183,8 @@ impl Connection {
             pending.next_id = None;
             // Dropping the senders tells the callers that the connection is lost.
             pending.calls.clear();
+            // Cancellations that were never sent keep their slots, for which callers may wait.
+            slots.close();
         };
         tokio::spawn(running.instrument(span));
         connection
@@ -190,6 +229,7 @@ impl Connection {
         span: &Span,
     ) -> CallResult {
         let _admitted = self.admitted.try_acquire().map_err(|_| self.overloaded())?;
+        let plain_length = request.body.len();
         let (body, compressed) = if is_compressed_first(&request.body, self.compress) {
             // The blocking threads that compress may be busy. A timeout here means that nothing was
             // sent.
@@ -200,7 +240,14 @@ impl Connection {
         };
         let length = request.meta.len() + body.len();
         let length = u32::try_from(length).map_err(|_| self.overloaded())?;
-        let (_slot, byte_permit, queue_slot) = match self.try_permits(length) {
+        let _large_body = if body.len() > PART_BYTES && self.lane != Lane::Control {
+            // The peer holds a compressed body in both forms.
+            let held = body.len() + if compressed { plain_length } else { 0 };
+            Some(self.large_body(held, deadline).await?)
+        } else {
+            None
+        };
+        let (slot, byte_permit, queue_slot) = match self.try_permits(length) {
             // The waiting future is boxed, so that its state does not enlarge the calls that never
             // wait.
             Err(RpcError::Overloaded { .. }) if self.lane != Lane::Control => {
@@ -214,7 +261,7 @@ impl Connection {
         let mut call = PendingCall {
             connection: self,
             id,
-            is_pending: true,
+            slot: Some(slot),
         };
         let mut header = FrameHeader::new(0, FrameType::Request);
         header.kind = request.kind.0;
@@ -230,7 +277,7 @@ impl Connection {
         let peer = || self.peer.name.clone();
         match timeout_at(deadline, response).await {
             Ok(Ok(response)) => {
-                call.is_pending = false;
+                call.slot = None;
                 response
             }
             Ok(Err(_)) => Err(RpcError::ConnectionLost { peer: peer() }),
@@ -241,10 +288,29 @@ impl Connection {
         }
     }
 
+    /// Waits until the peer can be expected to have `length` bytes for a large body.
+    async fn large_body(
+        &self,
+        length: usize,
+        deadline: Instant,
+    ) -> Result<SemaphorePermit<'_>, RpcError> {
+        let length = u32::try_from(length.min(self.max_large_bytes)).unwrap_or(u32::MAX);
+        if let Ok(permit) = self.large_bodies.try_acquire_many(length) {
+            return Ok(permit);
+        }
+        match Box::pin(timeout_at(deadline, self.large_bodies.acquire_many(length))).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_)) | Err(_) => Err(self.overloaded()),
+        }
+    }
+
     /// Takes the permits for a call if they are available now. Calls on the control lane use only
     /// this and never wait: a delayed Raft message is useless, because Raft sends a newer one.
     fn try_permits(&self, length: u32) -> Result<Permits<'_>, RpcError> {
-        let slot = self.slots.try_acquire().map_err(|_| self.overloaded())?;
+        let slot = self.slots.try_acquire().map_err(|error| match error {
+            TryAcquireError::NoPermits => self.overloaded(),
+            TryAcquireError::Closed => self.closed_error(),
+        })?;
         let byte_permit = Arc::clone(&self.bytes)
             .try_acquire_many_owned(length)
             .map_err(|_| self.overloaded())?;

@@ -234,7 +234,7 @@ impl<'a> ResponseReader<'a> {
                 self.deliver(id, Ok(RpcResponse { meta, body }));
                 drop((reservation, extra));
             }
-            Received::NoMemory(_) => self.no_memory(id),
+            Received::NoMemory => self.no_memory(id),
         }
         Ok(())
     }

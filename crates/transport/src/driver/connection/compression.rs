@@ -57,7 +57,7 @@ pub(crate) enum Received {
     /// The frame with its uncompressed body, and any additional memory reserved for it.
     Plain(Frame, Option<Reservation>),
     /// There is no memory for the uncompressed body.
-    NoMemory(Frame),
+    NoMemory,
 }
 
 /// Decompresses the body of a received frame if needed. The result has at most `max` bytes.
@@ -71,8 +71,14 @@ pub(crate) async fn received_body(
     }
     let length = declared_length(&frame.body, max)?;
     let Some(reservation) = memory.try_reserve(length) else {
-        return Ok(Received::NoMemory(frame));
+        return Ok(Received::NoMemory);
     };
+    let frame = decompressed(frame, length).await?;
+    Ok(Received::Plain(frame, Some(reservation)))
+}
+
+/// Decompresses a frame's body to its declared `length`, for which the caller has reserved memory.
+pub(crate) async fn decompressed(frame: Frame, length: usize) -> Result<Frame, FrameError> {
     let Frame {
         mut header,
         meta,
@@ -87,8 +93,5 @@ pub(crate) async fn received_body(
     } else {
         decompress(body, length)?
     };
-    Ok(Received::Plain(
-        Frame { header, meta, body },
-        Some(reservation),
-    ))
+    Ok(Frame { header, meta, body })
 }

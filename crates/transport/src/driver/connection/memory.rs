@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::driver::shared::Shared;
 
 /// The budgets that one connection draws on.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Memory {
     connection: Arc<Semaphore>,
     node: Arc<Semaphore>,

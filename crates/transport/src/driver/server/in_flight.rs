@@ -51,7 +51,14 @@ impl InFlight {
         self.running.push_back((correlation, task));
     }
 
-    pub(super) fn cancel(&mut self, correlation: u32) {
+    /// Whether no task is running.
+    pub(super) fn is_idle(&self) -> bool {
+        self.requests.available_permits() == self.max
+    }
+
+    /// Aborts the tasks with this id. Returns whether there was one.
+    pub(super) fn cancel(&mut self, correlation: u32) -> bool {
+        let before = self.running.len();
         self.running.retain(|(id, task)| {
             let matches = *id == correlation;
             if matches {
@@ -59,6 +66,7 @@ impl InFlight {
             }
             !matches
         });
+        self.running.len() < before
     }
 
     pub(super) fn abort_all(&mut self) {

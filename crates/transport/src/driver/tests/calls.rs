@@ -85,8 +85,7 @@ async fn the_control_lane_answers_while_the_bulk_lane_is_stuffed() {
     settings.limits.max_in_flight_requests = 4;
     let (a, b) = (node("a").await, start(settings).await);
     a.knows(&b, "b");
-    // The requests exceed the peer's in-flight limit and the socket buffers, so the peer stops
-    // reading.
+    // The requests exceed the peer's in-flight limit, so most of them wait.
     let stuffed: Vec<_> = (0..24)
         .map(|_| {
             let mut bulk = request(GATED, Lane::Bulk, b"");
@@ -102,7 +101,7 @@ async fn the_control_lane_answers_while_the_bulk_lane_is_stuffed() {
     }
     assert!(
         b.handler.arrived.available_permits() <= 1,
-        "the bulk lane is not read"
+        "the bulk lane's requests wait"
     );
     assert!(stuffed.iter().all(|call| !call.is_finished()));
     b.handler.gate.add_permits(24);

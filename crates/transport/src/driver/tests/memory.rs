@@ -34,14 +34,18 @@ async fn bulk_bodies_that_hold_the_nodes_memory_do_not_hold_up_the_control_lane(
 }
 
 /// A request header with this id, kind and time budget.
-fn header(correlation: u32, kind: rivven_core_types::RpcKind, budget_ms: u32) -> FrameHeader {
+pub(super) fn header(
+    correlation: u32,
+    kind: rivven_core_types::RpcKind,
+    budget_ms: u32,
+) -> FrameHeader {
     let mut header = FrameHeader::new(MAX_VERSION, FrameType::Request);
     (header.kind, header.correlation, header.budget_ms) = (kind.0, correlation, budget_ms);
     header
 }
 
 /// Sends a body of `length` bytes in parts.
-async fn send_parts(member: &mut Raw, correlation: u32, length: usize) {
+pub(super) async fn send_parts(member: &mut Raw, correlation: u32, length: usize) {
     let body = Bytes::from(vec![5; length]);
     for at in (0..length).step_by(PART_BYTES) {
         let mut part = FrameHeader::new(MAX_VERSION, FrameType::Part);
