@@ -51,8 +51,8 @@ pub use error::{AssignError, GroupError};
 pub use ids::{GroupId, InstanceId, MAX_GROUP_ID_BYTES, MAX_GROUP_MEMBERS, MAX_ID_BYTES, MemberId};
 #[cfg(feature = "tokio")]
 pub use member::{
-    GroupConnection, GroupMember, GroupMemberBuilder, MemberAssignment, MemberError, MemberRequest,
-    MemberResponse, TopicPartition,
+    AssignmentChanges, GroupConnection, GroupMember, GroupMemberBuilder, MemberAssignment,
+    MemberError, MemberRequest, MemberResponse, TopicPartition,
 };
 pub use partitions::Partitions;
 pub use rivven_core_types::wire::WireError;

@@ -2,6 +2,7 @@
 
 mod assignment;
 mod builder;
+mod changes;
 pub(crate) mod connection;
 mod error;
 mod heartbeats;
@@ -24,6 +25,7 @@ use ownership::Ownership;
 
 pub use assignment::{MemberAssignment, TopicPartition};
 pub use builder::GroupMemberBuilder;
+pub use changes::AssignmentChanges;
 pub use connection::{GroupConnection, MemberRequest, MemberResponse};
 pub use error::MemberError;
 
@@ -91,6 +93,14 @@ impl GroupMember {
         let mut state = self.link.state();
         let assigned = Arc::clone(&state.assigned);
         MemberAssignment::hold(&self.link, &mut state, assigned)
+    }
+
+    /// Returns a stream of the member's assignments, starting with the current one.
+    ///
+    /// When an item arrives, commit the offsets of the previous one's
+    /// [`revoked`](MemberAssignment::revoked) partitions, then drop it to let the rebalance continue.
+    pub fn assignments(&self) -> AssignmentChanges {
+        AssignmentChanges::new(Arc::clone(&self.link))
     }
 
     /// Waits until the assignment differs from `previous`, and returns the new one. Cancel safe.

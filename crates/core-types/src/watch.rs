@@ -9,7 +9,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+
+use futures_core::Stream;
 
 use crate::Unpoisoned;
 
@@ -45,6 +47,10 @@ struct Handles {
 pub struct Sender<T>(Arc<Shared<T>>);
 
 /// Observes the watched value. A clone treats a value as already seen if its original did.
+///
+/// As a [`Stream`], it yields the newest value whenever [`Receiver::changed`] would complete, and
+/// ends when all senders are gone. It does not yield a value that it has seen, such as the one at
+/// its creation: read that with [`Receiver::borrow_and_update`].
 #[derive(Debug)]
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
@@ -183,6 +189,43 @@ impl<T> Receiver<T> {
     pub fn changed(&mut self) -> Changed<'_, T> {
         Changed(self)
     }
+
+    fn poll_changed(&mut self, cx: &Context<'_>) -> Poll<Result<(), Closed>> {
+        let mut handles = lock(&self.shared.handles);
+        // A sender increments the version before it takes the list of waiters. A receiver that sees
+        // the old version and adds itself to the list is therefore woken.
+        let version = self.shared.version();
+        if version != self.seen {
+            self.seen = version;
+            return Poll::Ready(Ok(()));
+        }
+        if handles.senders == 0 {
+            return Poll::Ready(Err(Closed));
+        }
+        let known = handles.waiting.get(&self.id);
+        if !known.is_some_and(|waker| waker.will_wake(cx.waker())) {
+            let old = handles.waiting.insert(self.id, cx.waker().clone());
+            // Drop the waker outside the lock, because dropping a task's last waker drops the task.
+            drop(handles);
+            drop(old);
+        }
+        Poll::Pending
+    }
+
+    fn stop_waiting(&self) {
+        let waker = lock(&self.shared.handles).waiting.remove(&self.id);
+        // Drop the waker outside the lock, as in `poll_changed`.
+        drop(waker);
+    }
+}
+
+impl<T: Clone> Stream for Receiver<T> {
+    type Item = T;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        let changed = ready!(self.poll_changed(cx));
+        Poll::Ready(changed.ok().map(|()| self.borrow_and_update().clone()))
+    }
 }
 
 impl<T> Clone for Receiver<T> {
@@ -194,6 +237,7 @@ impl<T> Clone for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         lock(&self.shared.handles).receivers -= 1;
+        self.stop_waiting();
     }
 }
 
@@ -204,34 +248,13 @@ impl<T> Future for Changed<'_, T> {
     type Output = Result<(), Closed>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let receiver = &mut *self.0;
-        let mut handles = lock(&receiver.shared.handles);
-        // A sender increments the version before it takes the list of waiters. A receiver that sees
-        // the old version and adds itself to the list is therefore woken.
-        let version = receiver.shared.version();
-        if version != receiver.seen {
-            receiver.seen = version;
-            return Poll::Ready(Ok(()));
-        }
-        if handles.senders == 0 {
-            return Poll::Ready(Err(Closed));
-        }
-        let known = handles.waiting.get(&receiver.id);
-        if !known.is_some_and(|waker| waker.will_wake(cx.waker())) {
-            let old = handles.waiting.insert(receiver.id, cx.waker().clone());
-            // Drop the waker outside the lock, because dropping a task's last waker drops the task.
-            drop(handles);
-            drop(old);
-        }
-        Poll::Pending
+        self.0.poll_changed(cx)
     }
 }
 
 impl<T> Drop for Changed<'_, T> {
     fn drop(&mut self) {
-        let waker = lock(&self.0.shared.handles).waiting.remove(&self.0.id);
-        // Drop the waker outside the lock, as in `poll`.
-        drop(waker);
+        self.0.stop_waiting();
     }
 }
 
@@ -257,6 +280,27 @@ mod tests {
         let mut late = sender.subscribe();
         drop(sender);
         assert_eq!(poll(&mut late.changed()), Poll::Ready(Err(Closed)));
+    }
+
+    #[test]
+    fn the_stream_yields_the_newest_value_since_its_creation_and_leaves_no_waker() {
+        let next = |receiver: &mut Receiver<u8>| {
+            Pin::new(receiver).poll_next(&mut Context::from_waker(Waker::noop()))
+        };
+        let sender = Sender::new(0);
+        let (mut receiver, mut dropped) = (sender.subscribe(), sender.subscribe());
+        assert_eq!(next(&mut dropped), Poll::Pending);
+        assert_eq!(lock(&sender.0.handles).waiting.len(), 1);
+        drop(dropped);
+        assert!(lock(&sender.0.handles).waiting.is_empty());
+        sender.send_replace(1);
+        sender.send_replace(2);
+        assert_eq!(next(&mut receiver), Poll::Ready(Some(2)));
+        assert_eq!(next(&mut receiver), Poll::Pending);
+        sender.send_replace(3);
+        drop(sender);
+        assert_eq!(next(&mut receiver), Poll::Ready(Some(3)));
+        assert_eq!(next(&mut receiver), Poll::Ready(None));
     }
 
     #[test]

@@ -41,9 +41,9 @@ pub use driver::fuzzing;
 pub use driver::{
     CleanerConfig, CommittedRecord, ControllerError, Fetched, FollowerFetcher, LocalBroker,
     LocalLog, MetadataUpdate, OpenTransactions, PartitionController, PartitionReplication, Produce,
-    ProduceOptions, Produced, ReadBudget, ReplicaEvent, ReplicaEvents, ReplicaThrottle,
-    ReplicationManager, ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController,
-    TokioExecutor, TruncationReason, WriteOrder, WriteTurn,
+    ProduceOptions, Produced, ReadBudget, ReplicaEvent, ReplicaEventStream, ReplicaEvents,
+    ReplicaThrottle, ReplicationManager, ReplicationManagerBuilder, ReplicationPorts, SetupError,
+    StaticController, TokioExecutor, TruncationReason, WriteOrder, WriteTurn,
 };
 pub use error::ReplicationError;
 pub use mem_log::{MemLog, MemLogStore};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::world::group;
 use crate::member::connection::Call;
@@ -97,6 +97,43 @@ async fn a_revoked_partition_moves_only_after_its_guard_is_dropped() {
     let late = first.commit(&revoked[0], 8).await;
     assert_eq!(late, Err(MemberError::NotOwned(revoked[0].clone())));
     assert!(kept.is_current());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stream_of_assignments_follows_rebalances_and_holds_no_partition() {
+    let coordinator = coordinator();
+    let first = join(&coordinator).await;
+    let (mut read, mut unread) = (first.assignments(), first.assignments());
+    assert_eq!(read.next().await.unwrap().len(), 6);
+    timeout(WAIT, read.next()).await.unwrap_err();
+
+    let second = join(&coordinator).await;
+    owning(&second, 3).await;
+    for stream in [&mut read, &mut unread] {
+        let kept = timeout(WAIT, stream.next()).await.unwrap().unwrap();
+        assert!(kept.len() == 3 && kept.is_current());
+    }
+    second.leave().await.unwrap();
+    assert_eq!(timeout(WAIT, read.next()).await.unwrap().unwrap().len(), 6);
+    first.leave().await.unwrap();
+    assert!(read.next().await.is_none() && read.next().await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stream_of_assignments_reports_partitions_that_were_lost_and_regained() {
+    let coordinator = coordinator();
+    let network = Network::to(&coordinator);
+    let member = network.join(Duration::from_secs(300)).await;
+    let (mut prompt, mut slow) = (member.assignments(), member.assignments());
+    for stream in [&mut prompt, &mut slow] {
+        assert_eq!(stream.next().await.unwrap().len(), 6);
+    }
+    network.loses_requests.store(true, Ordering::SeqCst);
+    let lost = timeout(WAIT * 10, prompt.next()).await.unwrap().unwrap();
+    assert!(lost.is_empty());
+    network.loses_requests.store(false, Ordering::SeqCst);
+    owning(&member, 6).await;
+    assert_eq!(timeout(WAIT, slow.next()).await.unwrap().unwrap().len(), 6);
 }
 
 #[tokio::test(start_paused = true)]

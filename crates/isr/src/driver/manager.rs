@@ -16,7 +16,6 @@ use rivven_core_types::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::api::defaults::{NoController, TokioExecutor};
-use super::api::events::ReplicaEvents;
 use super::api::{LocalLog, MetadataUpdate, Produce, ProduceOptions, Produced, ReplicationPorts};
 use super::command::{Command, ShardUpdate, WriteOptions, shard_of};
 use super::fetcher::{BrokerTable, signal};
@@ -30,6 +29,7 @@ use network::Network;
 mod alter_partition;
 mod cleaner;
 mod consumer_fetch;
+mod events;
 pub(super) mod inner;
 mod long_poll;
 pub(super) mod network;
@@ -539,15 +539,6 @@ impl ReplicationManager {
     /// implemented.
     pub fn log_conflicts(&self) -> Vec<crate::LogConflict> {
         self.inner.published().conflicts()
-    }
-
-    /// The truncations and failures of local replicas since the last call, for the caller to log.
-    pub fn take_events(&self) -> ReplicaEvents {
-        let mut all = ReplicaEvents::default();
-        for mailbox in &self.inner.mailboxes {
-            mailbox.events.drain_into(&mut all);
-        }
-        all
     }
 
     pub(super) async fn ask<T>(

@@ -1,12 +1,16 @@
 //! Replica events that an operator should know about. This module counts truncations and offline
 //! replicas in metrics. The manager's owner logs those, because it knows the topic names.
 
-use std::sync::{Mutex, MutexGuard};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::task::{Context, Poll, ready};
 
+use futures_core::Stream;
 use rivven_core_types::transaction::Producer;
-use rivven_core_types::{Offset, PartitionId, Unpoisoned};
+use rivven_core_types::{Offset, PartitionId, Unpoisoned, watch};
 
-/// Maximum events queued per shard.
+/// Maximum events queued per shard, and per stream.
 const MAX_EVENTS: usize = 65_536;
 
 /// Why a replica removed records from its log.
@@ -85,7 +89,8 @@ pub enum ReplicaEvent {
     },
 }
 
-/// The result of [`crate::ReplicationManager::take_events`].
+/// The result of [`crate::ReplicationManager::take_events`], and an item of a
+/// [`ReplicaEventStream`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaEvents {
@@ -95,12 +100,79 @@ pub struct ReplicaEvents {
     pub dropped: u64,
 }
 
+impl ReplicaEvents {
+    fn push(&mut self, event: ReplicaEvent) {
+        if self.events.len() < MAX_EVENTS {
+            self.events.push(event);
+        } else {
+            self.dropped += 1;
+        }
+    }
+}
+
+/// A stream of replica events, from [`crate::ReplicationManager::replica_events`].
+///
+/// Each item holds the events since the previous one, and at least one. A slow reader never blocks
+/// replication: beyond 65,536 unread events, further ones are only counted.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ReplicaEventStream {
+    unread: Arc<Mutex<ReplicaEvents>>,
+    signal: watch::Receiver<()>,
+}
+
+impl ReplicaEventStream {
+    pub(crate) fn new<'a>(queues: impl Iterator<Item = &'a EventQueue>) -> Self {
+        let (unread, sender) = (Arc::default(), watch::Sender::new(()));
+        let signal = sender.subscribe();
+        for queue in queues {
+            let mut queue = queue.lock();
+            queue
+                .streams
+                .retain(|(unread, _)| unread.strong_count() > 0);
+            if !queue.is_closed {
+                queue
+                    .streams
+                    .push((Arc::downgrade(&unread), sender.clone()));
+            }
+        }
+        Self { unread, signal }
+    }
+
+    /// Waits for the next events. Returns `None` once the manager has stopped. Cancel safe.
+    pub async fn next(&mut self) -> Option<ReplicaEvents> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for ReplicaEventStream {
+    type Item = ReplicaEvents;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<ReplicaEvents>> {
+        while ready!(Pin::new(&mut self.signal).poll_next(cx)).is_some() {
+            let unread = std::mem::take(&mut *self.unread.lock().unpoisoned());
+            if !unread.events.is_empty() {
+                return Poll::Ready(Some(unread));
+            }
+        }
+        Poll::Ready(None)
+    }
+}
+
 /// The events of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct EventQueue(Mutex<ReplicaEvents>);
+pub(crate) struct EventQueue(Mutex<Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    untaken: ReplicaEvents,
+    /// The unread events of each stream, and the signal that wakes it.
+    streams: Vec<(Weak<Mutex<ReplicaEvents>>, watch::Sender<()>)>,
+    is_closed: bool,
+}
 
 impl EventQueue {
-    fn lock(&self) -> MutexGuard<'_, ReplicaEvents> {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
         self.0.lock().unpoisoned()
     }
 
@@ -121,17 +193,26 @@ impl EventQueue {
             ReplicaEvent::Offline { is_corrupt, .. } => offline_counter(*is_corrupt).increment(1),
             ReplicaEvent::OrphanAborted { .. } | ReplicaEvent::CorruptionRepaired { .. } => {}
         }
-        let mut waiting = self.lock();
-        if waiting.events.len() < MAX_EVENTS {
-            waiting.events.push(event);
-        } else {
-            waiting.dropped += 1;
+        let mut queue = self.lock();
+        for (unread, signal) in &queue.streams {
+            if let Some(unread) = unread.upgrade() {
+                unread.lock().unpoisoned().push(event.clone());
+                signal.send_replace(());
+            }
         }
+        queue.untaken.push(event);
+    }
+
+    /// Ends the streams.
+    pub(crate) fn close(&self) {
+        let mut queue = self.lock();
+        queue.is_closed = true;
+        queue.streams.clear();
     }
 
     /// Moves the queued events to `all`.
     pub(crate) fn drain_into(&self, all: &mut ReplicaEvents) {
-        let waiting = std::mem::take(&mut *self.lock());
+        let waiting = std::mem::take(&mut self.lock().untaken);
         all.events.extend(waiting.events);
         all.dropped += waiting.dropped;
     }

@@ -47,5 +47,8 @@ impl ReplicationManager {
             });
         }
         inner.tasks.ended().await;
+        for mailbox in &inner.mailboxes {
+            mailbox.events.close();
+        }
     }
 }

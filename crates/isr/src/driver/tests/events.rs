@@ -1,6 +1,9 @@
 //! What the manager reports about its replicas.
 
+use std::time::Duration;
+
 use rivven_core_types::Durability;
+use tokio::time::timeout;
 
 use super::support::*;
 use crate::core::Acks;
@@ -68,4 +71,30 @@ async fn a_replica_that_goes_offline_is_reported_once() {
         matches!(&events[..], [ReplicaEvent::Offline { is_corrupt: true, error, .. }] if error.contains("bit rot")),
         "{events:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_has_the_events_from_its_creation_until_the_shutdown() {
+    let cluster = Cluster::start(Durability::Fsync, 1).await;
+    let _done = cluster.produce(1, batch("x"), Acks::All).await.unwrap();
+    let node = cluster.node(1);
+    let (mut unread, mut waiting) = (node.replica_events(), node.replica_events());
+    let second = Duration::from_secs(1);
+    timeout(second, waiting.next()).await.unwrap_err();
+    let woken = tokio::spawn(async move { waiting.next().await });
+    tokio::task::yield_now().await;
+
+    let log = cluster.stores[&broker(1)].log(cluster.partition).unwrap();
+    log.damage("bit rot");
+    cluster.produce(1, batch("y"), Acks::All).await.unwrap_err();
+    let events = timeout(second, woken).await.unwrap().unwrap().unwrap();
+    assert!(matches!(events.events[..], [ReplicaEvent::Offline { .. }]));
+    assert_eq!(node.take_events(), events);
+
+    let mut late = node.replica_events();
+    node.shutdown().await;
+    assert_eq!(unread.next().await, Some(events));
+    for stream in [&mut unread, &mut late, &mut node.replica_events()] {
+        assert_eq!(timeout(second, stream.next()).await, Ok(None));
+    }
 }
