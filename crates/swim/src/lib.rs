@@ -81,3 +81,5 @@ pub use runtime::membership::{Membership, StreamProbe, SwimPorts};
 pub use runtime::state_changes::{StateChange, StateChanges};
 #[cfg(feature = "tokio")]
 pub use runtime::udp::UdpDatagram;
+#[cfg(feature = "tokio")]
+pub use runtime::views::MembershipViews;

@@ -53,6 +53,18 @@ impl NodeState {
         entries.map(|(key, entry)| (&**key, &entry.value))
     }
 
+    /// Returns the keys that start with `prefix` and their values, sorted by key.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&str, &Bytes)> {
+        use std::ops::Bound::{Included, Unbounded};
+        let entries = self
+            .0
+            .entries
+            .range::<str, _>((Included(prefix), Unbounded));
+        let entries = entries.take_while(move |(key, _)| key.starts_with(prefix));
+        entries.map(|(key, entry)| (&**key, &entry.value))
+    }
+
     /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.0.entries.len()

@@ -12,3 +12,4 @@ pub(crate) mod state_changes;
 pub(crate) mod state_file;
 pub(crate) mod telemetry;
 pub(crate) mod udp;
+pub(crate) mod views;

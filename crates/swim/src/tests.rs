@@ -7,6 +7,7 @@ mod boot_ids;
 mod builder;
 mod config;
 mod encryption;
+mod expiry;
 mod gossip;
 mod join_and_leave;
 mod keys;
@@ -22,6 +23,8 @@ mod rotation;
 mod rules;
 mod scenarios;
 mod states;
+#[cfg(feature = "tokio")]
+mod streams;
 mod swarm;
 #[cfg(feature = "tokio")]
 mod udp;

@@ -1,5 +1,7 @@
 //! What an application sends through a detector: broadcasts, messages and its key-value state.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use rivven_core_types::{MonoTime, NodeName};
 
@@ -72,7 +74,7 @@ impl Detector {
     }
 
     /// Changes this node's key-value state in one atomic step. A value of `None` deletes its key. Of
-    /// several changes to one key, the last counts.
+    /// several changes to one key, the last counts. A key that is set loses any time to live.
     ///
     /// # Errors
     /// [`SwimError::InvalidConfig`] for a key that is empty or longer than 255 bytes, or if the state
@@ -83,17 +85,43 @@ impl Detector {
         changes: impl IntoIterator<Item = (impl Into<String>, Option<Bytes>)>,
         out: &mut Vec<Output>,
     ) -> Result<(), SwimError> {
+        self.write_state(now, changes, None, out)
+    }
+
+    /// Like [`Detector::update_state`], but this node deletes the keys that it sets after `ttl`,
+    /// unless they are set again. [`Detector::poll_timeout`] includes that time.
+    ///
+    /// # Errors
+    /// As for [`Detector::update_state`], and [`SwimError::InvalidConfig`] if `ttl` is zero.
+    pub fn update_state_with_ttl(
+        &mut self,
+        now: MonoTime,
+        changes: impl IntoIterator<Item = (impl Into<String>, Option<Bytes>)>,
+        ttl: Duration,
+        out: &mut Vec<Output>,
+    ) -> Result<(), SwimError> {
+        self.write_state(now, changes, Some(ttl), out)
+    }
+
+    pub(crate) fn write_state(
+        &mut self,
+        now: MonoTime,
+        changes: impl IntoIterator<Item = (impl Into<String>, Option<Bytes>)>,
+        ttl: Option<Duration>,
+        out: &mut Vec<Output>,
+    ) -> Result<(), SwimError> {
         if self.members.local().has_left() {
             return Err(SwimError::Stopped);
         }
+        if ttl == Some(Duration::ZERO) {
+            return Err(SwimError::config("ttl", "must be above zero"));
+        }
         let changes = changes.into_iter().map(|(key, value)| (key.into(), value));
         let (protocol, mut cx) = self.split(now, out);
-        let store = &mut protocol.states.store;
-        let own = store.of(cx.members.local().id()).cloned();
-        if let Some(next) = own.unwrap_or_default().updated(changes.collect())? {
-            store.set_own(&mut cx, next);
-        }
-        Ok(())
+        let expires_at = ttl.map(|ttl| cx.now + ttl.into());
+        protocol
+            .states
+            .write(&mut cx, changes.collect(), expires_at)
     }
 
     /// Returns the key-value state of this node or of a live member, or `None` if this node has none

@@ -8,14 +8,19 @@
 //! A node that holds no state starts no exchange and draws no random number.
 
 mod downloads;
+mod expiries;
 mod store;
 mod uploads;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use self::downloads::Downloads;
+use self::expiries::Expiries;
 use self::store::Store;
 use self::uploads::Uploads;
+use crate::error::SwimError;
 use crate::event::DropReason;
 use crate::micros::Micros;
 use crate::protocol::context::{Context, Incoming, Outgoing};
@@ -52,6 +57,7 @@ struct Unanswered {
 #[derive(Debug)]
 pub(crate) struct StateSync {
     pub(crate) store: Store,
+    expiries: Expiries,
     downloads: Downloads,
     uploads: Uploads,
     unanswered: BTreeMap<MemberId, Unanswered>,
@@ -64,6 +70,7 @@ impl StateSync {
     pub(crate) fn new() -> Self {
         Self {
             store: Store::default(),
+            expiries: Expiries::default(),
             downloads: Downloads::new(),
             uploads: Uploads::default(),
             unanswered: BTreeMap::new(),
@@ -74,11 +81,32 @@ impl StateSync {
     }
 
     pub(crate) fn next_due(&self) -> Micros {
-        let fetch_at = self.downloads.next_due();
+        let due = self.downloads.next_due().min(self.expiries.next_due());
         if self.store.has_fresh() {
-            return fetch_at.min(self.offer_at);
+            return due.min(self.offer_at);
         }
-        fetch_at
+        due
+    }
+
+    /// Changes this node's own state. The keys that are set expire at `expires_at`, or never.
+    pub(crate) fn write(
+        &mut self,
+        cx: &mut Context<'_>,
+        changes: BTreeMap<String, Option<Bytes>>,
+        expires_at: Option<Micros>,
+    ) -> Result<(), SwimError> {
+        let expiries: Vec<_> = changes
+            .iter()
+            .map(|(key, value)| (key.clone(), value.as_ref().and(expires_at)))
+            .collect();
+        let own = self.store.of(cx.members.local().id()).cloned();
+        if let Some(next) = own.unwrap_or_default().updated(changes)? {
+            self.store.set_own(cx, next);
+        }
+        for (key, at) in expiries {
+            self.expiries.set(key, at);
+        }
+        Ok(())
     }
 
     /// Drops all that belongs to members that died, left or restarted.
@@ -91,8 +119,13 @@ impl StateSync {
             });
     }
 
-    /// Sends the fetches and offers that are due.
+    /// Deletes the own keys that have expired, and sends the fetches and offers that are due.
     pub(crate) fn step(&mut self, cx: &mut Context<'_>) {
+        if self.expiries.next_due() <= cx.now {
+            let deletions = self.expiries.due(cx.now).map(|key| (key.to_owned(), None));
+            let deleted = self.write(cx, deletions.collect(), None);
+            debug_assert!(deleted.is_ok(), "deleting keys exceeds no limit");
+        }
         if !self.downloads.is_empty() {
             self.downloads.step(cx, &self.store);
         }

@@ -1,6 +1,8 @@
 //! The driver's part in broadcasts, messages and key-value states.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{MonoTime, NodeName};
@@ -23,14 +25,17 @@ pub(crate) enum Request {
         /// Held while the message is in flight, even if its caller gives up.
         slot: OwnedSemaphorePermit,
     },
-    UpdateState(Vec<(String, Option<Bytes>)>),
+    UpdateState {
+        changes: Vec<(String, Option<Bytes>)>,
+        ttl: Option<Duration>,
+    },
 }
 
 /// The callers that wait for the driver, and what the handles read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Application {
     pub(crate) can_broadcast: watch::Sender<bool>,
-    pub(crate) states: watch::Sender<States>,
+    pub(crate) states: rivven_core_types::watch::Sender<Arc<States>>,
     /// Whether a member's host name is not resolved yet, so that its copy of a broadcast would not leave.
     pub(crate) is_resolving: bool,
     /// The members whose states changed since the last publication.
@@ -41,6 +46,17 @@ pub(crate) struct Application {
 }
 
 impl Application {
+    pub(crate) fn new() -> Self {
+        Self {
+            can_broadcast: watch::Sender::new(false),
+            states: rivven_core_types::watch::Sender::new(Arc::default()),
+            is_resolving: false,
+            changed: Vec::new(),
+            messages: BTreeMap::new(),
+            replies: Vec::new(),
+        }
+    }
+
     pub(crate) fn handle(
         &mut self,
         detector: &mut Detector,
@@ -52,7 +68,7 @@ impl Application {
         let result = match request {
             Request::Broadcast(_) if self.is_resolving => Err(SwimError::Busy),
             Request::Broadcast(payload) => detector.broadcast(now, &payload, out),
-            Request::UpdateState(changes) => detector.update_state(now, changes, out),
+            Request::UpdateState { changes, ttl } => detector.write_state(now, changes, ttl, out),
             Request::Send {
                 member,
                 payload,
@@ -84,13 +100,15 @@ impl Application {
             self.can_broadcast.send_replace(can);
         }
         if !self.changed.is_empty() {
-            self.states.send_modify(|states| {
+            self.states.send_if_modified(|states| {
+                let states = Arc::make_mut(states);
                 for member in self.changed.drain(..) {
                     match detector.node_state(&member) {
                         Some(state) => states.insert(member, state),
                         None => states.remove(&member),
                     };
                 }
+                true
             });
         }
         for (done, result) in self.replies.drain(..) {

@@ -94,6 +94,8 @@ pub(crate) struct Driver {
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) shutdown: watch::Receiver<bool>,
     pub(crate) view: watch::Sender<Arc<MembershipView>>,
+    /// The same view, in a channel whose receivers are streams.
+    pub(crate) views: rivven_core_types::watch::Sender<Arc<MembershipView>>,
     pub(crate) join_waiters: Vec<oneshot::Sender<()>>,
     pub(crate) leave_waiters: Vec<oneshot::Sender<()>>,
     pub(crate) application: Application,
@@ -356,6 +358,7 @@ impl Driver {
             telemetry::record_health(self.detector.health());
             telemetry::record_keys(self.detector.members_without_primary_key());
             telemetry::record_encryption(self.detector.members_without_encryption());
+            self.views.send_replace(Arc::clone(&view));
             self.view.send_replace(view);
         }
         if !self.events.is_empty() {

@@ -1,10 +1,13 @@
 //! An ordered event log. A slow reader receives a snapshot in place of the events that it missed.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, ready};
 
-use rivven_core_types::Unpoisoned;
-use tokio::sync::watch;
+use futures_core::Stream;
+use rivven_core_types::{Unpoisoned, watch};
 
 use crate::event::Event;
 use crate::view::MembershipView;
@@ -16,8 +19,8 @@ const MAX_KEPT: usize = 1_024;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Delivery {
-    /// A snapshot of the membership. It is the first item, and replaces the missed events when the
-    /// reader falls behind.
+    /// A snapshot of the membership. The first item is the one from the time of subscribing. Later
+    /// ones replace the missed events when the reader falls behind.
     Resync(Arc<MembershipView>),
     /// The next event.
     Event(Event),
@@ -29,6 +32,13 @@ struct Log {
     first: u64,
     events: VecDeque<Event>,
     view: Arc<MembershipView>,
+}
+
+impl Log {
+    /// The sequence number of the next event to be appended.
+    fn end(&self) -> u64 {
+        self.first + self.events.len() as u64
+    }
 }
 
 /// The writing end of the bounded log that all readers share.
@@ -66,7 +76,7 @@ impl EventLog {
             }
             log.events.push_back(event);
         }
-        let end = log.first + log.events.len() as u64;
+        let end = log.end();
         drop(log);
         self.end.send_if_modified(|held| {
             let changed = *held != end;
@@ -76,11 +86,7 @@ impl EventLog {
     }
 
     pub(crate) fn reader(&self) -> EventStream {
-        EventStream {
-            log: Arc::clone(&self.log),
-            end: self.end.subscribe(),
-            next: None,
-        }
+        EventStream::new(&self.log, self.end.subscribe())
     }
 }
 
@@ -90,21 +96,31 @@ impl EventLog {
 pub struct EventStream {
     log: Arc<Mutex<Log>>,
     end: watch::Receiver<u64>,
-    /// The sequence number of the next event to deliver. `None` before the first snapshot.
-    next: Option<u64>,
+    /// The snapshot from the time of subscribing, until it is delivered.
+    snapshot: Option<Arc<MembershipView>>,
+    /// The sequence number of the next event to deliver.
+    next: u64,
 }
 
 impl EventStream {
+    fn new(log: &Arc<Mutex<Log>>, end: watch::Receiver<u64>) -> Self {
+        let now = lock(log);
+        Self {
+            log: Arc::clone(log),
+            end,
+            snapshot: Some(Arc::clone(&now.view)),
+            next: now.end(),
+        }
+    }
+
+    /// Returns another stream of the same log, which begins now.
+    pub(crate) fn resubscribe(&self) -> Self {
+        Self::new(&self.log, self.end.clone())
+    }
+
     /// Waits for the next item. Returns `None` once the membership has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<Delivery> {
-        loop {
-            if let Some(delivery) = self.take() {
-                return Some(delivery);
-            }
-            if self.end.changed().await.is_err() {
-                return self.take();
-            }
-        }
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
     /// Returns the membership snapshot as of the newest event in the log.
@@ -114,15 +130,32 @@ impl EventStream {
 
     /// Returns the next delivery if one is ready.
     pub(crate) fn take(&mut self) -> Option<Delivery> {
+        if let Some(snapshot) = self.snapshot.take() {
+            return Some(Delivery::Resync(snapshot));
+        }
         let log = lock(&self.log);
-        let kept = self.next.and_then(|next| next.checked_sub(log.first));
-        let Some(at) = kept else {
-            self.next = Some(log.first + log.events.len() as u64);
+        let Some(at) = self.next.checked_sub(log.first) else {
+            self.next = log.end();
             return Some(Delivery::Resync(Arc::clone(&log.view)));
         };
         let event = log.events.get(usize::try_from(at).ok()?)?.clone();
-        self.next = self.next.map(|next| next + 1);
+        self.next += 1;
         Some(Delivery::Event(event))
+    }
+}
+
+impl Stream for EventStream {
+    type Item = Delivery;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
+        loop {
+            if let Some(delivery) = self.take() {
+                return Poll::Ready(Some(delivery));
+            }
+            if ready!(Pin::new(&mut self.end).poll_next(cx)).is_none() {
+                return Poll::Ready(self.take());
+            }
+        }
     }
 }
 
@@ -142,6 +175,21 @@ mod tests {
             members: Vec::new(),
             superseded_by: None,
         })
+    }
+
+    #[tokio::test]
+    async fn a_reader_begins_when_it_is_created_and_not_when_it_is_first_read() {
+        let log = EventLog::new(view(0));
+        let refuted = |incarnation| Event::Refuted { incarnation };
+        log.append([refuted(1)], &view(1));
+        let mut reader = log.reader();
+        log.append([refuted(2)], &view(2));
+        let mut later = reader.resubscribe();
+        drop(log);
+        assert!(matches!(reader.next().await, Some(Delivery::Resync(v)) if v.version == 1));
+        assert!(matches!(reader.next().await, Some(Delivery::Event(e)) if e == refuted(2)));
+        assert!(matches!(later.next().await, Some(Delivery::Resync(v)) if v.version == 2));
+        assert!(reader.next().await.is_none() && later.next().await.is_none());
     }
 
     #[tokio::test]

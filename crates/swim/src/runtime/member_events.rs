@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
+use futures_core::Stream;
 use rivven_core_types::NodeName;
 
 use crate::event::Event;
@@ -77,7 +81,7 @@ pub struct MemberEvents {
 }
 
 impl MemberEvents {
-    /// Wraps an unread stream and takes its first snapshot now, so that no later event is skipped.
+    /// Wraps an unread stream, and takes its first snapshot now.
     pub(crate) fn new(stream: EventStream) -> Self {
         let mut events = Self {
             stream,
@@ -92,11 +96,7 @@ impl MemberEvents {
 
     /// Waits for the next event. Returns `None` once the membership has stopped. Cancel safe.
     pub async fn next(&mut self) -> Option<MemberEvent> {
-        while self.ready.is_empty() {
-            let delivery = self.stream.next().await?;
-            self.apply(delivery);
-        }
-        self.ready.pop_front()
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
     fn apply(&mut self, delivery: Delivery) {
@@ -183,5 +183,19 @@ impl MemberEvents {
             (MemberState::Suspect, MemberState::Alive) => report(MemberEvent::Recovered),
             _ => {}
         }
+    }
+}
+
+impl Stream for MemberEvents {
+    type Item = MemberEvent;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<MemberEvent>> {
+        while self.ready.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_next(cx)) {
+                Some(delivery) => self.apply(delivery),
+                None => break,
+            }
+        }
+        Poll::Ready(self.ready.pop_front())
     }
 }

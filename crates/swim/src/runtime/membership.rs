@@ -30,6 +30,7 @@ use crate::runtime::member_events::MemberEvents;
 use crate::runtime::resolver::Resolver;
 use crate::runtime::state_file::SavedState;
 use crate::runtime::udp::UdpDatagram;
+use crate::runtime::views::MembershipViews;
 use crate::view::{Member, MemberState, MembershipView};
 use crate::wire::profile::MAX_METADATA_BYTES;
 
@@ -89,9 +90,10 @@ pub struct Membership {
     join_timeout: Duration,
     commands: mpsc::Sender<Command>,
     view: watch::Receiver<Arc<MembershipView>>,
+    views: rivven_core_types::watch::Receiver<Arc<MembershipView>>,
     /// The member addresses that the state file held at startup.
     remembered: Arc<[Address]>,
-    /// An unread stream that [`Membership::member_events`] clones.
+    /// An unread stream, through which [`Membership::member_events`] subscribes.
     stream: EventStream,
     application: Channels,
     /// The driver's task, until a caller has seen it end. A panic cannot leave it half changed.
@@ -167,7 +169,7 @@ impl Membership {
         });
         let stream_timeout = config.ping_timeout;
         let join_timeout = config.join_timeout;
-        let application = Application::default();
+        let application = Application::new();
         let channels = Channels::new(&application, config.ping_interval);
         let local = local_node.cluster_addr.clone();
         let seed = ports.entropy.next_u64();
@@ -175,6 +177,8 @@ impl Membership {
         let first = Arc::new(detector.view());
         let log = EventLog::new(Arc::clone(&first));
         let stream = log.reader();
+        let views_tx = rivven_core_types::watch::Sender::new(Arc::clone(&first));
+        let views = views_tx.subscribe();
         let (view_tx, view) = watch::channel(first);
         let (commands, commands_rx) = mpsc::channel(COMMAND_QUEUE);
         let driver = Driver {
@@ -185,6 +189,7 @@ impl Membership {
             commands: commands_rx,
             shutdown: shutdown_rx,
             view: view_tx,
+            views: views_tx,
             join_waiters: Vec::new(),
             leave_waiters: Vec::new(),
             application,
@@ -202,6 +207,7 @@ impl Membership {
             join_timeout,
             commands,
             view,
+            views,
             remembered: saved.peers.into(),
             stream,
             application: channels,
@@ -285,7 +291,7 @@ impl Membership {
     /// The stream starts with [`MemberEvent::Joined`](crate::MemberEvent::Joined) for each member
     /// that is live now, and includes every change after this call.
     pub fn member_events(&self) -> MemberEvents {
-        MemberEvents::new(self.stream.clone())
+        MemberEvents::new(self.stream.resubscribe())
     }
 
     /// Returns all members sorted by name, including this node and the tombstones of dead and
@@ -312,16 +318,23 @@ impl Membership {
     /// Returns a watch channel of the current view, which closes when the membership stops.
     ///
     /// A slow reader sees only the newest view. [`MembershipView::changes_since`] computes what
-    /// changed in between.
+    /// changed in between. The first `changed` may report a view from before this call.
+    /// [`Membership::views`] offers the views as a `Stream`.
     pub fn events(&self) -> watch::Receiver<Arc<MembershipView>> {
         self.view.clone()
     }
 
+    /// Subscribes to the views, starting with the current one.
+    pub fn views(&self) -> MembershipViews {
+        MembershipViews::new(self.views.clone())
+    }
+
     /// Subscribes to the protocol's events in order, including broadcasts and messages.
     ///
-    /// The stream starts with a snapshot. A reader that lags too far receives a new snapshot in
-    /// place of the events that it missed. [`Membership::member_events`] is simpler if only changes
-    /// of members matter.
+    /// The stream starts with a snapshot, and includes every event after this call returns, however
+    /// late it is first read. A reader that lags too far receives a new snapshot in place of the
+    /// events that it missed. [`Membership::member_events`] is simpler if only changes of members
+    /// matter.
     ///
     /// # Errors
     /// [`SwimError::Stopped`].

@@ -15,9 +15,9 @@ use crate::{
     SwimConfig, SwimEncryption, SwimError,
 };
 
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
-async fn start(name: &str, seed: Option<&Membership>) -> Membership {
+pub(super) async fn start(name: &str, seed: Option<&Membership>) -> Membership {
     // A loaded machine must not cause a death.
     let config = SwimConfig {
         suspicion_multiplier: 300,
@@ -30,12 +30,12 @@ async fn start(name: &str, seed: Option<&Membership>) -> Membership {
     builder.seeds(seeds).start().await.unwrap()
 }
 
-fn name(text: &str) -> NodeName {
+pub(super) fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()
 }
 
 /// Returns the numbers of the next `count` broadcasts or messages from `a`.
-async fn receive(events: &mut EventStream, count: usize) -> Vec<u32> {
+pub(super) async fn receive(events: &mut EventStream, count: usize) -> Vec<u32> {
     let mut numbers = Vec::new();
     while numbers.len() < count {
         if let Delivery::Event(

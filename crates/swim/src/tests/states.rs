@@ -27,14 +27,14 @@ pub(super) fn set(network: &mut Simulation, node: u32, key: &str, value: impl In
     update(network, node, vec![(key.to_owned(), Some(value.into()))]);
 }
 
-fn copy(network: &Simulation, observer: u32, owner: u32) -> Option<NodeState> {
+pub(super) fn copy(network: &Simulation, observer: u32, owner: u32) -> Option<NodeState> {
     network.detector(observer)?.node_state(&name(owner))
 }
 
 /// Runs until every node that can has exactly the states of the running nodes among the first
 /// `owners`, and none of the others.
 #[track_caller]
-fn converge(network: &mut Simulation, owners: u32, seconds: u64) {
+pub(super) fn converge(network: &mut Simulation, owners: u32, seconds: u64) {
     let converged = network.until(Duration::from_secs(seconds), STEP, |network| {
         let is_current = |node: &u32| !network.applications.released.contains(node);
         (0..owners).all(|owner| {

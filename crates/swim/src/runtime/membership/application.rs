@@ -31,7 +31,7 @@ pub(super) struct Channels {
     /// One permit, so that waiting broadcasts go in the order of the calls.
     broadcast_turn: Arc<Semaphore>,
     message_slots: Arc<Semaphore>,
-    states: watch::Receiver<States>,
+    states: rivven_core_types::watch::Receiver<Arc<States>>,
 }
 
 impl Channels {
@@ -120,6 +120,20 @@ impl Membership {
         self.update_state([(key, Some(value.into()))]).await
     }
 
+    /// Sets one key that expires after `ttl`. See [`Membership::update_state_with_ttl`].
+    ///
+    /// # Errors
+    /// As for [`Membership::update_state_with_ttl`].
+    pub async fn set_state_with_ttl(
+        &self,
+        key: impl Into<String>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<(), SwimError> {
+        self.write_state([(key, Some(value.into()))], Some(ttl))
+            .await
+    }
+
     /// Deletes one key of this node's key-value state, if it exists.
     ///
     /// # Errors
@@ -129,7 +143,7 @@ impl Membership {
     }
 
     /// Changes this node's key-value state in one step, which every member sees whole or not at all.
-    /// A value of `None` deletes its key.
+    /// A value of `None` deletes its key. A key that is set loses any time to live that it had.
     ///
     /// This node reads the new state as soon as the call returns, and the other members converge to
     /// it. The state is not stored: a restarted node starts with none.
@@ -141,9 +155,35 @@ impl Membership {
         &self,
         changes: impl IntoIterator<Item = (impl Into<String>, Option<Bytes>)>,
     ) -> Result<(), SwimError> {
+        self.write_state(changes, None).await
+    }
+
+    /// Like [`Membership::update_state`], but the keys that it sets expire together after `ttl`.
+    ///
+    /// Setting a key again replaces its time to live. With an unchanged value, that sends nothing
+    /// and is not reported as a change.
+    ///
+    /// This node deletes an expired key, and the other members learn that like any deletion. A member
+    /// that the deletion cannot reach keeps the key until it declares this node dead.
+    ///
+    /// # Errors
+    /// As for [`Membership::update_state`], and [`SwimError::InvalidConfig`] if `ttl` is zero.
+    pub async fn update_state_with_ttl(
+        &self,
+        changes: impl IntoIterator<Item = (impl Into<String>, Option<Bytes>)>,
+        ttl: Duration,
+    ) -> Result<(), SwimError> {
+        self.write_state(changes, Some(ttl)).await
+    }
+
+    async fn write_state(
+        &self,
+        changes: impl IntoIterator<Item = (impl Into<String>, Option<Bytes>)>,
+        ttl: Option<Duration>,
+    ) -> Result<(), SwimError> {
         let changes = changes.into_iter().map(|(key, value)| (key.into(), value));
-        let request = Request::UpdateState(changes.collect());
-        self.request(request).await
+        let changes = changes.collect();
+        self.request(Request::UpdateState { changes, ttl }).await
     }
 
     /// Returns the key-value state of this node or of a live member. Returns `None` if the member has
@@ -154,13 +194,19 @@ impl Membership {
 
     /// Returns the key-value states of all live members that have one, including this node.
     pub fn node_states(&self) -> BTreeMap<NodeName, NodeState> {
-        self.application.states.borrow().clone()
+        States::clone(&self.application.states.borrow())
     }
 
     /// Subscribes to the changes of all key-value states, including this node's. The stream starts
     /// with every key that is set now.
     pub fn state_changes(&self) -> StateChanges {
-        StateChanges::new(self.application.states.clone())
+        self.state_changes_with_prefix("")
+    }
+
+    /// Like [`Membership::state_changes`], for the keys that start with `prefix`. The changes carry
+    /// the whole key.
+    pub fn state_changes_with_prefix(&self, prefix: impl Into<String>) -> StateChanges {
+        StateChanges::new(self.application.states.clone(), prefix.into())
     }
 
     async fn request(&self, request: Request) -> Result<(), SwimError> {
