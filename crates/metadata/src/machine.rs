@@ -151,6 +151,11 @@ impl StateMachine for MetadataStateMachine {
         self.publish();
     }
 
+    /// Commands change persistent maps in memory.
+    fn is_quick(&self) -> bool {
+        true
+    }
+
     fn hash(&self) -> u64 {
         self.state.hash()
     }

@@ -307,7 +307,7 @@ impl RaftHandle {
         })
     }
 
-    /// Whether the group is idle, and its heartbeats are shared with other groups.
+    #[cfg(test)]
     pub(crate) fn is_resting(&self) -> bool {
         let instance = self.shared.instance.load();
         instance.as_ref().is_some_and(|core| core.rest.is_resting())

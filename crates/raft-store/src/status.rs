@@ -1,7 +1,10 @@
 //! A node's view of its group.
 
 use std::ops::Deref;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
+use futures_util::Stream;
 use rivven_core_types::{Address, LogIndex, NodeName, RaftGroupId, RaftNodeId, Term};
 
 use crate::error::RaftStoreError;
@@ -102,8 +105,19 @@ impl RaftStatus {
 
 /// Watches the status of a node, across restarts of its Raft core. The watchers of one node wake in
 /// the order in which they were created.
+///
+/// As a [`Stream`], it yields the newest status after each change since its creation, and ends when
+/// the node and all its handles are dropped.
 #[derive(Debug, Clone)]
 pub struct StatusWatch(WatchReceiver<RaftStatus>);
+
+impl Stream for StatusWatch {
+    type Item = RaftStatus;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<RaftStatus>> {
+        Pin::new(&mut self.0).poll_next(cx)
+    }
+}
 
 impl StatusWatch {
     pub(crate) const fn new(receiver: WatchReceiver<RaftStatus>) -> Self {
@@ -149,5 +163,28 @@ impl StatusWatch {
             }
             self.changed().await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt as _, StreamExt as _};
+
+    use super::*;
+    use crate::runtime::WatchSender;
+
+    #[test]
+    fn a_status_watch_is_a_stream_that_begins_at_its_creation() {
+        let sender = WatchSender::new(RaftStatus::default());
+        let mut watch = StatusWatch::new(sender.subscribe());
+        let leading = RaftStatus {
+            state: RaftState::Leader,
+            ..RaftStatus::default()
+        };
+        sender.send_replace(leading.clone());
+        assert_eq!(watch.next().now_or_never(), Some(Some(leading)));
+        assert_eq!(watch.next().now_or_never(), None);
+        drop(sender);
+        assert_eq!(watch.next().now_or_never(), Some(None));
     }
 }

@@ -155,6 +155,11 @@ impl StateMachine for Machine {
         self.publish_others();
     }
 
+    /// Every offset commit passes through here, and changes only maps in memory.
+    fn is_quick(&self) -> bool {
+        true
+    }
+
     fn hash(&self) -> u64 {
         let others = self.transactions.hash().wrapping_add(self.shares.hash());
         self.groups.hash().wrapping_add(others)

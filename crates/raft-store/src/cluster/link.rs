@@ -13,8 +13,8 @@ use rivven_core_types::{
 use tokio::sync::Notify;
 
 use crate::cluster::client::RaftClient;
-use crate::consensus::neighbours::Neighbours;
 use crate::cluster::upgrade::Upgrade;
+use crate::consensus::neighbours::Neighbours;
 use crate::runtime::guard;
 
 /// A node's endpoint and cluster id, and the groups that run on it. A store opens before the

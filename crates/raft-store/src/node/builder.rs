@@ -151,7 +151,12 @@ impl RaftNodeBuilder {
         let schema = Schema::of::<(), S::Command>(FIRST_VERSION, S::COMMAND_VERSION);
         let (past, unsaved) = self.parts.compare(&options, schema)?;
         let dir = &self.parts.config.data_dir;
-        let store = DiskStore::new(Arc::clone(&options.vfs), dir, options.group, disk::apply::<S>);
+        let store = DiskStore::new(
+            Arc::clone(&options.vfs),
+            dir,
+            options.group,
+            disk::apply::<S>,
+        );
         let store = Arc::new(store);
         let admission = |command: &[u8]| disk::decode_command::<S>(command).map(drop);
         self.parts.state = Some(StateSpec::on_disk(Arc::clone(&store), admission));

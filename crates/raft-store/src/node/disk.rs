@@ -69,7 +69,11 @@ pub(super) fn decode_command<S: DiskState>(bytes: &[u8]) -> Result<S::Command, S
 }
 
 fn command_of<S: DiskState>(value: Encoded<'_>) -> Result<S::Command, String> {
-    upgrade(value, ("COMMAND_VERSION", S::COMMAND_VERSION), S::migrate_command)
+    upgrade(
+        value,
+        ("COMMAND_VERSION", S::COMMAND_VERSION),
+        S::migrate_command,
+    )
 }
 
 pub(super) fn restate<S: DiskState>(command: &[u8], version: u32) -> Option<Bytes> {
