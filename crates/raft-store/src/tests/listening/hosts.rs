@@ -16,7 +16,7 @@ use crate::cluster::forward;
 use crate::network::messages::{decode_entries, decode_request};
 use crate::runtime::guard;
 use crate::schema::switch;
-use crate::storage::state_machine::committed;
+use crate::storage::applied::committed;
 use crate::tests::support::{self, DEADLINE};
 use crate::{
     Address, Bind, Endpoint, InitialMember, NodeName, PeerIdentity, PeerRpc, RaftNode,
