@@ -103,6 +103,8 @@ rpc_kinds! {
     CLIENT_FETCH = 0x0503, "client_fetch";
     /// An in-process client appends a transactional batch to a partition that another node leads.
     CLIENT_TRANSACTIONAL_PRODUCE = 0x0504, "client_transactional_produce";
+    /// An in-process share consumer calls the group coordinator or a partition leader on another node.
+    CLIENT_SHARE = 0x0505, "client_share";
 }
 
 impl RpcKind {
