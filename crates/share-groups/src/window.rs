@@ -298,6 +298,15 @@ impl Window {
         sent_at.is_some()
     }
 
+    /// Ends the holder's locks in `offsets`, and does not count their delivery.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn give_back(&mut self, holder: u64, offsets: Range<i64>) {
+        for (offsets, lock) in self.locks(offsets, |lock| lock.holder == holder) {
+            self.spans.set(offsets, State::Available(lock.delivery - 1));
+        }
+        self.settle();
+    }
+
     fn room(&self) -> i64 {
         let size = self.settings.max_locks.clamp(1, MAX_LOCKS);
         if self.is_paused {

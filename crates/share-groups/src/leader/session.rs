@@ -85,6 +85,19 @@ impl ShareSession {
         async move { stored(write?, deadline).await }
     }
 
+    /// Makes records that the member holds available again, and does not count their delivery. Use
+    /// it for records that have not reached the application. It ignores all other offsets.
+    pub fn give_back(&self, partition: PartitionId, offsets: Range<i64>) {
+        let visits = self.visits.lock().unpoisoned();
+        if let Some(handle) = visits.slots.get(&partition) {
+            self.shared.with_table(|table| {
+                table.change(handle, |slot| {
+                    slot.window().map(|w| w.give_back(self.holder, offsets))
+                })
+            });
+        }
+    }
+
     /// Releases the member's records. Fetches get none from now on, including one that is waiting.
     pub fn close(&self) {
         let mut visits = self.visits.lock().unpoisoned();
