@@ -3,6 +3,8 @@
 mod formats;
 mod groups;
 mod leaders;
+mod model;
+mod model_of_members;
 mod starts;
 mod window;
 
@@ -13,8 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{
-    Clock, CommittedEntry, LogIndex, ProposeError, Proposed, Proposer, RaftGroupId, StateMachine,
-    Term, UnixMillis,
+    Clock, CommittedEntry, FrozenState, LogIndex, ProposeError, Proposed, Proposer, RaftGroupId,
+    StateMachine, Term, UnixMillis,
 };
 use tokio::time::Instant;
 
@@ -41,9 +43,16 @@ async fn pass(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
+/// Runs one case of a property test on a paused clock.
+fn run_paused(case: impl Future<Output = ()>) {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(case);
+}
+
 struct Cluster {
     started: Instant,
-    machine: Mutex<(ShareStateMachine, u64)>,
+    machine: Mutex<(Box<dyn StateMachine>, u64)>,
     is_down: AtomicBool,
     is_deleted: AtomicBool,
     /// The leader epoch that the catalog reports for all partitions.
@@ -204,7 +213,7 @@ impl World {
         let state = ShareWatch::default();
         let cluster = Arc::new(Cluster {
             started: Instant::now(),
-            machine: Mutex::new((ShareStateMachine::new(state.clone()), 0)),
+            machine: Mutex::new((Box::new(ShareStateMachine::new(state.clone())), 0)),
             is_down: false.into(),
             is_deleted: false.into(),
             epoch: Mutex::default(),
@@ -261,6 +270,18 @@ impl World {
         );
         tokio::spawn(leader.run());
         (leader, broker)
+    }
+
+    /// Restarts the coordinator from a snapshot of its state.
+    fn restart(&self) {
+        self.coordinator.resign();
+        let (before, mut image) = (self.coordinator.state(), Vec::new());
+        before.write_to(&mut image).unwrap();
+        let (machine, _) = &mut *self.cluster.machine.lock().unwrap();
+        *machine = machine.restore(&mut &image[..]).unwrap();
+        machine.installed();
+        assert_eq!(self.coordinator.state().size_bytes(), before.size_bytes());
+        self.coordinator.lead(0);
     }
 
     fn start(&self) -> Option<i64> {

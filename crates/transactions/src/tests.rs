@@ -2,6 +2,7 @@
 
 mod golden;
 mod markers;
+mod model;
 mod protocol;
 mod starts;
 
