@@ -2,6 +2,7 @@
 //! and stops them. [`crate::startup`] builds and starts them.
 
 pub(crate) mod announcements;
+pub(crate) mod custody;
 pub(crate) mod default_min_isr;
 pub(crate) mod extensions;
 pub(crate) mod health;
@@ -44,6 +45,7 @@ use crate::share_service::ShareService;
 use crate::topics::quota::PartitionQuota;
 use crate::transaction_service::TransactionService;
 use announcements::Announcements;
+use custody::Owner;
 use extensions::Extensions;
 use health::ClusterHealth;
 use lifecycle::Lifecycle;
@@ -55,6 +57,8 @@ const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct ClusterCoordinator {
     pub(crate) inner: Arc<Inner>,
+    /// Shared by the application's handles. The node's own tasks have none.
+    owner: Option<Arc<Owner>>,
 }
 
 impl std::fmt::Debug for ClusterCoordinator {

@@ -8,13 +8,15 @@ mod data_dir;
 mod launch;
 mod registration;
 mod router;
+#[cfg(test)]
+mod tests;
 mod watchers;
 
 use std::sync::Arc;
 
 use rivven_consumer_groups::GroupsWatch;
 use rivven_core_types::{BoxFuture, PeerRpc, RaftGroupId, StateMachine, watch};
-use rivven_raft_store::RaftState;
+use rivven_raft_store::{RaftState, RuntimeHooks};
 
 use self::router::Router;
 use crate::broker::inventory;
@@ -40,6 +42,7 @@ use crate::membership::addresses::follow_addresses;
 use crate::membership::changes::Members;
 use crate::messages::MemberInfo;
 use crate::node::announcements::Announcements;
+use crate::node::custody::{self, Place};
 use crate::node::extensions::Extensions;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::{ClusterCoordinator, Inner};
@@ -55,6 +58,9 @@ impl ClusterCoordinator {
     /// Starts a node: reads its identity, binds its network and opens its stores. The node forms or
     /// rejoins its cluster in the background, and this returns as soon as it responds to peers.
     /// [`Self::watch_session`] reports when it is active, [`Self::watch_failure`] a fatal error.
+    ///
+    /// A cancelled call and dropped handles have the effects that
+    /// [`crate::CoordinatorBuilder::start`] describes.
     ///
     /// # Errors
     /// Fails if the port is in use, or the data directory is corrupt or belongs to another node.
@@ -85,7 +91,14 @@ impl ClusterCoordinator {
         limits: StateLimits,
         store: Option<ApplicationStore>,
     ) -> BoxFuture<'static, Result<Self, CoordinatorError>> {
-        Box::pin(Self::open_and_serve(config, ports, limits, store))
+        let (place, control) = (Place::of(&config), ports.control.clone());
+        let is_simulated = !matches!(ports.runtime, RuntimeHooks::Production);
+        let start = Box::pin(Self::open_and_serve(config, ports, limits, store));
+        if is_simulated {
+            // Simulated nodes share their paths, and a dropped start stands for a crash.
+            return start;
+        }
+        Box::pin(custody::start(place, control, start))
     }
 
     async fn open_and_serve(
@@ -222,7 +235,7 @@ impl ClusterCoordinator {
             share_groups,
             context,
         });
-        let this = Self { inner };
+        let this = custody::unowned(inner);
         this.serve_and_spawn(logs, boot_id);
         let watcher = watchers::watch_data_dir(this.clone(), anchored);
         this.lifecycle().spawn_control(watcher);

@@ -2,14 +2,14 @@
 //! the node has the current users and ACLs.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, FencedState, NodeEpoch, NodeName};
 use rivven_metadata::security::{Endpoint, ScramCredential, SecurityCommand, SecurityError};
 use rivven_metadata::{ClusterState, MetadataLevel, Rejection};
 
-use super::{ClusterCoordinator, METADATA_POLL_INTERVAL};
+use super::{ClusterCoordinator, METADATA_POLL_INTERVAL, custody};
 use crate::error::CoordinatorError;
 use crate::sync::lock;
 
@@ -145,7 +145,7 @@ impl ClusterCoordinator {
         let mut wanted = lock(&self.inner.announcements.0);
         change(&mut wanted);
         if !self.lifecycle().is_stopped() && !std::mem::replace(&mut wanted.is_proposing, true) {
-            let task = self.clone().propose_announcements();
+            let task = custody::unowned(Arc::clone(&self.inner)).propose_announcements();
             self.lifecycle().spawn_control(task);
         }
     }

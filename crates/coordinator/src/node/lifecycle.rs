@@ -21,6 +21,7 @@ pub(crate) struct Lifecycle {
     failure: watch::Sender<Option<Arc<CoordinatorError>>>,
     leaving: Arc<AtomicBool>,
     stopped: watch::Sender<bool>,
+    released: AtomicBool,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The aborted tasks that nobody has seen end yet.
     ending: tokio::sync::Mutex<Vec<JoinHandle<()>>>,
@@ -35,6 +36,7 @@ impl Lifecycle {
             failure: watch::Sender::new(None),
             leaving: Arc::default(),
             stopped: watch::Sender::new(false),
+            released: AtomicBool::new(false),
             tasks: Mutex::default(),
             ending: tokio::sync::Mutex::default(),
         }
@@ -98,6 +100,15 @@ impl Lifecycle {
             drop(task.await);
             ending.pop();
         }
+    }
+
+    /// Records that a stop has run to its end, so that the node holds no file and no port.
+    pub(super) fn mark_released(&self) {
+        self.released.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_released(&self) -> bool {
+        self.released.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

@@ -64,6 +64,8 @@ impl ClusterCoordinator {
     /// [`CoordinatorError::NotReady`] after `timeout`, with the peers that the node waits for and why.
     /// The node keeps trying, so the call can be repeated. [`CoordinatorError::Failed`] and
     /// [`CoordinatorError::Shutdown`] are returned at once.
+    ///
+    /// If no call has succeeded, a failed or cancelled one makes the node stop with its last handle.
     pub async fn ready(&self, timeout: Duration) -> Result<(), CoordinatorError> {
         self.wait_for_brokers(1, timeout).await
     }
@@ -74,11 +76,13 @@ impl ClusterCoordinator {
         count: usize,
         timeout: Duration,
     ) -> Result<(), CoordinatorError> {
+        self.owner.iter().for_each(|owner| owner.awaits_readiness());
         let wait = async {
             loop {
                 self.check_running()?;
                 if self.waiting_for(count).is_empty() && self.group_coordinator().await.is_some() {
                     self.inner.bootstrapper.forget_founders();
+                    self.owner.iter().for_each(|owner| owner.saw_readiness());
                     return Ok(());
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;

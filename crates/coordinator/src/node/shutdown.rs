@@ -43,6 +43,7 @@ impl ClusterCoordinator {
         inner.detector.shutdown().await;
         inner.context.network.rpc.shutdown().await;
         inner.held.release().await;
+        inner.lifecycle.mark_released();
     }
 
     async fn wait_for_controlled_shutdown(&self) {

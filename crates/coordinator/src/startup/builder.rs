@@ -205,6 +205,14 @@ impl CoordinatorBuilder {
     /// [`ClusterCoordinator::shutdown`], even if all handles are dropped. Its runtimes end when the
     /// last handle is dropped after that.
     ///
+    /// A start that does not succeed can be repeated at once, with the same address and directory:
+    ///
+    /// - If this call is cancelled, the node stops in the background.
+    /// - So does a node whose last handle is dropped after [`ClusterCoordinator::ready`] has failed
+    ///   or was cancelled, unless a call of `ready` has succeeded. A client counts as a handle.
+    /// - A start waits for such nodes of this process. It also stops a node with the same name and
+    ///   directory that runs without a handle.
+    ///
     /// # Errors
     /// [`CoordinatorError::Config`] for invalid or missing settings. Other errors report a port that is
     /// in use, or a data directory that is corrupt, locked or belongs to another node.

@@ -14,6 +14,7 @@ use crate::environment::CoordinatorPorts;
 use crate::environment::network::{BoundNetwork, NetworkFactory, NetworkIdentity, SocketNetwork};
 use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;
+use crate::node::custody::{self, Place};
 use crate::settings::Resolved;
 
 /// Worker threads of the control runtime, which runs Raft, SWIM, broker sessions, and the
@@ -50,7 +51,9 @@ impl Resolved {
         self,
         runtimes: TransportRuntimes,
     ) -> BoxFuture<'static, Result<ClusterCoordinator, CoordinatorError>> {
-        Box::pin(start_here(self, runtimes, Arc::default(), None))
+        let (place, control) = (Place::of(&self.coordinator), runtimes.control.clone());
+        let start = Box::pin(start_here(self, runtimes, Arc::default(), None));
+        Box::pin(custody::start(place, control, start))
     }
 }
 
@@ -92,15 +95,23 @@ pub(super) async fn start(
             TransportRuntimes { control, data }
         }
     };
-    let owned = Arc::new(owned);
+    let (place, control) = (Place::of(&resolved.coordinator), runtimes.control.clone());
+    let start = start_on_control(resolved, runtimes, Arc::new(owned), store);
+    custody::start(place, control, Box::pin(start)).await
+}
+
+async fn start_on_control(
+    resolved: Resolved,
+    runtimes: TransportRuntimes,
+    owned: Arc<OwnedRuntimes>,
+    store: Option<ApplicationStore>,
+) -> Result<ClusterCoordinator, CoordinatorError> {
     let (done, outcome) = oneshot::channel();
     // Raft spawns its tasks on the current runtime, so the node must start on the control runtime.
     runtimes.control.clone().spawn(async move {
         let started = start_here(resolved, runtimes, Arc::clone(&owned), store).await;
-        // If the caller was cancelled, no handle is left that could stop the node.
-        if let Err(Ok(node)) = done.send(started) {
-            node.abandon().await;
-        }
+        // The receiver outlives a cancelled caller, and ends only with this runtime.
+        drop(done.send(started));
     });
     let lost = |_| io::Error::other("the control runtime stopped while the node started");
     outcome.await.map_err(|e| CoordinatorError::Task(lost(e)))?
@@ -134,7 +145,7 @@ async fn start_here(
     };
     let ports = CoordinatorPorts::production(network, runtimes.control, runtimes.data);
     let (config, limits) = (resolved.coordinator, resolved.state_limits);
-    let node = ClusterCoordinator::start_boxed(config, ports, limits, store).await?;
+    let node = ClusterCoordinator::open_and_serve(config, ports, limits, store).await?;
     if let Some(files) = resolved.secrets {
         node.lifecycle()
             .spawn_control(files.reload(resolved.security, node.clone()));

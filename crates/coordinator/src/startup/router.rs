@@ -14,7 +14,7 @@ use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::failure_detector::FailureDetector;
 use crate::membership::probe;
-use crate::node::{ClusterCoordinator, Inner};
+use crate::node::{ClusterCoordinator, Inner, custody};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::recovery::generation::{Direction, Generations};
@@ -67,7 +67,7 @@ impl Router {
         handler: impl FnOnce(ClusterCoordinator) -> Result<Reply, RpcError>,
     ) -> Reply {
         let node = self.node.upgrade().ok_or(RpcError::Shutdown);
-        node.and_then(|inner| handler(ClusterCoordinator { inner }))
+        node.and_then(|inner| handler(custody::unowned(inner)))
             .unwrap_or_else(|error| Reply::Now(Err(error)))
     }
 
