@@ -72,7 +72,8 @@ pub use admin::reassignments::ReassignTo;
 pub use broker::session::SessionStatus;
 pub use client::{
     Client, ClientError, Consumer, FetchedRecords, MemberDescription, NewRecord, PartitionOffsets,
-    Record, RecordPosition, TopicReader, TransactionalProducer, batch_rules,
+    Record, RecordPosition, TopicReader, TransactionalProducer,
+    batch_rules,
 };
 pub use config::{
     ClusterMember, ClusterMode, CoordinatorConfig, RaftTiming, SessionConfig, StateLimits,
@@ -86,6 +87,7 @@ pub use error::CoordinatorError;
 pub use groups::GroupService;
 pub use incidents::{Incident, IncidentEvent, IncidentLog, IncidentRecord, IncidentSubscription};
 pub use membership::listing::{ClusterNode, MemberRole};
+pub use node::failures::Failures;
 pub use node::health::{ClusterHealth, HealthState};
 pub use node::{ClusterCoordinator, CoordinatorState};
 #[doc(hidden)]

@@ -5,6 +5,7 @@ pub(crate) mod announcements;
 pub(crate) mod custody;
 pub(crate) mod default_min_isr;
 pub(crate) mod extensions;
+pub(crate) mod failures;
 pub(crate) mod health;
 mod incidents;
 mod isolation;
@@ -132,7 +133,7 @@ impl ClusterCoordinator {
     }
 
     /// Reports a fatal error that keeps this node out of its cluster. The process should log it and
-    /// exit.
+    /// exit. [`crate::Failures`] offers the same as a stream.
     pub fn watch_failure(&self) -> tokio::sync::watch::Receiver<Option<Arc<CoordinatorError>>> {
         self.lifecycle().watch_failure()
     }

@@ -2,15 +2,18 @@
 
 mod reader;
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_core::Stream;
 use rivven_consumer_groups::{
     GroupError, GroupMember, GroupMemberBuilder, GroupOffsets, MemberAssignment, MemberError,
     TopicPartition,
 };
 use rivven_core_types::Offset;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::{Client, ClientError, MAX_TIMEOUT, Record, topic_name};
 use reader::Reader;
@@ -50,6 +53,8 @@ impl Client {
             assignment: member.assignment(),
             reader: Reader::new(self.clone(), Arc::clone(&member)),
             member,
+            recheck: None,
+            has_ended: false,
         })
     }
 
@@ -82,6 +87,9 @@ impl Client {
 ///
 /// Heartbeats are sent by a task on the runtime that created the consumer. Dropping the consumer
 /// leaves the group in the background.
+///
+/// As a [`Stream`], it yields what [`Self::next`] returns. The stream ends after an error that is
+/// final: the node has stopped, or the member has failed.
 pub struct Consumer {
     client: Client,
     member: Arc<GroupMember>,
@@ -89,6 +97,36 @@ pub struct Consumer {
     /// dropped.
     assignment: MemberAssignment,
     reader: Reader,
+    /// Wakes the stream, so that it follows the assignment and the leaders.
+    recheck: Option<Pin<Box<Sleep>>>,
+    /// Whether the stream has yielded a final error.
+    has_ended: bool,
+}
+
+impl Stream for Consumer {
+    type Item = Result<Record, ClientError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        while !this.has_ended {
+            let running = this.client.check_running();
+            if let Err(error) = running.and_then(|()| this.follow_assignment()) {
+                this.has_ended = true;
+                return Poll::Ready(Some(Err(error)));
+            }
+            if let Some(record) = this.reader.pop() {
+                return Poll::Ready(Some(Ok(record)));
+            }
+            this.reader.start_requests(&this.assignment)?;
+            // The set of requests keeps the waker when this future is dropped.
+            if pin!(this.reader.receive()).poll(cx)?.is_pending() {
+                let recheck = || Box::pin(sleep(RECHECK_INTERVAL));
+                ready!(this.recheck.get_or_insert_with(recheck).as_mut().poll(cx));
+                this.recheck = None;
+            }
+        }
+        Poll::Ready(None)
+    }
 }
 
 impl std::fmt::Debug for Consumer {

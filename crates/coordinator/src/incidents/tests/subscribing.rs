@@ -1,6 +1,8 @@
 //! What a subscriber receives.
 
-use futures_util::FutureExt as _;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use futures_util::{FutureExt as _, StreamExt as _};
 
 use super::super::history::MAX_PER_KIND;
 use super::*;
@@ -42,4 +44,22 @@ async fn a_slow_subscriber_learns_how_many_incidents_it_has_missed() {
     assert_eq!(incident(subscription.recv().await), rolled_back());
     assert_eq!(subscription.recv().await, Some(IncidentEvent::Missed(5)));
     assert_eq!(incident(subscription.recv().await), repaired(6));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stream_begins_at_the_subscription_and_wakes_its_task() {
+    fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>(_: &T) {}
+    let log = open(&disk()).await;
+    let writer = log.clone().run();
+    let mut subscription = log.subscribe();
+    has_auto_traits(&subscription);
+    log.raise(repaired(0));
+    assert_eq!(incident(subscription.next().await), repaired(0));
+    assert_eq!(subscription.next().now_or_never(), None, "cancelled");
+    let rest = tokio::spawn(subscription.collect::<Vec<_>>());
+    tokio::task::yield_now().await;
+    log.raise(repaired(1));
+    drop(writer);
+    let rest = rest.await.unwrap().into_iter().map(Some).map(incident);
+    assert_eq!(Vec::from_iter(rest), [repaired(1)]);
 }
