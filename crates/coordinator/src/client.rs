@@ -15,6 +15,7 @@ mod produce;
 mod record;
 mod routing;
 pub(crate) mod serve;
+pub(crate) mod share;
 mod shared_poll;
 mod slots;
 #[cfg(test)]
@@ -36,6 +37,7 @@ pub(crate) use fetch::await_remote_replicas;
 pub use members::MemberDescription;
 pub use messages::PartitionOffsets;
 pub use record::{NewRecord, Record, RecordPosition};
+pub use share::{ShareConsumer, ShareRecord};
 pub use topic_reader::TopicReader;
 pub use transactional::TransactionalProducer;
 

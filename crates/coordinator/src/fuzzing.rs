@@ -14,6 +14,7 @@ use crate::client::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, OffsetsReply, ProduceReply, ProduceRequest,
     Refusal,
 };
+use crate::client::share::messages as share;
 use crate::messages::{
     ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, GroupLeaderReply, HeartbeatReply,
     HeartbeatRequest, JoinReply, JoinRequest, MemberInfo, ProbeReply, ProbeRequest, ProposeReply,
@@ -27,7 +28,7 @@ use crate::reports::{
 };
 use crate::transaction_service::messages::{self as transactions, Answers, Call};
 
-const DECODERS: [fn(&[u8]) -> bool; 32] = [
+const DECODERS: [fn(&[u8]) -> bool; 34] = [
     is::<Announcement>,
     is::<Report>,
     is::<ProbeRequest>,
@@ -55,6 +56,8 @@ const DECODERS: [fn(&[u8]) -> bool; 32] = [
     is::<FetchReply>,
     is::<OffsetsReply>,
     |bytes| crate::client::members::decode(bytes).is_ok(),
+    |bytes| share::Request::decode(bytes).is_ok(),
+    |bytes| share::decode_response(bytes).is_ok(),
     is::<ReportRequest>,
     |bytes| ReportReply::decode(bytes).is_ok(),
     |bytes| !bytes.is_empty() && Changes::decode(bytes).is_ok(),

@@ -72,7 +72,7 @@ pub use admin::reassignments::ReassignTo;
 pub use broker::session::SessionStatus;
 pub use client::{
     Client, ClientError, Consumer, FetchedRecords, MemberDescription, NewRecord, PartitionOffsets,
-    Record, RecordPosition, TopicReader, TransactionalProducer,
+    Record, RecordPosition, ShareConsumer, ShareRecord, TopicReader, TransactionalProducer,
     batch_rules,
 };
 pub use config::{

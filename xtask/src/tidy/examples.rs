@@ -8,7 +8,7 @@ use crate::{files, readme};
 const RULE: &str = "crate-readme";
 
 /// The most lines that each of these examples may have, imports included.
-const LINE_LIMITS: [(&str, usize); 8] = [
+const LINE_LIMITS: [(&str, usize); 9] = [
     ("swim/examples/swim_agent.rs", 25),
     ("placement/examples/placement.rs", 15),
     ("transport/examples/request_response.rs", 30),
@@ -16,6 +16,7 @@ const LINE_LIMITS: [(&str, usize); 8] = [
     ("isr/examples/replicated_log.rs", 60),
     ("consumer-groups/examples/consumer_group.rs", 40),
     ("coordinator/examples/embedded_node.rs", 50),
+    ("coordinator/examples/queue.rs", 30),
     ("coordinator/examples/work_queue.rs", 80),
 ];
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rivven_consumer_groups::MemberError;
 use rivven_core_types::TopicName;
+use rivven_share_groups::ShareError;
 use rivven_transactions::TransactionError;
 
 /// Why a call of a [`crate::Client`] failed. The client has already retried what can be retried.
@@ -98,6 +99,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The only attempt of a read has failed, for example because a leader is down. A retry may help.
+    /// It also reports an acknowledgement of a [`crate::ShareRecord`] whose response was lost.
     #[error("{reason}")]
     Unavailable {
         /// Why the attempt failed.
@@ -112,6 +114,9 @@ pub enum ClientError {
     /// The transaction coordinator or a leader has refused a [`crate::TransactionalProducer`].
     #[error(transparent)]
     Transaction(#[from] TransactionError),
+    /// The group coordinator or a leader has refused a [`crate::ShareConsumer`].
+    #[error(transparent)]
+    Share(ShareError),
 }
 
 impl ClientError {

@@ -43,20 +43,22 @@ async fn route(node: &ClusterCoordinator, request: MemberRequest) -> MemberRespo
         Ok(body) => body,
         Err(e) => return MemberResponse::refused(GroupError::InvalidRequest(e.to_string())),
     };
-    let moved = async {
-        tokio::time::sleep(RECHECK_INTERVAL).await;
-        while (find_coordinator(node).await).is_none_or(|now| now == coordinator) {
-            tokio::time::sleep(RECHECK_INTERVAL).await;
-        }
-    };
     tokio::select! {
         biased;
         response = call(node, &coordinator, body) => response.unwrap_or_else(|error| {
             MemberResponse::unavailable(routing::describe(&coordinator, &error))
         }),
-        () = moved => {
+        () = replaced(node, &coordinator) => {
             MemberResponse::unavailable(format!("{coordinator} is no longer the coordinator"))
         }
+    }
+}
+
+/// Completes when a node other than `coordinator` coordinates the groups.
+pub(super) async fn replaced(node: &ClusterCoordinator, coordinator: &NodeName) {
+    tokio::time::sleep(RECHECK_INTERVAL).await;
+    while (find_coordinator(node).await).is_none_or(|now| now == *coordinator) {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
     }
 }
 

@@ -19,7 +19,7 @@ use crate::node::ClusterCoordinator;
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Added to the time that a peer may wait, so that its response arrives before the call times out.
-const NETWORK_SLACK: Duration = Duration::from_secs(5);
+pub(super) const NETWORK_SLACK: Duration = Duration::from_secs(5);
 /// The cause of a timeout during the first attempt.
 pub(super) const NO_RESPONSE: &str = "no response yet";
 

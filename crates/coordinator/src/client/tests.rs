@@ -8,6 +8,9 @@ mod producing;
 mod quorum;
 mod reporting;
 mod security;
+mod share_failures;
+mod sharing;
+mod streams;
 mod topic_configs;
 mod transactions;
 

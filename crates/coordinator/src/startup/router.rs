@@ -7,7 +7,7 @@ use rivven_raft_store::raft_group_of;
 
 use crate::admin::{nodes, quorum};
 use crate::broker::replicas::Replicas;
-use crate::client::serve;
+use crate::client::{serve, share};
 use crate::controller::Controller;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
@@ -139,6 +139,9 @@ impl RpcHandler for Router {
             }
             RpcKind::CLIENT_GROUP => {
                 self.handle_client(|node| serve::handle_group(node, &peer.name, &request))
+            }
+            RpcKind::CLIENT_SHARE => {
+                self.handle_client(|node| share::serve::handle(node, &peer.name, &request))
             }
             RpcKind::NODE_REPORT => self.handle_client(|node| reports::handle(node, &request)),
             kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
