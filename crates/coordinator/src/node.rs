@@ -2,8 +2,10 @@
 //! and stops them. [`crate::startup`] builds and starts them.
 
 pub(crate) mod announcements;
+pub(crate) mod custody;
 pub(crate) mod default_min_isr;
 pub(crate) mod extensions;
+pub(crate) mod failures;
 pub(crate) mod health;
 mod incidents;
 mod isolation;
@@ -44,6 +46,7 @@ use crate::share_service::ShareService;
 use crate::topics::quota::PartitionQuota;
 use crate::transaction_service::TransactionService;
 use announcements::Announcements;
+use custody::Owner;
 use extensions::Extensions;
 use health::ClusterHealth;
 use lifecycle::Lifecycle;
@@ -55,6 +58,8 @@ const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct ClusterCoordinator {
     pub(crate) inner: Arc<Inner>,
+    /// Shared by the application's handles. The node's own tasks have none.
+    owner: Option<Arc<Owner>>,
 }
 
 impl std::fmt::Debug for ClusterCoordinator {
@@ -128,7 +133,7 @@ impl ClusterCoordinator {
     }
 
     /// Reports a fatal error that keeps this node out of its cluster. The process should log it and
-    /// exit.
+    /// exit. [`crate::Failures`] offers the same as a stream.
     pub fn watch_failure(&self) -> tokio::sync::watch::Receiver<Option<Arc<CoordinatorError>>> {
         self.lifecycle().watch_failure()
     }

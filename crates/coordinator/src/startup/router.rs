@@ -7,14 +7,14 @@ use rivven_raft_store::raft_group_of;
 
 use crate::admin::{nodes, quorum};
 use crate::broker::replicas::Replicas;
-use crate::client::serve;
+use crate::client::{serve, share};
 use crate::controller::Controller;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::failure_detector::FailureDetector;
 use crate::membership::probe;
-use crate::node::{ClusterCoordinator, Inner};
+use crate::node::{ClusterCoordinator, Inner, custody};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::recovery::generation::{Direction, Generations};
@@ -67,7 +67,7 @@ impl Router {
         handler: impl FnOnce(ClusterCoordinator) -> Result<Reply, RpcError>,
     ) -> Reply {
         let node = self.node.upgrade().ok_or(RpcError::Shutdown);
-        node.and_then(|inner| handler(ClusterCoordinator { inner }))
+        node.and_then(|inner| handler(custody::unowned(inner)))
             .unwrap_or_else(|error| Reply::Now(Err(error)))
     }
 
@@ -139,6 +139,9 @@ impl RpcHandler for Router {
             }
             RpcKind::CLIENT_GROUP => {
                 self.handle_client(|node| serve::handle_group(node, &peer.name, &request))
+            }
+            RpcKind::CLIENT_SHARE => {
+                self.handle_client(|node| share::serve::handle(node, &peer.name, &request))
             }
             RpcKind::NODE_REPORT => self.handle_client(|node| reports::handle(node, &request)),
             kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
