@@ -13,7 +13,7 @@ use super::memory::{header, send_parts};
 use super::support::*;
 use crate::driver::connection::CallResult;
 use crate::failure::decode_answer;
-use crate::frame::{FrameType, PART_BYTES};
+use crate::frame::{Frame, FrameType, PART_BYTES};
 use crate::{Router, Transport, TransportBuilder, TransportLimits};
 
 /// A deadline that no test reaches.
@@ -211,15 +211,19 @@ async fn ping(peer: &mut Raw) {
     assert_eq!(peer.receive_id(0).await.header.frame_type, FrameType::Pong);
 }
 
+/// Checks the next frame that is not a pong, and returns its message.
 async fn assert_next(peer: &mut Raw, frame_type: FrameType, id: u32) -> Bytes {
-    loop {
-        let frame = peer.receive().await.unwrap();
-        if frame.header.frame_type != FrameType::Pong {
-            let found = (frame.header.frame_type, frame.header.correlation);
-            assert_eq!(found, (frame_type, id));
-            return frame.meta;
+    let next = async {
+        loop {
+            let frame = peer.receive().await.unwrap();
+            if frame.header.frame_type != FrameType::Pong {
+                return frame;
+            }
         }
-    }
+    };
+    let Frame { header, meta, .. } = within(next).await;
+    assert_eq!((header.frame_type, header.correlation), (frame_type, id));
+    meta
 }
 
 async fn assert_refused(peer: &mut Raw, id: u32) {
