@@ -22,7 +22,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rivven_raft_store::{
-    Bytes, DiskNode, DiskState, DiskTable, InitialMember, RaftNode, RaftNodeConfig, RaftStoreError,
+    Bytes, DiskNode, DiskState, DiskTable, InitialMember, RaftNode, RaftNodeConfig,
+    RaftNodeOptions, RaftStoreError,
 };
 use rivven_transport::Listener;
 
@@ -90,7 +91,10 @@ async fn start(name: &str, dir: &str, members: &str) -> Result<DiskNode<Store>, 
         ..RaftNodeConfig::default().wan()
     };
     let builder = RaftNode::builder(config).listen(Listener::with_secret(address, secret)?);
-    Ok(builder.start_on_disk().await?)
+    // The newest log entries are also kept in memory, 32 MiB of them by default.
+    let mut options = RaftNodeOptions::default();
+    options.limits.tail_cache_bytes = 4 * 1024 * 1024;
+    Ok(builder.options(options).start_on_disk().await?)
 }
 
 async fn execute(node: &DiskNode<Store>, line: &str) -> Result<String, Box<dyn Error>> {

@@ -30,8 +30,8 @@ use crate::types::{LastMembershipRecord, LogIdRecord, SnapshotMeta};
 /// Holds the one [`Record`].
 const META: TableDefinition<'_, (), &[u8]> = TableDefinition::new("meta");
 const FORMAT: u8 = 1;
-/// Memory for redb's page cache, in bytes.
-const CACHE_BYTES: usize = 32 * 1024 * 1024;
+/// Memory for redb's page cache, in bytes. The operating system caches the rest of the file.
+const CACHE_BYTES: usize = 16 * 1024 * 1024;
 /// A sync is due after this many bytes were written. Commands wait for it, so it must be short.
 const SYNC_BYTES: usize = 8 * 1024 * 1024;
 /// What a transaction counts as towards [`SYNC_BYTES`], besides its keys and values.
@@ -112,8 +112,10 @@ impl StateFile {
         let body = wire::encode(FORMAT, record, usize::MAX).map_err(io::Error::other);
         let body = body.map_err(RaftStoreError::io("write", &self.path))?;
         let bytes = [&body[..], &crc32c::crc32c(&body).to_le_bytes()].concat();
-        let put = || Ok::<_, redb::Error>(drop(txn.open_table(META)?.insert((), &bytes[..])?));
-        put().map_err(|e| failed(&self.path, "write", e))
+        let fail = |error: redb::Error| failed(&self.path, "write", error);
+        let mut meta = txn.open_table(META).map_err(|e| fail(e.into()))?;
+        meta.insert((), &bytes[..]).map_err(|e| fail(e.into()))?;
+        Ok(())
     }
 
     /// Runs `query` on the state as of the last transaction.
@@ -225,7 +227,12 @@ impl DiskStore {
 
     fn open_file(&self, path: &Path, mode: OpenMode) -> Result<StateFile, RaftStoreError> {
         let file = self.vfs.open(path, mode);
-        let backend = VfsBackend::new(file.map_err(RaftStoreError::io("open", path))?);
+        let file = file.map_err(RaftStoreError::io("open", path))?;
+        if !file.try_lock().map_err(RaftStoreError::io("lock", path))? {
+            let path = path.to_owned();
+            return Err(RaftStoreError::AlreadyOpen { path });
+        }
+        let backend = VfsBackend::new(file);
         let database = Database::builder()
             .set_cache_size(CACHE_BYTES)
             .create_with_backend(backend.clone())
