@@ -3,7 +3,7 @@
 //! loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
-pub(crate) const SUITES: [(&str, &str); 24] = [
+pub(crate) const SUITES: [(&str, &str); 23] = [
     (
         "coordinator.lead-groups-with-old-topics",
         "rivven-coordinator",
