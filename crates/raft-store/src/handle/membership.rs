@@ -2,19 +2,23 @@
 //! thesis, section 4.3; the Raft paper, section 6), and removes members.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::{ChangeMembers, ServerState};
+use openraft::raft::ClientWriteResponse;
+use openraft::{ChangeMembers, EntryPayload, Precondition, RaftMetrics, ServerState};
 use rivven_core_types::{Address, LogIndex, RaftNodeId};
 
 use super::RaftHandle;
+use crate::consensus::instance::Instance;
 use crate::error::RaftStoreError;
 use crate::runtime::{RaftInstant, timeout};
 use crate::status::{Member, member};
-use crate::types::{Membership, PeerNode};
+use crate::types::{LogId, Membership, PeerNode, TypeConfig};
 
 /// Maximum number of voters and learners together. Each of them receives the whole log.
 const MAX_MEMBERS: usize = 1_000;
@@ -136,7 +140,8 @@ impl RaftHandle {
         }
         let (name, address) = (member.name, address.clone());
         let nodes = BTreeMap::from([(id.get(), PeerNode { name, address })]);
-        self.change(ChangeMembers::SetNodes(nodes), deadline).await
+        self.change(Change::Nodes(ChangeMembers::SetNodes(nodes)), deadline)
+            .await
     }
 
     /// Whether this node is the leader, has applied an entry of its own term (and so all earlier
@@ -219,7 +224,8 @@ impl RaftHandle {
         if nodes.is_empty() {
             return Ok(());
         }
-        self.change(ChangeMembers::AddNodes(nodes), deadline).await
+        self.change(Change::Nodes(ChangeMembers::AddNodes(nodes)), deadline)
+            .await
     }
 
     /// Promotes a learner to voter. Let it catch up first: otherwise commits stall whenever the
@@ -229,8 +235,7 @@ impl RaftHandle {
     /// As [`RaftHandle::add_learner`]; [`RaftStoreError::MembershipRefused`] if `id` is not a
     /// member.
     pub async fn promote(&self, id: RaftNodeId, deadline: Duration) -> Result<(), RaftStoreError> {
-        let ids = BTreeSet::from([id.get()]);
-        self.change(ChangeMembers::AddVoterIds(ids), deadline).await
+        self.change(Change::Promote(id.get()), deadline).await
     }
 
     /// Replaces the voters by joint consensus, which needs a majority of both the old and the new
@@ -248,8 +253,7 @@ impl RaftHandle {
             return Err(refused("a group needs at least one voter"));
         }
         let ids = voters.iter().map(|id| id.get()).collect();
-        self.change(ChangeMembers::ReplaceAllVoters(ids), deadline)
-            .await
+        self.change(Change::Voters(ids), deadline).await
     }
 
     /// Removes a member, demoting it first if it is a voter. Its Raft id must never be added again.
@@ -275,7 +279,8 @@ impl RaftHandle {
             return Ok(());
         }
         let ids = BTreeSet::from([id.get()]);
-        self.change(ChangeMembers::RemoveNodes(ids), deadline).await
+        self.change(Change::Nodes(ChangeMembers::RemoveNodes(ids)), deadline)
+            .await
     }
 
     /// Notifies the leader that a member was restored from a backup and may have lost entries that
@@ -295,33 +300,100 @@ impl RaftHandle {
         }
     }
 
-    async fn change(
-        &self,
-        change: ChangeMembers<u64, PeerNode>,
-        deadline: Duration,
-    ) -> Result<(), RaftStoreError> {
+    async fn change(&self, change: Change, deadline: Duration) -> Result<(), RaftStoreError> {
         let instance = self.running()?;
-        let what = format!("{change}");
+        let what = change.to_string();
+        let election = Duration::from_millis(self.context().config.election_timeout_max_ms);
         let change = async {
             instance.rest.wake_for_write(&instance.raft).await;
-            instance.raft.change_membership(change, true).await
+            // openraft refuses a change until a new leader has committed an entry of its term.
+            let has_committed = |now: &RaftMetrics<TypeConfig>| {
+                let term = now.local_committed.map(|id| id.leader_id.term);
+                now.state != ServerState::Leader || term == Some(now.current_term)
+            };
+            let wait = instance.raft.wait(Some(election));
+            drop(
+                wait.metrics(has_committed, "the leader's first entry")
+                    .await,
+            );
+            match change {
+                Change::Nodes(change) => {
+                    written(instance.raft.change_membership(change, true).await).map(drop)
+                }
+                Change::Promote(id) => change_voters(&instance, |now| now | &[id].into()).await,
+                Change::Voters(voters) => change_voters(&instance, |_| voters).await,
+            }
         };
         let change = async { timeout(deadline, change).await };
-        match self.enter(change).await {
-            Ok(Ok(_)) => {
-                tracing::info!(group = self.group().get(), change = %what, "membership changed");
-                Ok(())
-            }
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-                Err(RaftStoreError::NotLeader {
-                    leader: forward.leader_node.map(|node| node.name),
-                })
-            }
-            Ok(Err(RaftError::APIError(error))) => Err(refused(error)),
-            Ok(Err(RaftError::Fatal(error))) => Err(RaftStoreError::Raft(error.to_string())),
-            Err(_) => Err(RaftStoreError::Timeout(format!(
-                "the membership change {what}"
-            ))),
+        let timed_out = |_| RaftStoreError::Timeout(format!("the membership change {what}"));
+        self.enter(change).await.map_err(timed_out)??;
+        tracing::info!(group = self.group().get(), change = %what, "membership changed");
+        Ok(())
+    }
+}
+
+enum Change {
+    /// Adds, moves or removes members, and leaves the voters as they are.
+    Nodes(ChangeMembers<u64, PeerNode>),
+    Promote(u64),
+    Voters(BTreeSet<u64>),
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nodes(change) => change.fmt(f),
+            Self::Promote(id) => write!(f, "AddVoterIds({id})"),
+            Self::Voters(ids) => write!(f, "ReplaceAllVoters({ids:?})"),
         }
     }
+}
+
+type Written =
+    Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+
+fn written(outcome: Written) -> Result<LogId, RaftStoreError> {
+    match outcome {
+        Ok(response) => Ok(response.log_id),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+            Err(RaftStoreError::NotLeader {
+                leader: forward.leader_node.map(|node| node.name),
+            })
+        }
+        Err(RaftError::APIError(error)) => Err(refused(error)),
+        Err(RaftError::Fatal(error)) => Err(RaftStoreError::Raft(error.to_string())),
+    }
+}
+
+/// Goes from the newest set of voters to `goal` of it, always through a joint consensus. openraft
+/// would skip that for a single voter, and every release takes such a log for corrupt.
+async fn change_voters(
+    instance: &Instance,
+    goal: impl FnOnce(&BTreeSet<u64>) -> BTreeSet<u64>,
+) -> Result<(), RaftStoreError> {
+    let observed = {
+        let metrics = instance.raft.metrics();
+        let now = metrics.borrow();
+        if now.state != ServerState::Leader {
+            let leader = (now.current_leader).and_then(|id| now.membership_config.get_node(&id));
+            let leader = leader.map(|node| node.name.clone());
+            return Err(RaftStoreError::NotLeader { leader });
+        }
+        Arc::clone(&now.membership_config)
+    };
+    let sets = observed.get_joint_config();
+    let newest = sets.last().cloned().unwrap_or_default();
+    let goal = goal(&newest);
+    let joint = (!sets.contains(&goal)).then(|| vec![newest, goal.clone()]);
+    let mut last_membership_log_id = *observed.log_id();
+    for sets in joint.into_iter().chain([vec![goal]]) {
+        let nodes = observed.nodes().map(|(id, node)| (*id, node.clone()));
+        let next = Membership::new(sets, nodes.collect::<BTreeMap<_, _>>()).map_err(refused)?;
+        let unchanged = [Precondition::LastMembershipLogId {
+            last_membership_log_id,
+        }];
+        let append = (instance.raft).append_membership(next, EntryPayload::Blank, unchanged);
+        last_membership_log_id = Some(written(append.await)?);
+    }
+    Ok(())
 }

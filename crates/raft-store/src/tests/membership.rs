@@ -54,6 +54,23 @@ fn ids(nodes: &[&TestNode]) -> BTreeSet<RaftNodeId> {
     nodes.iter().map(|node| node.voter.raft_id).collect()
 }
 
+/// A release that inspects or recovers the store would take any other log for corrupt.
+#[tokio::test(start_paused = true)]
+async fn even_a_single_voter_comes_and_goes_through_a_joint_consensus() {
+    let mut nodes = form(&Net::default(), &["n1", "n2", "n3"], 2).await;
+    let (handle, third) = (leader(&nodes).await.handle(), nodes[2].voter.clone());
+    let id = third.raft_id;
+    handle.add_learner(third, DEADLINE).await.unwrap();
+    let before = handle.last_log_id().unwrap().1.get();
+    handle.promote(id, DEADLINE).await.unwrap();
+    handle.remove_member(id, DEADLINE).await.unwrap();
+    assert_eq!(handle.last_log_id().unwrap().1.get(), before + 2 + 2 + 1);
+    nodes[0].node.shutdown().await;
+    let vfs: std::sync::Arc<dyn rivven_core_types::Vfs> = std::sync::Arc::new(nodes[0].vfs.clone());
+    let report = crate::offline::inspect(&vfs, "/data".as_ref(), RaftGroupId::METADATA);
+    assert_eq!(report.unwrap().problems, [""; 0]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_group_grows_from_one_to_five_voters_and_shrinks_again() {
     let net = Net::default();
