@@ -336,7 +336,7 @@ pub(super) async fn form(client: &RaftClient) {
         {
             survey.obstacles.push(reason);
         }
-        if next_log.left().is_zero() {
+        if next_log.left().is_zero() && !survey.obstacles.is_empty() {
             next_log = RaftInstant::after(LOG_INTERVAL);
             let waiting_for = survey.obstacles.join("; ");
             tracing::warn!(%waiting_for, "this node is not in a Raft group yet");

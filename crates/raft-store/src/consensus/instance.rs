@@ -21,6 +21,7 @@ use crate::network::sender::Network;
 use crate::runtime::worker::Worker;
 use crate::runtime::{carry, guard};
 use crate::storage::applied::AppliedState;
+use crate::storage::disk_state::{Kind, check_kind};
 use crate::storage::engine::{Engine, Source, StateSpec};
 use crate::storage::identity::Identity;
 use crate::storage::log::database::{Db, Stored, database_path};
@@ -168,6 +169,18 @@ impl Context {
         )?;
         let log = self.open_log()?;
         let mut stored = log.db().load(limits.tail_cache_bytes)?;
+        let kind = match self.state.source {
+            Source::Memory(_) => Kind::Memory,
+            Source::Disk(_) => Kind::Disk {
+                has_run: stored.last.is_some() || stored.snapshot.is_some(),
+            },
+        };
+        check_kind(
+            &*self.options.vfs,
+            &self.config.data_dir,
+            self.group(),
+            kind,
+        )?;
         let owner = guard(&self.identity).incarnation;
         let startup = Startup {
             log: &log,

@@ -19,7 +19,7 @@ use crate::node::typed_machine::{Answer, TypedMachine, answer, restate};
 use crate::schema::past::{self, Past};
 use crate::schema::record::FIRST_VERSION;
 use crate::schema::stored::{self, Schema};
-use crate::storage::disk_state::DiskStore;
+use crate::storage::disk_state::{DiskStore, Kind, check_kind};
 use crate::storage::engine::StateSpec;
 
 /// Configures and starts a node; see [`RaftNode::builder`].
@@ -148,6 +148,8 @@ impl RaftNodeBuilder {
     /// without a new version.
     pub async fn start_on_disk<S: DiskState>(mut self) -> Result<DiskNode<S>, RaftStoreError> {
         let (options, mut link) = self.parts.place()?;
+        self.parts
+            .check_kind(&options, |has_run| Kind::Disk { has_run })?;
         let schema = Schema::of::<(), S::Command>(FIRST_VERSION, S::COMMAND_VERSION);
         let (past, unsaved) = self.parts.compare(&options, schema)?;
         let dir = &self.parts.config.data_dir;
@@ -182,6 +184,7 @@ impl<S: ReplicatedState> RaftNodeBuilder<S> {
     /// standalone node cannot switch to a new `STATE_VERSION`.
     pub async fn start(mut self) -> Result<TypedNode<S>, RaftStoreError> {
         let (options, mut link) = self.parts.place()?;
+        self.parts.check_kind(&options, |_| Kind::Memory)?;
         let schema = Schema::of::<S, S::Command>(S::STATE_VERSION, S::COMMAND_VERSION);
         let (past, unsaved) = self.parts.compare(&options, schema)?;
         let lineage = Arc::new(Lineage::new(S::STATE_VERSION, &past));
@@ -272,6 +275,20 @@ impl Parts {
             );
         }
         Ok((options, link))
+    }
+
+    /// Comes before the comparison of the types, whose advice would be wrong for another kind of state.
+    fn check_kind(
+        &self,
+        options: &RaftNodeOptions,
+        kind: fn(bool) -> Kind,
+    ) -> Result<(), RaftStoreError> {
+        let (vfs, dir, group) = (&*options.vfs, &self.config.data_dir, options.group);
+        let path = stored::path(dir, group);
+        let has_run = vfs
+            .exists(&path)
+            .map_err(RaftStoreError::io("look for", &path))?;
+        check_kind(vfs, dir, group, kind(has_run))
     }
 
     /// Compares `schema` with the types that the data directory was last used with.

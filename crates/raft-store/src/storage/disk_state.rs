@@ -195,6 +195,43 @@ pub(crate) struct DiskStore {
     is_closing: AtomicBool,
 }
 
+fn state_path(data_dir: &Path, group: RaftGroupId) -> PathBuf {
+    data_dir.join("raft").join(format!("state-{group}.redb"))
+}
+
+/// The kind of state with which a group is about to start.
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Memory,
+    /// The state file is created first, so a group that has run before must have one.
+    Disk {
+        has_run: bool,
+    },
+}
+
+/// Refuses to start a group with another kind of state than it has. Blocks.
+pub(crate) fn check_kind(
+    vfs: &dyn Vfs,
+    data_dir: &Path,
+    group: RaftGroupId,
+    kind: Kind,
+) -> Result<(), RaftStoreError> {
+    let path = state_path(data_dir, group);
+    let exists = vfs.exists(&path);
+    let problem = match (kind, exists.map_err(RaftStoreError::io("look for", &path))?) {
+        (Kind::Memory, true) => "holds this group's state, so start it with `start_on_disk`",
+        (Kind::Disk { has_run: true }, false) => {
+            "is missing: either this group keeps its state in memory and is not started with \
+             `start_on_disk`, or the file is lost and the member must be replaced"
+        }
+        _ => return Ok(()),
+    };
+    Err(RaftStoreError::Config {
+        field: "data_dir",
+        reason: format!("{} {problem}", path.display()),
+    })
+}
+
 impl DiskStore {
     pub(crate) fn new(
         vfs: Arc<dyn Vfs>,
@@ -204,7 +241,7 @@ impl DiskStore {
     ) -> Self {
         Self {
             vfs,
-            path: data_dir.join("raft").join(format!("state-{group}.redb")),
+            path: state_path(data_dir, group),
             apply,
             file: ArcSwapOption::empty(),
             readers: Arc::default(),
@@ -285,15 +322,11 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Opens the state of the data directory `owner`. If `may_create`, a missing one starts empty.
-    pub(crate) fn open(
-        &self,
-        owner: Incarnation,
-        may_create: bool,
-    ) -> Result<Position, RaftStoreError> {
+    /// Opens the state of the data directory `owner`. A missing one starts empty; see [`check_kind`].
+    pub(crate) fn open(&self, owner: Incarnation) -> Result<Position, RaftStoreError> {
         self.is_closing.store(false, Ordering::Relaxed);
         self.remove_temporary()?;
-        if may_create && !self.exists(&self.path)? {
+        if !self.exists(&self.path)? {
             self.replace(&Arc::new(self.create(owner)?))?;
             return Ok(Position::default());
         }

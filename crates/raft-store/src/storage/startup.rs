@@ -98,7 +98,7 @@ impl Startup<'_> {
     /// Opens the state file, and records a checkpoint at its position.
     fn on_disk(&mut self, store: &DiskStore) -> Result<AppliedState, RaftStoreError> {
         let covered = self.stored.snapshot.map(|snapshot| snapshot.last.index);
-        let position = store.open(self.owner, covered.is_none())?;
+        let position = store.open(self.owner)?;
         let corrupt = |reason: &str| Err(RaftStoreError::corrupt(store.path(), "state", reason));
         let last = position.meta.last_log_id.map(LogIdRecord::from);
         if last.map(|last| last.index) < covered {

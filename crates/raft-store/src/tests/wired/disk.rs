@@ -311,3 +311,51 @@ async fn a_corrupt_value_is_an_error_even_if_apply_ignores_it_and_so_is_an_old_o
     let error = alone(&vfs).await.unwrap_err().to_string();
     assert!(error.contains(STATE_FILE), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_start_with_another_kind_of_state_is_refused_and_changes_nothing() {
+    let builder = |vfs: &MemVfs| {
+        let standalone = RaftNodeConfig {
+            standalone: true,
+            ..config("a", "")
+        };
+        RaftNode::builder(standalone).options(support::options(vfs, 1))
+    };
+    let (on_disk, typed, map) = (MemVfs::new(), MemVfs::new(), MemVfs::new());
+    let mut node = alone(&on_disk).await.unwrap();
+    append(&node, 3).await;
+    node.shutdown().await;
+    builder(&typed)
+        .state(Second)
+        .start()
+        .await
+        .unwrap()
+        .shutdown()
+        .await;
+    builder(&map).start().await.unwrap().shutdown().await;
+
+    for refused in [
+        builder(&on_disk).state(Second).start().await.unwrap_err(),
+        builder(&on_disk).start().await.unwrap_err(),
+        alone(&typed).await.unwrap_err(),
+        alone(&map).await.unwrap_err(),
+    ] {
+        assert!(refused.to_string().contains("`start_on_disk`"), "{refused}");
+    }
+    let node = alone(&on_disk).await.unwrap();
+    assert_eq!(node.client().read(count).await.unwrap(), 3);
+    builder(&typed).state(Second).start().await.unwrap();
+    builder(&map).start().await.unwrap();
+}
+
+/// A state in memory that would migrate whatever it finds.
+#[derive(Clone, Serialize, Deserialize)]
+struct Second;
+
+impl crate::ReplicatedState for Second {
+    type Command = Command;
+    type Output = ();
+    const STATE_VERSION: u32 = 2;
+
+    fn apply(&mut self, _: Command) {}
+}
