@@ -14,9 +14,9 @@ use crate::{KvCommand, RaftNodeConfig, RaftNodeOptions, RaftState, RaftStatus};
 const MILLI: Duration = Duration::from_millis(1);
 /// How long a scenario is observed: three times the duration of a promise.
 const WATCHED: Duration = Duration::from_millis(900);
-/// Clock drifts of 1 % in either direction, the worst that is common.
-const SLOW: i32 = -10_000;
-const FAST: i32 = 10_000;
+/// Clock drifts of 5 % in either direction, the most that lease reads allow.
+const SLOW: i32 = -50_000;
+const FAST: i32 = 50_000;
 
 fn edit(_: &mut RaftNodeConfig, options: &mut RaftNodeOptions) {
     options.lease_reads = true;
