@@ -1,5 +1,7 @@
 //! Users, ACLs and quotas through `kill -9` and snapshots, on a node that has missed changes.
 
+use std::time::Duration;
+
 use rivven_cluster::transport::TransportRuntimes;
 use rivven_coordinator::{ClusterCoordinator, CoordinatorPorts, SocketNetwork};
 use rivven_harness::{Failure, wait};
@@ -15,6 +17,8 @@ const OTHERS: [usize; 2] = [0, 1];
 /// The user with a quota, which a record of [`LARGE`] bytes exceeds for some seconds.
 const SLOW: &str = "slow";
 const LARGE: usize = 150_000;
+/// Three times the longest backoff of a leader after a failed attempt to replicate.
+const REPLICATION_RETRIES: Duration = Duration::from_secs(3);
 
 fn probe(cluster: &SecureCluster, index: usize) -> Probe {
     Probe::new(&cluster.ca(), cluster.kafka(index), cluster.admin(index))
@@ -123,10 +127,12 @@ async fn purge_the_logs(cluster: &SecureCluster) -> Result<(), Failure> {
         let covered = wait::until("a snapshot covers the log", LIMIT, is_covered);
         covered.await.unwrap();
     }
+    // A leader puts off a purge until its attempt to send those entries to the stale node has
+    // failed. Only a stopped node shows what it has purged, so there is nothing to poll.
+    wait::pause(REPLICATION_RETRIES).await;
     for node in nodes {
         node.abandon().await;
     }
-    // A leader puts off a purge while it is sending those entries.
     for index in OTHERS {
         let line = format!("raft verify --json --data-dir node-{}/data", index + 1);
         let report: Value = serde_json::from_str(&cluster.run(&line)).unwrap();
