@@ -4,6 +4,7 @@
 pub(crate) mod errors;
 pub(crate) mod frame;
 pub(crate) mod layout;
+mod loan;
 pub(crate) mod open_files;
 pub(crate) mod sync_gate;
 #[cfg(test)]

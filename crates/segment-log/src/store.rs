@@ -36,6 +36,7 @@ use crate::log::idle::IdleLog;
 use crate::rollback::Positions;
 use crate::segment::trash::Trash;
 use crate::state_files::epoch_table::EpochTable;
+use crate::state_files::scrub_progress::ScrubProgress;
 use crate::state_files::stored_logs::{Entry, STORED_LOGS, StoredLogs};
 use crate::state_files::{high_watermarks, loss_record, shutdown};
 
@@ -66,6 +67,7 @@ struct Store {
     /// `None` until [`LogStore::remember_stored`] is called.
     stored_logs: Mutex<Option<StoredLogs>>,
     positions: Positions,
+    scrubbed: ScrubProgress,
 }
 
 impl SegmentLogStore {
@@ -124,6 +126,8 @@ impl SegmentLogStore {
         // Replay after the removals, so that it does not bring back files of a removed log.
         let journal = Journal::open(vfs.as_ref(), open_files.clone(), Arc::clone(&dir), &config)?;
         let positions = Positions::open(vfs.as_ref(), &dir)?;
+        let stored = partitions(vfs.as_ref(), &dir).map_err(LogError::from)?;
+        let scrubbed = ScrubProgress::load(vfs.as_ref(), &dir, &stored);
         Ok(Self(Arc::new(Store {
             context: LogContext {
                 dir,
@@ -138,6 +142,7 @@ impl SegmentLogStore {
             recovered: Mutex::default(),
             stored_logs: Mutex::default(),
             positions,
+            scrubbed,
         })))
     }
 
@@ -348,6 +353,7 @@ impl LogStore for SegmentLogStore {
     fn mark_stopped(&self) -> Result<(), LogError> {
         self.context().trash.set_paused(true);
         self.context().journal.settle()?;
+        self.0.scrubbed.save(self.vfs(), self.dir());
         Ok(shutdown::mark_stopped(self.vfs(), self.dir())?)
     }
 
@@ -377,6 +383,7 @@ impl LogStore for SegmentLogStore {
     fn remove(&self, partition: PartitionId) -> Result<(), LogError> {
         let _stale = self.recovered().remove(&partition);
         let _obsolete = self.0.prepared.take(partition);
+        self.0.scrubbed.forget(partition);
         if self.0.removals.mark_removed(self.context(), partition)? {
             self.update_stored_logs(Entry::Removed, &[partition])?;
         }

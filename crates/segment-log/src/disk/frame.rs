@@ -39,6 +39,7 @@ pub(crate) enum FileKind {
     CatchUp = 14,
     Stamp = 15,
     Position = 16,
+    ScrubProgress = 17,
 }
 
 /// Reads a file of at most `max_bytes`, and returns its body or the reason why it is corrupt.

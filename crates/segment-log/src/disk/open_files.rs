@@ -4,6 +4,8 @@
 //! rule overrides the limit: **a file with unsynced writes stays open.** Linux reports a lost write
 //! through the descriptors that were open at the time. A descriptor opened later may never see the
 //! error, so its sync would falsely succeed.
+//!
+//! The files that regions use count against the limit, and may take half of it.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -15,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use rivven_core_types::{OpenMode, Unpoisoned, Vfs, VfsFile};
 
 use crate::disk::errors::{irreversible, is_out_of_descriptors};
+use crate::disk::loan::{Loan, Loans};
 
 /// Maximum number of files examined in one search for a file to close. The last of them is closed
 /// even if it was recently used.
@@ -35,6 +38,7 @@ struct Shared {
     /// The files that only regions still use; `None` unless the store's owner runs the removal job.
     /// Closing a deleted file frees its blocks, which is too slow for the thread that sends a region.
     lent: Mutex<Option<Vec<Arc<dyn VfsFile>>>>,
+    loans: Loans,
     /// The locked file that keeps other stores out of the data directory. It is here because every
     /// log, journal and job that can write to the directory holds the pool.
     lock: Option<File>,
@@ -59,6 +63,8 @@ pub(crate) struct PooledFile {
     queued: AtomicBool,
     /// Whether a region has had the open file.
     was_lent: AtomicBool,
+    /// The latest loan, which further regions share.
+    loan: Mutex<Weak<Loan>>,
     /// The number of writes that need a sync, and how many of them have been synced.
     written: AtomicU64,
     synced: AtomicU64,
@@ -111,6 +117,7 @@ impl OpenFiles {
             limit,
             open: Mutex::default(),
             lent: Mutex::default(),
+            loans: Loans::default(),
             lock,
         }))
     }
@@ -133,6 +140,7 @@ impl OpenFiles {
             used: AtomicBool::new(true),
             queued: AtomicBool::new(false),
             was_lent: AtomicBool::new(false),
+            loan: Mutex::default(),
             written: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             this: this.clone(),
@@ -204,7 +212,7 @@ impl OpenFiles {
             queue.push_back(Weak::clone(&file.this));
         }
         for step in 1..=MAX_STEPS {
-            if queue.len() <= self.0.limit {
+            if queue.len() + self.0.loans.count() <= self.0.limit {
                 break;
             }
             let Some(oldest) = queue.pop_front() else {
@@ -258,10 +266,16 @@ impl PooledFile {
         Ok(file)
     }
 
-    /// Like [`Self::opened`], for a region.
-    pub(crate) fn lend(&self) -> io::Result<Arc<dyn VfsFile>> {
+    /// Lends a handle from [`Self::opened`] to a region. `None` if too many files are lent.
+    pub(crate) fn lend(&self, file: Arc<dyn VfsFile>) -> Option<Arc<dyn VfsFile>> {
+        let mut latest = self.loan.lock().unpoisoned();
+        let loan = match latest.upgrade() {
+            Some(loan) if Arc::ptr_eq(&loan.file, &file) => loan,
+            _ => Arc::new(self.files.0.loans.lend(file, self.files.0.limit / 2)?),
+        };
+        *latest = Arc::downgrade(&loan);
         self.was_lent.store(true, Ordering::Relaxed);
-        self.opened()
+        Some(loan)
     }
 
     pub(crate) fn was_lent(&self) -> bool {

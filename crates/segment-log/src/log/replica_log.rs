@@ -14,7 +14,6 @@ use rivven_core_types::{
 use super::SegmentLog;
 use super::checkpoint::{self, Checkpoint};
 use super::read::read_ahead;
-use super::read::reader::LogReader;
 use super::retention::Retention;
 use super::unfinished::Steps;
 use super::write::append;
@@ -207,20 +206,7 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn begin_scrub(&mut self, max_bytes: usize) -> Option<ScrubTicket> {
-        if self.health.is_poisoned() || self.unfinished.is_interrupted() {
-            return None;
-        }
-        let (dir, segments, epochs) = (&self.dir, &self.segments, self.epochs.table());
-        let reader = LogReader::new(
-            dir,
-            segments,
-            epochs,
-            &self.health,
-            &self.hints,
-            &self.evictor,
-        );
-        self.scrubber
-            .begin_step(dir, segments, epochs, &self.flusher, &reader, max_bytes)
+        self.begin_scrub_at(Offset::ZERO, max_bytes)
     }
 
     fn finish_scrub(&mut self, generation: u64, outcome: ScrubOutcome) -> Result<(), LogError> {

@@ -7,6 +7,7 @@ use rivven_core_types::{LogError, Offset, ScrubOutcome, ScrubTicket, ScrubbedTo,
 use serde::{Deserialize, Serialize};
 
 use crate::disk::errors::{classify, corrupt, is_missing_data};
+use crate::log::SegmentLog;
 use crate::log::directory::LogDir;
 use crate::log::read::batches::BatchChecker;
 use crate::log::read::reader::LogReader;
@@ -96,8 +97,49 @@ pub(super) struct Scrubber {
     round_end: Option<Offset>,
 }
 
+impl SegmentLog {
+    /// Like [`rivven_core_types::ReplicaLog::begin_scrub`]. A log that does not know where its last
+    /// step has ended continues at `resume`.
+    pub(crate) fn begin_scrub_at(
+        &mut self,
+        resume: Offset,
+        max_bytes: usize,
+    ) -> Option<ScrubTicket> {
+        if self.health.is_poisoned() || self.unfinished.is_interrupted() {
+            return None;
+        }
+        let (dir, segments, epochs) = (&self.dir, &self.segments, self.epochs.table());
+        let reader = LogReader::new(
+            dir,
+            segments,
+            epochs,
+            &self.health,
+            &self.hints,
+            &self.evictor,
+        );
+        self.scrubber.resume_at(resume, segments, &reader);
+        self.scrubber
+            .begin_step(dir, segments, epochs, &self.flusher, &reader, max_bytes)
+    }
+}
+
 impl Scrubber {
-    /// Starts over at the log start, because the verified data may have been replaced.
+    fn resume_at(&mut self, offset: Offset, segments: &SegmentList, reader: &LogReader<'_>) {
+        if self.scrubbed.is_none()
+            && offset > Offset::ZERO
+            && let Some(segment) = segments.iter().find(|s| s.end > offset)
+            && let Some(batch) = reader.boundary_of(segment, offset.max(segment.base))
+        {
+            self.round_end = None;
+            self.scrubbed = Some(ScrubbedTo {
+                segment: segment.base,
+                position: batch.position,
+                next: batch.offset,
+            });
+        }
+    }
+
+    /// Forgets the position in the file, whose data may have been replaced.
     pub(super) const fn restart(&mut self) {
         self.scrubbed = None;
     }
@@ -108,7 +150,7 @@ impl Scrubber {
     }
 
     /// See [`rivven_core_types::ReplicaLog::begin_scrub`].
-    pub(super) fn begin_step(
+    fn begin_step(
         &mut self,
         dir: &LogDir,
         segments: &SegmentList,

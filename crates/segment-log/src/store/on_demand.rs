@@ -435,10 +435,27 @@ impl ReplicaLog for LogOnDemand {
     }
 
     fn begin_scrub(&mut self, max_bytes: usize) -> Option<ScrubTicket> {
+        if self.is_unwritten() {
+            return None;
+        }
+        let (store, partition) = (self.store.clone(), self.partition);
+        let resume = store.0.scrubbed.begin_turn(partition)?;
         if self.size_bytes() == 0 {
             return None;
         }
-        self.change(|log| Ok(log.begin_scrub(max_bytes))).ok()?
+        let ticket = self.change(|log| Ok(log.begin_scrub_at(resume, max_bytes)));
+        let ticket = ticket.ok()??;
+        let (step, store) = (ticket.job, std::sync::Arc::downgrade(&store.0));
+        let job = Box::new(move || {
+            let to = step()?;
+            if let Some(store) = store.upgrade()
+                && store.scrubbed.record(partition, to)
+            {
+                store.scrubbed.save(store.context.vfs(), &store.context.dir);
+            }
+            Ok(to)
+        });
+        Some(ScrubTicket { job, ..ticket })
     }
 
     fn trim_start(&mut self, start: Offset) -> Result<(), LogError> {

@@ -7,6 +7,7 @@ mod prepared_logs;
 mod removal;
 mod restart;
 mod rollbacks;
+mod scrubbing;
 mod shutdown;
 mod stored_logs;
 mod unwritten_logs;

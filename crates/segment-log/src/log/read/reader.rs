@@ -218,7 +218,7 @@ impl<'a> LogReader<'a> {
             return None;
         }
         let (file, most) = (
-            segment.file.lend().ok()?,
+            segment.file.opened().ok()?,
             start.position + wanted.min(checked),
         );
         if !file.is_at_hand(start.position) || !file.is_at_hand(most - 1) {
@@ -246,6 +246,7 @@ impl<'a> LogReader<'a> {
         if end - start.position < MIN_REGION_BYTES || file.linked_len().ok()?? < end {
             return None;
         }
+        let file = segment.file.lend(file)?;
         let mut region =
             LogRegion::new(file, start.position..end, next, self.hints.checked.lend())?;
         region.has_transactional = has_transactional;

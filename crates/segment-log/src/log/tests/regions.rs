@@ -152,3 +152,28 @@ fn a_deleted_segment_shrinks_in_steps_unless_it_was_lent_or_has_another_link() {
         assert_eq!(file.metadata().unwrap().len(), expected);
     }
 }
+
+#[test]
+fn regions_keep_at_most_half_of_the_allowed_files_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = SegmentLogConfig {
+        max_open_files: 16,
+        ..SegmentLogConfig::default()
+    };
+    let store = SegmentLogStore::open(dir.path(), Arc::new(OsVfs), config).unwrap();
+    let write = |index| {
+        let id = PartitionId::new(partition().topic, index);
+        let mut log = store.open_log(id).unwrap().0;
+        log.append_batch(&batch(2, &[7; 100_000], 0)).unwrap();
+        log.flush().unwrap();
+        log
+    };
+    let logs: Vec<_> = (0..12).map(write).collect();
+    let region = |log: &SegmentLog| log.region(o(0), o(2), ALL);
+    let mut regions: Vec<_> = logs.iter().filter_map(region).collect();
+    assert_eq!(regions.len(), 8);
+    assert!(region(&logs[11]).is_none());
+    regions.pop();
+    let (first, second) = (region(&logs[11]), region(&logs[11]));
+    assert!(first.is_some() && first == second, "they share one file");
+}

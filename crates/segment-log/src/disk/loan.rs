@@ -1,0 +1,64 @@
+//! An open file that regions use. It keeps its descriptor even if the pool closes the file.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use rivven_core_types::VfsFile;
+
+/// Counts the loans of one pool. Clones share the count.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Loans(Arc<AtomicUsize>);
+
+impl Loans {
+    pub(super) fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Returns `None` if there are `limit` loans already.
+    pub(super) fn lend(&self, file: Arc<dyn VfsFile>, limit: usize) -> Option<Loan> {
+        let is_within = self.0.fetch_add(1, Ordering::Relaxed) < limit;
+        let loans = self.clone();
+        Some(Loan { file, loans }).filter(|_| is_within)
+    }
+}
+
+/// It counts until it is dropped, and cannot change the file.
+#[derive(Debug)]
+pub(super) struct Loan {
+    pub(super) file: Arc<dyn VfsFile>,
+    loans: Loans,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.loans.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl VfsFile for Loan {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(buffer, offset)
+    }
+
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
+        Err(io::ErrorKind::PermissionDenied.into())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Err(io::ErrorKind::PermissionDenied.into())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::PermissionDenied.into())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.file.descriptor()
+    }
+}
