@@ -20,6 +20,7 @@ use crate::error::RaftStoreError;
 use crate::status::{Member, member};
 use crate::storage::applied::committed;
 use crate::storage::identity::Identity;
+use crate::storage::lock;
 use crate::storage::log::database::{Db, SnapshotRecord, database_path};
 use crate::storage::log::disk::replay;
 use crate::storage::snapshot::SnapshotDir;
@@ -122,12 +123,21 @@ fn open_copy(
     group: RaftGroupId,
 ) -> Result<(Db, u64), RaftStoreError> {
     let path = database_path(data_dir, group);
+    lock::check_unused(vfs, &path)?;
+    let copy = copy_database(vfs, path.clone(), group);
+    // A node that has started meanwhile may have torn the copy.
+    lock::check_unused(vfs, &path)?;
+    copy
+}
+
+fn copy_database(
+    vfs: &dyn Vfs,
+    path: PathBuf,
+    group: RaftGroupId,
+) -> Result<(Db, u64), RaftStoreError> {
     let file = vfs
         .open(&path, OpenMode::Read)
         .map_err(RaftStoreError::io("open", &path))?;
-    if !file.try_lock().map_err(RaftStoreError::io("lock", &path))? {
-        return Err(RaftStoreError::AlreadyOpen { path });
-    }
     let length = file.len().map_err(RaftStoreError::io("read", &path))?;
     if length > MAX_DATABASE_BYTES {
         let reason = format!("{length} bytes; at most {MAX_DATABASE_BYTES} can be inspected");

@@ -6,6 +6,7 @@ pub(crate) mod disk_state;
 pub(crate) mod engine;
 pub(crate) mod history;
 pub(crate) mod identity;
+pub(crate) mod lock;
 pub(crate) mod log;
 pub(crate) mod snapshot;
 pub(crate) mod startup;

@@ -22,7 +22,10 @@ pub(super) fn run(data_dir: &Path, backup: &Path, console: Console) -> Result<()
         let dir = data_dir.display();
         Failure::BadInput(format!("{dir} is not a node's data directory: {error}"))
     })?;
-    let _locks = lock_stores(data_dir, &identity, ", or back up a file system snapshot")?;
+    // The locks are not kept: if the node starts meanwhile, it is the backup that fails.
+    let snapshot = ", or back up a file system snapshot";
+    let check_stopped = || lock_stores(data_dir, &identity, snapshot).map(drop);
+    check_stopped()?;
     let mut manifest = plan(data_dir, &identity)?;
     let target = Target::open(backup, data_dir)?;
     if !target.is_empty()? {
@@ -31,7 +34,11 @@ pub(super) fn run(data_dir: &Path, backup: &Path, console: Console) -> Result<()
             backup.display()
         )));
     }
-    target.fill(|| write(&mut manifest, data_dir, backup))?;
+    target.fill(|| {
+        let copied = copy(&mut manifest, data_dir, backup);
+        check_stopped().and(copied)?;
+        write_manifest(&manifest, backup)
+    })?;
     let summary = manifest.summary();
     console.print(&summary, || {
         format!("Backed up {summary}, to {}", backup.display())
@@ -98,7 +105,7 @@ fn plan(data_dir: &Path, identity: &Identity) -> Result<Manifest, Failure> {
     Ok(manifest)
 }
 
-fn write(manifest: &mut Manifest, data_dir: &Path, backup: &Path) -> Result<(), Failure> {
+fn copy(manifest: &mut Manifest, data_dir: &Path, backup: &Path) -> Result<(), Failure> {
     let data = backup.join(DATA);
     files::create_dir(&data)?;
     let mut checksums = Vec::new();
@@ -111,6 +118,10 @@ fn write(manifest: &mut Manifest, data_dir: &Path, backup: &Path) -> Result<(), 
     for (entry, sha256) in manifest.files.values_mut().zip(checksums) {
         entry.sha256 = sha256;
     }
+    Ok(())
+}
+
+fn write_manifest(manifest: &Manifest, backup: &Path) -> Result<(), Failure> {
     let unfinished = backup.join(MANIFEST).with_extension("tmp");
     let mut file = BufWriter::new(files::create_file(&unfinished)?);
     let written = serde_json::to_writer_pretty(&mut file, manifest).map_err(Into::into);
@@ -121,7 +132,7 @@ fn write(manifest: &mut Manifest, data_dir: &Path, backup: &Path) -> Result<(), 
     files::sync(backup)
 }
 
-/// Detects a writer that the lock did not stop, such as a node on another host of a network mount.
+/// Detects a writer that does not hold the lock, such as a node on another host of a network mount.
 fn check_unchanged(manifest: &Manifest, data_dir: &Path) -> Result<(), Failure> {
     let now = files::list(data_dir)?;
     let changed = now.iter().find(|(path, now)| {

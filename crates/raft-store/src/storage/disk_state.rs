@@ -265,10 +265,7 @@ impl DiskStore {
     fn open_file(&self, path: &Path, mode: OpenMode) -> Result<StateFile, RaftStoreError> {
         let file = self.vfs.open(path, mode);
         let file = file.map_err(RaftStoreError::io("open", path))?;
-        if !file.try_lock().map_err(RaftStoreError::io("lock", path))? {
-            let path = path.to_owned();
-            return Err(RaftStoreError::AlreadyOpen { path });
-        }
+        crate::storage::lock::acquire(&*file, path)?;
         let backend = VfsBackend::new(file);
         let database = Database::builder()
             .set_cache_size(CACHE_BYTES)

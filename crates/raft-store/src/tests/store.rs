@@ -359,7 +359,24 @@ async fn a_second_opener_of_a_store_on_a_real_disk_is_refused() {
         "{second:?}"
     );
     first.shutdown().await;
-    crate::RaftNode::with_config(config).await.unwrap();
+    drop(first);
+
+    // Readers give way.
+    let (stop, stopped) = std::sync::mpsc::channel::<()>();
+    let data_dir = config.data_dir.clone();
+    let reader = std::thread::spawn(move || {
+        let vfs: Arc<dyn Vfs> = Arc::new(rivven_core_types::OsVfs);
+        while stopped.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
+            let group = crate::RaftGroupId::METADATA;
+            drop(crate::offline::inspect(&vfs, &data_dir, group));
+        }
+    });
+    for _ in 0..10 {
+        let mut node = crate::RaftNode::with_config(config.clone()).await.unwrap();
+        node.shutdown().await;
+    }
+    drop(stop);
+    reader.join().unwrap();
 }
 
 /// Every acknowledged write survives a power loss at any point. A later write survives completely

@@ -239,11 +239,7 @@ impl Db {
         let file = vfs
             .open(path, mode)
             .map_err(RaftStoreError::io("open", path))?;
-        if !file.try_lock().map_err(RaftStoreError::io("lock", path))? {
-            return Err(RaftStoreError::AlreadyOpen {
-                path: path.to_owned(),
-            });
-        }
+        crate::storage::lock::acquire(&*file, path)?;
         let backend = VfsBackend::new(file);
         let database = Database::builder()
             .set_cache_size(PAGE_CACHE_BYTES)
