@@ -3,7 +3,7 @@
 pub(crate) mod compaction;
 pub(crate) mod conflict;
 mod consumer;
-mod deletion;
+pub(crate) mod deletion;
 mod follower;
 mod isr;
 mod leader;

@@ -130,7 +130,9 @@ impl Broker for CoordinatorBroker {
         acks: Acks,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>> {
-        self.append(partition, batch, (acks, timeout), ProduceOptions::default())
+        let mut options = ProduceOptions::default();
+        options.starts_at_zero = batch.header().producer().is_some();
+        self.append(partition, batch, (acks, timeout), options)
     }
 
     fn produce_resuming(

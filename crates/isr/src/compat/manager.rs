@@ -98,7 +98,7 @@ impl ReplicationManager {
             ProduceOptions {
                 may_resume,
                 turn,
-                transaction: None,
+                ..ProduceOptions::default()
             },
         )
     }
@@ -116,7 +116,7 @@ impl ReplicationManager {
             ProduceOptions {
                 may_resume,
                 turn,
-                transaction: None,
+                ..ProduceOptions::default()
             },
         )
     }

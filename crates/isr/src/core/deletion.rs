@@ -3,6 +3,9 @@
 //! The leader deletes only below its high watermark, and followers adopt its log start from fetch
 //! responses. No log start is therefore beyond the log end of a future leader, even one whose high
 //! watermark lags. Retention also stops at the last stable offset, but a request does not.
+//!
+//! Retention does not wait for a transaction while space is short, or while the ISR is too small to
+//! take a marker. Followers with full disks leave the ISR, and free space only when the leader does.
 
 use rivven_core_types::{LogError, MonoTime, Offset, ReplicaLog, ScrubOutcome, UnixMillis};
 
@@ -20,6 +23,20 @@ pub struct DeleteIn {
     pub before: Option<Offset>,
     /// When to stop waiting for the in-sync replicas to delete the records.
     pub deadline: MonoTime,
+}
+
+/// What retention may delete on a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(
+    not(feature = "tokio"),
+    allow(dead_code, reason = "only the driver knows the policy and the disk")
+)]
+pub(crate) enum Deletable {
+    Nothing,
+    /// The records below the last stable offset.
+    Stable,
+    /// The records below the high watermark.
+    Committed,
 }
 
 impl PartitionReplica {
@@ -109,19 +126,19 @@ impl PartitionReplica {
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> bool {
-        self.apply_retention_if(true, now, wall, log, out)
+        self.apply_retention_to(Deletable::Stable, now, wall, log, out)
     }
 
-    /// Like [`PartitionReplica::apply_retention`], but deletes nothing unless `may_delete`.
-    pub(crate) fn apply_retention_if(
+    /// Like [`PartitionReplica::apply_retention`], but deletes only what is `deletable`.
+    pub(crate) fn apply_retention_to(
         &mut self,
-        may_delete: bool,
+        deletable: Deletable,
         now: MonoTime,
         wall: UnixMillis,
         log: &mut dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> bool {
-        let Some(limit) = self.begin_retention(may_delete, now, log) else {
+        let Some(limit) = self.begin_retention(deletable, now, log) else {
             return false;
         };
         let before = log.log_start();
@@ -141,15 +158,16 @@ impl PartitionReplica {
     /// Expires idle producers, and returns the offset below which retention may delete.
     pub(crate) fn begin_retention(
         &mut self,
-        may_delete: bool,
+        deletable: Deletable,
         now: MonoTime,
         log: &dyn ReplicaLog,
     ) -> Option<Offset> {
-        let limit = match self.role {
-            Role::Leader(_) if may_delete && self.has_authority => self.last_stable_offset(log),
-            Role::Leader(_) if may_delete => self.high_watermark,
-            Role::Leader(_) | Role::Follower(_) => log.log_start(),
-            Role::Idle | Role::Offline(_) => return None,
+        let takes_markers = self.has_authority && !self.is_under_min_isr();
+        let limit = match (&self.role, deletable) {
+            (Role::Follower(_), _) | (Role::Leader(_), Deletable::Nothing) => log.log_start(),
+            (Role::Leader(_), Deletable::Stable) if takes_markers => self.last_stable_offset(log),
+            (Role::Leader(_), _) => self.high_watermark,
+            (Role::Idle | Role::Offline(_), _) => return None,
         };
         self.producers.forget_silent(now, log.log_end());
         Some(limit)

@@ -114,7 +114,10 @@ impl PartitionReplica {
                 since: now,
                 deadline: write.deadline,
             };
-            if matches!(one.kind, WriteKind::Plain | WriteKind::Resuming) {
+            if matches!(
+                one.kind,
+                WriteKind::Plain | WriteKind::Resuming | WriteKind::FromZero
+            ) {
                 self.await_ack(write.acks, waiting, log, out);
             } else if let Role::Leader(leader) = &mut self.role {
                 leader.waiting.committed.insert_unsynced(waiting);

@@ -275,6 +275,19 @@ impl ProducerTable {
         ids.filter_map(|id| Some((id, self.transactions().last_marker(id)?.offset)))
     }
 
+    /// How many markers directly precede `log_end`, up to 255. Only each producer's last one is known.
+    pub(crate) fn markers_before(&self, log_end: Offset) -> u8 {
+        let (known, mut end, mut count) = (self.known(), log_end, 0);
+        while count < u8::MAX
+            && let Some(id) = known.by_age.get(&end)
+            && let Some(marker) = known.transactions().last_marker(*id)
+            && marker.end() == end
+        {
+            (end, count) = (marker.offset, count + 1);
+        }
+        count
+    }
+
     /// Builds the table from the log's checkpoint and the batches after it.
     pub(crate) fn rebuild(max: usize, log: &dyn ReplicaLog) -> Result<Self, LogError> {
         let kept = log.producers().and_then(|(end, table)| {

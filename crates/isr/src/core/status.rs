@@ -1,5 +1,6 @@
 //! The published status of a replica.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use rivven_core_types::{
@@ -93,6 +94,8 @@ enum CompactRole {
     Leader {
         followers: Box<[ReplicaStatus]>,
         under_min_isr: bool,
+        /// The number of transaction markers at the end of the log.
+        markers: u8,
     },
     Follower,
     Idle,
@@ -126,6 +129,14 @@ impl CompactStatus {
     /// The log's size in bytes, if this node leads.
     pub fn led_bytes(&self) -> Option<u64> {
         matches!(self.role, CompactRole::Leader { .. }).then_some(self.size_bytes)
+    }
+
+    /// The offsets of the transaction markers at the end of the log, if this node leads.
+    pub fn trailing_markers(&self) -> Option<Range<Offset>> {
+        let CompactRole::Leader { markers, .. } = self.role else {
+            return None;
+        };
+        Some(Offset::new(self.log_end.get() - i64::from(markers)).ok()?..self.log_end)
     }
 
     /// `None` unless the log has failed; then whether corruption is the cause.
@@ -199,6 +210,7 @@ impl PartitionReplica {
                 CompactRole::Leader {
                     followers: followers.collect(),
                     under_min_isr: self.is_under_min_isr(),
+                    markers: self.producers.markers_before(log.log_end()),
                 }
             }
         };

@@ -41,6 +41,8 @@ pub(crate) enum WriteKind {
     Plain,
     /// A producer that this replica does not know may start at any sequence number.
     Resuming,
+    /// Such a producer must start at 0, even if its batches may have been deleted.
+    FromZero,
     Transactional {
         protocol: Protocol,
         may_resume: bool,
@@ -196,6 +198,10 @@ impl PartitionReplica {
             }
             WriteKind::Plain => (false, None),
             WriteKind::Resuming => (true, None),
+            WriteKind::FromZero => {
+                let check = self.check_write(header, WriteKind::Plain, opening, log)?;
+                return self.check_start(header).map(|()| check);
+            }
             WriteKind::Transactional {
                 protocol,
                 may_resume,
@@ -254,11 +260,12 @@ impl PartitionReplica {
         if !is_valid {
             return Err(CONCURRENT);
         }
-        let found = header.base_sequence;
-        // An earlier batch may have failed to enlist, and this one would overtake its retry.
-        let starts_at_zero = protocol == Protocol::V2 || !may_resume;
-        if starts_at_zero && found != 0 && !self.producers.has_sequence(producer) {
-            return Err(ReplicationError::OutOfOrderSequence { expected: 0, found });
+        // An earlier batch may have failed to enlist, and this one would overtake its retry. A
+        // marker without a batch in a whole log shows that one was refused.
+        let has_gap = log.log_start() == Offset::ZERO
+            && last.is_some_and(|last| last.rank.0 == producer.epoch);
+        if protocol == Protocol::V2 || !may_resume || has_gap {
+            self.check_start(header)?;
         }
         let max = self.settings.max_producers;
         if transactions.open_count() + *opening >= max {
@@ -266,6 +273,17 @@ impl PartitionReplica {
         }
         *opening += 1;
         Ok(check)
+    }
+
+    /// Refuses the first batch of a producer's epoch, unless it starts at sequence number 0.
+    fn check_start(&self, header: &BatchHeader) -> Result<(), ReplicationError> {
+        let found = header.base_sequence;
+        match producer_of(header) {
+            Some(producer) if found != 0 && !self.producers.has_sequence(producer) => {
+                Err(ReplicationError::OutOfOrderSequence { expected: 0, found })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Decides whether to append a marker. One that is not needed is a duplicate of what has

@@ -144,6 +144,8 @@ impl ReplicaResponse {
 pub(crate) struct WriteOptions {
     /// Whether a producer that the partition does not know may start at any sequence number.
     pub(crate) may_resume: bool,
+    /// Whether it must start at 0, even if its batches may have been deleted.
+    pub(crate) starts_at_zero: bool,
     /// Receives the `LogAppendTime` of the original batch if this one is a duplicate.
     pub(crate) original_time: Option<Arc<OnceLock<i64>>>,
     pub(crate) turn: Option<WriteTurn>,
@@ -156,6 +158,7 @@ impl WriteOptions {
         match &self.transaction {
             Some(transaction) => transaction.kind,
             None if self.may_resume => WriteKind::Resuming,
+            None if self.starts_at_zero => WriteKind::FromZero,
             None => WriteKind::Plain,
         }
     }

@@ -278,6 +278,7 @@ impl ReplicationManager {
         let partition = produce.partition;
         let options = WriteOptions {
             may_resume,
+            starts_at_zero: options.starts_at_zero,
             original_time: original.clone(),
             turn: turn.cloned(),
             transaction,

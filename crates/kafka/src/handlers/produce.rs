@@ -1,5 +1,6 @@
 //! Produce: validates each batch, and queues its append.
 
+mod order;
 mod refusal;
 pub(crate) mod validation;
 
@@ -78,7 +79,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     let mut validator = Validator::new(context, call.version);
     let mut record_errors = MAX_RECORD_ERRORS;
     let mut queued: Vec<BoxFuture<'static, AppendResult>> = Vec::new();
-    let (mut written, mut pauses) = (Vec::new(), Vec::new());
+    let (mut written, mut pauses, mut idempotent) = (Vec::new(), Vec::new(), Vec::new());
     let mut shape = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let found = find_topic(&cluster, call.version, &topic);
@@ -93,6 +94,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
                 let target = (&topic.name, topic.id, partition.index);
                 context.client.sequences.sent(target, &header)
             });
+            idempotent.extend(sent.map(|sent| (queued.len(), sent)));
             let checked = async {
                 allowed.clone()?;
                 let acks = acks.clone()?;
@@ -133,7 +135,10 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     let context = context.clone();
     Box::pin(async move {
         let late = Err(Refusal::from(BrokerError::TimedOut));
-        let results = all_within(timeout, queued, late).await;
+        let mut results = all_within(timeout, queued, late).await;
+        for (index, sent) in idempotent {
+            order::settle(&context.client.sequences, sent, &mut results[index]);
+        }
         let outcome = outcome(&context, &cluster, &shape, &results);
         let has_failed = outcome != Outcome::Ok;
         if has_failed {
@@ -308,23 +313,13 @@ fn append(
     } else {
         context.broker.produce(id, batch, acks, timeout)
     };
-    let client = Arc::clone(&context.client);
     Box::pin(async move {
-        match (appended.await, sent) {
-            (Ok(produced), Some(sent)) => {
-                client.sequences.stored(sent);
-                Ok(produced)
+        appended.await.map_err(|error| match error {
+            BrokerError::Transaction(error) if is_transactional => {
+                transactions::codes::refused(call, error).into()
             }
-            // Every client retries after this code, and sends its earliest batch first.
-            (Err(BrokerError::UnknownProducerId), Some(_)) if !may_resume => Err(Refusal::new(
-                Kafka::NotLeaderOrFollower,
-                "an earlier batch of this producer may be missing; send the batches again in order",
-            )),
-            (Err(BrokerError::Transaction(error)), _) if is_transactional => {
-                Err(transactions::codes::refused(call, error).into())
-            }
-            (result, _) => result.map_err(Refusal::from),
-        }
+            error => error.into(),
+        })
     })
 }
 

@@ -153,6 +153,43 @@ async fn an_unknown_producer_starts_at_any_sequence_but_never_overtakes_an_earli
 }
 
 #[tokio::test]
+async fn a_batch_behind_a_refused_one_is_retried_with_it_or_reports_the_gap() {
+    let node = Node::start(tempfile::tempdir().unwrap()).await;
+    node.create("t", &[("max.message.bytes", "200")]).await;
+    let code_of = async |bytes: Vec<u8>| {
+        let request = produce_to("t", 0, bytes.into(), 1);
+        let response = call_in(&node.context, 9, &request).await;
+        response.responses[0].partition_responses[0].error_code
+    };
+    let damaged = |producer, sequence| {
+        let mut bytes = idempotent(producer, sequence).bytes().to_vec();
+        *bytes.last_mut().unwrap() ^= 1;
+        bytes
+    };
+    let large = |producer, sequence| {
+        let (id, epoch) = (ProducerId::new(producer), ProducerEpoch::new(0));
+        let batch = BatchBuilder::new(5).producer(id, epoch, sequence);
+        let batch = batch.record(5, None, Some(&[0; 300])).build();
+        batch.unwrap().bytes().to_vec()
+    };
+    assert_eq!(node.codes("t", 1, &[0]).await, [0]);
+    assert_eq!(code_of(damaged(1, 1)).await, 2);
+    assert_eq!(node.codes("t", 1, &[2, 3, 1, 2]).await, [6, 6, 0, 0]);
+    assert_eq!(code_of(damaged(1, 3)).await, 2);
+    assert_eq!(node.codes("t", 1, &[4, 4]).await, [6, 45], "3 is given up");
+    assert_eq!(code_of(large(1, 3)).await, 10);
+    assert_eq!(node.codes("t", 1, &[4, 5]).await, [45, 45]);
+
+    // The partition does not know these producers, and may have deleted their batches.
+    assert_eq!(node.delete_records("t", 2).await, 0);
+    assert_eq!(code_of(damaged(2, 0)).await, 2);
+    assert_eq!(node.codes("t", 2, &[1, 0, 1]).await, [6, 0, 0]);
+    assert_eq!(code_of(large(3, 0)).await, 10);
+    assert_eq!(node.codes("t", 3, &[1]).await, [45]);
+    node.node.shutdown().await;
+}
+
+#[tokio::test]
 async fn batches_are_stored_with_the_topics_timestamps_codec_and_keys() {
     let mut node = Node::start(tempfile::tempdir().unwrap()).await;
     let append_time = [

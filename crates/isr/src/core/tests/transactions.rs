@@ -6,6 +6,7 @@ use rivven_core_types::transaction::{
 use rivven_core_types::{Durability, LogConfig, Offset, RecordBatch, ReplicaLog, UnixMillis};
 
 use super::support::*;
+use crate::core::deletion::Deletable;
 use crate::core::test_batches::{abort, commit, data, producer};
 use crate::core::transactions::{CONCURRENT, Enlisted, WriteKind};
 use crate::core::{
@@ -371,6 +372,27 @@ fn retention_stops_at_the_last_stable_offset_and_a_deletion_lifts_it() {
     let read = node.read_committed(3).unwrap();
     assert_eq!(read.last_stable_offset, at(5));
     assert_eq!(read.aborted_transactions.len(), 1);
+}
+
+#[test]
+fn retention_passes_an_open_transaction_only_while_its_marker_or_space_is_missing() {
+    for is_under_min_isr in [true, false] {
+        let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
+        a.write(P, 0, 1);
+        a.produce(&plain("later"), Acks::All);
+        replicate(&mut a, &mut [&mut b, &mut c]);
+        let limit = |node: &mut Node, deletable| {
+            let now = rivven_core_types::MonoTime::default();
+            node.core.begin_retention(deletable, now, &node.log)
+        };
+        assert_eq!(limit(&mut a, Deletable::Stable), Some(at(1)));
+        let mut deletable = Deletable::Committed;
+        if is_under_min_isr {
+            a.apply(&with_isr(&record(Durability::Fsync), &[1]));
+            deletable = Deletable::Stable;
+        }
+        assert_eq!(limit(&mut a, deletable), Some(at(3)));
+    }
 }
 
 #[test]

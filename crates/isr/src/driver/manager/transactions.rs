@@ -204,6 +204,13 @@ impl ReplicationManager {
         }
     }
 
+    /// The offsets of the markers at the end of a log that this node leads, which are no lag for a
+    /// consumer. The range ends at the log end offset, and holds at most the last 255.
+    pub fn trailing_markers(&self, partition: PartitionId) -> Option<std::ops::Range<Offset>> {
+        let published = self.inner.published();
+        published.statuses().get(&partition)?.trailing_markers()
+    }
+
     /// The local replicas that have an open transaction, sorted by partition. The cost does not
     /// depend on the number of other partitions.
     pub fn open_transactions(&self) -> Vec<OpenTransactions> {

@@ -43,6 +43,19 @@ async fn a_v1_producer_writes_only_what_it_has_added() {
 }
 
 #[tokio::test]
+async fn a_sequence_number_that_an_aborted_transaction_has_skipped_is_a_gap_on_any_connection() {
+    let mut node = Node::start().await;
+    let producer = node.init(ID).await;
+    node.ok(3, add(producer, &[0])).await;
+    node.ok(3, end(producer, ABORT)).await;
+    node.ok(3, add(producer, &[0])).await;
+    node.context.client = Client::new(&node.context.admission, None);
+    let errors = node.errors(10, write(producer, 1)).await;
+    assert_eq!(errors, "OutOfOrderSequenceNumber");
+    node.node.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_delayed_v2_request_cannot_reach_the_next_transaction() {
     let node = Node::start().await;
     let first = node.init(ID).await;

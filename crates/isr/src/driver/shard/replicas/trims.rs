@@ -11,6 +11,7 @@ use rivven_core_types::{MonoTime, Offset, PartitionId};
 
 use super::Replicas;
 use super::positions::PACED_RETRY;
+use crate::core::deletion::Deletable;
 use crate::driver::command::Command;
 
 /// Maximum jobs of one shard at a time.
@@ -66,14 +67,19 @@ impl Replicas {
     /// Applies retention to a log, and returns whether that deletes records.
     pub(crate) fn apply_retention(&mut self, partition: PartitionId) -> bool {
         let wall = self.context.clock.wall();
-        let may_delete = self.context.cleanup.of(partition.topic).delete;
+        let cleanup = &self.context.cleanup;
+        let deletable = match (cleanup.of(partition.topic).delete, cleanup.is_disk_short()) {
+            (false, _) => Deletable::Nothing,
+            (true, false) => Deletable::Stable,
+            (true, true) => Deletable::Committed,
+        };
         let mut has_deleted = false;
         let start = self.drive(partition, |core, log, _view, now, out| {
             if log.background_trim().is_none() {
-                has_deleted = core.apply_retention_if(may_delete, now, wall, log, out);
+                has_deleted = core.apply_retention_to(deletable, now, wall, log, out);
                 return None;
             }
-            let limit = core.begin_retention(may_delete, now, log)?;
+            let limit = core.begin_retention(deletable, now, log)?;
             let planned = log.background_trim()?.plan_retention(wall, limit);
             let start = planned
                 .map_err(|error| core.on_log_error(&error, out))
