@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-pub use names::{is_unprintable, quoted};
+pub use names::{is_unprintable, name_pattern, quoted};
 
 /// The byte order mark in UTF-8.
 pub const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

@@ -65,6 +65,13 @@ pub(crate) enum Op {
     TrackStarts,
     /// Like `Resolve`, with the transaction's first record.
     ResolveFrom(Inquiry, LogPoint),
+    /// Removes the id before its expiration time, if it has been idle since `since`. Its producers
+    /// stay fenced until that time.
+    Remove {
+        id: TransactionalId,
+        since: UnixMillis,
+        expiration_ms: i64,
+    },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! The coordinator's logic, without I/O: it queues operations, and acts on their results.
 
+mod expiry;
 mod progress;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,8 +23,6 @@ const MAX_OP_BYTES: usize = rivven_core_types::limits::MAX_COMMAND_BYTES - 1024;
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// The pause before a failed step is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The longest time between two searches for idle ids.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The limits of a [`crate::TransactionCoordinator`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +32,9 @@ pub struct TransactionConfig {
     pub max_timeout: Duration,
     /// How long an id without a transaction is kept. The default is 7 days.
     pub id_expiration: Duration,
-    /// The limit on [`TransactionsState::size_bytes`]. The default is 256 MiB.
+    /// The limit on [`TransactionsState::size_bytes`]. The default is 256 MiB. Once
+    /// [starts are tracked](crate::TransactionCoordinator::track_starts), the oldest idle ids expire
+    /// early above 3/4 of it.
     pub max_state_bytes: usize,
 }
 
@@ -199,6 +200,7 @@ impl<T> Core<T> {
         if self.is_leading && results.len() < batch.len() {
             self.barrier_at.get_or_insert(view.now + RETRY_PAUSE);
         }
+        self.note_size(view);
         let mut results = results.into_iter();
         for Proposal { op, caller, .. } in batch {
             let result = results.next().unwrap_or(Err(failure));
@@ -251,23 +253,6 @@ impl<T> Core<T> {
         }
     }
 
-    fn expire(&mut self, view: View<'_>) {
-        let expiration = self.config.id_expiration;
-        let millis = i64::try_from(expiration.as_millis()).unwrap_or(i64::MAX);
-        let since = UnixMillis(view.wall.0.saturating_sub(millis));
-        let idle = view.state.records();
-        let idle = idle.filter(|record| !record.is_active() && record.updated_at <= since);
-        let mut pause = (expiration / 10).clamp(RETRY_PAUSE, EXPIRY_INTERVAL);
-        for record in idle {
-            if self.queue.len() >= MAX_QUEUED_OPS / 8 {
-                pause = pause.min(Duration::from_secs(1));
-                break;
-            }
-            self.enqueue(Op::Expire(record.id.clone(), since), None);
-        }
-        self.expire_at = Some(view.now + pause);
-    }
-
     pub(crate) fn next_tick(&self) -> Option<MonoTime> {
         let due = self.due.first().map(|(at, _)| *at);
         let times = [due, self.barrier_at, self.expire_at];
@@ -287,6 +272,7 @@ fn size_of_op(op: &Op) -> usize {
         | Op::TimeOut(id, _)
         | Op::Complete(id, _)
         | Op::Expire(id, _)
+        | Op::Remove { id, .. }
         | Op::Abort(id) => (id, 0),
         Op::Act { id, action, .. } => match action {
             Action::AddPartitions(list) | Action::Verify(list) => {

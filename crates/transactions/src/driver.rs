@@ -303,6 +303,21 @@ impl TransactionCoordinator {
         Ok(self.call(Op::Abort(id.clone())).await? == Reply::Aborted)
     }
 
+    /// Removes an id, for an operator, and fences its producer. The next producer starts anew.
+    ///
+    /// # Errors
+    /// [`TransactionError::Concurrent`] if the id has a transaction in progress,
+    /// [`TransactionError::UnknownProducer`] if it does not exist, and
+    /// [`TransactionError::NotEnabled`] before [`Self::track_starts`].
+    pub async fn delete(&self, id: &TransactionalId) -> Result<(), TransactionError> {
+        if !self.state().tracks_starts() {
+            return Err(TransactionError::NotEnabled);
+        }
+        let always = rivven_core_types::UnixMillis(i64::MAX);
+        let removal = self.0.driver.access(|s| s.core.removal(id, always));
+        self.call(removal).await.map(drop)
+    }
+
     /// Aborts all open transactions, fences all producers, and gives each id a new producer id when
     /// it is next initialized. Call it after the Raft log has lost entries, as when it is restored
     /// from a backup: the partitions may know higher epochs and numbers.

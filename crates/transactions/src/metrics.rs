@@ -24,6 +24,8 @@ declare_metrics! {
         "Transactions that the coordinator aborted at their timeout";
     OVER_BUDGET: Counter = "rivven_transactions_over_budget_total", [],
         "Requests refused at limits.max_group_state_bytes";
+    REMOVED_EARLY: Counter = "rivven_transactions_ids_removed_early_total", [],
+        "Idle transactional ids that were deleted, or expired early to make room";
     MARKER_RETRIES: Counter = "rivven_transactions_marker_retries_total", [],
         "Attempts to write a transaction's markers that left some partition out";
 }
@@ -41,6 +43,7 @@ pub(crate) fn observe(op: &Op, result: &OpResult) {
             tracing::info!(transactional_id = ?id, "aborted a transaction at its timeout");
             TIMED_OUT.get().increment(1);
         }
+        (Op::Remove { .. }, Ok(_)) => REMOVED_EARLY.get().increment(1),
         (Op::Abort(id), Ok(Reply::Aborted)) => {
             tracing::info!(transactional_id = ?id, "aborted a transaction for an operator");
             ENDED.with(["abort"]).increment(1);

@@ -1,6 +1,7 @@
 //! The snapshot format: a header, and then one record per id. Each is a little-endian `u32` length
 //! followed by the versioned `wire` encoding. In a state that tracks starts, the header has a later
-//! version, and each record is followed by its [`Starts`].
+//! version, and each record is followed by its [`Starts`]. Once an id was removed early, the header
+//! has the version after that, and the end of the fence follows it.
 
 use std::io::{self, Read, Write};
 
@@ -15,6 +16,8 @@ use crate::state::TransactionsState;
 
 /// The version of the header of a state that tracks starts.
 const WITH_STARTS: u8 = VERSION + 1;
+/// The same, once an id was removed early.
+const WITH_FENCE: u8 = VERSION + 2;
 /// The maximum size of a record. It fits the three largest transactions that an id can have.
 const MAX_RECORD_BYTES: u32 = 32 * 1024 * 1024;
 
@@ -34,12 +37,15 @@ impl FrozenState for TransactionsState {
             records: self.records().len() as u64,
             hash: self.hash(),
         };
-        let version = if self.tracks_starts {
-            WITH_STARTS
-        } else {
-            VERSION
+        let version = match (self.fenced_until, self.tracks_starts) {
+            (Some(_), _) => WITH_FENCE,
+            (None, true) => WITH_STARTS,
+            (None, false) => VERSION,
         };
         write(sink, version, &header)?;
+        if let Some(until) = self.fenced_until {
+            write(sink, VERSION, &(until, self.tracks_starts))?;
+        }
         for record in self.records() {
             write(sink, VERSION, record)?;
             if self.tracks_starts {
@@ -59,13 +65,16 @@ impl TransactionsState {
     pub fn read_from(image: &mut dyn Read) -> Result<Self, RestoreError> {
         let bytes = read_bytes(image)?;
         let mut state = Self::default();
-        state.tracks_starts = bytes.first() == Some(&WITH_STARTS);
-        let version = if state.tracks_starts {
-            WITH_STARTS
-        } else {
-            VERSION
+        let version = match bytes.first() {
+            Some(&later @ (WITH_STARTS | WITH_FENCE)) => later,
+            _ => VERSION,
         };
         let header: Header = wire::decode(version, &bytes, bytes.len())?;
+        state.tracks_starts = version == WITH_STARTS;
+        if version == WITH_FENCE {
+            let (until, tracks_starts) = read(image)?;
+            (state.fenced_until, state.tracks_starts) = (Some(until), tracks_starts);
+        }
         (state.applied, state.generation) = (header.applied, header.generation);
         for _ in 0..header.records {
             let mut record: ProducerRecord = read(image)?;

@@ -4,7 +4,7 @@ mod apply;
 mod transitions;
 
 use rivven_core_types::transaction::TransactionalId;
-use rivven_core_types::{LogIndex, ProducerId};
+use rivven_core_types::{LogIndex, ProducerId, UnixMillis};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::record::ProducerRecord;
@@ -22,6 +22,9 @@ pub struct TransactionsState {
     /// The last generation that retired all producer ids.
     pub(crate) generation: u64,
     pub(crate) tracks_starts: bool,
+    /// When the last id that was removed early would have expired. Until then, a producer that
+    /// claims an unknown id may be a zombie.
+    pub(crate) fenced_until: Option<UnixMillis>,
     pub(crate) applied: LogIndex,
     hash: u64,
     bytes: usize,
@@ -66,7 +69,11 @@ impl TransactionsState {
     /// A hash of the state. It is 0 for a state that holds nothing.
     pub const fn hash(&self) -> u64 {
         let settings = self.generation ^ (self.tracks_starts as u64) << 63;
-        self.hash.wrapping_add(settings)
+        let fenced_until = match self.fenced_until {
+            Some(UnixMillis(time)) => time.cast_unsigned().rotate_left(16),
+            None => 0,
+        };
+        self.hash.wrapping_add(settings ^ fenced_until)
     }
 
     /// The estimated memory of the state, in bytes.

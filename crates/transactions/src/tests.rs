@@ -1,5 +1,6 @@
 //! A coordinator on an in-memory log, with partitions that can be taken offline.
 
+mod expiry;
 mod golden;
 mod markers;
 mod model;

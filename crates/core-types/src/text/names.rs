@@ -7,6 +7,33 @@ pub fn is_unprintable(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
+/// `name` with `*` in place of each number, so that the names which a program generates are equal.
+///
+/// ```
+/// use rivven_core_types::text::name_pattern;
+///
+/// assert_eq!(name_pattern("sink2-0-17"), "sink*-*-*");
+/// assert_eq!(name_pattern("feed.3fa85f64-beef"), "feed.*-*");
+/// ```
+pub fn name_pattern(name: &str) -> String {
+    let (mut pattern, mut follows_number) = (String::new(), false);
+    for part in name.split_inclusive(|c: char| !c.is_alphanumeric()) {
+        let word = part.trim_end_matches(|c: char| !c.is_alphanumeric());
+        // A part of a UUID may have only letters.
+        follows_number = !word.is_empty()
+            && word.chars().all(|c| c.is_ascii_hexdigit())
+            && (follows_number || word.contains(|c: char| c.is_ascii_digit()));
+        for (at, character) in part.char_indices() {
+            if !(character.is_ascii_digit() || follows_number && at < word.len()) {
+                pattern.push(character);
+            } else if !pattern.ends_with('*') {
+                pattern.push('*');
+            }
+        }
+    }
+    pattern
+}
+
 /// `name` in quotes, such that a shell turns it into exactly `name` again.
 ///
 /// It gets double quotes, or single quotes if a shell would change it between double ones. With an

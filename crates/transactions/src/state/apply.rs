@@ -5,7 +5,9 @@ use rivven_core_types::transaction::{
     Inquiry, Outcome, Participant, Producer, Protocol, Resolution, TransactionError,
     TransactionNumber, TransactionalId,
 };
-use rivven_core_types::{ApplyStop, CommittedEntry, PartitionId, ProducerEpoch, ProducerId, wire};
+use rivven_core_types::{
+    ApplyStop, CommittedEntry, PartitionId, ProducerEpoch, ProducerId, UnixMillis, wire,
+};
 
 use super::TransactionsState;
 use super::transitions::Step;
@@ -112,6 +114,11 @@ impl TransactionsState {
                     self.remove(&id);
                 }
             }
+            Op::Remove {
+                id,
+                since,
+                expiration_ms,
+            } => return self.remove_early(&id, since, expiration_ms),
             Op::Renew(generation) if generation > self.generation => {
                 self.generation = generation;
                 let before = self.clone();
@@ -122,6 +129,23 @@ impl TransactionsState {
             }
             Op::Renew(_) => {}
         }
+        Ok(Reply::Done)
+    }
+
+    fn remove_early(
+        &mut self,
+        id: &TransactionalId,
+        since: UnixMillis,
+        expiration_ms: i64,
+    ) -> OpResult {
+        let record = self.records.get(id);
+        let record = record.ok_or(TransactionError::UnknownProducer)?;
+        if record.is_active() || record.updated_at > since {
+            return Err(TransactionError::Concurrent);
+        }
+        let expires = UnixMillis(record.updated_at.0.saturating_add(expiration_ms));
+        self.fenced_until = self.fenced_until.max(Some(expires));
+        self.remove(id);
         Ok(Reply::Done)
     }
 
@@ -145,6 +169,9 @@ impl TransactionsState {
     ) -> OpResult {
         let spare = self.unused(spare);
         let Some(mut record) = self.records.get(&id).cloned() else {
+            if current.is_some() && self.fenced_until >= Some(step.now) {
+                return Err(TransactionError::Fenced);
+            }
             let Some(spare) = spare else {
                 return Ok(Reply::NeedsProducerId);
             };
