@@ -71,7 +71,7 @@ struct How {
 /// A config that can be set for the whole cluster.
 #[derive(Debug, Clone, Copy)]
 struct Key<'a> {
-    /// Its name at a topic.
+    /// Its name at a topic or a share group.
     name: &'a str,
     /// Its name at Kafka's brokers, under which the cluster stores it.
     broker_name: &'a str,
@@ -82,9 +82,11 @@ impl<'a> Key<'a> {
     fn all() -> impl Iterator<Item = Self> {
         let of_topics = ConfigKey::TOPIC.iter().map(|key| (key, key.cluster_name()));
         let throttles = ConfigKey::BROKER.iter().map(|key| (key, Some(key.name())));
-        of_topics.chain(throttles).filter_map(|(key, broker_name)| {
+        let others = ConfigKey::CLUSTER.iter().map(|key| (key, Some(key.name())));
+        let all = of_topics.chain(throttles).chain(others);
+        all.filter_map(|(key, broker_name)| {
             Some(Self {
-                name: key.name(),
+                name: key.name().trim_start_matches("group."),
                 broker_name: broker_name?,
                 built_in: key.default_value(),
             })

@@ -6,6 +6,7 @@
 
 pub mod batch_rules;
 mod consumer;
+pub(crate) mod dead_letters;
 mod error;
 mod fetch;
 mod group;

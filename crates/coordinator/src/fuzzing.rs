@@ -147,6 +147,7 @@ fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 4] {
         has_more: true,
     };
     let log = LogReport {
+        trailing_markers: 0,
         leader_epoch: LeaderEpoch::new(2),
         log_start: Offset::ZERO,
         high_watermark: Offset::MAX,
@@ -155,6 +156,7 @@ fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 4] {
     };
     let groups = vec![GroupReport {
         is_share_group: false,
+        activity: None,
         id: "readers".to_owned(),
         state: "Empty".to_owned(),
         members: 0,
@@ -163,6 +165,7 @@ fn report_samples(partition: PartitionId) -> [Result<Bytes, RpcError>; 4] {
     let changes = Changes {
         logs: vec![(partition, log); 2],
         groups: Some((9, GroupsReport { groups, count: 1 })),
+        locked: Vec::new(),
     };
     let access = AccessReport {
         open_listeners: vec!["default (0.0.0.0:9092)".to_owned()],

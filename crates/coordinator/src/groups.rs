@@ -3,6 +3,7 @@
 //! `leadership` and `lookup` serve every coordinator on that Raft group. A further one implements
 //! `Role`, and is passed to `GroupService::share_with`.
 
+pub(crate) mod budget;
 mod catalog;
 mod leadership;
 mod lookup;

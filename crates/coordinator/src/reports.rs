@@ -4,6 +4,8 @@
 //! A node does nothing for this until a [`ReportCollector`] asks. Reports are hints: no protocol
 //! depends on them.
 
+pub(crate) mod activity;
+mod budgets;
 mod collector;
 mod evidence;
 mod led_logs;
@@ -19,6 +21,8 @@ use rivven_core_types::{Address, LeaderEpoch, NodeName, Offset, PartitionId, Rpc
 use rivven_metadata::LevelRange;
 use serde::{Deserialize, Serialize};
 
+pub use activity::GroupActivity;
+pub use budgets::{BudgetKind, BudgetReport};
 pub use collector::ReportCollector;
 pub use evidence::{Blame, ClientEvent, Evidence, FaultReport, ListenerReport, Service};
 pub(crate) use server::handle;
@@ -155,6 +159,10 @@ pub struct LogReport {
     pub log_end: Offset,
     /// The size of the log, in bytes.
     pub size_bytes: u64,
+    /// The number of transaction markers at the end of the log. An older build reports none.
+    // It travels after the changes, and only to callers that ask for it.
+    #[serde(skip)]
+    pub trailing_markers: u8,
 }
 
 /// The committed offsets of the consumer groups.
@@ -184,6 +192,10 @@ pub struct GroupReport {
     // It travels as a prefix of `state`, which keeps the encoding of consumer groups.
     #[serde(skip)]
     pub is_share_group: bool,
+    /// What it has done lately. An older build does not report it.
+    // It travels after the changes, and only to callers that ask for it.
+    #[serde(skip)]
+    pub activity: Option<GroupActivity>,
 }
 
 const SHARE_PREFIX: &str = "share:";
@@ -220,4 +232,6 @@ pub struct ClusterReport {
     pub groups: Arc<GroupsReport>,
     /// The transactions that the nodes have reported in this call.
     pub transactions: TransactionsReport,
+    /// How many records the members of each share group hold. A group without any may be missing.
+    pub locked_records: BTreeMap<String, u64>,
 }

@@ -85,6 +85,7 @@ declare::cluster_config! {
         /// The failure domain of this node, for rack-aware placement.
         rack: Option<String>, Text, "The rack, for placement and follower reads";
         /// The directory for metadata and records. Default: `/var/lib/rivven`.
+        #[serde(default, deserialize_with = "lenient::one_directory")]
         data_dir: Option<PathBuf>, Path, "The data directory";
         /// The `host:port` on which the program serves its clients. The coordinator only publishes it.
         /// `rivven-node` listens there for Kafka clients, by default on `127.0.0.1:9092`. An embedded

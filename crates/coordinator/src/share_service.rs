@@ -15,10 +15,11 @@ use rivven_share_groups::{
 };
 
 use crate::broker::replicas::Replicas;
-use crate::config::StateLimits;
+use crate::client::dead_letters::DeadLetterTopics;
 use crate::context::NodeContext;
 use crate::groups::state_machine::SharedState;
 use crate::groups::{GroupService, Role};
+use crate::node::ClusterCoordinator;
 use ports::{Catalog, Logs};
 use store::Store;
 
@@ -80,13 +81,11 @@ impl ShareService {
         coordinator: ShareCoordinator,
         state: SharedState,
         replicas: Arc<Replicas>,
-        limits: StateLimits,
     ) -> Self {
         let store = Arc::new(Store {
             coordinator,
             groups: groups.clone(),
             state,
-            max_state_bytes: limits.max_group_state_bytes,
             own_name: context.name().clone(),
             rpc: context.rpc(),
             metadata: context.rafts.metadata().clone(),
@@ -107,8 +106,12 @@ impl ShareService {
     }
 
     /// Runs until the caller aborts it.
-    pub(crate) async fn run(self) {
-        tokio::join!(self.store.coordinator.run(), self.leader.run());
+    pub(crate) fn run(&self, node: &ClusterCoordinator) -> impl Future<Output = ()> + use<> {
+        let coordinator = self.store.coordinator.clone();
+        let leader = self.leader.run_with(Arc::new(DeadLetterTopics::new(node)));
+        async move {
+            tokio::join!(coordinator.run(), leader);
+        }
     }
 
     /// Handles `SHARE_GROUPS`.
@@ -137,6 +140,10 @@ impl ShareService {
     /// Opens a member's session for the partitions that this node leads.
     pub fn session(&self, group: &str) -> ShareSession {
         self.leader.session(group)
+    }
+
+    pub(crate) fn locked_records(&self) -> impl Iterator<Item = (String, u64)> + use<> {
+        self.leader.locked_records().into_iter()
     }
 
     /// The topics and the groups' configs in this node's metadata.

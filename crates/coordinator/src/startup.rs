@@ -123,7 +123,8 @@ impl ClusterCoordinator {
         });
         let network = network.await?;
         let rpc: Arc<dyn PeerRpc> = Arc::clone(&network.rpc) as _;
-        let (state, shared) = (StateWatch::default(), SharedState::default());
+        let state = StateWatch::default();
+        let shared = SharedState::new(limits.max_group_state_bytes);
         let gate = SharedGate::default();
         let gated: Arc<dyn PeerRpc> = Arc::new(GatedRpc {
             gate: gate.clone(),
@@ -212,7 +213,6 @@ impl ClusterCoordinator {
             share_coordinator,
             shared,
             Arc::clone(&replicas),
-            limits,
         );
         let inner = Arc::new(Inner {
             raft_stores,
@@ -294,7 +294,8 @@ impl ClusterCoordinator {
         // of offset commits must not delay the controller.
         tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
         tasks.spawn_data(inner.transactions.clone().run());
-        tasks.spawn_data(inner.share_groups.clone().run());
+        tasks.spawn_data(inner.share_groups.run(self));
+        tasks.spawn_data(crate::reports::activity::follow(self.clone()));
         for group in context.rafts.secondaries() {
             let metadata = context.rafts.metadata().clone();
             tasks.spawn_control(async move { group.follow_voters(&metadata).await });

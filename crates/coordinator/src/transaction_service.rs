@@ -36,6 +36,8 @@ use outbox::Outbox;
 const LEVEL: MetadataLevel = MetadataLevel::EIGHTH;
 /// The pause before a failed renewal of the producer ids is repeated.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(200);
+/// How often the coordinator learns its limit without a request.
+const BUDGET_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The transaction coordinator of a node, for a server that speaks Kafka's protocol. Applications use
 /// [`crate::Client::transactional_producer`]. Clones refer to the same service.
@@ -49,7 +51,7 @@ pub struct TransactionService(Arc<Inner>);
 struct Inner {
     coordinator: TransactionCoordinator,
     groups: GroupService,
-    shares: rivven_share_groups::ShareWatch,
+    state: SharedState,
     markers: Markers,
     outbox: Outbox,
     rpc: Arc<dyn PeerRpc>,
@@ -57,8 +59,6 @@ struct Inner {
     raft: RaftHandle,
     metadata: RaftHandle,
     cluster: StateWatch,
-    /// The limit on groups and transactions together.
-    max_state_bytes: usize,
     max_timeout: Duration,
     id_expiration: Duration,
 }
@@ -100,14 +100,13 @@ impl TransactionService {
         Self(Arc::new(Inner {
             coordinator,
             groups: groups.clone(),
-            shares: state.shares.clone(),
+            state: state.clone(),
             markers,
             outbox,
             rpc: context.rpc(),
             raft: context.rafts.get(RaftGroupId::GROUPS).clone(),
             metadata: context.rafts.metadata().clone(),
             cluster: context.state.clone(),
-            max_state_bytes: limits.max_group_state_bytes,
             max_timeout: limits.max_transaction_timeout,
             id_expiration: limits.transactional_id_expiration,
         }))
@@ -116,7 +115,21 @@ impl TransactionService {
     /// Runs the coordinator and the calls to other nodes until the caller aborts it.
     pub(crate) async fn run(self) {
         let (coordinator, outbox) = (self.0.coordinator.run(), self.0.outbox.run(&self));
-        tokio::join!(coordinator, outbox, self.renew_after_recoveries());
+        let renewals = self.renew_after_recoveries();
+        tokio::join!(coordinator, outbox, renewals, self.follow_budget());
+    }
+
+    /// Lets idle ids make room for groups even while no producer makes a request.
+    async fn follow_budget(&self) {
+        loop {
+            let room = self.0.state.room_of_transactions();
+            self.0.coordinator.set_max_state_bytes(room);
+            tokio::time::sleep(BUDGET_INTERVAL).await;
+        }
+    }
+
+    pub(crate) fn shared_state(&self) -> &SharedState {
+        &self.0.state
     }
 
     /// Ends the transactions that were open before a recovery, without waiting for a request.
@@ -249,6 +262,11 @@ impl TransactionService {
         }
     }
 
+    /// See [`TransactionCoordinator::delete`].
+    pub async fn delete(&self, id: &TransactionalId) -> Result<(), TransactionError> {
+        self.coordinator().await?.delete(id).await
+    }
+
     /// The coordinator, once it may propose a request.
     async fn coordinator(&self) -> Result<&TransactionCoordinator, TransactionError> {
         let (inner, coordinator) = (&self.0, &self.0.coordinator);
@@ -262,9 +280,7 @@ impl TransactionService {
         if self.may_track_starts() && !coordinator.state().tracks_starts() {
             coordinator.track_starts().await?;
         }
-        let groups =
-            inner.groups.applied_state().size_bytes() + inner.shares.current().size_bytes();
-        coordinator.set_max_state_bytes(inner.max_state_bytes.saturating_sub(groups));
+        coordinator.set_max_state_bytes(inner.state.room_of_transactions());
         Ok(coordinator)
     }
 

@@ -7,6 +7,7 @@ use rivven_core_types::{LeaderEpoch, PartitionId, TopicId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::counts::RecordCounts;
 use crate::error::ShareError;
 use crate::group::Member;
 use crate::progress::Progress;
@@ -67,6 +68,17 @@ pub(crate) enum Action {
     /// Like [`Self::Reset`], with the leader epoch in which each start offset holds. It fences the
     /// leaders of earlier epochs. Version 0.1.4 cannot decode it.
     ResetInEpochs(Vec<Start>),
+    /// Like [`Self::Write`], with the leader's counts since its claim. Version 0.1.4 cannot decode
+    /// it, nor the next one.
+    WriteWithCounts {
+        partition: PartitionId,
+        claim: u64,
+        sequence: u64,
+        progress: Progress,
+        counts: RecordCounts,
+    },
+    /// Records how many partitions each topic had when the group subscribed, unless that is known.
+    Subscribe(Vec<(TopicId, u32)>),
 }
 
 /// A start offset, with its partition's leader epoch if that is known.
@@ -81,6 +93,8 @@ pub(crate) fn size((group, action): &Op) -> usize {
         Action::Join(member) => member.bytes(),
         Action::Leave(member) => member.len(),
         Action::Write { progress, .. } => progress.bytes(),
+        Action::WriteWithCounts { progress, .. } => progress.bytes() + 2 * ITEM_BYTES,
+        Action::Subscribe(topics) => ITEM_BYTES * topics.len(),
         Action::Reset(offsets) => ITEM_BYTES * offsets.len(),
         Action::ResetInEpochs(starts) => (ITEM_BYTES + EPOCH_BYTES) * starts.len(),
         Action::DeleteOffsets(topics) => ITEM_BYTES * topics.len(),

@@ -2,6 +2,7 @@
 
 mod service;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -212,8 +213,13 @@ impl ShareCoordinator {
                 subscribes && *known != member
             }
         };
-        if is_changed {
-            self.act(&id, Action::Join(member.clone())).await?;
+        let topics = match &found {
+            Some((known, _)) if !subscribes => &known.topics,
+            _ => &member.topics,
+        };
+        let join = is_changed.then(|| Action::Join(member.clone()));
+        if join.is_some() || !self.new_topics(&id, topics).is_empty() {
+            self.act_and_subscribe(&id, join, topics).await?;
             found = find(&member.id);
         }
         let (member, group) = found.ok_or(ShareError::UnknownMember)?;
@@ -249,6 +255,9 @@ impl ShareCoordinator {
         if !offsets.iter().all(|(p, _)| self.catalog.has_topic(p.topic)) {
             return Err(ShareError::UnknownPartition);
         }
+        let topics: BTreeSet<_> = offsets.iter().map(|(p, _)| p.topic).collect();
+        let topics = topics.into_iter().map(|id| self.catalog.topic_name(id));
+        let topics: Vec<_> = topics.collect();
         let action = if epochs.is_empty() {
             Action::Reset(offsets)
         } else {
@@ -256,7 +265,7 @@ impl ShareCoordinator {
             let starts = starts.map(|(p, start)| (p, start, epochs.get(&p).copied()));
             Action::ResetInEpochs(starts.collect())
         };
-        self.act(group, action).await
+        self.act_and_subscribe(group, Some(action), &topics).await
     }
 
     /// Forgets the progress in these topics. The group must have no members.
@@ -278,10 +287,35 @@ impl ShareCoordinator {
     }
 
     async fn act(&self, group: &str, action: Action) -> Result<(), ShareError> {
+        self.act_and_subscribe(group, Some(action), &[]).await
+    }
+
+    fn new_topics(&self, group: &str, topics: &[String]) -> Vec<(TopicId, u32)> {
+        if !self.catalog.is_upgraded() {
+            return Vec::new();
+        }
+        let group = self.state().group(group).cloned().unwrap_or_default();
+        group.new_topics(topics, &*self.catalog)
+    }
+
+    /// Records in the same entry which partitions `topics` have, so that the group gets all records
+    /// of later ones.
+    async fn act_and_subscribe(
+        &self,
+        group: &str,
+        action: Option<Action>,
+        topics: &[String],
+    ) -> Result<(), ShareError> {
         let is_valid = (1..=MAX_GROUP_ID_BYTES).contains(&group.len());
         require(is_valid, "a group id has 1 to 32,767 bytes")?;
-        let result = self.commit(vec![(group.to_owned(), action)]).await?.pop();
-        result.ok_or(ShareError::Unavailable)?.map(drop)
+        let new = Some(self.new_topics(group, topics)).filter(|new| !new.is_empty());
+        let actions = action.into_iter().chain(new.map(Action::Subscribe));
+        let ops: Vec<_> = actions.map(|action| (group.to_owned(), action)).collect();
+        if ops.is_empty() {
+            return Ok(());
+        }
+        let mut results = self.commit(ops).await?.into_iter();
+        results.next().ok_or(ShareError::Unavailable)?.map(drop)
     }
 
     async fn commit(&self, ops: Vec<Op>) -> Outcome {
@@ -305,7 +339,7 @@ impl ShareCoordinator {
                     Err(ShareError::GroupNotFound)
                 }
                 Action::Claim(partition, _) => Ok(Some((group.clone(), partition))),
-                Action::Write { .. } => Ok(None),
+                Action::Write { .. } | Action::WriteWithCounts { .. } => Ok(None),
                 _ => Err(ShareError::InvalidRequest(
                     "a leader may only claim and write".to_owned(),
                 )),
@@ -329,7 +363,9 @@ impl ShareCoordinator {
                 let progress = record.ok_or(ShareError::Unavailable)?.progress.as_ref();
                 let bytes = progress.map_or(0, Progress::bytes);
                 room = room.checked_sub(bytes).ok_or(ShareError::Unavailable)?;
-                reply.progress = progress.cloned();
+                let is_new = state.group(&group).is_some_and(|g| g.predates(partition));
+                let from_start = is_new.then(|| Progress::at(0));
+                reply.progress = progress.cloned().or(from_start);
             }
             Ok(reply)
         };

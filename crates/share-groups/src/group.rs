@@ -6,6 +6,7 @@ use rivven_core_types::{LeaderEpoch, PartitionId, TopicId};
 use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
+use crate::counts::{RecordCounts, Tally};
 use crate::ports::ShareCatalog;
 use crate::progress::Progress;
 
@@ -16,6 +17,8 @@ pub type Assignment = Vec<(TopicId, Range<u32>)>;
 /// by these estimates, so they are part of the format.
 pub(crate) const RECORD_BYTES: usize = 256;
 const TOPIC_BYTES: usize = 32;
+/// The memory of a topic's number of partitions.
+pub(crate) const SUBSCRIPTION_BYTES: usize = 96;
 
 /// A member of a share group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +55,9 @@ pub(crate) struct PartitionRecord {
     pub(crate) sequence: u64,
     /// `None` until the first leader has chosen the start offset.
     pub(crate) progress: Option<Progress>,
+    /// A snapshot has it in an entry of its own.
+    #[serde(skip)]
+    pub(crate) tally: Tally,
 }
 
 impl PartitionRecord {
@@ -66,6 +72,8 @@ pub struct ShareGroup {
     pub(crate) epoch: i32,
     pub(crate) members: RedBlackTreeMapSync<String, Member>,
     pub(crate) partitions: RedBlackTreeMapSync<PartitionId, PartitionRecord>,
+    /// How many partitions each topic had when the group subscribed to it.
+    pub(crate) topics: RedBlackTreeMapSync<TopicId, u32>,
 }
 
 impl ShareGroup {
@@ -100,6 +108,37 @@ impl ShareGroup {
             record.progress.as_ref()?,
             record.leader.map(|(_, epoch)| epoch),
         ))
+    }
+
+    /// How many records were delivered again or given up, in all partitions.
+    pub fn counts(&self) -> RecordCounts {
+        let counts = self.partitions.values().map(|record| record.tally.total());
+        counts.fold(RecordCounts::default(), RecordCounts::plus)
+    }
+
+    /// Whether the partition was created after the group had subscribed to its topic.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn predates(&self, partition: PartitionId) -> bool {
+        let count = self.topics.get(&partition.topic);
+        count.is_some_and(|count| partition.index.get() >= *count)
+    }
+
+    /// Those of `topics` for which the group lacks the number of partitions that they had when it
+    /// subscribed, each with that number. It is 0 for a topic that has appeared under a subscriber.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn new_topics(
+        &self,
+        topics: &[String],
+        catalog: &dyn ShareCatalog,
+    ) -> Vec<(TopicId, u32)> {
+        let new = |name: &String| {
+            let (id, count) = catalog.topic(name)?;
+            (!self.topics.contains_key(&id)).then_some(())?;
+            let has_appeared = self.members().any(|m| m.topics.binary_search(name).is_ok())
+                && self.partitions.keys().all(|p| p.topic != id);
+            Some((id, if has_appeared { 0 } else { count }))
+        };
+        topics.iter().filter_map(new).collect()
     }
 
     /// The partitions of a member. A topic's subscribers divide it into equal shares, and each gets

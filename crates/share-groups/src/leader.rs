@@ -5,17 +5,19 @@
 //! acknowledgements and deliveries wait for a write, which fails once another leader has claimed.
 
 mod batches;
+mod dead_letters;
 mod fetch;
 mod session;
 mod table;
 mod writer;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use rivven_core_types::{BoxFuture, Clock, Unpoisoned};
-use tokio::sync::Notify;
+use rivven_core_types::{BoxFuture, Clock, TopicId, Unpoisoned};
+use tokio::sync::{Notify, Semaphore};
 
 use crate::ports::{PartitionLogs, ShareCatalog, ShareStore};
+pub use dead_letters::DeadLetters;
 pub use fetch::{Acquisition, Delivery, Fetched, ShareFetch};
 pub use session::ShareSession;
 use table::Table;
@@ -32,6 +34,10 @@ struct Shared {
     clock: Arc<dyn Clock>,
     table: Mutex<Table>,
     has_requests: Notify,
+    /// The running task owns it, because it may refer back to this leader.
+    dead_letters: OnceLock<Weak<dyn DeadLetters>>,
+    /// The turns to copy dead letters.
+    copies: Semaphore,
 }
 
 impl std::fmt::Debug for Shared {
@@ -41,6 +47,12 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Shared {
+    /// Where the group's dead letters of this topic go, if it keeps any.
+    fn dead_letters_of(&self, group: &str, topic: TopicId) -> Option<Arc<dyn DeadLetters>> {
+        let sink = self.dead_letters.get()?.upgrade()?;
+        sink.is_enabled(group, topic).then_some(sink)
+    }
+
     /// Changes the table, and wakes the writer for the first request.
     fn with_table<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock().unpoisoned();
@@ -68,6 +80,8 @@ impl ShareLeader {
             clock,
             table: Mutex::default(),
             has_requests: Notify::new(),
+            dead_letters: OnceLock::new(),
+            copies: Semaphore::new(dead_letters::MAX_COPIES),
         }))
     }
 
@@ -75,6 +89,25 @@ impl ShareLeader {
     pub fn run(&self) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.0);
         Box::pin(async move { shared.run().await })
+    }
+
+    /// Like [`Self::run`], and archives a rejected or exhausted record only after `dead_letters` has
+    /// stored it. Call it once, before the first fetch, and only if [`ShareCatalog::is_upgraded`] or
+    /// no group keeps dead letters.
+    pub fn run_with(&self, dead_letters: Arc<dyn DeadLetters>) -> BoxFuture<'static, ()> {
+        let shared = Arc::clone(&self.0);
+        shared
+            .dead_letters
+            .get_or_init(|| Arc::downgrade(&dead_letters));
+        Box::pin(async move {
+            let _kept = dead_letters;
+            shared.run().await;
+        })
+    }
+
+    /// How many records the members of each group hold, in the partitions that this leader serves.
+    pub fn locked_records(&self) -> std::collections::BTreeMap<String, u64> {
+        self.0.with_table(|table| table.locked())
     }
 
     /// Opens a session for one member. The group gets records once a member has joined it at the

@@ -5,6 +5,7 @@
 mod command;
 #[cfg(feature = "tokio")]
 mod coordinator;
+mod counts;
 mod error;
 mod group;
 #[cfg(feature = "tokio")]
@@ -22,10 +23,13 @@ mod window;
 
 #[cfg(feature = "tokio")]
 pub use coordinator::{Heartbeat, HeartbeatResponse, ShareCoordinator};
+pub use counts::RecordCounts;
 pub use error::ShareError;
 pub use group::{Assignment, Member, ShareGroup};
 #[cfg(feature = "tokio")]
-pub use leader::{Acquisition, Delivery, Fetched, ShareFetch, ShareLeader, ShareSession};
+pub use leader::{
+    Acquisition, DeadLetters, Delivery, Fetched, ShareFetch, ShareLeader, ShareSession,
+};
 #[cfg(feature = "tokio")]
 pub use metrics::METRICS;
 pub use ports::{
@@ -38,4 +42,4 @@ pub use rivven_core_types::{
 };
 pub use settings::{OffsetReset, ShareSettings};
 pub use state::{ShareState, ShareStateMachine, ShareWatch};
-pub use window::{Acknowledgement, Acquired, Demand, LogBatch, Outcomes, Window};
+pub use window::{Acknowledgement, Acquired, ArchiveReason, Demand, LogBatch, Outcomes, Window};

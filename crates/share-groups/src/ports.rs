@@ -31,6 +31,13 @@ pub trait ShareCatalog: Send + Sync + 'static {
         ShareSettings::default()
     }
 
+    /// Whether every Raft member runs version 0.1.5 or later. Only then are
+    /// [counts](crate::ShareGroup::counts) stored, and does a group get all records of a partition
+    /// that is created after it has subscribed.
+    fn is_upgraded(&self) -> bool {
+        false
+    }
+
     /// The leader epochs of these partitions, at least as new as at the time of the call. A reset
     /// stores them, so that the group notices if a log then loses its tail. In a partition that is
     /// left out, the group notices only a loss after its next fetch.

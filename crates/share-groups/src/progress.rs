@@ -23,7 +23,8 @@ pub struct Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) length: i64,
-    /// The deliveries that have ended. `None` if the records are acknowledged or archived.
+    /// The deliveries that have ended. `None` if the records are acknowledged or archived, and below
+    /// -1 if they wait for their dead letters.
     pub(crate) deliveries: Option<i16>,
 }
 
@@ -46,7 +47,7 @@ impl TryFrom<Fields> for Progress {
         }: Fields,
     ) -> Result<Self, Self::Error> {
         let end = runs.iter().try_fold(start, |at, run| {
-            let is_valid = run.length > 0 && run.deliveries.is_none_or(|count| count >= 0);
+            let is_valid = run.length > 0 && run.deliveries != Some(-1);
             at.checked_add(run.length).filter(|_| is_valid)
         });
         let is_bounded = runs.len() <= MAX_RUNS && epochs.len() <= MAX_EPOCHS;

@@ -6,10 +6,11 @@ mod snapshot;
 
 use std::sync::Arc;
 
-use rivven_core_types::{LogIndex, PartitionId, wire};
+use rivven_core_types::{LogIndex, PartitionId, TopicId, wire};
 use rpds::RedBlackTreeMapSync;
 
-use crate::group::{Member, PartitionRecord, RECORD_BYTES, ShareGroup};
+use crate::counts::Tally;
+use crate::group::{Member, PartitionRecord, RECORD_BYTES, SUBSCRIPTION_BYTES, ShareGroup};
 pub use machine::{ShareStateMachine, ShareWatch};
 
 /// All share groups. Cloning it takes constant time.
@@ -99,11 +100,29 @@ impl ShareState {
         }
     }
 
+    fn set_topic(&mut self, id: &str, topic: TopicId, new: Option<u32>) {
+        let Some(ShareGroup { topics, .. }) = self.groups.get_mut(id) else {
+            return;
+        };
+        let digest = |count| (wire::hash(4, &(id, topic, count)), SUBSCRIPTION_BYTES);
+        self.totals
+            .replace(topics.get(&topic).copied(), new, digest);
+        match new {
+            Some(new) => topics.insert_mut(topic, new),
+            None => drop(topics.remove_mut(&topic)),
+        }
+    }
+
     fn set_record(&mut self, id: &str, partition: PartitionId, new: Option<PartitionRecord>) {
         let Some(ShareGroup { partitions, .. }) = self.groups.get_mut(id) else {
             return;
         };
-        let digest = |r: &PartitionRecord| (wire::hash(2, &(id, partition, r)), r.bytes());
+        let digest = |r: &PartitionRecord| {
+            // Without counts, the hash is that of earlier releases.
+            let counts = (r.tally != Tally::default()).then(|| wire::hash(3, &(id, r.tally)));
+            let hash = wire::hash(2, &(id, partition, r)).wrapping_add(counts.unwrap_or(0));
+            (hash, r.bytes())
+        };
         self.totals
             .replace(partitions.get(&partition), new.as_ref(), digest);
         match new {

@@ -1,5 +1,6 @@
 //! A coordinator on a log that commits at once, and partition leaders in memory.
 
+mod dead_letters;
 mod formats;
 mod groups;
 mod leaders;
@@ -55,6 +56,7 @@ struct Cluster {
     machine: Mutex<(Box<dyn StateMachine>, u64)>,
     is_down: AtomicBool,
     is_deleted: AtomicBool,
+    is_upgraded: AtomicBool,
     /// The leader epoch that the catalog reports for all partitions.
     epoch: Mutex<Option<LeaderEpoch>>,
 }
@@ -97,6 +99,10 @@ impl Proposer for Cluster {
 impl ShareCatalog for Cluster {
     fn topic(&self, name: &str) -> Option<(TopicId, u32)> {
         Some((TOPIC, name.parse().ok()?))
+    }
+
+    fn is_upgraded(&self) -> bool {
+        self.is_upgraded.load(Relaxed)
     }
 
     fn has_topic(&self, _: TopicId) -> bool {
@@ -216,6 +222,7 @@ impl World {
             machine: Mutex::new((Box::new(ShareStateMachine::new(state.clone())), 0)),
             is_down: false.into(),
             is_deleted: false.into(),
+            is_upgraded: false.into(),
             epoch: Mutex::default(),
         });
         let coordinator = ShareCoordinator::new(
@@ -255,6 +262,13 @@ impl World {
     }
 
     fn leader(&self, epoch: i32, log: &[i32]) -> (ShareLeader, Arc<Broker>) {
+        let (leader, broker) = self.idle_leader(epoch, log);
+        tokio::spawn(leader.run());
+        (leader, broker)
+    }
+
+    /// A leader that does not run yet.
+    fn idle_leader(&self, epoch: i32, log: &[i32]) -> (ShareLeader, Arc<Broker>) {
         let broker = Arc::new(Broker {
             epoch: LeaderEpoch::new(epoch),
             log: log.to_vec().into(),
@@ -268,7 +282,6 @@ impl World {
             self.cluster.clone(),
             self.cluster.clone(),
         );
-        tokio::spawn(leader.run());
         (leader, broker)
     }
 

@@ -1,5 +1,7 @@
 //! One group's view of one partition: the records in flight, their locks and their delivery counts.
 
+#[cfg(feature = "tokio")]
+mod archiving;
 mod spans;
 mod terms;
 
@@ -11,7 +13,7 @@ use crate::error::{ShareError, require};
 use crate::progress::{MAX_EPOCHS, Progress, Run};
 use crate::settings::ShareSettings;
 use spans::{Lock, Spans, State};
-pub use terms::{Acknowledgement, Acquired, Demand, LogBatch, Outcomes};
+pub use terms::{Acknowledgement, Acquired, ArchiveReason, Demand, LogBatch, Outcomes};
 
 /// The upper bound of [`ShareSettings::max_locks`]. Each write stores the whole window.
 const MAX_LOCKS: u32 = 10_000;
@@ -25,6 +27,9 @@ pub struct Window {
     pub(crate) settings: ShareSettings,
     /// Whether only records that were read before may be acquired.
     pub(crate) is_paused: bool,
+    /// Whether a record that is given up waits for its dead letter.
+    pub(crate) keeps_dead_letters: bool,
+    is_archiving: bool,
     spans: Spans,
     epochs: Vec<(LeaderEpoch, i64)>,
     /// The records from the start offset on, including the finished ones.
@@ -43,12 +48,14 @@ impl Window {
     pub fn new(progress: Progress, settings: ShareSettings) -> Self {
         let mut spans = Spans::new(progress.start);
         for run in progress.runs {
-            let state = run.deliveries.map_or(State::Finished(0), State::Available);
+            let state = State::from_stored(run.deliveries);
             spans.set(spans.end..spans.end + run.length, state);
         }
         let mut window = Self {
             settings,
             is_paused: false,
+            keeps_dead_letters: false,
+            is_archiving: false,
             spans,
             epochs: progress.epochs,
             records: 0,
@@ -65,11 +72,7 @@ impl Window {
     pub fn progress(&self) -> Progress {
         let mut runs: Vec<Run> = Vec::new();
         for (offsets, state) in self.spans.all() {
-            let deliveries = match state {
-                State::Available(count) => Some(count),
-                State::Acquired(lock) => Some(lock.delivery - 1),
-                State::Finished(_) => None,
-            };
+            let deliveries = state.to_stored();
             let length = length(&offsets);
             match runs.last_mut() {
                 Some(last) if last.deliveries == deliveries => last.length += length,
@@ -92,6 +95,13 @@ impl Window {
     /// When to call [`Self::expire`]. `None` if no record is locked.
     pub const fn next_expiry(&self) -> Option<MonoTime> {
         self.next_expiry
+    }
+
+    /// The number of records that members hold.
+    pub fn locked(&self) -> u64 {
+        let spans = self.spans.all();
+        let locked = spans.filter(|(_, state)| matches!(state, State::Acquired(_)));
+        locked.map(|(at, _)| length(&at).unsigned_abs()).sum()
     }
 
     /// Returns the outcomes since the previous call.
@@ -236,7 +246,9 @@ impl Window {
             match kind {
                 Acknowledgement::Gap => self.outcomes.skipped += self.finish(offsets),
                 Acknowledgement::Accept => self.outcomes.accepted += self.finish(offsets),
-                Acknowledgement::Reject => self.outcomes.rejected += self.finish(offsets),
+                Acknowledgement::Reject => {
+                    self.outcomes.rejected += self.give_up(offsets, lock, ArchiveReason::Rejected);
+                }
                 Acknowledgement::Release => self.outcomes.released += self.unlock(offsets, lock),
                 Acknowledgement::Renew => self.relock(offsets, lock, now),
             }
@@ -289,6 +301,9 @@ impl Window {
         let sent_at =
             sent_at.filter(|_| held.iter().map(|(o, _)| length(o)).sum::<i64>() == expected);
         for (offsets, lock) in held {
+            if sent_at.is_some() && lock.delivery > 1 {
+                self.outcomes.redelivered += length(&offsets).unsigned_abs();
+            }
             match sent_at {
                 Some(now) => self.relock(offsets, lock, now),
                 None => self.spans.set(offsets, State::Available(lock.delivery - 1)),
@@ -341,11 +356,21 @@ impl Window {
     fn unlock(&mut self, offsets: Range<i64>, lock: Lock) -> u64 {
         if lock.delivery >= self.settings.delivery_limit {
             self.outcomes.first_exhausted.get_or_insert(offsets.start);
-            self.outcomes.exhausted += self.finish(offsets);
+            self.outcomes.exhausted += self.give_up(offsets, lock, ArchiveReason::Exhausted);
             return 0;
         }
         self.spans
             .set(offsets.clone(), State::Available(lock.delivery));
+        length(&offsets).unsigned_abs()
+    }
+
+    /// Returns the number of offsets.
+    fn give_up(&mut self, offsets: Range<i64>, lock: Lock, reason: ArchiveReason) -> u64 {
+        if !self.keeps_dead_letters {
+            return self.finish(offsets);
+        }
+        let state = State::Archiving(lock.delivery, reason);
+        self.spans.set(offsets.clone(), state);
         length(&offsets).unsigned_abs()
     }
 
@@ -384,9 +409,14 @@ impl Window {
     fn settle(&mut self) {
         self.spans.normalize();
         (self.records, self.first_available, self.next_expiry) = (0, None, None);
+        self.is_archiving = false;
         for (offsets, state) in self.spans.all() {
             self.records += match state {
                 State::Finished(records) => records,
+                State::Archiving(..) => {
+                    self.is_archiving = true;
+                    length(&offsets)
+                }
                 State::Available(_) => {
                     self.first_available.get_or_insert(offsets.start);
                     length(&offsets)

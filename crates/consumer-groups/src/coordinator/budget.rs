@@ -17,8 +17,8 @@ use crate::state::{Group, GroupsState};
 
 /// The default limit on [`GroupsState::size_bytes`].
 pub const DEFAULT_MAX_STATE_BYTES: usize = 256 * 1024 * 1024;
-/// Requests that create groups or offsets must leave 1/N of the state size limit free, so that
-/// consumers of existing groups can rejoin.
+/// Requests that create groups or offsets must leave 1/N of the groups' part of the state size limit
+/// free, so that consumers of existing groups can rejoin.
 const MEMBER_SHARE: usize = 8;
 /// Changes that are not applied yet may take 1/N of the state size limit before clients are told to
 /// retry.
@@ -96,6 +96,11 @@ impl Budget {
         self.pending.load(Ordering::Relaxed)
     }
 
+    fn limit_of_new(&self) -> usize {
+        let other = self.other.load(Ordering::Relaxed);
+        self.limit - self.limit.saturating_sub(other) / MEMBER_SHARE
+    }
+
     fn used(&self, state: &GroupsState) -> usize {
         state.size_bytes() + self.other.load(Ordering::Relaxed)
     }
@@ -119,7 +124,7 @@ impl Budget {
         let is_new = state.group(id).is_none();
         let growth = growth + if is_new { record_bytes(id) } else { 0 };
         let limit = if is_new || matches!(request, Request::Propose(_)) {
-            self.limit - self.limit / MEMBER_SHARE
+            self.limit_of_new()
         } else {
             self.limit
         };
@@ -138,7 +143,7 @@ impl Budget {
         let group = state.group(id);
         let head = group.map_or_else(|| record_bytes(id), |_| 0);
         let lasting = head + commit_growth(id, group, offsets);
-        self.fit(state, lasting, self.limit - self.limit / MEMBER_SHARE)?;
+        self.fit(state, lasting, self.limit_of_new())?;
         let each = record_bytes(id) + RECORD_OVERHEAD_BYTES;
         let copies = offsets.iter().map(|offset| each + offset.metadata.len());
         let staged = head + copies.sum::<usize>();

@@ -528,8 +528,11 @@ fn build(chunks: &[Chunk], sequence: Sequence) -> Result<RecordBatch, ClientErro
     let epoch = ProducerEpoch::new(sequence.epoch);
     let mut batch = BatchBuilder::new(base_timestamp).producer(sequence.id, epoch, sequence.next);
     for chunk in chunks {
-        for NewRecord { key, value, .. } in &chunk.records {
-            batch = batch.record(chunk.timestamp, key.as_deref(), value.as_deref());
+        for record in &chunk.records {
+            let (key, value) = (record.key.as_deref(), record.value.as_deref());
+            let headers = record.headers.iter();
+            let headers: Vec<_> = headers.map(|(k, v)| (&k[..], v.as_deref())).collect();
+            batch = batch.record_with_headers(chunk.timestamp, key, value, &headers);
         }
     }
     let built = batch.build_within(MAX_BATCH_BYTES);

@@ -15,6 +15,7 @@ use super::batch_rules::MAX_PLAIN_BYTES;
 pub struct NewRecord {
     pub(super) key: Option<Bytes>,
     pub(super) value: Option<Bytes>,
+    pub(super) headers: Vec<(Bytes, Option<Bytes>)>,
     pub(super) partition: Option<u32>,
 }
 
@@ -24,6 +25,7 @@ impl NewRecord {
         Self {
             key: None,
             value: Some(Bytes::copy_from_slice(value.as_ref())),
+            headers: Vec::new(),
             partition: None,
         }
     }
@@ -33,6 +35,7 @@ impl NewRecord {
         Self {
             key: Some(Bytes::copy_from_slice(key.as_ref())),
             value: None,
+            headers: Vec::new(),
             partition: None,
         }
     }
@@ -51,9 +54,14 @@ impl NewRecord {
         self
     }
 
-    /// The size of key and value together, in bytes.
+    /// The size of key, value and headers together, in bytes.
     pub(super) fn size(&self) -> usize {
-        self.key.iter().chain(&self.value).map(Bytes::len).sum()
+        /// An upper bound of the two lengths in a header.
+        const LENGTHS_BYTES: usize = 10;
+        let headers = self.headers.iter();
+        let headers = headers.flat_map(|(name, value)| value.iter().chain([name]));
+        let fields = self.key.iter().chain(&self.value).chain(headers);
+        fields.map(Bytes::len).sum::<usize>() + LENGTHS_BYTES * self.headers.len()
     }
 }
 

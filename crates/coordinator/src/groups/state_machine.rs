@@ -14,17 +14,51 @@ use rivven_core_types::{
 use rivven_share_groups::{GroupNames, ShareState, ShareWatch};
 use rivven_transactions::{TransactionsState, TransactionsWatch};
 
+use super::budget::Budget;
+
 /// Where the state machine publishes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedState {
     pub(crate) groups: GroupsWatch,
     pub(crate) transactions: TransactionsWatch,
     pub(crate) shares: ShareWatch,
-    /// The size of the transactions and the share groups.
+    /// How much of the budget the consumer groups must leave to the other two kinds.
     pub(crate) other_bytes: Arc<AtomicUsize>,
+    budget: Budget,
 }
 
 impl SharedState {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        let budget = Budget(max_bytes);
+        let shared = Self {
+            budget,
+            ..Self::default()
+        };
+        shared.divide_budget();
+        shared
+    }
+
+    /// The limit on the consumer groups.
+    pub(crate) fn room_of_groups(&self) -> usize {
+        let transactions = self.transactions.current().size_bytes();
+        (self.budget).room([transactions, self.shares.current().size_bytes()])
+    }
+
+    pub(crate) fn room_of_transactions(&self) -> usize {
+        let groups = self.groups.current().size_bytes();
+        (self.budget).room([groups, self.shares.current().size_bytes()])
+    }
+
+    pub(crate) fn room_of_shares(&self) -> usize {
+        let groups = self.groups.current().size_bytes();
+        (self.budget).room([groups, self.transactions.current().size_bytes()])
+    }
+
+    fn divide_budget(&self) {
+        let others = self.budget.0 - self.room_of_groups();
+        self.other_bytes.store(others, Ordering::Relaxed);
+    }
+
     pub(crate) fn state_machine(&self) -> Box<dyn StateMachine> {
         Box::new(Machine {
             groups: GroupsStateMachine::new(self.groups.publisher()),
@@ -77,8 +111,7 @@ impl Machine {
     fn publish_others(&self) {
         self.shared.transactions.publish(&self.transactions);
         self.shared.shares.publish(&self.shares);
-        let bytes = self.transactions.size_bytes() + self.shares.size_bytes();
-        self.shared.other_bytes.store(bytes, Ordering::Relaxed);
+        self.shared.divide_budget();
     }
 }
 

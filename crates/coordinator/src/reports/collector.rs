@@ -44,6 +44,7 @@ struct Received {
     groups_hash: u64,
     /// The transactions of the current collection.
     transactions: TransactionsReport,
+    locked: BTreeMap<String, u64>,
     /// The number of partitions of each topic when the metadata was first current. Any other
     /// partition has been created since, so all records in its first report are new.
     first_topics: Option<BTreeMap<TopicId, u32>>,
@@ -133,6 +134,7 @@ impl ReportCollector {
             new_records,
             groups: Arc::clone(&received.groups),
             transactions: std::mem::take(&mut received.transactions),
+            locked_records: std::mem::take(&mut received.locked),
         }
     }
 
@@ -251,7 +253,7 @@ impl Received {
         state: &ClusterState,
     ) -> BTreeMap<TopicId, u64> {
         let mut new_records = BTreeMap::new();
-        self.transactions = TransactionsReport::default();
+        (self.transactions, self.locked) = Default::default();
         for (name, seen, bodies) in sent {
             let decoded = bodies.iter().map(|body| Changes::decode(body));
             let Ok(decoded) = decoded.collect::<Result<Vec<_>, _>>() else {
@@ -262,6 +264,10 @@ impl Received {
             for (page, (changes, transactions)) in decoded.into_iter().enumerate() {
                 if page == 0 {
                     self.transactions.add(transactions);
+                    for (group, count) in changes.locked {
+                        let sum = self.locked.entry(group).or_default();
+                        *sum = sum.saturating_add(count);
+                    }
                 }
                 if let Some((hash, mut groups)) = changes.groups {
                     for group in &mut groups.groups {
@@ -329,6 +335,7 @@ mod tests {
                 high_watermark: Offset::new(high_watermark).unwrap(),
                 log_end: Offset::new(log_end).unwrap(),
                 size_bytes: 0,
+                trailing_markers: 0,
             };
             (
                 received.update(id, log),
@@ -352,6 +359,7 @@ mod tests {
             high_watermark: end,
             log_end: end,
             size_bytes: 0,
+            trailing_markers: 0,
         };
         let mut received = Received {
             first_topics: Some([(old, 1)].into()),

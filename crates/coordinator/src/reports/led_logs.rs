@@ -101,6 +101,7 @@ mod tests {
             high_watermark: Offset::new(9).unwrap(),
             log_end: Offset::new(9).unwrap(),
             size_bytes,
+            trailing_markers: 0,
         }
     }
 

@@ -4,33 +4,45 @@ use bytes::Bytes;
 use rivven_core_types::{PartitionId, RpcError, wire};
 use serde::{Deserialize, Serialize};
 
-use super::{AccessReport, Evidence, GroupsReport, LogReport, NodeReport, TransactionsReport};
+use super::{
+    AccessReport, Evidence, GroupActivity, GroupsReport, LogReport, NodeReport, TransactionsReport,
+};
 use crate::messages;
 
 /// Maximum number of logs in one response.
 pub(super) const MAX_LOGS: usize = 5_000;
 /// Maximum size of the groups in one response, in bytes.
 pub(super) const MAX_GROUP_BYTES: usize = 4 << 20;
+/// Maximum size of the locks in one response, in bytes.
+pub(super) const MAX_LOCK_BYTES: usize = 256 << 10;
 /// Maximum size of a response's body, in bytes.
-const MAX_BODY_BYTES: usize = MAX_GROUP_BYTES + (1 << 20);
+const MAX_BODY_BYTES: usize = MAX_GROUP_BYTES + MAX_LOCK_BYTES + (1 << 20);
 const BODY_VERSION: u8 = 1;
 /// The version of a body in which a [`TransactionsReport`] follows the changes.
 const WITH_TRANSACTIONS: u8 = 2;
+/// The version of a body in which [`Details`] follow those two.
+const WITH_DETAILS: u8 = 3;
+/// The trailing markers of each log in the changes, the activity of each group, and the locks.
+type Details = (Vec<u8>, Vec<Option<GroupActivity>>, Vec<(String, u64)>);
 /// The body of a request says which later parts of a report its sender can read: the first byte
 /// stands for the [`AccessReport`], the second for the [`LogRemarks`](super::LogRemarks), the
 /// third for the [`Evidence`]. The hash of the sender's settings may follow, and then a byte for the
-/// [`TransactionsReport`]. A build ignores the bytes that it does not know.
+/// [`TransactionsReport`] and one for the [`Details`]. A build ignores the bytes that it does not know.
 const WANTS_ALL: &[u8] = &[1, 1, 1];
 /// No access report starts with this byte, which would be its number of open listeners.
 const REMARKS_FOLLOW: u8 = 127;
 
 /// The body of a request for all parts. The response leaves out settings that have this hash.
 pub(super) fn wants_all(settings: [u8; 8]) -> Bytes {
-    [WANTS_ALL, &settings, &[1]].concat().into()
+    [WANTS_ALL, &settings, &[1, 1]].concat().into()
 }
 
 pub(super) fn wants_transactions(wants: &[u8]) -> bool {
     wants.get(WANTS_ALL.len() + size_of::<u64>()) == Some(&1)
+}
+
+pub(super) fn wants_details(wants: &[u8]) -> bool {
+    wants.get(WANTS_ALL.len() + size_of::<u64>() + 1) == Some(&1)
 }
 
 /// How much of a node's sequence of log changes the caller has seen.
@@ -107,6 +119,9 @@ pub(crate) struct Changes {
     pub(crate) logs: Vec<(PartitionId, LogReport)>,
     /// The groups, with the hash of their state.
     pub(crate) groups: Option<(u64, GroupsReport)>,
+    /// How many records each share group has locked at this node.
+    #[serde(skip)]
+    pub(crate) locked: Vec<(String, u64)>,
 }
 
 impl Changes {
@@ -127,11 +142,45 @@ impl Changes {
             .map_err(|e| RpcError::Malformed(e.to_string()))
     }
 
+    pub(super) fn encode_with_details(
+        &self,
+        transactions: &TransactionsReport,
+    ) -> Result<Bytes, RpcError> {
+        if *self == Self::default() {
+            return self.encode_with(transactions);
+        }
+        let groups = self.groups.iter().flat_map(|(_, report)| &report.groups);
+        let details: Details = (
+            self.logs.iter().map(|(_, l)| l.trailing_markers).collect(),
+            groups.map(|group| group.activity).collect(),
+            self.locked.clone(),
+        );
+        wire::encode(WITH_DETAILS, &(self, transactions, details), MAX_BODY_BYTES)
+            .map_err(|e| RpcError::Malformed(e.to_string()))
+    }
+
+    fn with_details(mut self, (markers, activities, locked): Details) -> Self {
+        self.locked = locked;
+        for ((_, log), markers) in self.logs.iter_mut().zip(markers) {
+            log.trailing_markers = markers;
+        }
+        let groups = self.groups.iter_mut().flat_map(|(_, all)| &mut all.groups);
+        for (group, activity) in groups.zip(activities) {
+            group.activity = activity;
+        }
+        self
+    }
+
     pub(crate) fn decode(body: &[u8]) -> Result<(Self, TransactionsReport), RpcError> {
         let alone = |changes| (changes, TransactionsReport::default());
         let decoded = match body.first() {
             None => Ok(alone(Self::default())),
             Some(&WITH_TRANSACTIONS) => wire::decode(WITH_TRANSACTIONS, body, MAX_BODY_BYTES),
+            Some(&WITH_DETAILS) => wire::decode(WITH_DETAILS, body, MAX_BODY_BYTES).map(
+                |(changes, transactions, details)| {
+                    (Self::with_details(changes, details), transactions)
+                },
+            ),
             Some(_) => wire::decode(BODY_VERSION, body, MAX_BODY_BYTES).map(alone),
         };
         decoded.map_err(|e| RpcError::Malformed(e.to_string()))
@@ -145,8 +194,33 @@ mod tests {
     #[test]
     fn no_request_of_an_older_build_asks_for_transactions() {
         let wants = wants_all([1; 8]);
-        assert!(wants_transactions(&wants));
-        assert!((0..wants.len()).all(|length| !wants_transactions(&wants[..length])));
+        assert!(wants_transactions(&wants) && wants_details(&wants));
+        let third = &wants[..wants.len() - 1];
+        assert!(wants_transactions(third) && !wants_details(third));
+        assert!((0..third.len()).all(|length| !wants_transactions(&wants[..length])));
+    }
+
+    #[test]
+    fn the_activity_of_a_group_reaches_only_callers_that_ask_for_it() {
+        let report = |activity| {
+            let group = super::super::GroupReport {
+                id: "g".to_owned(),
+                state: "Empty".to_owned(),
+                members: 0,
+                offsets: Vec::new(),
+                is_share_group: false,
+                activity,
+            };
+            let (groups, count) = (vec![group], 1);
+            Changes {
+                groups: Some((7, GroupsReport { groups, count })),
+                ..Changes::default()
+            }
+        };
+        let (with, none) = (report(Some(Default::default())), Default::default());
+        let received = |body: Result<Bytes, _>| Changes::decode(&body.unwrap()).unwrap().0;
+        assert_eq!(received(with.encode_with_details(&none)), with);
+        assert_eq!(received(with.encode_with(&none)), report(None));
     }
 
     #[test]

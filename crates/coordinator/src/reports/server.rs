@@ -12,9 +12,11 @@ use rivven_isr::{ReplicaRole, ReplicationManager};
 use rivven_raft_store::RaftState;
 use rivven_share_groups::ShareState;
 
+use super::activity::Trails;
 use super::led_logs::LedLogs;
 use super::messages::{
-    Changes, Cursor, MAX_GROUP_BYTES, MAX_LOGS, ReportReply, ReportRequest, wants_transactions,
+    Changes, Cursor, MAX_GROUP_BYTES, MAX_LOCK_BYTES, MAX_LOGS, ReportReply, ReportRequest,
+    wants_details, wants_transactions,
 };
 use super::{
     AccessReport, ClientPortReport, Evidence, GroupReport, GroupsReport, LogReport, NodeReport,
@@ -34,7 +36,7 @@ const MAX_REJECTED_PEERS: usize = 16;
 /// Maximum number of open listeners in a report.
 const MAX_OPEN_LISTENERS: usize = 16;
 /// Upper bounds of the encoded sizes of a group without its id and offsets, and of one offset.
-const GROUP_BYTES: usize = 48;
+const GROUP_BYTES: usize = 160;
 const OFFSET_BYTES: usize = 32;
 
 /// What a node keeps between requests for its report.
@@ -120,21 +122,35 @@ pub(super) async fn respond(
         let (logs, seen) = changed_logs(&node, request.seen);
         let state = node.groups().applied_state();
         let shares = node.share_groups().applied_state();
-        let hash = state.hash().wrapping_add(shares.hash());
+        let version = lock(node.trails()).version;
+        let hash = (state.hash().wrapping_add(shares.hash())).wrapping_add(version);
         let is_wanted = request.groups_unless.is_some_and(|h| h != hash);
         let reply = ReportReply {
             node: node_report(&node),
             seen,
             has_more: logs.len() == MAX_LOGS,
         };
-        let groups = is_wanted.then(|| (hash, groups_report(&state, &shares)));
+        let groups =
+            is_wanted.then(|| (hash, groups_report(&state, &shares, &lock(node.trails()))));
         let transactions = match wants_transactions(&wants) {
             true => TransactionsReport::of(&node, request.groups_unless.is_some()),
             false => TransactionsReport::default(),
         };
+        let locked = match wants_details(&wants) {
+            true => locked_records(&node),
+            false => Vec::new(),
+        };
+        let changes = Changes {
+            logs,
+            groups,
+            locked,
+        };
         Ok(RpcResponse {
             meta: reply.encode(&wants)?,
-            body: Changes { logs, groups }.encode_with(&transactions)?,
+            body: match wants_details(&wants) {
+                true => changes.encode_with_details(&transactions)?,
+                false => changes.encode_with(&transactions)?,
+            },
         })
     });
     work.await.unwrap_or(Err(RpcError::Shutdown))
@@ -165,12 +181,17 @@ fn changed_logs(
 
 fn log_report(replication: &ReplicationManager, id: PartitionId) -> Option<LogReport> {
     let status = replication.status(id)?;
+    // The log may have grown between the two calls.
+    let markers = replication.trailing_markers(id);
+    let markers = markers.filter(|markers| markers.end == status.log_end);
+    let markers = markers.map_or(0, |markers| markers.end.since(markers.start));
     (status.role == ReplicaRole::Leader).then_some(LogReport {
         leader_epoch: status.leader_epoch,
         log_start: status.log_start,
         high_watermark: status.high_watermark,
         log_end: status.log_end,
         size_bytes: status.size_bytes,
+        trailing_markers: u8::try_from(markers).unwrap_or(u8::MAX),
     })
 }
 
@@ -233,7 +254,7 @@ fn storage_fault(node: &ClusterCoordinator) -> Option<String> {
     ))
 }
 
-fn groups_report(state: &GroupsState, shares: &ShareState) -> GroupsReport {
+fn groups_report(state: &GroupsState, shares: &ShareState, trails: &Trails) -> GroupsReport {
     let (mut room, mut groups) = (MAX_GROUP_BYTES, Vec::new());
     let mut fits = |id: &str, offsets: usize| {
         let left = room.checked_sub(GROUP_BYTES + id.len() + OFFSET_BYTES * offsets);
@@ -253,6 +274,7 @@ fn groups_report(state: &GroupsState, shares: &ShareState) -> GroupsReport {
             members: group.members().len(),
             offsets: offsets.collect(),
             is_share_group: true,
+            activity: Some(trails.of_share_group(id, group)),
         });
     }
     for group in state
@@ -268,6 +290,7 @@ fn groups_report(state: &GroupsState, shares: &ShareState) -> GroupsReport {
             members: group.member_count(),
             offsets: offsets.collect(),
             is_share_group: false,
+            activity: Some(trails.of_group(group)),
         });
     }
     groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
@@ -275,6 +298,14 @@ fn groups_report(state: &GroupsState, shares: &ShareState) -> GroupsReport {
         groups,
         count: state.group_count() + shares.groups().len(),
     }
+}
+
+fn locked_records(node: &ClusterCoordinator) -> Vec<(String, u64)> {
+    let fitting = (node.share_groups().locked_records()).scan(MAX_LOCK_BYTES, |room, locked| {
+        *room = room.checked_sub(locked.0.len() + OFFSET_BYTES)?;
+        Some(locked)
+    });
+    fitting.collect()
 }
 
 fn shortened(text: &str) -> String {

@@ -251,6 +251,9 @@ section! {
         /// A token's `aud` must have one of these values.
         #[serde(default, deserialize_with = "lenient::addresses")]
         audience: Vec<String>, List("NAME,...", &[',']), "The audiences of which a token must name one";
+        /// Whether a token without `aud` is accepted. Default: false.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        allow_no_audience: Option<bool>, Switch, "Whether a token without an audience is accepted";
         /// The claim that holds the user's name. Default: `sub`.
         principal_claim: Option<String>, Text, "The claim that holds the user's name";
         /// By how much the provider's clock may differ: 0 to 3,600. Default: 30.

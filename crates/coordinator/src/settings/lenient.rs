@@ -1,6 +1,7 @@
 //! Deserializers that accept the ways in which people write a setting.
 
 use std::fmt;
+use std::path::PathBuf;
 
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{DeserializeOwned, Error, IntoDeserializer as _, SeqAccess, Visitor};
@@ -58,6 +59,43 @@ pub(super) fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String
 /// A list of texts that may contain commas, or one such text.
 pub(super) fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     from.deserialize_any(List(&[]))
+}
+
+/// What to do instead of giving a list of directories.
+pub(super) const ONE_DIRECTORY: &str = "a node has one data directory; join several disks with \
+    RAID or LVM, or run one node for each";
+
+/// A path. A list gets advice.
+pub(super) fn one_directory<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<PathBuf>, D::Error> {
+    struct Directory;
+
+    impl<'de> Visitor<'de> for Directory {
+        type Value = Option<PathBuf>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "a path: {ONE_DIRECTORY}")
+        }
+
+        fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+            from.deserialize_string(self)
+        }
+
+        fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+            Ok(Some(text.into()))
+        }
+
+        fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+
+        fn visit_none<E: Error>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+    }
+
+    from.deserialize_option(Directory)
 }
 
 /// A list, or a text that these characters divide.

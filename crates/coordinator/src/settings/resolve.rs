@@ -85,6 +85,19 @@ impl ClusterConfig {
         check.finish(resolved)
     }
 
+    /// Refuses a list like Kafka's `log.dirs`. A directory that exists may have any name.
+    fn check_data_dir(&self, check: &Checker<'_>) {
+        let Some(dir) = &self.data_dir else { return };
+        let missing = dir.ancestors().take_while(|dir| !dir.exists());
+        let mut names = missing.filter_map(std::path::Path::file_name);
+        if names.any(|name| name.to_string_lossy().contains(',')) {
+            let advice = super::lenient::ONE_DIRECTORY;
+            let reason =
+                format!("{advice}. If the comma is part of the name, create the directory");
+            check.invalid(dir.display(), "cluster.data_dir", reason);
+        }
+    }
+
     /// Runs every check, also after one has failed.
     fn check_all(
         &self,
@@ -93,6 +106,7 @@ impl ClusterConfig {
         memory: Option<u64>,
     ) -> Option<Resolved> {
         let name = check.keep(self.name());
+        self.check_data_dir(check);
         let is_embedded = matches!(host, Host::Embedded { .. });
         let cluster = self.cluster_endpoint(is_embedded);
         let admin = self.admin_addr.as_deref();

@@ -24,8 +24,8 @@ use crate::broker::replicas::Replicas;
 use crate::context::NodeContext;
 use crate::raft::state_watch::StateWatch;
 
-/// The metadata level from which every node can apply a reset with leader epochs.
-const RESET_EPOCHS_LEVEL: MetadataLevel = MetadataLevel::TENTH;
+/// The metadata level from which every node can apply the commands of version 0.1.5.
+const UPGRADED_LEVEL: MetadataLevel = MetadataLevel::TENTH;
 /// How long a reset waits for this node's metadata to be current.
 const BARRIER_DEADLINE: Duration = Duration::from_secs(3);
 
@@ -68,7 +68,16 @@ impl ShareCatalog for Catalog {
         let configs = cluster
             .configs()
             .get(&ConfigResource::Group(group.to_owned()));
-        ShareSettings::from_configs(|key| configs.get(key).map(String::as_str))
+        let defaults = cluster.configs().get(&ConfigResource::Cluster);
+        let default = |key: &str| {
+            let mut all = defaults.iter();
+            all.find_map(|(name, value)| (name.strip_prefix("group.")? == key).then_some(value))
+        };
+        ShareSettings::from_configs(|key| Some(configs.get(key).or_else(|| default(key))?))
+    }
+
+    fn is_upgraded(&self) -> bool {
+        self.cluster.current().level() >= UPGRADED_LEVEL
     }
 
     fn leader_epochs(
@@ -80,7 +89,7 @@ impl ShareCatalog for Catalog {
             let barrier = self.metadata.read_barrier(BARRIER_DEADLINE).await;
             barrier.map_err(|_| ShareError::Unavailable)?;
             let cluster = self.cluster.current();
-            if cluster.level() < RESET_EPOCHS_LEVEL {
+            if cluster.level() < UPGRADED_LEVEL {
                 return Ok(BTreeMap::new());
             }
             let with_epoch = |id: PartitionId| Some((id, cluster.partition(&id)?.leader_epoch));

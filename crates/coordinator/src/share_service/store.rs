@@ -24,8 +24,6 @@ pub(super) struct Store {
     pub(super) coordinator: ShareCoordinator,
     pub(super) groups: GroupService,
     pub(super) state: SharedState,
-    /// The limit on all of `state`.
-    pub(super) max_state_bytes: usize,
     pub(super) own_name: NodeName,
     pub(super) rpc: Arc<dyn PeerRpc>,
     pub(super) metadata: RaftHandle,
@@ -50,14 +48,8 @@ impl Store {
                 ShareError::NotEnabled
             });
         }
-        let SharedState {
-            groups,
-            transactions,
-            ..
-        } = &self.state;
-        let others = groups.current().size_bytes() + transactions.current().size_bytes();
         self.coordinator
-            .set_state_limit(self.max_state_bytes, others);
+            .set_state_limit(self.state.room_of_shares(), 0);
         Ok(&self.coordinator)
     }
 

@@ -34,6 +34,10 @@ impl PartitionQuota {
         }
     }
 
+    pub(crate) const fn max(&self) -> usize {
+        self.max
+    }
+
     /// Takes the lock under which the replicas of a topic with many partitions are chosen. This
     /// node places only one such topic at a time.
     pub(crate) async fn placement_turn(&self) -> OwnedMutexGuard<()> {

@@ -1,5 +1,6 @@
 //! The consumer group APIs: membership in both protocols, offsets, and administration.
 
+mod activity;
 pub(super) mod classic;
 pub(super) mod consumer;
 pub(super) mod describe;

@@ -25,6 +25,10 @@ use crate::protocol::requests::{ListOffsetsPartitionRequest, ListOffsetsRequest}
 /// The newest version that `kafka-protocol` encodes. Version 11 has the same response.
 const LAST_ENCODED_VERSION: i16 = 10;
 
+/// The timestamp with which `rivven-node group` asks for the end of the last record. Transaction
+/// markers may lie between it and the latest offset.
+const END_OF_RECORDS: i64 = -10_000;
+
 type Listed = Result<Option<ListedOffset>, i16>;
 
 pub(super) fn start(context: &Context, call: Call, request: ListOffsetsRequest) -> Pending {
@@ -138,7 +142,19 @@ fn look_up(
         .with_leader_epoch(epoch)
         .with_isolation(isolation);
     let listed = AnyReader(broker).find_offset(id, request);
-    Box::pin(async move { listed.await.map_err(|e| e.list_offsets_code(version)) })
+    let node = broker
+        .node()
+        .filter(|_| partition.timestamp == END_OF_RECORDS);
+    let markers = node.and_then(|node| node.replication()?.trailing_markers(id));
+    Box::pin(async move {
+        let mut listed = listed.await.map_err(|e| e.list_offsets_code(version))?;
+        if let (Some(listed), Some(markers)) = (&mut listed, markers)
+            && listed.offset <= markers.end
+        {
+            listed.offset = listed.offset.min(markers.start);
+        }
+        Ok(listed)
+    })
 }
 
 enum Query {
@@ -153,7 +169,7 @@ enum Query {
 const fn query(version: i16, timestamp: i64) -> Query {
     match timestamp {
         0.. => Query::Lookup(OffsetTarget::Timestamp(timestamp)),
-        -1 => Query::Lookup(OffsetTarget::Latest),
+        -1 | END_OF_RECORDS => Query::Lookup(OffsetTarget::Latest),
         -2 => Query::Lookup(OffsetTarget::Earliest),
         -3 if version >= 7 => Query::Lookup(OffsetTarget::MaxTimestamp),
         -4 if version >= 8 => Query::Lookup(OffsetTarget::Earliest),

@@ -1,18 +1,27 @@
 //! Tells the program which clients are served and which are refused.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use rivven_coordinator::reports::{Blame, ClientEvent, Service};
+use rivven_core_types::Unpoisoned;
 
 use crate::identity::Identity;
+
+/// Maximum number of remembered users.
+const MAX_USERS: usize = 4_096;
 
 type Callback = Box<dyn Fn(ClientEvent<'_>) + Send + Sync>;
 
 /// The callback of [`KafkaServer::observe`](crate::KafkaServer::observe), once it is set.
 #[derive(Default)]
-pub(crate) struct Observer(OnceLock<Callback>);
+pub(crate) struct Observer {
+    callback: OnceLock<Callback>,
+    /// The users who have logged in with a password.
+    users: Mutex<BTreeSet<String>>,
+}
 
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -22,11 +31,11 @@ impl fmt::Debug for Observer {
 
 impl Observer {
     pub(crate) fn set(&self, callback: Callback) {
-        drop(self.0.set(callback));
+        drop(self.callback.set(callback));
     }
 
     pub(crate) fn tell(&self, event: ClientEvent<'_>) {
-        if let Some(callback) = self.0.get() {
+        if let Some(callback) = self.callback.get() {
             callback(event);
         }
     }
@@ -40,12 +49,23 @@ impl Observer {
         });
     }
 
-    /// Reports a failed login as a user that exists.
-    pub(crate) fn login_failed(&self, principal: &str) {
+    pub(crate) fn logged_in(&self, user: &str) {
+        let mut users = self.users.lock().unpoisoned();
+        if users.len() < MAX_USERS && !users.contains(user) {
+            users.insert(user.to_owned());
+        }
+    }
+
+    /// Reports a failed login as a user that `exists` or has logged in before. Any other name may be
+    /// a password.
+    pub(crate) fn login_failed(&self, user: &str, exists: bool) {
+        if !exists && !self.users.lock().unpoisoned().contains(user) {
+            return;
+        }
         self.tell(ClientEvent::Refused {
             blame: Blame::Client,
             what: "logins fail",
-            principal,
+            principal: rivven_auth::Principal::user(user).as_str(),
             service: Service::Login,
             subject: "",
             detail: "the audit log has the reason",

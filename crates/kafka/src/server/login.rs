@@ -97,11 +97,14 @@ pub(super) async fn log_in(
         () = tokio::time::sleep(LOGIN_TIMEOUT) => return Err(Close::LoginTimeout(LOGIN_TIMEOUT)),
         done = steps => done,
     };
-    if let Some(name) = sasl.as_ref().and_then(|sasl| sasl.refused_user.as_ref()) {
-        let observer = &context.admission.observer;
-        observer.login_failed(Principal::user(name).as_str());
+    let observer = &context.admission.observer;
+    if let Some(name) = sasl.as_mut().and_then(|sasl| sasl.refused_user.take()) {
+        observer.login_failed(&name, context.broker.security().user(&name).is_some());
     }
     let (stream, principal) = done?;
+    if let Some(user) = sasl.as_ref().and_then(|sasl| sasl.stored_user()) {
+        observer.logged_in(&user.name);
+    }
     if let Some(sasl) = &mut sasl {
         sasl.threads = context.admission.logins.renewals();
     }

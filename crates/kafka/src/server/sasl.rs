@@ -97,8 +97,8 @@ pub(crate) struct Sasl {
     is_unchecked: bool,
     granted: Option<Granted>,
     renewed: Option<Instant>,
-    /// The user as whom a login has failed, if that user exists. Any other name may be a password.
-    pub(super) refused_user: Option<String>,
+    /// The name with which a login has failed. It may be a password.
+    pub(super) refused_user: Option<Zeroizing<String>>,
 }
 
 impl Sasl {
@@ -389,8 +389,7 @@ impl Sasl {
         reason: &str,
     ) {
         self.state = State::Failed;
-        let known = user.filter(|name| self.broker.security().user(name).is_some());
-        self.refused_user = known.map(str::to_owned);
+        self.refused_user = user.map(|name| Zeroizing::new(name.to_owned()));
         let mechanism = mechanism.map_or("none", SaslMechanism::name);
         metrics::login(mechanism, false);
         audit::login_failed(user, self.host, self.listener.name(), mechanism, reason);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::ConfigResource;
-use super::keys::{BROKER, GROUP, TOPIC};
+use super::keys::{BROKER, CLUSTER, GROUP, TOPIC};
 use crate::levels::MetadataLevel;
 
 /// Maximum length of a list of replicas, in bytes: the longest string in Kafka's protocol.
@@ -67,6 +67,8 @@ impl ConfigKey {
     pub const TOPIC: &'static [Self] = TOPIC;
     /// The configs that can be set for one broker or for all.
     pub const BROKER: &'static [Self] = BROKER;
+    /// The configs that can be set only for the whole cluster, besides the defaults of topics.
+    pub const CLUSTER: &'static [Self] = CLUSTER;
     /// The configs of a group.
     pub const GROUP: &'static [Self] = GROUP;
 
@@ -135,8 +137,12 @@ impl ConfigKey {
                      agree on it; set it as the cluster default"
                 ));
             }
+            ConfigResource::Broker(_) if named(CLUSTER).is_some() => {
+                return Err(format!("{name} can be set only as the cluster default"));
+            }
             ConfigResource::Broker(_) | ConfigResource::Cluster => {
-                return named(BROKER).or_else(topic_default).ok_or_else(|| {
+                let found = named(BROKER).or_else(|| named(CLUSTER));
+                return found.or_else(topic_default).ok_or_else(|| {
                     format!(
                         "{} cannot be changed at run time; only the replication throttles and \
                          the defaults of topic configs can",

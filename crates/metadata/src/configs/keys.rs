@@ -1,4 +1,5 @@
-//! All configs: those of Apache Kafka 4.3.2, and `durability`.
+//! All configs: those of Apache Kafka 4.3.2, those of dead letters (KIP-1191), `durability`, and the
+//! defaults of share groups.
 //!
 //! A row never changes what it accepts, and a new row takes a new metadata level.
 
@@ -10,6 +11,7 @@ use crate::levels::MetadataLevel;
 pub(super) const NO_LIMIT: &str = "9223372036854775807";
 
 const L4: MetadataLevel = MetadataLevel::FOURTH;
+const L10: MetadataLevel = MetadataLevel::TENTH;
 
 type Str = &'static str;
 
@@ -131,6 +133,13 @@ pub(super) const TOPIC: &[ConfigKey] = &[
         OneOf(&["fsync", "replicated"]),
         Some("fsync"),
         "Whether a record counts as stored on disk (fsync) or in the page cache (replicated).",
+    ),
+    effective(
+        L10,
+        "errors.deadletterqueue.group.enable",
+        Boolean,
+        None,
+        "With false, share groups cannot write their dead letters to this topic.",
     ),
     stored(L4, "file.delete.delay.ms", Long(0), Some("60000"))
         .or_cluster("log.segment.delete.delay.ms"),
@@ -323,6 +332,53 @@ pub(super) const BROKER: &[ConfigKey] = &[
     ),
 ];
 
+/// The default of a share group's config. Its name is that config's, after `group.`.
+const fn share_default(name: Str, values: Values, default: Str) -> ConfigKey {
+    let documentation = "The default for share groups that do not set this config.";
+    effective(L10, name, values, Some(default), documentation)
+}
+
+pub(super) const CLUSTER: &[ConfigKey] = &[
+    effective(
+        L10,
+        "errors.deadletterqueue.auto.create.topics.enable",
+        Boolean,
+        Some("false"),
+        "Whether a missing dead-letter topic is created.",
+    ),
+    effective(
+        L10,
+        "errors.deadletterqueue.topic.name.prefix",
+        Text,
+        Some(""),
+        "The text with which the name of a dead-letter topic must start.",
+    ),
+    share_default("group.share.auto.offset.reset", Text, "latest"),
+    share_default("group.share.delivery.count.limit", Int(2, i32::MAX), "5"),
+    share_default(
+        "group.share.heartbeat.interval.ms",
+        Int(1, i32::MAX),
+        "5000",
+    ),
+    share_default(
+        "group.share.isolation.level",
+        OneOf(&["read_committed", "read_uncommitted"]),
+        "read_uncommitted",
+    ),
+    share_default(
+        "group.share.partition.max.record.locks",
+        Int(100, i32::MAX),
+        "2000",
+    ),
+    share_default(
+        "group.share.record.lock.duration.ms",
+        Int(1000, i32::MAX),
+        "30000",
+    ),
+    share_default("group.share.renew.acknowledge.enable", Boolean, "true"),
+    share_default("group.share.session.timeout.ms", Int(1, i32::MAX), "45000"),
+];
+
 pub(super) const GROUP: &[ConfigKey] = &[
     effective(
         L4,
@@ -344,6 +400,20 @@ pub(super) const GROUP: &[ConfigKey] = &[
         Int(6_000, 1_800_000),
         None,
         "The session timeout in the consumer protocol, in milliseconds.",
+    ),
+    effective(
+        L10,
+        "errors.deadletterqueue.copy.record.enable",
+        Boolean,
+        None,
+        "With false, a dead letter has only headers, and not the record's key and value.",
+    ),
+    effective(
+        L10,
+        "errors.deadletterqueue.topic.name",
+        Text,
+        None,
+        "The topic that gets the records which a share group gives up.",
     ),
     stored(
         L4,

@@ -23,6 +23,7 @@ fn each_level_has_the_config_keys_of_the_golden_file() {
         ("topic", ConfigKey::TOPIC),
         ("broker", ConfigKey::BROKER),
         ("group", ConfigKey::GROUP),
+        ("cluster", ConfigKey::CLUSTER),
     ];
     let keys = tables
         .iter()

@@ -103,6 +103,7 @@ impl Service {
                 }
             }
             let mut deleted: BTreeSet<_> = group.partitions.keys().map(|p| p.topic).collect();
+            deleted.extend(group.topics.keys());
             deleted.retain(|topic| !self.catalog.has_topic(*topic));
             for topic in deleted {
                 drop(self.propose(vec![(id.to_owned(), Action::DeleteTopic(topic))]));

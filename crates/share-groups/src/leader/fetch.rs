@@ -275,7 +275,10 @@ impl Fetch<'_> {
                         self.lines.push(handle.clone());
                     }
                     fetched.obstacle = slot.fault.clone().or_else(|| fetched.obstacle.take());
-                    slot.window()?.settings = self.settings;
+                    let window = slot.window()?;
+                    window.settings = self.settings;
+                    window.keeps_dead_letters =
+                        shared.dead_letters_of(group, partition.topic).is_some();
                     // The offsets may have been reset while the group was empty.
                     slot.is_due |= is_first_visit;
                     slot.line

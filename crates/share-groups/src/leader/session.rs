@@ -67,6 +67,7 @@ impl ShareSession {
     ) -> impl Future<Output = Result<(), ShareError>> + Send + use<> {
         let (shared, deadline) = (&self.shared, Instant::now() + WRITE_WAIT);
         let (settings, now) = (shared.catalog.settings(&self.group), shared.clock.now());
+        let keeps_dead_letters = (shared.dead_letters_of(&self.group, partition.topic)).is_some();
         let first = acknowledgements
             .first()
             .map_or(0, |(offsets, _)| offsets.start);
@@ -76,6 +77,7 @@ impl ShareSession {
                 table.change(&handle, |slot| {
                     let window = slot.window()?;
                     window.settings = settings;
+                    window.keeps_dead_letters = keeps_dead_letters;
                     let applied = window.acknowledge(self.holder, acknowledgements, now);
                     Some(applied.map(|()| slot.write()))
                 })?

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{LeaderEpoch, MonoTime, PartitionId};
+use rivven_core_types::{LeaderEpoch, MonoTime, PartitionId, UnixMillis};
 use tokio::sync::{Notify, oneshot};
 
 use crate::command::{self, Action, Op};
+use crate::counts::RecordCounts;
 use crate::error::ShareError;
 use crate::metrics;
 use crate::ports::PartitionLogs;
@@ -49,6 +50,10 @@ pub(super) struct Slot {
     /// Whether the coordinator must be asked.
     pub(super) is_due: bool,
     is_queued: bool,
+    /// Whether a task stores the window's dead letters.
+    pub(super) has_archiver: bool,
+    /// The counts since the claim: those of the last request, and those after it.
+    counts: (RecordCounts, RecordCounts),
     /// The numbers of the last request that was sent, and of the last that has succeeded.
     sent: u64,
     stored: u64,
@@ -109,13 +114,58 @@ impl Slot {
         }
         let outcomes = self.window().map(Window::take_outcomes).unwrap_or_default();
         if outcomes != Outcomes::default() {
-            self.is_due = true;
+            // The acknowledgement of a redelivery is written anyway.
+            let redelivered = outcomes.redelivered;
+            self.is_due |= outcomes
+                != Outcomes {
+                    redelivered,
+                    ..Outcomes::default()
+                };
+            self.count(&outcomes);
             self.report(&outcomes);
         }
         if self.is_due && !std::mem::replace(&mut self.is_queued, true) {
             queue.push_back(self.handle.clone());
         }
         result
+    }
+
+    const fn count(&mut self, outcomes: &Outcomes) {
+        let new = &mut self.counts.1;
+        new.redelivered += outcomes.redelivered;
+        new.rejected += outcomes.rejected;
+        new.exhausted += outcomes.exhausted;
+        new.dead_lettered += outcomes.dead_lettered;
+    }
+
+    /// The claim, or else the write of the window. `wall` is `None` if counts cannot be stored yet.
+    fn request(&mut self, wall: Option<UnixMillis>) -> Action {
+        let (partition, sequence) = (self.handle.key.1, self.sent);
+        let Some((claim, window)) = &self.open else {
+            return Action::Claim(partition, self.epoch);
+        };
+        let (claim, progress) = (*claim, window.progress());
+        let mut new = std::mem::take(&mut self.counts.1);
+        new.rejected_at = wall.filter(|_| new.rejected > 0);
+        new.exhausted_at = wall.filter(|_| new.exhausted > 0);
+        self.counts.0 = self.counts.0.plus(new);
+        match self.counts.0 {
+            counts if wall.is_some() && counts != RecordCounts::default() => {
+                Action::WriteWithCounts {
+                    partition,
+                    claim,
+                    sequence,
+                    progress,
+                    counts,
+                }
+            }
+            _ => Action::Write {
+                partition,
+                claim,
+                sequence,
+                progress,
+            },
+        }
     }
 
     fn report(&self, outcomes: &Outcomes) {
@@ -140,7 +190,10 @@ impl Slot {
         let Some((_, window)) = &mut self.open else {
             return unused < RECHECK_TIME || self.fault.is_none();
         };
-        let is_busy = window.next_expiry().is_some() || self.is_due || self.stored < self.sent;
+        let is_busy = window.next_expiry().is_some()
+            || self.is_due
+            || self.stored < self.sent
+            || self.has_archiver;
         window.expire(now);
         // An operator may have reset the offsets, or made room.
         let interval = if window.is_paused {
@@ -171,6 +224,17 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// How many records the members of each group hold.
+    pub(super) fn locked(&self) -> BTreeMap<String, u64> {
+        let mut locked = BTreeMap::new();
+        for ((group, _), slot) in &self.slots {
+            if let Some((_, window)) = slot.open.as_ref().filter(|o| o.1.next_expiry().is_some()) {
+                *locked.entry(group.to_string()).or_default() += window.locked();
+            }
+        }
+        locked
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
@@ -214,6 +278,8 @@ impl Table {
             sizes: None,
             is_due: true,
             is_queued: false,
+            has_archiver: false,
+            counts: Default::default(),
             sent: 0,
             stored: 0,
             waiters: Vec::new(),
@@ -242,7 +308,11 @@ impl Table {
     }
 
     /// The next request to the coordinator: each operation, with its slot and number.
-    pub(super) fn next_request(&mut self, now: MonoTime) -> (Vec<Op>, Vec<(Handle, u64)>) {
+    pub(super) fn next_request(
+        &mut self,
+        now: MonoTime,
+        wall: Option<UnixMillis>,
+    ) -> (Vec<Op>, Vec<(Handle, u64)>) {
         let (mut ops, mut senders, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < MAX_REQUEST_BYTES
             && let Some(handle) = self.queue.pop_front()
@@ -250,20 +320,10 @@ impl Table {
             self.change(&handle, |slot| {
                 (slot.is_due, slot.is_queued) = (false, false);
                 (slot.sent, slot.sent_at) = (slot.sent + 1, now);
-                let (partition, sequence) = (handle.key.1, slot.sent);
-                let action = match &slot.open {
-                    None => Action::Claim(partition, slot.epoch),
-                    Some((claim, window)) => Action::Write {
-                        partition,
-                        claim: *claim,
-                        sequence,
-                        progress: window.progress(),
-                    },
-                };
-                let op = (handle.key.0.to_string(), action);
+                let op = (handle.key.0.to_string(), slot.request(wall));
                 bytes += command::size(&op);
                 ops.push(op);
-                senders.push((handle.clone(), sequence));
+                senders.push((handle.clone(), slot.sent));
             });
         }
         (ops, senders)

@@ -10,7 +10,7 @@ use rivven_core_types::{EpochEnd, LeaderEpoch, PartitionId, UnixMillis};
 use tokio::time::{Instant, sleep};
 
 use super::Shared;
-use super::table::Handle;
+use super::table::{Handle, Table};
 use crate::command::{self, Op, OpResult, Reply};
 use crate::error::ShareError;
 use crate::metrics;
@@ -34,7 +34,9 @@ impl Shared {
         let (mut tick, mut is_ticking) = (pin!(sleep(TICK)), false);
         loop {
             while requests.len() < MAX_IN_FLIGHT {
-                let (ops, senders) = self.with_table(|table| table.next_request(self.clock.now()));
+                let wall = self.catalog.is_upgraded().then(|| self.clock.wall());
+                let next = |table: &mut Table| table.next_request(self.clock.now(), wall);
+                let (ops, senders) = self.with_table(next);
                 if ops.is_empty() {
                     break;
                 }
@@ -78,7 +80,8 @@ impl Shared {
     async fn settle(&self, handle: Handle, sequence: u64, result: OpResult) {
         let error = match result {
             Ok(reply) => match self.accept(&handle, sequence, reply).await {
-                Ok(()) => return,
+                Ok(false) => return,
+                Ok(true) => return Box::pin(self.archive(&handle)).await,
                 Err(error) => error,
             },
             Err(error) => error,
@@ -105,21 +108,29 @@ impl Shared {
         self.with_table(|table| table.change(&handle, |slot| slot.is_due = true));
     }
 
-    async fn accept(&self, handle: &Handle, sequence: u64, reply: Reply) -> Result<(), ShareError> {
+    /// Returns whether the caller must store the slot's dead letters.
+    async fn accept(
+        &self,
+        handle: &Handle,
+        sequence: u64,
+        reply: Reply,
+    ) -> Result<bool, ShareError> {
         let mut open = None;
         if let Some(claim) = reply.claim {
             open = Some((claim, Box::pin(self.open(handle, reply.progress)).await?));
         }
-        self.with_table(|table| {
+        let archives = self.with_table(|table| {
             table.change(handle, |slot| {
                 if open.is_some() {
                     // Store the start offset at once, so that no successor chooses a later one.
                     (slot.open, slot.is_due) = (open, true);
                 }
                 slot.stored(sequence, reply.is_full);
+                slot.window().is_some_and(|window| window.is_archiving())
+                    && !std::mem::replace(&mut slot.has_archiver, true)
             })
         });
-        Ok(())
+        Ok(archives == Some(true))
     }
 
     /// Builds the window of a new claim. Acknowledgements of records that the log has lost must not

@@ -7,6 +7,7 @@ use rivven_core_types::{ApplyStop, CommittedEntry, LeaderEpoch, PartitionId, Top
 
 use super::ShareState;
 use crate::command::{self, Action, Command, OpResult, Reply, Start, Terms, VERSION};
+use crate::counts::RecordCounts;
 use crate::error::ShareError;
 use crate::group::{Member, PartitionRecord, RECORD_BYTES, ShareGroup};
 use crate::ports::GroupNames;
@@ -75,18 +76,19 @@ impl ShareState {
                 claim,
                 sequence,
                 progress,
-            } => {
-                let old = self.record(id, partition);
-                let old = old.filter(|old| old.claim == Some(claim));
-                let old = old.ok_or(ShareError::NotLeader)?;
-                if sequence > old.sequence {
-                    let progress = Some(progress);
-                    let new = PartitionRecord {
-                        sequence,
-                        progress,
-                        ..*old
-                    };
-                    self.set_record(id, partition, Some(new));
+            } => self.write(id, partition, (claim, sequence), progress, None)?,
+            Action::WriteWithCounts {
+                partition,
+                claim,
+                sequence,
+                progress,
+                counts,
+            } => self.write(id, partition, (claim, sequence), progress, Some(counts))?,
+            Action::Subscribe(topics) => {
+                let known = self.group(id).ok_or(ShareError::GroupNotFound)?.clone();
+                for (topic, count) in topics {
+                    let count = known.topics.get(&topic).copied().unwrap_or(count);
+                    self.set_topic(id, topic, Some(count));
                 }
             }
             Action::Reset(offsets) => {
@@ -109,6 +111,30 @@ impl ShareState {
         }
         reply.is_full = self.admit(1, terms, false).is_err();
         Ok(reply)
+    }
+
+    fn write(
+        &mut self,
+        id: &str,
+        partition: PartitionId,
+        (claim, sequence): (u64, u64),
+        progress: Progress,
+        counts: Option<RecordCounts>,
+    ) -> Result<(), ShareError> {
+        let old = self.record(id, partition);
+        let old = old.filter(|old| old.claim == Some(claim));
+        let old = old.ok_or(ShareError::NotLeader)?;
+        if sequence > old.sequence {
+            let progress = Some(progress);
+            let mut new = PartitionRecord {
+                sequence,
+                progress,
+                ..*old
+            };
+            new.tally.since_claim = counts.unwrap_or(new.tally.since_claim);
+            self.set_record(id, partition, Some(new));
+        }
+        Ok(())
     }
 
     fn join(
@@ -161,12 +187,14 @@ impl ShareState {
             None => self.admit(RECORD_BYTES, terms, true)?,
         }
         let progress = old.and_then(|old| old.progress.clone());
+        let tally = old.map(|old| old.tally.carried_over()).unwrap_or_default();
         self.claims += 1;
         let new = PartitionRecord {
             leader,
             claim: Some(self.claims),
             sequence: 0,
             progress,
+            tally,
         };
         self.set_record(id, partition, Some(new));
         Ok(self.claims)
@@ -236,7 +264,12 @@ impl ShareState {
     }
 
     fn remove_partitions(&mut self, id: &str, matches: &dyn Fn(TopicId) -> bool) {
-        let ShareGroup { partitions, .. } = self.group(id).cloned().unwrap_or_default();
+        let ShareGroup {
+            partitions, topics, ..
+        } = self.group(id).cloned().unwrap_or_default();
+        for topic in topics.keys().filter(|topic| matches(**topic)) {
+            self.set_topic(id, *topic, None);
+        }
         for partition in partitions.keys().filter(|p| matches(p.topic)) {
             self.set_record(id, *partition, None);
         }

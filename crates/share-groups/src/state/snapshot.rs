@@ -5,11 +5,12 @@ use std::borrow::Cow;
 use std::io::{self, Read, Write};
 
 use rivven_core_types::limits::MAX_COMMAND_BYTES;
-use rivven_core_types::{FrozenState, LogIndex, PartitionId, RestoreError};
+use rivven_core_types::{FrozenState, LogIndex, PartitionId, RestoreError, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::ShareState;
 use crate::command;
+use crate::counts::Tally;
 use crate::group::{Member, PartitionRecord};
 
 #[derive(Serialize, Deserialize)]
@@ -23,6 +24,10 @@ enum Entry<'a> {
         claims: u64,
         hash: u64,
     },
+    /// A partition that has counts. Version 0.1.4 cannot decode it, nor the next one.
+    PartitionWithCounts(PartitionId, Cow<'a, PartitionRecord>, Tally),
+    /// How many partitions a topic had when the group subscribed.
+    Topic(TopicId, u32),
 }
 
 impl FrozenState for ShareState {
@@ -39,7 +44,15 @@ impl FrozenState for ShareState {
                 write(Entry::Member(Cow::Borrowed(member)))?;
             }
             for (partition, record) in &group.partitions {
-                write(Entry::Partition(*partition, Cow::Borrowed(record)))?;
+                let (tally, record) = (record.tally, Cow::Borrowed(record));
+                write(if tally == Tally::default() {
+                    Entry::Partition(*partition, record)
+                } else {
+                    Entry::PartitionWithCounts(*partition, record, tally)
+                })?;
+            }
+            for (topic, count) in &group.topics {
+                write(Entry::Topic(*topic, *count))?;
             }
         }
         write(Entry::End {
@@ -70,6 +83,12 @@ impl ShareState {
                 }
                 Entry::Member(m) => state.set_member(&group, &m.id.clone(), Some(m.into_owned())),
                 Entry::Partition(id, r) => state.set_record(&group, id, Some(r.into_owned())),
+                Entry::PartitionWithCounts(id, record, tally) => {
+                    let mut record = record.into_owned();
+                    record.tally = tally;
+                    state.set_record(&group, id, Some(record));
+                }
+                Entry::Topic(topic, count) => state.set_topic(&group, topic, Some(count)),
                 Entry::End {
                     applied,
                     claims,

@@ -56,3 +56,19 @@ async fn a_start_by_default_follows_a_truncation() {
     let second = world.leader(3, &[1, 1, 3, 3, 3]).0.session("new");
     assert_eq!(fetch(&second, 9).await, [(2, 5, 1)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_that_is_added_after_the_subscription_starts_at_its_first_record() {
+    let world = World::new().await;
+    world.cluster.is_upgraded.store(true, Relaxed);
+    world.join("new", "m", "2").await.unwrap();
+    world.restart();
+    world.join("new", "other", "3").await.unwrap();
+    let session = world.leader(1, &[1; 4]).0.session("new");
+    let all = (0..3).map(|index| PartitionId::new(TOPIC, index)).collect();
+    let request = ShareFetch::new(all, Demand::at_most(99), SECOND);
+    let deliveries = session.fetch(request).await.deliveries;
+    let shown = |d: &Delivery| (d.partition.index.get(), show(&d.acquired));
+    let deliveries: Vec<_> = deliveries.iter().map(shown).collect();
+    assert_eq!(deliveries, [(2, vec![(0, 4, 1)])]);
+}

@@ -5,13 +5,43 @@ use std::ops::Range;
 
 use rivven_core_types::MonoTime;
 
+use super::ArchiveReason;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     /// With the number of deliveries so far.
     Available(i16),
     Acquired(Lock),
+    /// Given up after this many deliveries. It waits for its dead letter.
+    Archiving(i16, ArchiveReason),
     /// Acknowledged or archived, with the number of records that take room in the window.
     Finished(i64),
+}
+
+impl State {
+    /// The state that a [`Run`](crate::progress::Run) stores as `deliveries`.
+    pub(super) const fn from_stored(deliveries: Option<i16>) -> Self {
+        match deliveries {
+            None => Self::Finished(0),
+            Some(count @ 0..) => Self::Available(count),
+            Some(code) if code % 2 == 0 => Self::Archiving(code / -2, ArchiveReason::Exhausted),
+            Some(code) => Self::Archiving(code / -2, ArchiveReason::Rejected),
+        }
+    }
+
+    /// A delivery counts once it has ended. A record that waits for its dead letter has twice its
+    /// deliveries, plus 1 if it was rejected, with a minus sign.
+    pub(super) fn to_stored(self) -> Option<i16> {
+        match self {
+            Self::Available(count) => Some(count),
+            Self::Acquired(lock) => Some(lock.delivery - 1),
+            Self::Archiving(count, reason) => {
+                let is_rejected = i16::from(reason == ArchiveReason::Rejected);
+                Some(-2 * count.clamp(1, i16::MAX / 2) - is_rejected)
+            }
+            Self::Finished(_) => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

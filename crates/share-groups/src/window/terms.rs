@@ -20,6 +20,16 @@ pub enum Acknowledgement {
     Renew,
 }
 
+/// Why a record is given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ArchiveReason {
+    /// A member has rejected it.
+    Rejected,
+    /// It has reached the delivery limit.
+    Exhausted,
+}
+
 /// Consecutive records that a member has acquired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -107,6 +117,10 @@ pub struct Outcomes {
     pub deleted: u64,
     /// Archived, because they are markers, aborted or compacted.
     pub skipped: u64,
+    /// Delivered by a [`ShareLeader`](crate::ShareLeader) for the second time or later.
+    pub redelivered: u64,
+    /// Those in `rejected` or `exhausted` whose dead letter is now stored.
+    pub dead_lettered: u64,
     /// The first offset of those in `exhausted`.
     pub first_exhausted: Option<i64>,
 }

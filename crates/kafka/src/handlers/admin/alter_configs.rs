@@ -28,6 +28,7 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
 type Altered = BoxFuture<'static, Result<(), Refused>>;
 type Altering = BoxFuture<'static, Result<(), TopicFailure>>;
@@ -51,6 +52,10 @@ pub(in crate::handlers) async fn start(
         let change = read(resource, request.replace)?;
         if let Some(protected) = protected_by(resource.kind, &resource.name) {
             rights.require(security::Operation::AlterConfigs, protected)?;
+        }
+        // The nodes write there on this client's behalf.
+        if let Some(topic) = dead_letter_topic(resource) {
+            rights.require(security::Operation::Write, access::Resource::Topic(topic))?;
         }
         let altering = alter(&context, &view, resource, change, request.validate_only)?;
         // Only a validated change gets here, so the event holds only known configs.
@@ -99,6 +104,33 @@ fn invalid(message: impl Into<String>) -> TopicFailure {
     TopicFailure::new(BrokerError::InvalidRequest, message)
 }
 
+/// Checks the configs for which the metadata takes any text, as it must go on doing.
+fn check_text(key: &str, value: &str) -> Result<(), String> {
+    let value = value.trim();
+    match key {
+        "share.auto.offset.reset" | "group.share.auto.offset.reset" => {
+            let parsed = value.parse::<rivven_coordinator::share_groups::OffsetReset>();
+            parsed.map(drop).map_err(|error| error.to_string())
+        }
+        DEAD_LETTER_TOPIC if value.starts_with("__") => {
+            Err(format!("{key} cannot name an internal topic"))
+        }
+        DEAD_LETTER_TOPIC if !value.is_empty() => {
+            let name = rivven_core_types::TopicName::new(value);
+            name.map(drop).map_err(|error| format!("{key}: {error}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The dead-letter topic that a change sets.
+fn dead_letter_topic(resource: &AlterResource) -> Option<&str> {
+    let mut changes = resource.changes.iter();
+    let (.., topic) =
+        changes.find(|(key, how, _)| (key.as_str(), *how) == (DEAD_LETTER_TOPIC, SET))?;
+    Some(topic.as_deref()?.trim()).filter(|topic| !topic.is_empty())
+}
+
 fn read(resource: &AlterResource, replace: bool) -> Result<ConfigChange, TopicFailure> {
     let (mut change, mut seen) = (ConfigChange::default(), HashSet::new());
     change.replace = replace;
@@ -109,14 +141,9 @@ fn read(resource: &AlterResource, replace: bool) -> Result<ConfigChange, TopicFa
                 "the config {name} is named more than once"
             )));
         }
-        // The metadata takes any text for this key, and must go on doing so.
-        if let ("share.auto.offset.reset", SET, Some(value)) = (key.as_str(), *operation, value)
-            && let Err(error) = value.parse::<rivven_coordinator::share_groups::OffsetReset>()
-        {
-            return Err(TopicFailure::new(
-                BrokerError::InvalidConfig,
-                error.to_string(),
-            ));
+        if let (SET, Some(value)) = (*operation, value) {
+            check_text(key, value)
+                .map_err(|reason| TopicFailure::new(BrokerError::InvalidConfig, reason))?;
         }
         let operation = match (*operation, value.as_ref().map(ToString::to_string)) {
             (DELETE, _) => ConfigOperation::Delete,

@@ -127,7 +127,8 @@ pub(super) fn of_cluster(store: &ConfigStore) -> Vec<Entry> {
     let of_topics = ConfigKey::TOPIC
         .iter()
         .filter_map(|key| Some((key.cluster_name()?, key)));
-    let keys = of_topics.chain(ConfigKey::BROKER.iter().map(|key| (key.name(), key)));
+    let others = ConfigKey::BROKER.iter().chain(ConfigKey::CLUSTER);
+    let keys = of_topics.chain(others.map(|key| (key.name(), key)));
     keys.filter_map(|(name, key)| entry(name, key, [stored(cluster, name, Source::Cluster)]))
         .collect()
 }
@@ -195,7 +196,8 @@ pub(super) fn of_broker(
             inherited(store, key, default_min_isr),
         )
     });
-    let dynamic = ConfigKey::BROKER.iter().filter_map(|key| {
+    let dynamic = ConfigKey::BROKER.iter().chain(ConfigKey::CLUSTER);
+    let dynamic = dynamic.filter_map(|key| {
         entry(
             key.name(),
             key,
@@ -219,7 +221,10 @@ pub(super) fn of_group(store: &ConfigStore, id: &str, node: &Configs) -> Vec<Ent
     let overrides = store.get(&ConfigResource::Group(id.to_owned()));
     let describe = |key: &ConfigKey| {
         let name = key.name();
-        let of_node = stored(node, &format!("group.{name}"), Source::Default);
+        let (cluster, default_name) =
+            (store.get(&ConfigResource::Cluster), format!("group.{name}"));
+        let of_node = stored(cluster, &default_name, Source::Cluster)
+            .or_else(|| stored(node, &default_name, Source::Default));
         let default = key
             .default_value()
             .map(|value| synonym(name, value, Source::Default));

@@ -23,7 +23,7 @@ use rivven_coordinator::consumer_groups::{
 use rivven_core_types::{PartitionId, TopicId};
 use uuid::Uuid;
 
-use super::{done, group_id, instance_id, member_id, refuse, size_of_groups, text};
+use super::{activity, done, group_id, instance_id, member_id, refuse, size_of_groups, text};
 use crate::access::{Denied, Resource, Rights};
 use crate::broker::snapshot::{ClusterSnapshot, TopicInfo};
 use crate::handlers::{Context, Outcome, Pending, Reply};
@@ -242,6 +242,8 @@ pub(in crate::handlers) fn fetch(
         let bytes = state
             .as_ref()
             .map_or(0, |state| size_of_groups(state, names));
+        let node = context.broker.node();
+        let node = node.filter(|_| request.wants_activity).cloned();
         let build = move || {
             let groups = request.groups.into_iter().zip(allowed);
             let found = groups.map(|((group, asked), allowed)| {
@@ -264,7 +266,14 @@ pub(in crate::handlers) fn fetch(
             });
             let found: Vec<_> = found.collect();
             let outcome = Outcome::of_codes(found.iter().map(|(_, code, _)| *code));
-            Reply::encode(call, &fetch_response(call.version, found), outcome)
+            let mut response = fetch_response(call.version, found);
+            if let Some(node) = &node {
+                response
+                    .groups
+                    .iter_mut()
+                    .for_each(|g| activity::add(node, g));
+            }
+            Reply::encode(call, &response, outcome)
         };
         context.respond(bytes, build).await
     })

@@ -1,9 +1,10 @@
 //! EndTxn.
 
 use kafka_protocol::ResponseError as Kafka;
-use rivven_core_types::transaction::Protocol;
+use rivven_core_types::transaction::{Protocol, TransactionError};
 
 use super::{ask, code_of, outcome, protocol, require_write};
+use crate::broker::error::BrokerError;
 use crate::handlers::authorized::Refused;
 use crate::handlers::{Context, Handled, Reply};
 use crate::protocol::api::Call;
@@ -18,6 +19,7 @@ pub(in crate::handlers) async fn start(
     let (id, producer, protocol) = (&request.id, request.producer, protocol(call));
     let allowed = require_write(&context.rights(call), id);
     let is_stale = allowed.is_ok()
+        && !request.deletes
         && protocol == Protocol::V1
         && !(context.admission.endings).admit(id, producer, context.client.serial);
     let result = match allowed {
@@ -26,6 +28,19 @@ pub(in crate::handlers) async fn start(
             code: Kafka::CoordinatorNotAvailable.code(),
             message: "the producer has moved to a newer connection".to_owned(),
         }),
+        Ok(()) if request.deletes => {
+            let resource = format!("TransactionalId:{id}");
+            let change = context.begin_change("delete_transactional_id", resource, "");
+            let deleted = ask(&context, call, id, |service, id| async move {
+                let deleted = service.delete(&id).await;
+                change.finish(deleted.as_ref().err().map(|error| match error {
+                    TransactionError::Unavailable => BrokerError::Unavailable,
+                    _ => BrokerError::InvalidRequest,
+                }));
+                deleted.map(|()| producer)
+            });
+            deleted.await
+        }
         Ok(()) => {
             let asked = ask(&context, call, id, |service, id| async move {
                 service.end(&id, producer, protocol, request.outcome).await

@@ -275,7 +275,13 @@ pub(crate) struct OffsetFetchRequest {
     pub(crate) groups: Vec<(StrBytes, Option<NamedPartitions>)>,
     /// Whether to refuse offsets that an open transaction may still change (KIP-447).
     pub(crate) require_stable: bool,
+    /// Whether `rivven-node group` asks for the activity of the groups.
+    pub(crate) wants_activity: bool,
 }
+
+/// The tagged field of OffsetFetch that asks for the activity. Some clients fail on tagged fields in
+/// a response, so only those that ask get any.
+const ACTIVITY_TAG: u32 = 10_000;
 
 impl OffsetFetchRequest {
     pub(crate) fn decode(reader: &mut Reader, version: i16) -> Decoded<Self> {
@@ -295,7 +301,11 @@ impl OffsetFetchRequest {
             })?
         };
         let require_stable = version >= 7 && reader.bool("require stable")?;
-        reader.skip_tags()?;
+        let mut wants_activity = false;
+        reader.tags(|tag, _| {
+            wants_activity |= tag == ACTIVITY_TAG;
+            Ok(false)
+        })?;
         // Remove repeated groups and partitions. A few request bytes can expand to kilobytes of
         // offset metadata in the response, or to all offsets of a group.
         let (mut whole, mut single) = (HashSet::new(), HashMap::<_, HashSet<_>>::new());
@@ -309,6 +319,7 @@ impl OffsetFetchRequest {
         Ok(Self {
             groups,
             require_stable,
+            wants_activity,
         })
     }
 }

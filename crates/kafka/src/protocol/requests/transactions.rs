@@ -83,16 +83,27 @@ pub(crate) struct EndTxnRequest {
     pub(crate) id: StrBytes,
     pub(crate) producer: Producer,
     pub(crate) outcome: Outcome,
+    /// Whether it asks to delete the id instead.
+    pub(crate) deletes: bool,
 }
+
+/// The tagged field of EndTxn with which `rivven-node transaction delete` asks for a deletion. The
+/// request names no producer, so a broker that ignores the field refuses it.
+const DELETE_TAG: u32 = 10_000;
 
 impl EndTxnRequest {
     pub(crate) fn decode(reader: &mut Reader, _version: i16) -> Result<Self> {
-        let request = Self {
+        let mut request = Self {
             id: reader.string("transactional id")?,
             producer: producer(reader)?,
             outcome: outcome(reader)?,
+            deletes: false,
         };
-        reader.end(request)
+        reader.tags(|tag, _| {
+            request.deletes |= tag == DELETE_TAG;
+            Ok(false)
+        })?;
+        Ok(request)
     }
 }
 
