@@ -93,6 +93,16 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="history_differs",node="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="budget_nearly_full",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="records_archived",group="fails"}'
+        values: 1x70
+      - series: 'rivven_share_group_records_total{job="rivven",instance="a:9094",group="fails",outcome="exhausted"}'
+        values: 5x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="records_archived",group="rejects"}'
+        values: 1x70
+      - series: 'rivven_share_group_records_total{job="rivven",instance="a:9094",group="rejects",outcome="exhausted"}'
+        values: 0x70
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 0m
@@ -119,6 +129,8 @@ tests:
           - { labels: '{alertname="RivvenUnderMinIsr", cause="under_min_isr", partition="orders-3"}', value: 1 }
           - { labels: '{alertname="RivvenUnderReplicated", cause="under_replicated", partition="orders-3"}', value: 1 }
           - { labels: '{alertname="RivvenConsumerLagGrowing", cause="consumer_lag_growing", group="billing"}', value: 1 }
+          - { labels: '{alertname="RivvenRecordsArchived", cause="records_archived", group="fails"}', value: 1 }
+          - { labels: '{alertname="RivvenBudgetNearlyFull", cause="budget_nearly_full", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenCleanerBehind", cause="cleaner_behind", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenLogConflict", cause="log_conflict", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenLogRemovalFailing", cause="log_removal_failing", node="c"}', value: 1 }

@@ -207,6 +207,33 @@ groups:
             describe` shows the lag by partition.
           runbook: docs/operate/troubleshooting.md#consumer-lag-growing
 
+      # Workers reject records on purpose. That alerts only if dead letters wait for somebody.
+      - alert: RivvenRecordsArchived
+        expr: |
+          max by (job, cause, group) (
+            rivven_health_finding{cause="records_archived"} or rivven_health_notice{cause="records_archived"}
+          )
+          and on (job, group) rivven_share_group_records_total{outcome=~"exhausted|dead_lettered"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Share group {{ $labels.group }} has archived records that nobody has processed"
+          description: >-
+            Find out why its workers fail. `rivven-node group describe` shows the numbers, and `rivven-node group
+            redrive` sends dead letters back.
+          runbook: docs/operate/troubleshooting.md#records-archived
+
+      - alert: RivvenBudgetNearlyFull
+        expr: max by (job, cause, node) (rivven_health_finding{cause="budget_nearly_full"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A limit on groups, transactional ids, partitions, users, ACLs or quotas is almost reached"
+          description: >-
+            New ones will be refused. `rivven-node status` names the limit and what fills it. Delete what is no
+            longer used, or raise the limit.
+          runbook: docs/operate/troubleshooting.md#budget-nearly-full
+
       - alert: RivvenCleanerBehind
         expr: max by (job, cause, node) (rivven_health_finding{cause="cleaner_behind"})
         for: 15m

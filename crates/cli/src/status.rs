@@ -381,6 +381,11 @@ fn explain(client: &AdminClient, error: &AdminError) -> String {
         {
             format!("{address}: {text}")
         }
+        (AdminError::Refused { status, .. }, [address])
+            if *status == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE =>
+        {
+            format!("the token is too large for {address}")
+        }
         (AdminError::Refused { status, .. }, [address]) => {
             format!("{address} responds with {status}; is it the admin port of a node?")
         }

@@ -9,6 +9,7 @@ mod logs;
 mod nodes;
 mod outages;
 mod progress;
+mod queues;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,10 @@ use rivven_cluster::types::text::quoted;
 use rivven_cluster::types::{FencedState, NodeName, TopicName};
 
 use super::contact::Contact;
-use super::model::{Cause, Finding, Group, PartitionHealth, Severity, Transaction, Verdict};
+use super::incidents::age::Age;
+use super::model::{
+    Activity, Cause, Finding, Group, PartitionHealth, Severity, Transaction, Verdict,
+};
 use super::moves::Stuck;
 use super::natural_order;
 use super::offsets::Stray;
@@ -34,6 +38,8 @@ const MAX_NAMED: usize = 3;
 const MAX_SYMPTOMS: usize = 3;
 /// Maximum length of a group's name in a message, in characters.
 const MAX_NAME_CHARS: usize = 80;
+/// From so many recent rebalances on, they are named as the reason for a lag.
+const MANY_REBALANCES: u64 = 10;
 
 /// Everything that the diagnosis depends on.
 #[derive(Debug)]
@@ -92,6 +98,8 @@ pub(super) struct NodeFacts {
     pub(super) is_voter: bool,
     /// The state of the broker; `None` until it has registered.
     pub(super) broker: Option<FencedState>,
+    /// Whether a drain has moved all replicas away.
+    pub(super) is_drained: bool,
     pub(super) client_address: Option<String>,
     pub(super) rack: Option<String>,
 }
@@ -191,6 +199,7 @@ pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
     let notices = logs::notices(facts).chain(access::notices(facts));
     notices
         .chain(listeners::notices(facts))
+        .chain(queues::archived(facts, Age::Notice))
         .chain(faults::notices(facts))
         .collect()
 }
@@ -303,6 +312,7 @@ fn with_effects(facts: &Facts<'_>, found: Vec<Root<'_>>) -> Vec<Finding> {
             .then(cluster::hidden_offsets_topic),
     );
     findings.extend(progress::offsets(facts.strays));
+    findings.extend(queues::archived(facts, Age::Finding));
     findings
 }
 
@@ -426,9 +436,19 @@ fn lag(groups: &[Group]) -> Option<Finding> {
             (Some(most), _) => format!(", most on {}", most.topic),
             (None, _) => String::new(),
         };
-        let members = match group.members {
-            0 => ", no members",
-            _ => "",
+        let members = match (group.members, group.activity) {
+            (0, _) => ", no members".to_owned(),
+            (
+                _,
+                Some(Activity {
+                    rebalances: count @ MANY_REBALANCES..,
+                    ..
+                }),
+            ) => {
+                format!(", {count} rebalances in 10 min")
+            }
+            (_, Some(activity)) => format!(", reads {} a minute", activity.records_per_minute),
+            (_, None) => String::new(),
         };
         format!("{} ({} records{topic}{members})", quoted(&name), group.lag)
     };

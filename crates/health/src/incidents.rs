@@ -4,7 +4,7 @@
 //! job. How an incident recurs decides whether it is a fault, and the fault ends when it stops.
 //! What may have cost records comes as typed values from the node's incident log.
 
-mod age;
+pub(crate) mod age;
 mod histories;
 mod repairs;
 mod streak;
@@ -28,8 +28,10 @@ use streak::{Pattern, Streak};
 /// Maximum number of streaks of each pattern. Clients choose names, and must not crowd out the rest.
 const MAX_STREAKS: usize = 256;
 /// Maximum number of remembered pairs of a principal and what it was served.
-const MAX_SERVED: usize = 16_384;
-/// For how long a client that is refused counts as one that used to be served.
+const MAX_SERVED: usize = 32_768;
+/// The principal of clients without a login.
+const ANONYMOUS: &str = "User:ANONYMOUS";
+/// For how long a client counts as one that used to be served, if it is not refused by then.
 const SERVED_MEMORY: Duration = Duration::from_secs(600);
 /// Maximum length of a name or a reason, in characters.
 const MAX_TEXT_CHARS: usize = 300;
@@ -64,7 +66,7 @@ pub struct Incidents(Arc<Mutex<Log>>);
 #[derive(Debug, Default)]
 struct Log {
     streaks: BTreeMap<Pattern, BTreeMap<u64, Streak>>,
-    /// When a principal last logged in, or last got one service on a topic or group.
+    /// When a principal last logged in, or last got one or any service, on a topic or group or at all.
     served: HashMap<u64, Instant>,
     usage: BTreeMap<String, Usage>,
     /// The jobs that fail until they say otherwise, with the cause and the reason.
@@ -122,6 +124,12 @@ impl Incidents {
     pub fn set_restart_fault(&self, reason: Option<&str>) {
         let what = "a restart would fail".to_owned();
         self.set(Cause::RestartWouldFail, what, reason);
+    }
+
+    /// Takes in a token that was refused for a reason that may lock out every client, or with `None`
+    /// one that was accepted.
+    pub fn set_token_refusal(&self, reason: Option<&str>) {
+        self.log().token_checked(reason, Instant::now());
     }
 
     /// Takes in a repair that the program reports itself.
@@ -197,6 +205,11 @@ impl Log {
             } => {
                 self.usage_of(listener).served += 1;
                 self.note_served(key((principal, service, subject)), now);
+                self.note_served(key((principal, subject)), now);
+                // All clients without a login have the same name.
+                if principal != ANONYMOUS {
+                    self.note_served(key((principal, "")), now);
+                }
                 // The login of a connection that is still in use may be older than the memory.
                 let login = key((principal, Service::Login, ""));
                 if !self.served.contains_key(&login) {
@@ -223,11 +236,24 @@ impl Log {
                     return;
                 };
                 streak.pause = pause;
-                streak.client = key((principal, service, subject));
+                streak.denied = [
+                    Some(key((principal, service, subject))),
+                    (service != Service::Login).then(|| key((principal, subject))),
+                ];
                 streak.what = cut(what);
                 streak.detail = describe(principal, subject, detail);
             }
             _ => {}
+        }
+    }
+
+    fn token_checked(&mut self, refusal: Option<&str>, now: Instant) {
+        let Some(reason) = refusal else {
+            self.streaks.remove(&Pattern::Lockout);
+            return;
+        };
+        if let Some(streak) = self.hit(Pattern::Lockout, 0, now) {
+            (streak.what, streak.detail) = ("every token is refused".to_owned(), cut(reason));
         }
     }
 
@@ -265,7 +291,10 @@ impl Log {
 
     /// The faults at `now`, one for each kind of incident. Drops what is over.
     fn faults(&mut self, now: Instant) -> Vec<FaultReport> {
-        self.served.retain(|_, at| now < *at + SERVED_MEMORY);
+        let streaks = self.streaks.values().flat_map(BTreeMap::values);
+        let denied: HashSet<_> = streaks.flat_map(|s| s.denied).flatten().collect();
+        self.served
+            .retain(|key, at| now < *at + SERVED_MEMORY || denied.contains(key));
         let warning = Some(Severity::Warning);
         let failing = self.failing.iter();
         let failing = failing.map(|(what, (cause, reason))| fault(*cause, warning, what, reason));
@@ -273,8 +302,9 @@ impl Log {
         for (pattern, streaks) in &mut self.streaks {
             streaks.retain(|_, streak| !streak.is_over(*pattern, now));
             for streak in streaks.values().filter(|s| s.is_fault(*pattern, now)) {
-                let served = self.served.get(&streak.client);
-                let has_lost_service = served.is_some_and(|at| *at <= streak.first);
+                let denied = streak.denied.iter().flatten();
+                let mut served = denied.filter_map(|key| self.served.get(key));
+                let has_lost_service = served.any(|at| *at <= streak.first);
                 let mut what = streak.what.clone();
                 let (cause, severity) = match pattern {
                     Pattern::ClientError if has_lost_service => {
@@ -282,6 +312,7 @@ impl Log {
                         (Cause::RequestsRefused, warning)
                     }
                     Pattern::ClientError => (Cause::ClientErrors, None),
+                    Pattern::Lockout => (Cause::RequestsRefused, warning),
                     Pattern::Refusal if !streak.has_recurred() => (Cause::RequestsRefused, warning),
                     Pattern::Refusal | Pattern::Transient => {
                         (Cause::RequestsRefused, Some(Severity::Critical))
@@ -416,6 +447,33 @@ mod tests {
             scene.serve(30, "orders");
             assert_eq!(scene.faults(30), "warning requests_refused", "{refused:?}");
         }
+    }
+
+    #[test]
+    fn a_client_that_now_fails_in_another_request_is_a_finding_for_as_long_as_it_fails() {
+        // A producer that has lost its rights fails in Metadata or InitProducerId.
+        for subject in ["orders", ""] {
+            let mut scene = Scene::new();
+            scene.serve(0, "orders");
+            scene.2 = Service::Other;
+            scene.refuse(10..900, Blame::Client, subject);
+            assert_eq!(scene.faults(900), "warning requests_refused", "{subject}");
+            scene.2 = Service::Write;
+            scene.serve(900, "orders");
+            assert_eq!(scene.faults(900), "notice client_errors", "{subject}");
+        }
+    }
+
+    #[test]
+    fn refused_tokens_are_a_finding_until_one_is_accepted() {
+        let mut scene = Scene::new();
+        for second in 0..=10 {
+            assert_eq!(scene.faults(second), "");
+            scene.0.token_checked(Some("no key"), scene.at(second));
+        }
+        assert_eq!(scene.faults(10), "warning requests_refused");
+        scene.0.token_checked(None, scene.at(11));
+        assert_eq!(scene.faults(11), "");
     }
 
     #[test]

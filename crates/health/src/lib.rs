@@ -2,6 +2,7 @@
 #![deny(clippy::print_stdout)]
 
 mod address;
+mod budgets;
 mod certificate;
 mod compat;
 mod contact;
@@ -11,6 +12,7 @@ mod incidents;
 mod lag;
 mod lasting;
 mod listeners;
+mod markers;
 pub mod model;
 mod moves;
 mod observer;
@@ -261,7 +263,7 @@ impl Monitor {
         let has_sasl = self
             .listeners
             .iter()
-            .any(|l| l.protocol.starts_with("SASL"));
+            .any(|l| l.protocol.starts_with("SASL") && !l.takes_tokens);
         let node = &self.coordinator;
         let is_locked = has_sasl && node.session().is_active() && node.security().user_count() == 0;
         lasting

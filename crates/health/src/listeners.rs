@@ -46,6 +46,8 @@ pub struct Listener {
     pub protocol: String,
     /// Its TLS, if it has any.
     pub tls: Option<Arc<dyn ListenerTls>>,
+    /// Whether clients can log in with a token, for which no user has to exist.
+    pub takes_tokens: bool,
 }
 
 impl Listener {
@@ -57,6 +59,7 @@ impl Listener {
             advertised,
             protocol: String::new(),
             tls: None,
+            takes_tokens: false,
         }
     }
 }

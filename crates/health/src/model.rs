@@ -5,6 +5,9 @@
 
 #![allow(missing_docs, reason = "the names are those of the documented JSON")]
 
+mod groups;
+
+pub use groups::{Activity, Group, PartitionLag, QueueCounts, TopicLag};
 use serde::{Deserialize, Serialize};
 
 /// The largest integer that JavaScript represents exactly. No number in the model is larger.
@@ -273,6 +276,10 @@ causes! {
     LogsRolledBack = "logs_rolled_back",
     /// A node has stopped because its Raft history differs from its group's. Later it is a notice.
     HistoryDiffers = "history_differs",
+    /// A share group gives up records that nobody has processed. Later it is a notice.
+    RecordsArchived = "records_archived",
+    /// Replicated state is near a limit at which new groups, topics or the like are refused.
+    BudgetNearlyFull = "budget_nearly_full",
 }
 
 /// What the subjects of a finding are.
@@ -294,7 +301,9 @@ impl Cause {
             | Self::UnderMinIsr
             | Self::UnderReplicated
             | Self::InternalTopicHidden => SubjectKind::Partition,
-            Self::ConsumerLagGrowing | Self::OffsetOutOfRange => SubjectKind::Group,
+            Self::ConsumerLagGrowing | Self::OffsetOutOfRange | Self::RecordsArchived => {
+                SubjectKind::Group
+            }
             Self::TransactionMarkersStuck | Self::TransactionBlocking => SubjectKind::Transaction,
             _ => SubjectKind::Node,
         }
@@ -458,49 +467,6 @@ pub struct Partition {
     pub log_start: Option<u64>,
     pub high_watermark: Option<u64>,
     pub size_bytes: Option<u64>,
-}
-
-/// A consumer group.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Group {
-    pub name: String,
-    /// Kafka's name of the state, such as `Stable` or `Empty`.
-    pub state: String,
-    pub members: usize,
-    /// The number of partitions with a committed offset.
-    pub partitions: usize,
-    /// The sum of the known lags of these partitions, in records.
-    pub lag: u64,
-    pub is_lag_growing: bool,
-    /// The lag of a share group counts the records that are neither acknowledged nor archived.
-    #[serde(default)]
-    pub is_share_group: bool,
-    /// The records between its committed offsets outside the log and the log.
-    #[serde(default)]
-    pub skipped: u64,
-    /// The lag by topic, sorted by topic.
-    pub topics: Vec<TopicLag>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct TopicLag {
-    pub topic: String,
-    pub lag: u64,
-}
-
-/// A group's position in one partition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct PartitionLag {
-    pub topic: String,
-    pub partition: u32,
-    pub committed: u64,
-    #[serde(default)]
-    pub log_start: Option<u64>,
-    pub high_watermark: Option<u64>,
-    pub lag: Option<u64>,
 }
 
 /// How far a transaction has got, by Kafka's names.

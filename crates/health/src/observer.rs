@@ -13,13 +13,16 @@ use rivven_cluster::raft::{Member, RaftStatus};
 use rivven_cluster::swim::MemberState;
 use rivven_cluster::types::{FencedState, NodeName};
 
+use super::budgets;
 use super::contact::{Contact, Peer};
 use super::diagnosis::{self, Facts, NodeFacts, Standing, TroubledPartition};
 use super::history::History;
 use super::incidents::fault;
 use super::lag::LagTrend;
 use super::lasting::Lasting;
-use super::model::{Cause, Group, MAX_NUMBER, Node, Overview, Severity, Staleness, Topic, Totals};
+use super::model::{
+    Cause, Group, MAX_NUMBER, Node, Overview, QueueCounts, Severity, Staleness, Topic, Totals,
+};
 use super::moves::Progress;
 use super::offsets::{Stray, Strays};
 use super::snapshot::{Snapshot, Sources};
@@ -106,6 +109,11 @@ impl Observer {
         let mut transactions = transactions::rows(state, &report.transactions, time_ms);
         self.suspects.judge(now, &mut transactions, stale.is_some());
         let own = self.coordinator.config().node.name.as_str();
+        let is_controller = raft
+            .leader
+            .as_ref()
+            .is_some_and(|name| name.as_str() == own);
+        let budgets = is_controller.then(|| budgets::faults(&self.coordinator));
         let facts = Facts {
             own,
             now_ms: time_ms,
@@ -147,7 +155,9 @@ impl Observer {
             groups: Arc::clone(&self.groups),
             transactions,
             sources: self.sources.clone(),
-            own_faults: copying.into_iter().chain(gossip).collect(),
+            own_faults: (copying.into_iter().chain(gossip))
+                .chain(budgets.unwrap_or_default())
+                .collect(),
         }
     }
 
@@ -156,9 +166,10 @@ impl Observer {
             state: self.coordinator.cluster_state(),
             logs: Arc::clone(&report.logs),
             groups: Arc::clone(&report.groups),
+            markers: Arc::clone(&self.sources.markers),
         };
         let before = std::mem::replace(&mut self.sources, sources);
-        let sources = &self.sources;
+        let sources = &mut self.sources;
         let has_new_state = !Arc::ptr_eq(&before.state, &sources.state);
         let has_new_logs = has_new_state || !Arc::ptr_eq(&before.logs, &sources.logs);
         if has_new_state {
@@ -166,6 +177,7 @@ impl Observer {
         }
         let has_new_groups = has_new_logs || !Arc::ptr_eq(&before.groups, &sources.groups);
         if has_new_groups {
+            sources.markers = Arc::new(before.markers.updated(&sources.groups, &sources.logs));
             let groups = &sources.groups.groups;
             self.groups = groups.iter().map(|g| tables::group(sources, g)).collect();
             let exists = |name: &String| groups.binary_search_by(|g| g.id.cmp(name)).is_ok();
@@ -174,6 +186,7 @@ impl Observer {
         if has_new_groups || !self.outside.is_empty() {
             self.find_strays(peers);
         }
+        self.count_locks(&report.locked_records);
         self.follow_lag(&StableOffsets::of(&report.transactions));
 
         self.history.add_records(&report.new_records);
@@ -187,6 +200,18 @@ impl Observer {
         let has_new_rates = self.history.sample(self.origin.elapsed(), time_ms, lag);
         if has_new_logs || has_new_rates {
             self.topics = tables::topics(&self.sources, self.history.topic_rates()).into();
+        }
+    }
+
+    fn count_locks(&mut self, locked: &BTreeMap<String, u64>) {
+        for index in 0..self.groups.len() {
+            let group = &self.groups[index];
+            let count = || locked.get(&group.name).map_or(0, |n| MAX_NUMBER.min(*n));
+            if let Some(queue) = group.queue.filter(|queue| queue.locked != count()) {
+                let locked = count();
+                Arc::make_mut(&mut self.groups)[index].queue =
+                    Some(QueueCounts { locked, ..queue });
+            }
         }
     }
 
@@ -218,7 +243,10 @@ impl Observer {
         let now = self.origin.elapsed();
         let mut changed = Vec::new();
         let groups = self.groups.iter().zip(&self.sources.groups.groups);
-        for (index, (group, report)) in groups.enumerate() {
+        let groups = groups.enumerate();
+        for (index, (group, report)) in
+            groups.filter(|(_, (g, _))| !self.sources.is_redrive(&g.name))
+        {
             let lag = group
                 .lag
                 .saturating_sub(stable.lag_behind(&self.sources, report));
@@ -322,6 +350,8 @@ fn facts(peer: Peer, state: &ClusterState, raft: &RaftStatus) -> NodeFacts {
         address: peer.address.to_string(),
         contact: peer.contact,
         broker: broker.map(|broker| broker.state),
+        is_drained: broker
+            .is_some_and(|b| state.is_draining(b.id) && state.replica_count(b.id) == 0),
         client_address: broker.map(|broker| broker.info.client_addr.to_string()),
         rack: broker.and_then(|b| b.info.rack.as_ref().map(ToString::to_string)),
     }

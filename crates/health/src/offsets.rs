@@ -46,11 +46,12 @@ impl Strays {
         has_reported: &dyn Fn(BrokerId) -> bool,
     ) -> Vec<Stray> {
         let (before, mut strays) = (std::mem::take(&mut self.0), Vec::new());
-        for group in &sources.groups.groups {
+        for group in (sources.groups.groups.iter()).filter(|g| !sources.is_redrive(&g.id)) {
             for (id, committed) in &group.offsets {
                 let Some(log) = sources.logs.get(id) else {
                     continue;
                 };
+                let committed = &sources.markers.skip(*id, *committed);
                 let [start, end] = [log.log_start, log.log_end].map(|at| at.since(Offset::ZERO));
                 let leader = || sources.state.partition(id)?.leader;
                 if (start..=end).contains(committed) || !leader().is_some_and(has_reported) {

@@ -7,6 +7,7 @@ use rivven_cluster::coordinator::reports::{FaultReport, GroupsReport, LogReport}
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::types::{PartitionId, TopicName};
 
+use super::markers::Markers;
 use super::model::{
     Finding, Group, Overview, Partition, PartitionLag, Sample, Staleness, Topic, Transaction,
     Verdict,
@@ -19,6 +20,19 @@ pub(super) struct Sources {
     pub(super) state: Arc<ClusterState>,
     pub(super) logs: Arc<BTreeMap<PartitionId, LogReport>>,
     pub(super) groups: Arc<GroupsReport>,
+    pub(super) markers: Arc<Markers>,
+}
+
+impl Sources {
+    /// Whether the group only stores how far the dead letters of a share group have been sent back.
+    /// Nobody expects it to keep up.
+    pub(super) fn is_redrive(&self, group: &str) -> bool {
+        let groups = &self.groups.groups;
+        group.strip_suffix(".redrive").is_some_and(|queue| {
+            let found = groups.binary_search_by(|g| g.id.as_str().cmp(queue));
+            found.is_ok_and(|index| groups[index].is_share_group)
+        })
+    }
 }
 
 /// The view at one moment.

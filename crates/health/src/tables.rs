@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use rivven_cluster::coordinator::reports::GroupReport;
 use rivven_cluster::metadata::{ClusterState, TopicRecord};
 use rivven_cluster::types::{
-    BrokerId, FencedState, NodeName, Offset, PartitionId, PartitionState, TopicId,
+    BrokerId, FencedState, NodeName, Offset, PartitionId, PartitionState, TopicId, UnixMillis,
 };
 
 use super::diagnosis::TroubledPartition;
 use super::model::{
-    Group, MAX_NUMBER, Move, Moves, Partition, PartitionHealth, PartitionLag, Topic, TopicLag,
+    Activity, Group, MAX_NUMBER, Move, Moves, Partition, PartitionHealth, PartitionLag,
+    QueueCounts, Topic, TopicLag,
 };
 use super::snapshot::Sources;
 
@@ -139,8 +140,21 @@ pub(super) fn partition(
     }
 }
 
-fn high_watermark(sources: &Sources, id: &PartitionId) -> Option<u64> {
-    sources.logs.get(id).map(|log| number(log.high_watermark))
+/// `None` until the leader has reported the log.
+fn lag(sources: &Sources, group: &GroupReport, id: PartitionId, committed: u64) -> Option<u64> {
+    let log = sources.logs.get(&id)?;
+    // As in Kafka, deleted records count only for a consumer group (KIP-1226).
+    let start = if group.is_share_group {
+        number(log.log_start)
+    } else {
+        0
+    };
+    let next = sources.markers.skip(id, committed).max(start);
+    Some(number(log.high_watermark).saturating_sub(next))
+}
+
+fn time(at: Option<UnixMillis>) -> Option<u64> {
+    Some(u64::try_from(at?.0).ok()?.min(MAX_NUMBER))
 }
 
 pub(super) fn group(sources: &Sources, group: &GroupReport) -> Group {
@@ -149,9 +163,8 @@ pub(super) fn group(sources: &Sources, group: &GroupReport) -> Group {
         let Some(topic) = sources.state.topic_by_id(&id.topic) else {
             continue;
         };
-        let end = high_watermark(sources, id).unwrap_or(0);
-        let lag = lags.entry(&topic.name).or_insert(0);
-        *lag = sum([*lag, end.saturating_sub(*committed)]);
+        let total = lags.entry(&topic.name).or_insert(0);
+        *total = sum([*total, lag(sources, group, *id, *committed).unwrap_or(0)]);
         partitions += 1;
     }
     let topics = lags.iter().map(|(topic, lag)| TopicLag {
@@ -168,19 +181,36 @@ pub(super) fn group(sources: &Sources, group: &GroupReport) -> Group {
         is_share_group: group.is_share_group,
         skipped: 0,
         topics: topics.collect(),
+        activity: group.activity.map(|activity| Activity {
+            records_per_minute: activity.records_per_minute.min(MAX_NUMBER),
+            last_commit_ms: time(activity.last_commit),
+            rebalances: activity.rebalances.min(MAX_NUMBER),
+        }),
+        queue: group
+            .activity
+            .and_then(|a| a.counts)
+            .map(|counts| QueueCounts {
+                locked: 0,
+                redelivered: counts.redelivered.min(MAX_NUMBER),
+                rejected: counts.rejected.min(MAX_NUMBER),
+                exhausted: counts.exhausted.min(MAX_NUMBER),
+                dead_lettered: counts.dead_lettered.min(MAX_NUMBER),
+                rejected_ms: time(counts.rejected_at),
+                exhausted_ms: time(counts.exhausted_at),
+            }),
     }
 }
 
 pub(super) fn positions(sources: &Sources, group: &GroupReport) -> Vec<PartitionLag> {
     let rows = group.offsets.iter().filter_map(|(id, committed)| {
-        let high_watermark = high_watermark(sources, id);
         Some(PartitionLag {
             topic: sources.state.topic_by_id(&id.topic)?.name.to_string(),
             partition: id.index.get(),
             committed: (*committed).min(MAX_NUMBER),
             log_start: sources.logs.get(id).map(|log| number(log.log_start)),
-            high_watermark,
-            lag: high_watermark.map(|end| end.saturating_sub(*committed)),
+            high_watermark: sources.logs.get(id).map(|log| number(log.high_watermark)),
+            lag: lag(sources, group, *id, *committed),
+            time_lag_ms: None,
         })
     });
     let mut rows: Vec<_> = rows.collect();

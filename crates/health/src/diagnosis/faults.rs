@@ -97,6 +97,10 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
             "Consumers no longer wait for it. After a restore, a lost quorum or an unclean election, \
              it may be committed in other partitions: check the application's output."
         }
+        Cause::BudgetNearlyFull => {
+            "Delete what is no longer used, or raise the limit on all nodes. docs/operate/limits.md \
+             describes each limit."
+        }
         Cause::CorruptionFound => "Check the node's disk, and replace it if this recurs.",
         Cause::UncleanRecovery => {
             "Check the partition against the producers' data. For the others, search that \

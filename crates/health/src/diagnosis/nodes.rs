@@ -58,6 +58,12 @@ pub(super) fn availability(facts: &Facts<'_>, node: &NodeFacts) -> Option<Findin
         }
         Contact::NoReport | Contact::OtherBuild => return fenced(facts, node),
     };
+    let action = match cause {
+        Cause::NodeDown if node.is_drained => format!(
+            "{name} is drained. Remove it with `rivven-node cluster remove-node {name}`, or start it again."
+        ),
+        _ => action,
+    };
     // Without a quorum, a wrong secret is likely the reason.
     let severity = match (cause, &facts.standing) {
         (Cause::WrongSecret | Cause::PeerRejected, standing) if *standing != Standing::Current => {

@@ -28,6 +28,7 @@ impl Scene {
 
     fn of(count: usize) -> Self {
         let node = |n| NodeFacts {
+            is_drained: false,
             name: format!("node-{n}"),
             address: format!("node-{n}:9093"),
             contact: Contact::Reported(Box::default()),

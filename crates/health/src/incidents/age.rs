@@ -8,7 +8,7 @@ pub(super) const FINDING_MS: u64 = 60 * 1_000;
 pub(super) const NOTICE_MS: u64 = 24 * 3_600 * 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Age {
+pub(crate) enum Age {
     Finding,
     Notice,
 }
@@ -16,7 +16,7 @@ pub(super) enum Age {
 impl Age {
     /// `None` after a day. A time in the future counts by its distance too, so that a wall clock
     /// that was set back does not prolong a finding.
-    pub(super) const fn of(at_ms: u64, now_ms: u64) -> Option<Self> {
+    pub(crate) const fn of(at_ms: u64, now_ms: u64) -> Option<Self> {
         match now_ms.abs_diff(at_ms) {
             0..FINDING_MS => Some(Self::Finding),
             FINDING_MS..NOTICE_MS => Some(Self::Notice),

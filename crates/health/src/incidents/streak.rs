@@ -24,13 +24,18 @@ pub(super) enum Pattern {
     Error,
     FailedAttempt,
     Warning,
+    /// Logins fail, and none has succeeded since.
+    Lockout,
     ClientError,
 }
 
 impl Pattern {
     /// Whether an outage, such as a node that is down, may explain it.
     pub(super) const fn is_symptom(self) -> bool {
-        !matches!(self, Self::Refusal | Self::Panic | Self::ClientError)
+        !matches!(
+            self,
+            Self::Refusal | Self::Panic | Self::Lockout | Self::ClientError
+        )
     }
 }
 
@@ -38,8 +43,8 @@ impl Pattern {
 pub(super) struct Streak {
     pub(super) what: String,
     pub(super) detail: String,
-    /// Identifies the principal and the subject of the latest refusal.
-    pub(super) client: u64,
+    /// Identifies what the latest refusal has denied its client: that service, and any service.
+    pub(super) denied: [Option<u64>; 2],
     /// For how long the latest refusal holds its client back.
     pub(super) pause: Duration,
     pub(super) first: Instant,
@@ -56,7 +61,7 @@ impl Streak {
         Self {
             what: String::new(),
             detail: String::new(),
-            client: 0,
+            denied: [None; 2],
             pause: Duration::ZERO,
             first: now,
             last: now,
@@ -93,7 +98,9 @@ impl Streak {
             Pattern::Refusal | Pattern::Error => HOLD,
             Pattern::Panic => PANIC_HOLD,
             Pattern::FailedAttempt => MAX_PERIOD,
-            Pattern::Transient | Pattern::Warning | Pattern::ClientError => MAX_GAP,
+            Pattern::Transient | Pattern::Warning | Pattern::Lockout | Pattern::ClientError => {
+                MAX_GAP
+            }
         };
         now > self.last + memory + self.pause
     }
@@ -112,7 +119,9 @@ impl Streak {
         match pattern {
             Pattern::Refusal | Pattern::Error | Pattern::Panic => true,
             Pattern::FailedAttempt => is_dense || is_periodic,
-            Pattern::Transient | Pattern::Warning | Pattern::ClientError => is_dense,
+            Pattern::Transient | Pattern::Warning | Pattern::Lockout | Pattern::ClientError => {
+                is_dense
+            }
         }
     }
 }

@@ -68,6 +68,7 @@ pub(super) fn listener(
         .iter()
         .map(ToString::to_string)
         .collect();
+    listener.takes_tokens = terms.iter().any(|mechanism| mechanism == "OAUTHBEARER");
     terms.sort_unstable();
     terms.insert(0, security.protocol().to_owned());
     if let Some(tls) = security.tls() {

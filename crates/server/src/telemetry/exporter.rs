@@ -57,7 +57,8 @@ impl Exporter {
         let mut folded_lags = 0;
         if overview.controller.as_ref() == Some(&overview.node) {
             series::sizes(&mut text, snapshot.topics(), self.max_series);
-            folded_lags = series::lags(&mut text, snapshot.groups(), self.max_series);
+            folded_lags = series::lags(&mut text, snapshot.groups(), self.max_series)
+                + series::queues(&mut text, snapshot.groups(), self.max_series);
         }
         let folded = [
             ("topic", folded_topics),

@@ -45,6 +45,9 @@ declare_metrics! {
     CONSUMER_LAG_RECORDS: Gauge = "rivven_consumer_lag_records",
         [Label::open("group"), Label::open("topic")],
         "Records between a group's committed offsets and the high watermarks; only on the controller";
+    SHARE_GROUP_RECORDS: Counter = "rivven_share_group_records_total",
+        [Label::open("group"), Label::of("outcome", "redelivered rejected exhausted dead_lettered")],
+        "Records of a share group that were delivered again or archived; only on the controller";
     METRICS_FOLDED_SERIES: Gauge = "rivven_metrics_folded_series", [Label::open("kind")],
         "Topics, group-topic pairs or findings that exceed the bound on labelled series";
     TLS_REFUSED_FILES: Gauge = "rivven_tls_refused_files", [],

@@ -95,6 +95,24 @@ pub(super) fn lags(text: &mut String, groups: &[Group], max: usize) -> usize {
     folded.len()
 }
 
+/// Writes the counts of the share groups that have archived most. Returns how many exceed the bound.
+pub(super) fn queues(text: &mut String, groups: &[Group], max: usize) -> usize {
+    let queues = groups.iter().filter_map(|g| Some((&*g.name, g.queue?)));
+    let mut queues: Vec<_> = queues.collect();
+    queues.sort_by_key(|(_, counts)| Reverse((counts.exhausted, counts.rejected)));
+    let series = queues.iter().take(max).flat_map(|(group, counts)| {
+        let outcomes = [
+            ("redelivered", counts.redelivered),
+            ("rejected", counts.rejected),
+            ("exhausted", counts.exhausted),
+            ("dead_lettered", counts.dead_lettered),
+        ];
+        outcomes.map(|(outcome, count)| (vec![("group", *group), ("outcome", outcome)], count))
+    });
+    write(text, metrics::SHARE_GROUP_RECORDS.metric(), series);
+    queues.len().saturating_sub(max)
+}
+
 /// Writes one series of `metric` per finding and subject. Returns how many subjects are
 /// left out.
 pub(super) fn findings<'a>(
