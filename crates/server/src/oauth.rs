@@ -1,7 +1,8 @@
 //! Verifies the JWTs of an identity provider, for the Kafka listeners and the admin port (KIP-768).
 //!
-//! One task reads the provider's keys. A login waits for it only if its token names an unknown key.
+//! One task reads the provider's keys. A login waits for it only if no known key has signed its token.
 
+mod blame;
 mod keys;
 mod rules;
 mod signatures;
@@ -16,17 +17,19 @@ use std::time::Duration;
 use rivven_core_types::BoxFuture;
 use rivven_kafka::{TokenError, TokenVerifier, VerifiedToken};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use zeroize::Zeroizing;
 
+use self::blame::Blame;
 pub(crate) use self::keys::Keys;
 pub(crate) use self::rules::Rules;
+use self::rules::Stage;
 use self::source::Cache;
 pub(crate) use self::source::{Source, read_file};
 
 const LOG: &str = "rivven_node::oauth";
 const JOB: &str = "reading the identity provider's keys";
-/// The least time between two reads, however many tokens name unknown keys.
+/// The least time between two reads, however many tokens no known key has signed.
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 /// The time after which a failed read is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -46,6 +49,7 @@ struct Shared {
     known: watch::Sender<Known>,
     /// Asks for a read ahead of time.
     wanted: Notify,
+    blame: Blame,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -66,6 +70,7 @@ impl Tokens {
             interval,
             known: watch::Sender::default(),
             wanted: Notify::new(),
+            blame: Blame::new(crate::telemetry::INCIDENTS.clone()),
         }))
     }
 
@@ -133,34 +138,34 @@ impl Tokens {
     }
 
     pub(crate) async fn check(&self, token: &str) -> Result<VerifiedToken, TokenError> {
+        let Shared { rules, blame, .. } = &*self.0;
         let (asked, mut known) = (Instant::now(), self.0.known.subscribe());
-        let checked = async {
-            loop {
-                let now = known.borrow_and_update().clone();
-                if let Some(verified) = self
-                    .0
-                    .rules
-                    .check(token, &now.keys)
-                    .map_err(TokenError::Invalid)?
-                {
+        loop {
+            let now = known.borrow_and_update().clone();
+            let refusal @ (stage, reason) = match rules.check(token, &now.keys) {
+                Ok(verified) => {
+                    blame.accepted();
                     return Ok(verified);
                 }
-                // Only a read that began after the token was made can tell that its key is unknown.
-                match (now.read_at >= Some(asked), now.has_failed) {
-                    (true, true) => return Err(TokenError::Unavailable),
-                    (true, false) => {
-                        return Err(TokenError::Invalid(
-                            "no key of the provider has signed the token",
-                        ));
-                    }
-                    (false, _) => self.0.wanted.notify_one(),
+                Err(refusal) => refusal,
+            };
+            // Only a read that began after the token was made can tell that its key is unknown.
+            let is_read = now.read_at >= Some(asked);
+            if matches!(stage, Stage::Key | Stage::Signature) && !is_read {
+                self.0.wanted.notify_one();
+                if timeout_at(asked + LOGIN_WAIT, known.changed())
+                    .await
+                    .is_ok()
+                {
+                    continue;
                 }
-                known.changed().await.map_err(|_| TokenError::Unavailable)?;
             }
-        };
-        timeout(LOGIN_WAIT, checked)
-            .await
-            .unwrap_or(Err(TokenError::Unavailable))
+            if stage == Stage::Key && (now.has_failed || !is_read) {
+                return Err(TokenError::Unavailable);
+            }
+            blame.refused(rules, token, refusal);
+            return Err(TokenError::Invalid(reason));
+        }
     }
 }
 

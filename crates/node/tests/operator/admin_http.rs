@@ -105,8 +105,10 @@ fn methods_and_bounds(admin: SocketAddr) {
     }
     let page = send(admin, "GET /", "", "");
     assert!(page.head.contains("policy: default-src 'none'"));
-    let long = format!("Cookie: {}\r\n", "x".repeat(9000));
-    assert_eq!(send(admin, "GET /livez", &long, "").code, 431);
+    for (bytes, code) in [(60_000, 200), (64 << 10, 431)] {
+        let long = format!("Cookie: {}\r\n", "x".repeat(bytes));
+        assert_eq!(send(admin, "GET /livez", &long, "").code, code);
+    }
 
     let idle = [(); 70].map(|()| TcpStream::connect(admin).unwrap());
     assert_eq!(send(admin, "GET /livez?probe=1", "", "").body, "ok\n");

@@ -34,10 +34,10 @@ use super::hosts::HostCounts;
 
 const LOG: &str = "rivven_node::admin::connections";
 
-/// Maximum size of a request head, in bytes.
-const MAX_HEAD_BYTES: usize = 8 * 1024;
+/// Maximum size of a request head, in bytes. It holds any token that the Kafka port takes.
+const MAX_HEAD_BYTES: usize = 64 * 1024;
 /// Maximum number of bytes that are read from a connection, including the TLS handshake.
-const MAX_RECEIVED_BYTES: u64 = 64 * 1024;
+const MAX_RECEIVED_BYTES: u64 = 128 * 1024;
 /// Maximum number of connections served at once.
 const MAX_CONNECTIONS: usize = 64;
 /// The timeout for the TLS handshake with the request, and separately for writing the response.

@@ -27,6 +27,7 @@ pub(super) fn with_defaults(given: &OauthSettings) -> Option<OauthSettings> {
         .principal_claim
         .get_or_insert_with(|| "sub".to_owned());
     settings.allow_http.get_or_insert(false);
+    settings.allow_no_audience.get_or_insert(false);
     settings.clock_skew_secs.get_or_insert(30);
     let refresh = if given.jwks_file.is_some() { 5 } else { 300 };
     settings.refresh_secs.get_or_insert(refresh);
@@ -45,8 +46,10 @@ pub(super) fn build(given: &OauthSettings) -> Result<Option<Tokens>, Vec<Fault>>
             "it is the `iss` of the provider's tokens",
         ));
     }
-    if settings.audience.is_empty() {
-        let reason = "without it, a token for any other service would be accepted";
+    let allows_no_audience = settings.allow_no_audience == Some(true);
+    if settings.audience.is_empty() && !allows_no_audience {
+        let reason = "without it, a token for any other service would be accepted; if the \
+            provider's tokens have no audience, set oauth.allow_no_audience";
         faults.push(Fault::Missing("cluster.oauth.audience", reason));
     }
     let (Ok(source), true) = (source, faults.is_empty()) else {
@@ -56,6 +59,7 @@ pub(super) fn build(given: &OauthSettings) -> Result<Option<Tokens>, Vec<Fault>>
     let rules = Rules {
         issuer: settings.issuer.unwrap_or_default(),
         audience: settings.audience,
+        allows_no_audience,
         principal_claim: settings.principal_claim.unwrap_or_default(),
         clock_skew: seconds(settings.clock_skew_secs),
     };

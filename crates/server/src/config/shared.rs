@@ -20,7 +20,8 @@ const SECTIONS: [&str; 9] = [
     "topic_defaults",
     "transactions",
 ];
-const KEYS: [&str; 4] = [
+const KEYS: [&str; 5] = [
+    "oauth.allow_no_audience",
     "oauth.audience",
     "oauth.issuer",
     "oauth.principal_claim",

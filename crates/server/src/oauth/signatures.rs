@@ -40,12 +40,11 @@ impl Verifier<Vec<u8>> for Check {
                     Algorithm::PS512 => &signature::RSA_PSS_2048_8192_SHA512,
                     _ => return Err(Error::new()),
                 };
-                // Some providers write a sign byte, which ring refuses.
-                let [n, e] = [n, e].map(|number| number.strip_prefix(&[0]).unwrap_or(number));
                 RsaPublicKeyComponents { n, e }.verify(parameters, message, signed)
             }
             DecodingKeyKind::SecretOrDer(point) => {
-                let curve = match self.0 {
+                let curve: &dyn signature::VerificationAlgorithm = match self.0 {
+                    Algorithm::EdDSA => &signature::ED25519,
                     Algorithm::ES256 => &signature::ECDSA_P256_SHA256_FIXED,
                     Algorithm::ES384 => &signature::ECDSA_P384_SHA384_FIXED,
                     _ => return Err(Error::new()),

@@ -60,6 +60,7 @@ fn verifier(source: Source) -> Tokens {
     let rules = Rules {
         issuer: "idp".to_owned(),
         audience: vec!["kafka".to_owned()],
+        allows_no_audience: false,
         principal_claim: "name".to_owned(),
         clock_skew: Duration::from_secs(600),
     };

@@ -65,3 +65,17 @@ fn initial_members_must_name_this_node_and_nobody_twice() {
     );
     assert!(error_text(&twice).contains("listed twice"));
 }
+
+#[test]
+fn several_data_directories_are_refused_with_advice_unless_that_is_the_name_of_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a,b");
+    let config = |value| format!("cluster: {{ node_id: a, mode: standalone, data_dir: {value} }}");
+    let (list, text) = ("[a, b]".to_owned(), format!("'{}'", path.display()));
+    for value in [&list, &text] {
+        let error = error_text(&config(value));
+        assert!(error.contains("RAID"), "{error}");
+    }
+    std::fs::create_dir(&path).unwrap();
+    assert_eq!(parsed(&config(&text)).unwrap().coordinator.data_dir, path);
+}
