@@ -452,6 +452,10 @@ mod tests {
             ("password: secret", ":1: a password does not belong"),
             ("secret", "expected keys"),
             ("tls: maybe", "tls: expected true or false"),
+            (
+                "tls: TRUE\nallow_cleartext: no!",
+                ":2: allow_cleartext: expected true",
+            ),
             ("admin: [nowhere]", "nowhere"),
             ("bootstrap: a:secret@h:1", "takes no user"),
             ("mechanism: GSSAPI", "SCRAM-SHA-512"),

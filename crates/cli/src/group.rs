@@ -1,5 +1,6 @@
 //! `rivven-node group ...`: shows and changes consumer groups through the Kafka port of any node.
 
+mod activity;
 mod args;
 mod change;
 mod config;
@@ -7,6 +8,7 @@ mod describe;
 mod list;
 pub(crate) mod output;
 mod positions;
+mod redrive;
 mod reset;
 mod share;
 
@@ -35,6 +37,7 @@ Commands:
                                 --execute, change it. Refused while the group has members
   remove-member GROUP           Remove a member from its group; it may join again
   config GROUP                  Show the group's configs; with --set or --unset, change them
+  redrive GROUP                 Send the dead letters of a share group back to their topics
 
 Options:
   -b, --bootstrap HOST:PORT
@@ -59,7 +62,11 @@ Options:
   --instance ID          remove-member: its static id, group.instance.id
   --set KEY=VALUE        config: set a config, such as consumer.session.timeout.ms=10s
   --unset KEY            config: return a config to its default
-  -y, --yes              delete, delete-offsets: do not ask. They ask only on a terminal
+  --from TOPIC           redrive: the dead-letter topic, if it is not the group's present one
+  --to TOPIC             redrive: send the records to this topic instead
+  -n, --count N          redrive: send at most this many
+  --dry-run              redrive: only count the dead letters
+  -y, --yes              delete, delete-offsets, redrive: do not ask. They ask only on a terminal
 
 ", security_help!(), "
 Lag in time is the age of the oldest batch that the group has not read. Offsets beyond what the
@@ -163,6 +170,7 @@ pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> 
     let args = match args {
         GroupArgs::Action(args) => args,
         GroupArgs::Config(args) => return config::run(&args, console),
+        GroupArgs::Redrive(args) => return redrive::run(&args, console),
     };
     let (asks, wants_share) = (args.asks(), args.wants_share_group());
     let (action, kafka) = args.into_parts()?;

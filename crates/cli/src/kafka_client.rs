@@ -39,10 +39,16 @@ impl KafkaArgs {
 }
 
 pub(crate) fn client_of(target: Target<'_>) -> Result<Client, Failure> {
+    Ok(clients_of(target)?())
+}
+
+/// Makes any number of clients, and asks for the password at most once.
+pub(crate) fn clients_of(
+    target: Target<'_>,
+) -> Result<impl Fn() -> Client + Sync + use<>, Failure> {
     let (bootstrap, connector) = target.resolve()?;
-    Ok(Client::new(bootstrap, connector, |text| {
-        Console::new(false).note(text)
-    }))
+    let note = |text: &str| Console::new(false).note(text);
+    Ok(move || Client::new(bootstrap.clone(), connector.clone(), note))
 }
 
 /// The metadata of all topics that the client may describe, except the internal one.

@@ -2,7 +2,7 @@
 
 mod change;
 pub(crate) mod cluster;
-mod codecs;
+pub(crate) mod codecs;
 mod consume;
 mod delete;
 mod delete_records;
@@ -10,7 +10,7 @@ mod describe;
 pub(crate) mod dump;
 mod elect_unclean;
 mod input;
-mod output;
+pub(crate) mod output;
 mod produce;
 
 use std::path::PathBuf;

@@ -42,8 +42,10 @@ pub fn run(command: &GroupCommand) -> Result<Outcome, String> {
 }
 
 pub(super) fn command(args: GroupArgs, json: bool) -> Result<GroupCommand, Failure> {
-    let GroupArgs::Action(args) = args else {
-        return Err(super::beyond_request("group config"));
+    let args = match args {
+        GroupArgs::Action(args) => args,
+        GroupArgs::Config(_) => return Err(super::beyond_request("group config")),
+        GroupArgs::Redrive(_) => return Err(super::beyond_request("group redrive")),
     };
     if args.wants_share_group() {
         return Err(super::beyond_request("--share"));

@@ -179,7 +179,7 @@ impl File<'_> {
             let path = self.environment.expand_home(scalar(value)?)?;
             Ok::<_, String>(Some(self.directory.join(path)))
         };
-        let switch = || match scalar(value)?.parse() {
+        let switch = || match scalar(value)?.to_ascii_lowercase().parse() {
             Ok(on) => Ok(Some(on)),
             Err(_) => Err("expected true or false".to_owned()),
         };

@@ -6,6 +6,7 @@ use rivven_cluster::consumer_groups::GroupPhase;
 use rivven_cluster::types::TopicName;
 
 use super::config::ConfigArgs;
+use super::redrive::RedriveArgs;
 use super::{Action, ResetTo, TopicChoice, Who};
 use crate::confirm::Confirm;
 use crate::failure::Failure;
@@ -17,6 +18,7 @@ pub(crate) enum GroupArgs {
     #[command(flatten)]
     Action(ActionArgs),
     Config(ConfigArgs),
+    Redrive(RedriveArgs),
 }
 
 // The commands that an `Action` expresses.

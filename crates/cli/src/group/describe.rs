@@ -13,8 +13,9 @@ use kafka_protocol::messages::{
 };
 use serde::Serialize;
 
+use super::activity::Activity;
 use super::output::{self, Row, render};
-use super::positions::{EARLIEST, LATEST, Leaders, TopicPartition, committed, lag, skipped};
+use super::positions::{Leaders, TopicPartition, committed};
 use super::{Outcome, share};
 use crate::kafka_client::{Client, ClientError, Result, check, text};
 
@@ -132,6 +133,7 @@ struct Report {
     /// The number of partitions with unknown lag, because no offset is committed or the leader does
     /// not respond.
     lag_unknown: usize,
+    activity: Option<Activity>,
     partitions: Vec<PartitionRow>,
 }
 
@@ -190,6 +192,7 @@ fn render_reports(reports: &[Report]) -> String {
             },
         )
         .unwrap_or_default();
+        said.extend(report.activity.as_ref().map(Activity::render));
         if !group.members.is_empty() {
             said.push('\n');
             said.push_str(&render(&group.members));
@@ -222,13 +225,11 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     let all: BTreeSet<TopicPartition> = committed.keys().chain(readers.keys()).cloned().collect();
     let topics = all.iter().map(|(topic, _)| topic.clone()).collect();
     let leaders = Leaders::of(client, &topics)?;
-    let ends = leaders.list_offsets(client, &all, LATEST)?;
-    let starts = leaders.list_offsets(client, &all, EARLIEST)?;
+    let extents = leaders.extents(client, &all)?;
     // Records that retention has deleted do not count as unread.
     let unread = committed.iter().filter_map(|(at, done)| {
-        let offset = |offsets: &BTreeMap<_, Option<i64>>| offsets.get(at).copied().flatten();
-        let next = offset(&starts).unwrap_or(0).max(*done);
-        (offset(&ends)? > *done).then(|| (at.clone(), next))
+        let log = extents.get(at)?;
+        (log.end? > *done).then(|| (at.clone(), log.start.unwrap_or(0).max(*done)))
     });
     let times = leaders.times_at(client, &unread.collect())?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -236,9 +237,8 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     let mut partitions = Vec::new();
     for at in all {
         let done = committed.get(&at).copied();
-        let end = ends.get(&at).copied().flatten();
-        let lag = done.zip(end).and_then(|(done, end)| lag(&at, done, end));
-        let lag = lags.get(&at).copied().or(lag);
+        let log = extents.get(&at).copied().unwrap_or_default();
+        let lag = done.and_then(|done| log.lag(&at, done, lags.get(&at).copied()));
         let time_lag_ms = match lag {
             Some(0) => Some(0),
             _ => times
@@ -247,10 +247,8 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
         };
         partitions.push(PartitionRow {
             committed: done,
-            skipped: done.map_or(0, |done| {
-                skipped(done, starts.get(&at).copied().flatten(), end)
-            }),
-            end,
+            skipped: done.map_or(0, |done| log.skipped(done)),
+            end: log.end,
             lag,
             time_lag_ms,
             member: readers
@@ -266,6 +264,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
     Ok(Report {
         lag: (partitions.is_empty() || !known.is_empty()).then(|| known.iter().sum()),
         lag_unknown: partitions.len() - known.len(),
+        activity: Activity::of(client, name)?,
         group,
         partitions,
     })

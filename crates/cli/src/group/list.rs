@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::describe::{CLASSIC_DESCRIBE_VERSION, CONSUMER_DESCRIBE_VERSION, EMPTY};
 use super::output::{self, Row, render};
-use super::positions::{EARLIEST, LATEST, Leaders, committed_of, lag, skipped};
+use super::positions::{Leaders, committed_of};
 use super::share::{self, LIST_GROUPS_VERSION};
 use crate::kafka_client::{Client, Result, check, text};
 
@@ -156,16 +156,15 @@ fn add_lag(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
         .collect();
     let topics = partitions.iter().map(|(topic, _)| topic.clone()).collect();
     let leaders = Leaders::of(client, &topics)?;
-    let ends = leaders.list_offsets(client, &partitions, LATEST)?;
-    let starts = leaders.list_offsets(client, &partitions, EARLIEST)?;
+    let extents = leaders.extents(client, &partitions)?;
     for group in groups {
         for (at, done) in committed.get(&group.group).into_iter().flatten() {
-            let [start, end] = [&starts, &ends].map(|all| all.get(at).copied().flatten());
-            group.skipped = group.skipped.saturating_add(skipped(*done, start, end));
+            let log = extents.get(at).copied().unwrap_or_default();
+            group.skipped = group.skipped.saturating_add(log.skipped(*done));
             let of_share = share_lags
                 .get(&group.group)
                 .and_then(|lags| lags.get(at).copied());
-            match of_share.or_else(|| lag(at, *done, end?)) {
+            match log.lag(at, *done, of_share) {
                 Some(lag) => group.lag = Some(group.lag.unwrap_or(0).saturating_add(lag)),
                 None => group.lag_unknown += 1,
             }

@@ -14,7 +14,7 @@ use rivven_cluster::types::{Address, Bytes, RecordBatch};
 
 use crate::kafka_client::{Client, ClientError, Result, address, check, text};
 
-const OFFSET_FETCH_VERSION: i16 = 8;
+pub(super) const OFFSET_FETCH_VERSION: i16 = 8;
 const LIST_OFFSETS_VERSION: i16 = 7;
 const FETCH_VERSION: i16 = 11;
 /// The replica id that marks a request as coming from a client.
@@ -37,8 +37,48 @@ pub(super) const LATEST: i64 = -1;
 /// The ListOffsets timestamp for the start of the log.
 pub(super) const EARLIEST: i64 = -2;
 
+/// The ListOffsets timestamp for the end of the last record, which older nodes do not know.
+const END_OF_RECORDS: i64 = -10_000;
+
+/// The offsets of a partition's log, as far as its leader has named them.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Extent {
+    pub(super) start: Option<i64>,
+    pub(super) end: Option<i64>,
+    /// Only transaction markers lie between this and `end`.
+    records_end: Option<i64>,
+}
+
+impl Extent {
+    /// Moves an offset past the markers at the end of the log.
+    fn past_markers(self, offset: i64) -> i64 {
+        match self.records_end.zip(self.end) {
+            Some((first, end)) if (first..end).contains(&offset) => end,
+            _ => offset,
+        }
+    }
+
+    pub(super) fn skipped(self, committed: i64) -> i64 {
+        skipped(self.past_markers(committed), self.start, self.end)
+    }
+
+    /// The lag of a committed offset. The coordinator names that `of_share` groups.
+    pub(super) fn lag(
+        self,
+        at: &TopicPartition,
+        committed: i64,
+        of_share: Option<i64>,
+    ) -> Option<i64> {
+        let Some(end) = self.end else {
+            return of_share;
+        };
+        let done = of_share.map_or(committed, |lag| end - lag);
+        lag(at, self.past_markers(done), end)
+    }
+}
+
 /// The records between a committed offset and a log that it lies outside of.
-pub(super) fn skipped(committed: i64, start: Option<i64>, end: Option<i64>) -> i64 {
+fn skipped(committed: i64, start: Option<i64>, end: Option<i64>) -> i64 {
     let before = start.map_or(0, |start| start.saturating_sub(committed));
     before
         .max(end.map_or(0, |end| committed.saturating_sub(end)))
@@ -47,7 +87,7 @@ pub(super) fn skipped(committed: i64, start: Option<i64>, end: Option<i64>) -> i
 
 /// The lag of a committed offset. It is unknown in the offsets topic after a change of coordinator,
 /// which moves the topic's offsets up by 2^40.
-pub(super) fn lag((topic, _): &TopicPartition, committed: i64, end: i64) -> Option<i64> {
+fn lag((topic, _): &TopicPartition, committed: i64, end: i64) -> Option<i64> {
     let has_jumped = topic == offsets_topic::NAME.as_str() && committed >> 40 != end >> 40;
     (!has_jumped).then(|| end.saturating_sub(committed).max(0))
 }
@@ -76,7 +116,7 @@ pub(super) fn committed_of(
     by_group(found)
 }
 
-fn fetch(groups: &[&str]) -> OffsetFetchRequest {
+pub(super) fn fetch(groups: &[&str]) -> OffsetFetchRequest {
     let one = |group: &&str| {
         OffsetFetchRequestGroup::default()
             .with_group_id(text(group).into())
@@ -85,7 +125,7 @@ fn fetch(groups: &[&str]) -> OffsetFetchRequest {
     OffsetFetchRequest::default().with_groups(groups.iter().map(one).collect())
 }
 
-fn code(response: &OffsetFetchResponse) -> i16 {
+pub(super) fn code(response: &OffsetFetchResponse) -> i16 {
     response.groups.first().map_or(0, |group| group.error_code)
 }
 
@@ -191,6 +231,30 @@ impl Leaders {
             }
         }
         Ok(offsets)
+    }
+
+    /// The extent of each of `partitions`.
+    pub(super) fn extents(
+        &self,
+        client: &mut Client,
+        partitions: &BTreeSet<TopicPartition>,
+    ) -> Result<BTreeMap<TopicPartition, Extent>> {
+        let ends = self.list_offsets(client, partitions, LATEST)?;
+        let starts = self.list_offsets(client, partitions, EARLIEST)?;
+        let records_ends = self.list_offsets(client, partitions, END_OF_RECORDS)?;
+        let extent = |at: &TopicPartition| {
+            let [start, end, records_end] =
+                [&starts, &ends, &records_ends].map(|all| all.get(at).copied().flatten());
+            (
+                at.clone(),
+                Extent {
+                    start,
+                    end,
+                    records_end,
+                },
+            )
+        };
+        Ok(partitions.iter().map(extent).collect())
     }
 
     /// Returns the base timestamp, in Unix milliseconds, of the first batch at each offset. Omits
@@ -299,6 +363,22 @@ mod tests {
     fn an_offset_skips_the_records_between_it_and_the_log() {
         let skips = [5, 90, 100, 5_000].map(|offset| skipped(offset, Some(90), Some(100)));
         assert_eq!((skips, skipped(5, None, None)), ([85, 0, 0, 4_900], 0));
+    }
+
+    #[test]
+    fn the_markers_after_the_last_record_are_neither_lag_nor_skipped() {
+        let (at, [start, end, records_end]) = (("t".to_owned(), 0), [12, 12, 10].map(Some));
+        let log = Extent {
+            start,
+            end,
+            records_end,
+        };
+        let seen = [9, 10, 12].map(|done| (log.lag(&at, done, None), log.skipped(done)));
+        assert_eq!(seen, [(Some(3), 3), (Some(0), 0), (Some(0), 0)]);
+        assert_eq!(
+            [1, 5].map(|lag| log.lag(&at, 0, Some(lag))),
+            [Some(0), Some(5)]
+        );
     }
 
     #[test]

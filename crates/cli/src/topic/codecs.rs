@@ -26,11 +26,11 @@ impl From<Codec> for Compression {
     }
 }
 
-pub(super) fn compress(codec: Compression, plain: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn compress(codec: Compression, plain: &[u8]) -> Option<Vec<u8>> {
     codecs::compress(codec, plain, &TopicOptions::default())
 }
 
-pub(super) fn decompress(codec: Compression, bytes: &[u8]) -> Result<Vec<u8>, String> {
+pub(crate) fn decompress(codec: Compression, bytes: &[u8]) -> Result<Vec<u8>, String> {
     codecs::decompress(codec, bytes, MAX_PLAIN_BYTES).map_err(|error| error.to_string())
 }
 

@@ -63,7 +63,10 @@ fn header(text: &str) -> Result<Header, &'static str> {
 impl Syntax {
     /// Whether the line is blank, in a syntax in which that is not a value.
     fn has_no_record(&self, line: &[u8]) -> bool {
-        (self.from_json || self.key_separator.is_some()) && line.is_empty()
+        let separator = self.key_separator.as_ref().map(String::as_bytes);
+        // White space may be the separator, between an empty key and an empty value.
+        let is_pair = separator.is_some_and(|s| line.windows(s.len().max(1)).any(|part| part == s));
+        (self.from_json || separator.is_some()) && line.trim_ascii().is_empty() && !is_pair
     }
 
     fn parse(&self, line: &[u8]) -> Result<Record, String> {
@@ -338,6 +341,16 @@ mod tests {
         let record = chunks(&from_json(), &kcat[..]).remove(0).lines.remove(0).1;
         let expected = r#"{"timestamp":17,"key":null,"value":{"base64":"/wA="},"headers":[{"key":"h","value":"1"},{"key":"h","value":null}]}"#;
         assert_eq!(serde_json::to_string(&record).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_line_of_white_space_is_blank_unless_it_has_the_separator() {
+        let keyed = |separator: &str| Syntax {
+            key_separator: Some(separator.to_owned()),
+            ..Syntax::default()
+        };
+        assert_eq!(read(&keyed(":"), b"  \n\t\na:1\n"), [r#"["a","1"]"#]);
+        assert_eq!(read(&keyed("\t"), b"  \n\t \n"), [r#"[""," "]"#]);
     }
 
     #[test]

@@ -167,7 +167,7 @@ pub(super) fn watch_stdout() -> Arc<AtomicBool> {
 
 /// Sets `flag` at the first SIGINT or SIGTERM, so that a member can commit and leave its group.
 /// A second one ends the process.
-pub(super) fn watch_signals(flag: Arc<AtomicBool>) -> Result<(), Failure> {
+pub(crate) fn watch_signals(flag: Arc<AtomicBool>) -> Result<(), Failure> {
     let start = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_io().build()?;

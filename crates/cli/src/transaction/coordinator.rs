@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_transactions_response::TransactionState;
-use kafka_protocol::messages::{DescribeTransactionsRequest, ListTransactionsRequest};
+use kafka_protocol::messages::{
+    DescribeTransactionsRequest, EndTxnRequest, ListTransactionsRequest,
+};
 use rivven_kafka_client::is_retriable;
 use rivven_kafka_client::requests::{INIT_PRODUCER_ID_VERSION, init_producer_id};
 use serde::Serialize;
@@ -18,6 +20,9 @@ use crate::time;
 
 const LIST_VERSION: i16 = 0;
 const DESCRIBE_VERSION: i16 = 0;
+const END_VERSION: i16 = 3;
+/// The tagged field of EndTxn that asks to delete the id.
+const DELETE_TAG: i32 = 10_000;
 /// Maximum number of transactional ids in one request.
 const IDS_AT_ONCE: usize = 500;
 pub(super) const ONGOING: &str = "Ongoing";
@@ -172,4 +177,38 @@ pub(super) fn fence(client: &mut Client, open: &Described) -> Result<()> {
     let id = Resource::TransactionalId(&open.transactional_id);
     client.require(code, Operation::Write, id)?;
     check(code, || id.to_string()).map_err(explained)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deletion {
+    Done,
+    InProgress,
+}
+
+/// Deletes an id. The request names no producer, so a broker that ignores the tagged field refuses it.
+pub(super) fn delete(client: &mut Client, id: &str) -> Result<Deletion> {
+    let request = EndTxnRequest::default()
+        .with_transactional_id(text(id).into())
+        .with_producer_id((-1).into())
+        .with_producer_epoch(-1)
+        .with_unknown_tagged_field(DELETE_TAG, bytes::Bytes::new());
+    let found = client.at_coordinator_of(None, END_VERSION, &request, |a| a.error_code);
+    let (code, resource) = (
+        found.map_err(explained)?.error_code,
+        Resource::TransactionalId(id),
+    );
+    client.require(code, Operation::Write, resource)?;
+    match ResponseError::try_from_code(code) {
+        None => Ok(Deletion::Done),
+        Some(ResponseError::ConcurrentTransactions) => Ok(Deletion::InProgress),
+        Some(_) if is_retriable(code) => {
+            let failed = check(code, || resource.to_string()).map_err(explained);
+            failed.map(|()| Deletion::Done)
+        }
+        // It has expired, or an earlier attempt has deleted it.
+        Some(_) if describe_all(client, &[id.to_owned()])?.is_empty() => Ok(Deletion::Done),
+        Some(_) => Err(ClientError::Failed(format!(
+            "{resource} is not deleted; that needs version 0.1.5 or later on all nodes"
+        ))),
+    }
 }

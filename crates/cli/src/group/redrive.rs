@@ -1,0 +1,156 @@
+//! `redrive`: sends the dead letters of a share group back to the topics that they came from.
+//!
+//! A consumer group stores how far the dead-letter topic has been sent back. It commits after the
+//! records are acknowledged, so a failure can repeat a record and cannot skip one.
+
+mod letter;
+mod sender;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_cluster::types::text::quoted;
+use rivven_cluster::types::transaction::IsolationLevel;
+use rivven_kafka_client::{Consumer, Position};
+use serde_json::json;
+
+use self::sender::Sender;
+use super::{positions, share};
+use crate::configs::Owner;
+use crate::confirm::Confirm;
+use crate::console::{Console, counted};
+use crate::failure::Failure;
+use crate::kafka_client::{Client, KafkaArgs, clients_of};
+use crate::topic::cluster::{route, topic_name};
+use crate::topic::{codecs, output};
+
+const TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
+/// How long a partition may be unavailable.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Send the dead letters of a share group back to the topics that they came from
+///
+/// Each run goes on where the last one has stopped. The consumer group GROUP.redrive stores that
+/// position. Every group that reads such a topic gets the records again.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  rivven-node group redrive workers --dry-run
+  rivven-node group redrive workers --count 10 --yes")]
+pub(crate) struct RedriveArgs {
+    /// The share group
+    group: String,
+    /// The dead-letter topic [default: the group's errors.deadletterqueue.topic.name]
+    #[arg(long, value_name = "TOPIC", value_parser = topic_name)]
+    from: Option<String>,
+    /// Send the records to this topic instead
+    #[arg(long, value_name = "TOPIC", value_parser = topic_name)]
+    to: Option<String>,
+    /// Send at most this many
+    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Only count the dead letters
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
+    kafka: KafkaArgs,
+}
+
+pub(super) fn run(args: &RedriveArgs, console: Console) -> Result<(), Failure> {
+    let connect = &clients_of(args.kafka.target())?;
+    let client = &mut connect();
+    let from = dead_letter_topic(client, args)?;
+    if args.to.as_ref() == Some(&from) {
+        let message = format!("--to names the dead-letter topic {from} itself");
+        return Err(Failure::BadInput(message));
+    }
+    // Whoever can write a dead letter must not choose where the operator writes.
+    let [starts, _] = share::offsets(client, &args.group)?;
+    let origins: BTreeSet<_> = starts.into_keys().map(|(topic, _)| topic).collect();
+    let sender = || Sender::new(args, &origins, connect, console);
+    let progress = format!("{}.redrive", args.group);
+
+    if args.dry_run || args.confirm.asks() {
+        let mut counter = sender().only_counting();
+        reader(connect(), &from, &progress)?.run(&mut counter, false)?;
+        if args.dry_run || counter.sent.is_empty() {
+            report(&counter, &from, args.dry_run, console);
+            return Ok(());
+        }
+        let question = format!("Send {}? {EFFECT}.", summary(&counter, &from));
+        args.confirm.require(console, &question, EFFECT)?;
+    } else {
+        args.confirm.require(console, "", &EFFECT.to_lowercase())?;
+    }
+    let mut sender = sender();
+    output::watch_signals(Arc::clone(&sender.is_stopped))?;
+    let outcome = reader(connect(), &from, &progress)?.run_in_group(&progress, &mut sender);
+    match outcome {
+        Ok(()) => report(&sender, &from, false, console),
+        Err(_) if sender.sent.is_empty() => {}
+        Err(_) => console.note(&format!("Sent {}.", summary(&sender, &from))),
+    }
+    Ok(outcome?)
+}
+
+const EFFECT: &str = "Every group that reads the topic gets these records";
+
+fn dead_letter_topic(client: &mut Client, args: &RedriveArgs) -> Result<String, Failure> {
+    if let Some(from) = &args.from {
+        return Ok(from.clone());
+    }
+    let configs = Owner::Group(&args.group).describe(client)?.into_iter();
+    let name = configs
+        .filter(|c| c.name == TOPIC_KEY)
+        .find_map(|c| c.value);
+    name.filter(|name| !name.is_empty()).ok_or_else(|| {
+        let group = quoted(&args.group);
+        Failure::BadInput(format!(
+            "group {group} has no dead-letter topic; `rivven-node group config {group} --set \
+             {TOPIC_KEY}=TOPIC` sets one, and --from names an earlier one"
+        ))
+    })
+}
+
+/// Reads up to the present end, so that a record which fails again is not sent in a circle.
+fn reader(mut client: Client, topic: &str, progress: &str) -> Result<Consumer, Failure> {
+    let (route, done) = (
+        route(&mut client, topic)?,
+        positions::committed(&mut client, progress)?,
+    );
+    let partitions: Vec<_> = (0..route.partition_count()).collect();
+    let mut consumer = Consumer::new(client, route, codecs::decompress, TIMEOUT);
+    consumer.set_isolation(IsolationLevel::ReadCommitted);
+    for (index, bounds) in consumer.bounds(&partitions, None)? {
+        let done = done.get(&(topic.to_owned(), index)).copied();
+        let start = done.unwrap_or(0).max(bounds.start);
+        consumer.assign(index, Position::new(start, bounds.readable_end));
+    }
+    Ok(consumer)
+}
+
+fn summary(sender: &Sender<'_>, from: &str) -> String {
+    let each = |(topic, count): (&String, &usize)| {
+        format!("{} from {from} to {topic}", counted(*count, "dead letter"))
+    };
+    Vec::from_iter(sender.sent.iter().map(each)).join(", and ")
+}
+
+fn report(sender: &Sender<'_>, from: &str, dry_run: bool, console: Console) {
+    let (sent, gone) = (&sender.sent, sender.gone);
+    let value = json!({"from": from, "sent": sent, "gone": gone, "dry_run": dry_run});
+    console.print(&value, || {
+        let mut text = match (sent.is_empty(), dry_run) {
+            (true, _) => format!("No dead letters of this group are left to send from {from}"),
+            (false, true) => format!("Would send {}", summary(sender, from)),
+            (false, false) => format!("Sent {}", summary(sender, from)),
+        };
+        if gone > 0 {
+            let gone = counted(gone, "dead letter");
+            text += &format!("\nSkipped {gone} without a copy, whose record is deleted");
+        }
+        text
+    });
+}
