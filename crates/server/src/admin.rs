@@ -22,9 +22,11 @@ mod records;
 mod replication_factor;
 mod reply;
 mod routes;
+mod security;
 mod sites;
 #[cfg(test)]
 mod tests;
+mod time_lag;
 
 use std::io;
 use std::sync::Arc;

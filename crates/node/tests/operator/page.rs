@@ -11,6 +11,8 @@ use rivven_harness::kafka::KafkaClient;
 use serde_json::json;
 
 use crate::admin_http::standalone_with;
+use crate::topics::success;
+use crate::transactions::command;
 
 pub(crate) use browser::Browser;
 
@@ -45,8 +47,35 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     committed.await.unwrap();
     browser.wait_for_text(&["orders", GROUP]);
     follow(&browser, GROUP);
-    browser.wait_for_text(&[&format!("Lag of {GROUP}"), "orders-7"]);
+    browser.wait_for_text(&[
+        &format!("Lag of {GROUP}"),
+        "orders-7",
+        "Last commit",
+        "Lag in time",
+    ]);
     assert_eq!(browser.eval(HAS_NO_MARKUP), true);
+    let link = browser.eval("document.querySelector('td.number a').hash");
+    assert_eq!(link, "#/records?topic=orders&partition=7&from=offset&at=0");
+
+    success(command(
+        &cluster,
+        "acl add --principal <img> --topic orders --consumer --group g",
+    ));
+    success(command(
+        &cluster,
+        "quota set --for-user <img> --produce 1MiB",
+    ));
+    browser.eval("document.getElementById('skip').focus()");
+    for (link, text) in [
+        ("Access", "No stored users"),
+        ("ACLs", "User:<img>"),
+        ("Quotas", "1 MiB/s"),
+    ] {
+        follow(&browser, link);
+        browser.wait_for_text(&[text]);
+        assert_eq!(browser.eval(HAS_NO_MARKUP), true);
+    }
+    browser.eval("document.getElementById('skip').focus()");
 
     records::are_shown_as_text_filtered_and_followed(&browser, &client).await;
 
@@ -98,6 +127,8 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
             "7 partitions moving",
         ],
     );
+    let notice = "document.querySelector('[data-key=Notices] .badge').className";
+    assert_eq!(browser.eval(notice), "badge info");
     made_up_texts_stay_text_and_are_readable(&browser);
     names_sort_naturally_and_leave_room_for_each_other(&browser);
     an_update_keeps_the_users_place(&browser);

@@ -1,6 +1,7 @@
 //! A share group through the Kafka port, the commands and the admin port.
 
 use rivven_harness::kafka::{KafkaClient, ShareMember};
+use rivven_harness::process::ProcessCluster;
 use rivven_harness::{Failure, wait};
 use serde_json::{Value, json};
 
@@ -30,19 +31,20 @@ async fn join(client: &KafkaClient, id: &str) -> (ShareMember, String) {
     .unwrap()
 }
 
+fn produce(cluster: &ProcessCluster, lines: &[u8]) {
+    let produce = format!("topic produce orders -b {}", cluster.bootstrap()[0]);
+    success(run(
+        std::process::Command::new(NODE).args(produce.split(' ')),
+        lines,
+    ));
+}
+
 #[tokio::test]
 async fn a_share_group_survives_a_crash_and_is_shown_reset_and_deleted() {
     let mut cluster = standalone_with("").await;
     let client = KafkaClient::new(cluster.bootstrap());
     create_topic(&cluster).await;
-    let produce = format!(
-        "topic produce orders --partition 0 -b {}",
-        cluster.bootstrap()[0]
-    );
-    success(run(
-        std::process::Command::new(NODE).args(produce.split(' ')),
-        b"a\nb\nc\nd\n",
-    ));
+    produce(&cluster, b"a\nb\nc\nd\n");
     let start_at = |value| {
         command(
             &cluster,
@@ -99,4 +101,95 @@ async fn a_share_group_survives_a_crash_and_is_shown_reset_and_deleted() {
     text("group delete workers");
     text(&as_queue);
     assert_eq!(join(&client, "one").await.1, "d1");
+}
+
+#[tokio::test]
+async fn records_that_are_given_up_are_reported_kept_across_a_crash_and_sent_back() {
+    let (release, reject) = (2, 3);
+    let mut cluster = standalone_with("").await;
+    let (client, admin) = (
+        KafkaClient::new(cluster.bootstrap()),
+        cluster.node(0).ports.admin,
+    );
+    create_topic(&cluster).await;
+    let set = |cluster: &_, config: &str| {
+        success(command(
+            cluster,
+            &format!("group config workers --set {config}"),
+        ))
+    };
+    success(command(
+        &cluster,
+        "defaults set share.delivery.count.limit=2 --yes",
+    ));
+    set(&cluster, "share.auto.offset.reset=earliest");
+    assert_fails(
+        &command(&cluster, "group redrive workers -y"),
+        2,
+        "no dead-letter topic",
+    );
+
+    produce(&cluster, b"lost\n");
+    for delivery in ["lost1", "lost2"] {
+        let (mut member, held) = join(&client, "one").await;
+        assert_eq!(held, delivery);
+        served(admin, "/api/groups", r#""locked":1"#).await;
+        member.acknowledge(&[(0, release)]).await.unwrap();
+    }
+    served(
+        admin,
+        "/api/overview",
+        "1 at the delivery limit, 0 rejected",
+    )
+    .await;
+    served(
+        admin,
+        "/metrics",
+        r#"{group="workers",outcome="exhausted"} 1"#,
+    )
+    .await;
+
+    // The topic is missing, so the records wait for their copies, also after a crash.
+    set(&cluster, "errors.deadletterqueue.topic.name=dead");
+    produce(&cluster, b"a\nb\n");
+    let (mut member, _) = join(&client, "one").await;
+    member
+        .acknowledge(&[(1, reject), (2, reject)])
+        .await
+        .unwrap();
+    served(admin, "/api/overview", "create the topic dead").await;
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(LIMIT).await.unwrap();
+    let text = |line: &str| success(command(&cluster, line));
+    text("topic create dead --partitions 2");
+    produce(&cluster, b"c\n");
+    let (mut member, held) = join(&client, "one").await;
+    assert_eq!(held, "c1");
+    served(admin, "/api/groups", r#""dead_lettered":2"#).await;
+    set(&cluster, "errors.deadletterqueue.copy.record.enable=false");
+    member.acknowledge(&[(3, reject)]).await.unwrap();
+    served(admin, "/api/groups", r#""dead_lettered":3"#).await;
+    let described = text("group describe workers");
+    let counts = "Redelivered 1; archived 4 (1 at the delivery limit, 3 rejected); 3 dead letters";
+    assert!(described.contains(counts), "{described}");
+    let letters = text("topic consume dead --until-end --json");
+    assert!(letters.contains("Offset rejected by client."), "{letters}");
+
+    assert_fails(&command(&cluster, "group redrive workers"), 2, "--yes");
+    for (options, sent) in [
+        ("--dry-run", json!({"orders": 3})),
+        ("--yes --count 1", json!({"orders": 1})),
+        ("--yes", json!({"orders": 2})),
+        ("--yes", json!({})),
+    ] {
+        let shown = text(&format!("group redrive workers --json {options}"));
+        assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["sent"], sent);
+    }
+    let again = text("topic consume orders --offset 4 --until-end --json");
+    assert!(!again.contains("__dlq"), "{again}");
+    assert_eq!(
+        text("topic consume orders --offset 4 --until-end"),
+        "a\nb\nc\n"
+    );
 }

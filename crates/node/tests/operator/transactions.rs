@@ -257,6 +257,80 @@ async fn an_open_transaction_is_found_and_aborted_and_consumers_skip_it() {
     assert_eq!(text(COMMITTED), "first\nlater\n");
 }
 
+#[tokio::test]
+async fn a_marker_is_neither_lag_nor_a_missed_record() {
+    let cluster = &standalone_with("").await;
+    let admin = cluster.node(0).ports.admin;
+    create_topic(cluster).await;
+    let mut shop = Producer::start(cluster, "shop").await;
+    shop.write("only").await;
+    shop.commit().await;
+    served(admin, "/api/partitions", r#""high_watermark":2"#).await;
+    success(command(
+        cluster,
+        "group reset g --topic orders --to-offset 1 --execute",
+    ));
+    served(admin, "/api/lag?group=g", r#""high_watermark":2,"lag":0"#).await;
+    success(command(cluster, "topic delete-records orders --all --yes"));
+    served(
+        admin,
+        "/api/lag?group=g",
+        r#""log_start":2,"high_watermark":2,"lag":0"#,
+    )
+    .await;
+    let listed = &json(cluster, "group list")[0];
+    assert_eq!(json!([listed["lag"], listed["skipped"]]), json!([0, 0]));
+    assert!(json(cluster, "group describe g")[0]["activity"]["last_commit_ms"].is_i64());
+
+    shop.write("next").await;
+    let lags = r#""high_watermark":3,"lag":1,"time_lag_ms""#;
+    served(admin, "/api/lag?group=g&times=true", lags).await;
+}
+
+#[tokio::test]
+async fn idle_ids_are_deleted_and_status_names_who_fills_a_budget() {
+    let cluster = &standalone_with("limits: { max_partitions: 10 }").await;
+    create_topic(cluster).await;
+    let mut busy = Producer::start(cluster, "sink-1").await;
+    let idle = Producer::start(cluster, "sink-2").await;
+    Producer::start(cluster, "shop").await;
+    busy.write("open").await;
+    let delete = |options: &str| command(cluster, &format!("transaction delete {options}"));
+    assert_fails(&delete("--prefix sink-"), 2, "--yes");
+    assert_fails(&delete("shop sink-3 --yes"), 2, "no transactional id");
+    assert!(success(delete("--prefix sink- --dry-run")).contains("2 transactional ids"));
+    assert_fails(&delete("--prefix sink- --yes"), 1, "in progress: sink-1;");
+    let listed = json(cluster, "transaction list");
+    let ids = [0, 1, 2].map(|index| listed[index]["transactional_id"].as_str());
+    assert_eq!(ids, [Some("shop"), Some("sink-1"), None]);
+    busy.commit().await;
+    let revival = InitProducerIdRequest::default()
+        .with_transactional_id(Some(idle.name))
+        .with_transaction_timeout_ms(900_000)
+        .with_producer_id(idle.id.into())
+        .with_producer_epoch(idle.epoch);
+    let refused = KafkaClient::call(idle.nodes[0], &revival, 4).await.unwrap();
+    assert_eq!(
+        refused.error_code,
+        kafka_protocol::ResponseError::ProducerFenced.code()
+    );
+
+    let admin = cluster.node(0).ports.admin;
+    for (topic, partitions, verdict) in [("log-1", 6, "healthy"), ("log-2", 2, "degraded")] {
+        success(command(
+            cluster,
+            &format!("topic create {topic} --partitions {partitions}"),
+        ));
+        let used = if verdict == "healthy" { 7 } else { 9 };
+        let overview = served(admin, "/api/overview", &format!("they take {used},")).await;
+        assert!(
+            overview.contains(&format!(r#""verdict":"{verdict}""#)),
+            "{overview}"
+        );
+    }
+    served(admin, "/api/overview", r#"\"log-*\" has 88 % of them"#).await;
+}
+
 fn an_open_transaction_is_shown(cluster: &ProcessCluster, billing: &Producer) {
     for (filter, expected) in [
         ("", &["billing", "shop"][..]),

@@ -31,9 +31,27 @@ pub(super) struct Caller {
     pub(super) may_change: bool,
     /// What decides about its rights on topics. `None` if the port shows no records.
     topic_rights: Option<(AccessControl, SecurityState)>,
+    /// Whether the port shows users, ACLs and quotas. Their names would help to guess a login.
+    sees_security: bool,
+    may_describe_configs: bool,
 }
 
 impl Caller {
+    /// Checks that the caller may see users and ACLs, or with `DescribeConfigs` quotas.
+    pub(super) fn may_see_security(&self, operation: Operation) -> Result<(), Refusal> {
+        let text = if !self.sees_security {
+            "this admin port shows users, ACLs and quotas only with a login, with ACLs or with \
+             admin.records: true"
+                .to_owned()
+        } else if operation == Operation::DescribeConfigs && !self.may_describe_configs {
+            let principal = self.identity.principal();
+            format!("{principal} lacks DescribeConfigs on the cluster")
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(StatusCode::FORBIDDEN, text))
+    }
+
     /// Checks that the caller may see the records of `topic`, and audits a denial.
     pub(super) fn may_read(&self, topic: &str) -> Result<(), Refusal> {
         let forbidden = |text| Err(Refusal::new(StatusCode::FORBIDDEN, text));
@@ -139,11 +157,14 @@ impl Gate {
     fn caller(&self, state: &SecurityState, principal: Option<Principal>, host: IpAddr) -> Caller {
         let principal = principal.unwrap_or_else(Principal::anonymous);
         let identity = Identity::new(principal, host, LISTENER);
-        let (alter, kind) = (Operation::Alter, ResourceType::Cluster);
-        let may_change = (self.control).allows(state, &identity, alter, kind, CLUSTER_RESOURCE);
+        let kind = ResourceType::Cluster;
+        let [may_change, may_describe_configs] = [Operation::Alter, Operation::DescribeConfigs]
+            .map(|right| (self.control).allows(state, &identity, right, kind, CLUSTER_RESOURCE));
         Caller {
             identity,
             may_change,
+            may_describe_configs,
+            sees_security: self.requires_login || self.control.is_enforced() || self.shows_records,
             topic_rights: (self.shows_records).then(|| (self.control.clone(), state.clone())),
         }
     }

@@ -10,12 +10,12 @@ use rivven_health::model::{
 };
 use serde::Serialize;
 
-use super::listing::{Column, Key, Row, Selection, natural};
-use super::reply::{Refusal, Reply, json, render};
+use super::listing::{Column, Key, Page, Row, Selection, natural};
+use super::reply::{Refusal, Reply, internal, json, render};
 use super::routes::Route;
-use super::{Admin, details, records};
+use super::{Admin, details, records, security, time_lag};
 
-pub(super) fn routes() -> [Route; 10] {
+pub(super) fn routes() -> [Route; 13] {
     [
         ("/api/overview", get(overview)),
         ("/api/history", get(history)),
@@ -26,6 +26,9 @@ pub(super) fn routes() -> [Route; 10] {
         ("/api/transactions", get(transactions)),
         ("/api/members", get(details::members)),
         ("/api/configs", get(details::configs)),
+        ("/api/users", get(security::users)),
+        ("/api/acls", get(security::acls)),
+        ("/api/quotas", get(security::quotas)),
         (records::PATH, get(records::show)),
     ]
 }
@@ -108,17 +111,30 @@ async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 }
 
 /// The group is a parameter and not a path segment, because a group may be named `..`.
-async fn lag(State(monitor): State<Monitor>, uri: Uri) -> Reply {
-    let (selection, parameters) = Selection::parse(&uri, &["group"])?;
-    let group: String = parameters.required("group")?;
-    let snapshot = monitor.current().await;
-    render(move || {
-        let unknown = || Refusal::not_found(format!("there is no group {}", quoted(&group)));
-        let positions = snapshot.group_lag(&group).ok_or_else(unknown)?;
+async fn lag(State(admin): State<Admin>, uri: Uri) -> Reply {
+    #[derive(Serialize)]
+    struct Lags<'a> {
+        #[serde(flatten)]
+        page: Page<PartitionLag>,
+        group: Option<&'a Group>,
+    }
+    let (selection, parameters) = Selection::parse(&uri, &["group", "times"])?;
+    let name: String = parameters.required("group")?;
+    let wants_times = parameters.optional("times")?.unwrap_or(false);
+    let snapshot = admin.monitor.current().await;
+    // The control runtime must not copy records.
+    let task = admin.data.spawn(async move {
+        let unknown = || Refusal::not_found(format!("there is no group {}", quoted(&name)));
+        let positions = snapshot.group_lag(&name).ok_or_else(unknown)?;
         let positions = in_natural_order(&positions, |position| &position.topic);
-        json(&selection.page(|| positions.iter().copied().cloned()))
-    })
-    .await
+        let mut page = selection.page(|| positions.iter().copied().cloned());
+        if wants_times {
+            time_lag::add(admin.coordinator.client(), &mut page.items).await;
+        }
+        let group = snapshot.groups().iter().find(|group| group.name == name);
+        json(&Lags { page, group })
+    });
+    task.await.map_err(internal)?
 }
 
 async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
@@ -204,7 +220,7 @@ impl Row for Group {
     }
 
     fn has_problem(&self) -> bool {
-        self.is_lag_growing
+        self.is_lag_growing || self.queue.is_some_and(|queue| queue.exhausted > 0)
     }
 }
 

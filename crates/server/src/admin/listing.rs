@@ -54,7 +54,7 @@ pub(super) struct Page<T> {
     /// The number of rows that match, on all pages.
     total: usize,
     offset: usize,
-    items: Vec<T>,
+    pub(super) items: Vec<T>,
 }
 
 /// The part of a list that a request asks for.

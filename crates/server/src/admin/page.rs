@@ -21,10 +21,11 @@ macro_rules! asset {
 }
 
 /// The path, media type and content of each file.
-const FILES: [(&str, &str, &str); 15] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("/", HTML, include_str!("page/index.html")),
     asset!("style.css", CSS),
     asset!("icon.svg", SVG),
+    asset!("access.js", SCRIPT),
     asset!("api.js", SCRIPT),
     asset!("dom.js", SCRIPT),
     asset!("format.js", SCRIPT),

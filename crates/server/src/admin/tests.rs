@@ -100,6 +100,12 @@ impl Security {
                         uri.query().map_or(Ok(()), |topic| caller.may_read(topic))
                     })
                 }
+                (_, "/api/quotas") => {
+                    get(async |Extension(caller): Extension<Caller>, uri: Uri| {
+                        let check = |_| caller.may_see_security(Operation::DescribeConfigs);
+                        uri.query().map_or(Ok(()), check)
+                    })
+                }
                 (Method::GET, _) => get(async || "served"),
                 _ => post(async || "served"),
             };

@@ -84,11 +84,14 @@
  * @typedef {Problems & {name: string, partitions: number, replication_factor: number, size_bytes: number,
  *   records: number, records_per_second: number}} Topic
  * @typedef {{name: string, state: string, members: number, lag: number, is_lag_growing: boolean,
- *   is_share_group: boolean,
+ *   is_share_group: boolean, activity?: Activity | null, queue?: QueueCounts | null,
  *   skipped?: number, topics: {topic: string, lag: number}[]}} Group
+ * @typedef {{records_per_minute: number, last_commit_ms: number | null, rebalances: number}} Activity
+ * @typedef {{locked: number, redelivered: number, rejected: number, exhausted: number,
+ *   dead_lettered: number}} QueueCounts
  * @typedef {{principal: string | null, may_change: boolean}} Caller
  * @typedef {{topic: string, partition: number, committed: number, high_watermark: number | null,
- *   log_start?: number | null, lag: number | null}} Position
+ *   log_start?: number | null, lag: number | null, time_lag_ms?: number}} Position
  */
 
 /**
@@ -106,7 +109,7 @@
 
 /**
  * @template T
- * @typedef {{total: number, offset: number, items: T[]}} Page
+ * @typedef {{total: number, offset: number, items: T[], group?: Group | null}} Page
  */
 
 /** How long the node may take to respond. */

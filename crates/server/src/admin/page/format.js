@@ -43,7 +43,9 @@ export function duration(milliseconds) {
   if (milliseconds === null) return UNKNOWN;
   if (milliseconds < 1000) return `${milliseconds} ms`;
   const seconds = Math.floor(milliseconds / 1000);
-  return seconds < 120 ? `${seconds} s` : `${count(Math.floor(seconds / 60))} min`;
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${count(Math.floor(seconds / 86_400))} d`;
 }
 
 /**

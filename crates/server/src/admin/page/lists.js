@@ -1,9 +1,9 @@
 // The lists of topics, partitions, configs, groups, positions, members and transactions.
 // The node filters, sorts and pages them.
 
-import { get } from "./api.js";
+import { Denial, get, Refusal } from "./api.js";
 import { badge, h } from "./dom.js";
-import { bytes, compact, count, duration, UNKNOWN } from "./format.js";
+import { bytes, compact, count, counted, duration, UNKNOWN } from "./format.js";
 import { heading, nameLink, natural, nodeName, nodeNames, ranges } from "./parts.js";
 import { changed, href } from "./route.js";
 import { empty, table } from "./table.js";
@@ -108,9 +108,44 @@ function skips(records) {
   return records > 0 && badge("warning", `skips ${count(records)}`);
 }
 
-/** @param {Position} position */
-function committedOffset({ committed, log_start: start, high_watermark: end }) {
-  return [skips(Math.max((start ?? 0) - committed, committed - (end ?? committed))), " ", count(committed)];
+/**
+ * Links to the record that the group reads next.
+ * @param {Position} position
+ * @param {boolean} hasSkips whether the group skips records, and not only transaction markers
+ */
+function committedOffset({ topic, partition, committed, log_start: start, high_watermark: end }, hasSkips) {
+  const next = href("records", { topic, partition: String(partition), from: "offset", at: String(committed) });
+  const skipped = Math.max((start ?? 0) - committed, committed - (end ?? committed));
+  return [hasSkips && skips(skipped), " ", h("a", { href: next, title: "Show the records from here" }, count(committed))];
+}
+
+/** @param {Group} group */
+function archived({ queue }) {
+  const total = queue ? queue.exhausted + queue.rejected : 0;
+  return total > 0 && badge(queue?.exhausted ? "warning" : "plain", `${count(total)} archived`);
+}
+
+/**
+ * What shows why a group lags, and what has become of a queue's records.
+ * @param {Group | null | undefined} group
+ * @param {Overview} overview
+ */
+function groupFacts(group, { time_ms: now }) {
+  if (!group?.activity) return null;
+  const { activity, queue } = group;
+  const age = activity.last_commit_ms === null ? null : Math.max(now - activity.last_commit_ms, 0);
+  const tiles = [
+    ["Lag", count(group.lag)],
+    ["Records/s", compact(activity.records_per_minute / 60)],
+    ["Last commit", age === null ? UNKNOWN : `${duration(age)} ago`],
+    ["In 10 min", counted(activity.rebalances, "rebalance")],
+  ];
+  if (queue) {
+    tiles.push(["Locked", count(queue.locked)], ["Redelivered", count(queue.redelivered)]);
+    tiles.push(["At the limit", count(queue.exhausted)], ["Rejected", count(queue.rejected)]);
+    tiles.push(["Dead letters", count(queue.dead_lettered)]);
+  }
+  return h("dl", { class: "card facts" }, tiles.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 }
 
 /** @type {Layout<Group>} */
@@ -119,9 +154,10 @@ export const GROUPS = {
   key: (group) => group.name,
   columns: [
     { title: "Group", sort: "name", cell: (g) => nameLink(href("lag", { group: g.name }), g.name) },
-    { title: "State", sort: "state", cell: groupState },
+    { title: "State", sort: "state", cell: (g) => [groupState(g), " ", archived(g)].flat() },
     { title: "Topics", cell: groupTopics },
     { title: "Members", sort: "members", isNumber: true, cell: (g) => count(g.members) },
+    { title: "Records/s", isNumber: true, cell: (g) => (g.activity ? compact(g.activity.records_per_minute / 60) : UNKNOWN) },
     {
       title: "Lag",
       sort: "lag",
@@ -131,17 +167,18 @@ export const GROUPS = {
   ],
 };
 
-/** @type {Layout<Position>} */
-const POSITIONS = {
+/** @type {(overview: Overview, page: Page<Position>) => Layout<Position>} */
+const positionsLayout = (_, { group }) => ({
   label: "Positions",
   key: partitionName,
   columns: [
     { title: "Partition", sort: "name", cell: partitionLink },
-    { title: "Committed offset", isNumber: true, cell: committedOffset },
+    { title: "Committed offset", isNumber: true, cell: (p) => committedOffset(p, !!group?.skipped) },
     { title: "High watermark", isNumber: true, cell: (p) => count(p.high_watermark) },
     { title: "Lag", sort: "lag", isNumber: true, cell: (p) => count(p.lag) },
+    { title: "Lag in time", isNumber: true, cell: (p) => duration(p.time_lag_ms ?? null) },
   ],
-};
+});
 
 /** @param {Member} member */
 function assignment({ assignment }) {
@@ -204,7 +241,7 @@ export const noGroups = () => empty("No consumer groups yet. A group appears whe
 
 /**
  * @param {Route} route
- * @param {string} problems the label of the checkbox
+ * @param {string | undefined} problems the label of the checkbox
  */
 function toolbar({ query }, problems) {
   const filter = { type: "search", name: "filter", value: query.get("filter") ?? "", autocomplete: "off" };
@@ -213,7 +250,7 @@ function toolbar({ query }, problems) {
     "div",
     { class: "toolbar", role: "search", "data-key": "toolbar" },
     h("input", { ...filter, placeholder: "Filter by name", "aria-label": "Filter by name", "aria-keyshortcuts": "/" }),
-    h("label", {}, h("input", checkbox), problems),
+    problems !== undefined && h("label", {}, h("input", checkbox), problems),
   );
 }
 
@@ -240,18 +277,18 @@ function pager(route, { total, offset, items }) {
 
 /**
  * @template T
- * @param {(overview: Overview) => Layout<T>} layout
- * @param {{title: string, problems: string, none: (query: URLSearchParams) => Element}} texts
+ * @param {(overview: Overview, page: Page<T>) => Layout<T>} layout
+ * @param {{title: string, problems?: string, none: (query: URLSearchParams) => Element}} texts
  * @returns {View}
  */
-function list(layout, { title, problems, none }) {
+export function list(layout, { title, problems, none }) {
   /**
    * @param {Route} route
    * @param {Page<T>} page
    * @param {Overview} overview
    */
   function content(route, page, overview) {
-    if (page.items.length) return [table(layout(overview), page.items, route), pager(route, page)];
+    if (page.items.length) return [table(layout(overview, page), page.items, route), pager(route, page)];
     if (page.total) {
       const first = h("a", { href: changed(route, { offset: null }) }, "Go to the first page");
       return [empty("The list ends before this page. ", first)];
@@ -264,10 +301,15 @@ function list(layout, { title, problems, none }) {
   return async ({ view, query }) => {
     const parameters = new URLSearchParams(query);
     parameters.set("limit", String(PAGE_ROWS));
+    if (view === "lag") parameters.set("times", "true");
     /** @type {Page<T>} */
-    const page = await get(`${view}?${parameters}`);
+    const page = await get(`${view}?${parameters}`).catch((error) => {
+      // A right that only this list needs. The overview fails too if the user may see nothing.
+      throw error instanceof Denial && error.status === 403 ? new Refusal(403, error.message) : error;
+    });
     return (overview, route) => [
       heading({ view, query }, title, overview),
+      groupFacts(page.group, overview),
       h("section", { class: "card", "data-key": view }, toolbar(route, problems), content({ view, query }, page, overview)),
     ];
   };
@@ -286,7 +328,7 @@ export const LISTS = new Map([
       none: (query) => (query.has("topic") ? empty("No group has committed an offset in this topic.") : noGroups()),
     }),
   ],
-  ["lag", list(() => POSITIONS, { title: "Lag", problems: "Only with lag", none: () => empty("This group has not committed an offset.") })],
+  ["lag", list(positionsLayout, { title: "Lag", problems: "Only with lag", none: () => empty("This group has not committed an offset.") })],
   ["transactions", list(() => TRANSACTIONS, { title: "Transactions in progress", problems: "Only problems", none: noTransactions })],
   ["members", list(() => MEMBERS, { title: "Members", problems: "Only without partitions", none: () => empty("This group has no members.") })],
 ]);

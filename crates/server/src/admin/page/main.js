@@ -1,5 +1,6 @@
 // Polls the node, shows the verdict and the current view, and handles input.
 
+import { ACCESS } from "./access.js";
 import { Denial, get, Refusal } from "./api.js";
 import { h, show } from "./dom.js";
 import { clock, counted } from "./format.js";
@@ -25,8 +26,15 @@ const REFRESH_MS = 2000;
 const TYPING_MS = 150;
 /** If the node repeats one overview for this long, its monitor is stuck. */
 const MAX_AGE_MS = 30_000;
-const VIEWS = new Map([["", overviewView], ["records", records], ...LISTS]);
-const TABS = [["", "Overview"], ["topics", "Topics"], ["partitions", "Partitions"], ["groups", "Groups"], ["transactions", "Transactions"]];
+const VIEWS = new Map([["", overviewView], ["records", records], ...LISTS, ...ACCESS]);
+const TABS = [
+  ["", "Overview"],
+  ["topics", "Topics"],
+  ["partitions", "Partitions"],
+  ["groups", "Groups"],
+  ["transactions", "Transactions"],
+  ["users", "Access"],
+];
 const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["warning", "Degraded"], unhealthy: ["critical", "Unhealthy"] };
 /** The headline and the advice for each status code of a denial. */
 const DENIALS = new Map([
@@ -85,7 +93,8 @@ function verdict() {
 
 function render() {
   const route = currentRoute();
-  const tab = route.query.has("topic") ? "topics" : route.query.has("group") ? "groups" : route.view;
+  const own = ACCESS.has(route.view) ? "users" : route.view;
+  const tab = route.query.has("topic") ? "topics" : route.query.has("group") ? "groups" : own;
   show(element("nav"), TABS.map(([view, text]) => h("a", { href: href(view), "aria-current": view === tab && "page" }, text)));
 
   const [tone, headline, detail] = verdict();

@@ -101,7 +101,7 @@ function subjectsLink({ cause }) {
   if (cause.startsWith("transaction_")) {
     return h("a", { href: href("transactions", { problems: "true", sort: "age", order: "desc" }) }, "Show transactions");
   }
-  if (cause === "offset_out_of_range") return h("a", { href: href("groups") }, "Show groups");
+  if (cause === "offset_out_of_range" || cause === "records_archived") return h("a", { href: href("groups") }, "Show groups");
   return cause === "consumer_lag_growing" && h("a", { href: href("groups", { problems: "true" }) }, "Show groups");
 }
 
@@ -114,15 +114,18 @@ function withCode(text) {
   return parts.length % 2 ? parts.map((part, index) => (index % 2 ? h("code", {}, part) : part)) : [text];
 }
 
-/** @param {Finding} finding */
-function findingItem(finding) {
+/**
+ * @param {Finding} finding
+ * @param {boolean} isNotice
+ */
+function findingItem(finding, isNotice) {
   const { cause, severity, subjects, action, consequences } = finding;
   /** @param {Finding} of */
   const says = (of) => [h("bdi", {}, of.message), " ", h("code", { class: "cause" }, of.cause), " ", subjectsLink(of)];
   return h(
     "li",
-    { class: `finding ${severity}`, "data-key": `${cause} ${subjects[0]}` },
-    badge(severity, severity),
+    { class: `finding ${isNotice ? "info" : severity}`, "data-key": `${cause} ${subjects[0]}` },
+    isNotice ? badge("info", "notice") : badge(severity, severity),
     h(
       "div",
       {},
@@ -146,12 +149,12 @@ function card(title, aside, ...content) {
 /** @param {Overview} overview */
 function findings({ findings, more_findings: more }) {
   const rest = more > 0 && h("span", {}, `${count(more)} more are not shown`);
-  return findings.length > 0 && card("Findings", rest, h("ul", { class: "findings" }, findings.map(findingItem)));
+  return findings.length > 0 && card("Findings", rest, h("ul", { class: "findings" }, findings.map((each) => findingItem(each, false))));
 }
 
 /** @param {Overview} overview */
 function noticeCard({ notices = [] }) {
-  return notices.length > 0 && card("Notices", null, h("ul", { class: "findings" }, notices.map(findingItem)));
+  return notices.length > 0 && card("Notices", null, h("ul", { class: "findings" }, notices.map((each) => findingItem(each, true))));
 }
 
 /** @param {Overview} overview */

@@ -13,6 +13,8 @@ const SUBVIEWS = {
   group: [["lag", "Lag"], ["members", "Members"]],
 };
 
+const ACCESS_VIEWS = [["users", "Users"], ["acls", "ACLs"], ["quotas", "Quotas"]];
+
 /** Compares names so that node-2 comes before node-10. */
 export const natural = new Intl.Collator("en", { numeric: true }).compare;
 
@@ -73,13 +75,14 @@ export function heading({ view, query }, what, overview) {
   const [name, node] = [query.get(kind), query.get("node")];
   const of = name === null ? [] : [" of ", h("bdi", {}, name)];
   const on = node === null ? [] : [" on ", h("bdi", {}, nodeName(overview, node))];
-  const links = SUBVIEWS[kind].map(([to, text]) =>
-    h("a", { href: href(to, { [kind]: name ?? "" }), "aria-current": to === view && "page" }, text),
+  const isAccess = ACCESS_VIEWS.some(([each]) => each === view);
+  const links = (isAccess ? ACCESS_VIEWS : SUBVIEWS[kind]).map(([to, text]) =>
+    h("a", { href: href(to, isAccess ? {} : { [kind]: name ?? "" }), "aria-current": to === view && "page" }, text),
   );
   return h(
     "div",
     { class: "heading" },
     h("h2", { class: "title name" }, what, of, on),
-    name !== null && h("nav", { class: "tabs", "aria-label": `Views of this ${kind}` }, links),
+    (isAccess || name !== null) && h("nav", { class: "tabs", "aria-label": isAccess ? "Access" : `Views of this ${kind}` }, links),
   );
 }

@@ -12,7 +12,8 @@ const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan \
     /placement/replicas /api/whoami \
     /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag \
     /api/transactions /api/members \
-    /api/configs /api/records / /page/style.css /page/icon.svg /page/api.js /page/dom.js \
+    /api/configs /api/users /api/acls /api/quotas /api/records / /page/style.css /page/icon.svg \
+    /page/access.js /page/api.js /page/dom.js \
     /page/format.js /page/lists.js /page/main.js /page/overview.js /page/parts.js /page/plot.js \
     /page/record.js /page/records.js /page/route.js /page/table.js";
 const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain /placement/rebalance \
@@ -112,6 +113,20 @@ async fn records_need_the_setting_and_read_on_their_topic() {
     }
     let open = security.router(false, AccessControl::open());
     let response = send(&open, "GET /api/records?orders", Some("root"), &[]).await;
+    assert!(response.code == 403 && response.body.contains("admin.records"));
+}
+
+#[tokio::test]
+async fn quotas_need_their_own_right_and_an_open_port_does_not_show_them() {
+    let security = security();
+    security.add_acl("ops", "*", Operation::DescribeConfigs, Permission::Allow);
+    let router = security.router(true, enforced());
+    for (user, code) in CALLERS.into_iter().zip([401, 403, 403, 200, 200]) {
+        let response = send(&router, "GET /api/quotas?all", user, &[]).await;
+        assert_eq!(response.code, code, "{user:?}: {response:?}");
+    }
+    let open = security.router(false, AccessControl::open());
+    let response = send(&open, "GET /api/quotas?all", None, &[]).await;
     assert!(response.code == 403 && response.body.contains("admin.records"));
 }
 
