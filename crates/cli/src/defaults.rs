@@ -15,9 +15,9 @@ use super::spelling::closest;
 /// Maximum number of topics whose configs one request asks for.
 const TOPICS_AT_ONCE: usize = 500;
 
-/// List and change the defaults of topic configs for the whole cluster
+/// List and change the defaults of topics and share groups for the whole cluster
 ///
-/// A default applies at once to every topic that does not set the config itself.
+/// A default applies at once to every topic or group that does not set the config itself.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node defaults list

@@ -18,7 +18,7 @@ pub(super) use self::args::GroupArgs;
 pub(super) use self::list::offsets_in;
 use super::confirm;
 use super::connection::{Target, security_help};
-use super::console::Console;
+use super::console::{Console, counted, some_of};
 use super::failure::Failure;
 use super::kafka_client::{Client, client_of};
 
@@ -62,6 +62,7 @@ Options:
   --instance ID          remove-member: its static id, group.instance.id
   --set KEY=VALUE        config: set a config, such as consumer.session.timeout.ms=10s
   --unset KEY            config: return a config to its default
+  --prefix TEXT          delete: all groups without members whose names start with this text
   --from TOPIC           redrive: the dead-letter topic, if it is not the group's present one
   --to TOPIC             redrive: send the records to this topic instead
   -n, --count N          redrive: send at most this many
@@ -173,9 +174,17 @@ pub(super) fn execute(args: GroupArgs, console: Console) -> Result<(), Failure> 
         GroupArgs::Redrive(args) => return redrive::run(&args, console),
     };
     let (asks, wants_share) = (args.asks(), args.wants_share_group());
-    let (action, kafka) = args.into_parts()?;
+    let prefix = args.prefix();
+    let (mut action, kafka) = args.into_parts()?;
     let client = &mut kafka.client()?;
-    if asks && let Some(question) = change::question(client, &action)? {
+    if let Some((prefix, confirm)) = prefix {
+        let groups = list::empty_groups(client, &prefix)?;
+        let what = format!("{} ({})", counted(groups.len(), "group"), some_of(&groups));
+        let (question, effect) = (format!("Delete {what}?"), format!("this deletes {what}"));
+        confirm.require(console, &question, &effect)?;
+        client.disconnect();
+        action = Action::Delete { groups };
+    } else if asks && let Some(question) = change::question(client, &action)? {
         confirm::ask(console, &question)?;
         client.disconnect();
     }

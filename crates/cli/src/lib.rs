@@ -7,6 +7,7 @@ mod arguments;
 mod backup;
 pub mod certs;
 mod cluster;
+mod codecs;
 pub mod compat;
 mod config;
 mod configs;
@@ -29,10 +30,12 @@ mod recover;
 mod refusal;
 mod set_replicas;
 mod setup;
+mod signals;
 mod spelling;
 mod status;
 mod time;
 mod topic;
+mod topic_lookup;
 mod transaction;
 mod tree;
 mod user;
@@ -64,9 +67,9 @@ Start:
 Use and watch a running cluster:
   status           Say whether the cluster is healthy, or what is wrong and what to do
   topic            Create, inspect and change topics; produce, consume and delete records
-  defaults         List and change the defaults of all topics, such as their retention
+  defaults         List and change the defaults of all topics and share groups, such as retention
   group            List, describe, reset and delete consumer groups and share groups
-  transaction      List, describe and abort transactions
+  transaction      List, describe and abort transactions, and delete their ids
   cluster          List the nodes, remove one, or move the controller
 
 Control access:

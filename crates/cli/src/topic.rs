@@ -1,8 +1,6 @@
 //! `rivven-node topic`: manages topics, and writes and reads records, over the Kafka protocol.
 
 mod change;
-pub(crate) mod cluster;
-pub(crate) mod codecs;
 mod consume;
 mod delete;
 mod delete_records;
@@ -10,7 +8,7 @@ mod describe;
 pub(crate) mod dump;
 mod elect_unclean;
 mod input;
-pub(crate) mod output;
+mod output;
 mod produce;
 
 use std::path::PathBuf;

@@ -15,11 +15,9 @@ use rivven_share_groups::{
 };
 
 use crate::broker::replicas::Replicas;
-use crate::client::dead_letters::DeadLetterTopics;
 use crate::context::NodeContext;
 use crate::groups::state_machine::SharedState;
 use crate::groups::{GroupService, Role};
-use crate::node::ClusterCoordinator;
 use ports::{Catalog, Logs};
 use store::Store;
 
@@ -106,9 +104,12 @@ impl ShareService {
     }
 
     /// Runs until the caller aborts it.
-    pub(crate) fn run(&self, node: &ClusterCoordinator) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn run(
+        &self,
+        dead_letters: Arc<dyn rivven_share_groups::DeadLetters>,
+    ) -> impl Future<Output = ()> + use<> {
         let coordinator = self.store.coordinator.clone();
-        let leader = self.leader.run_with(Arc::new(DeadLetterTopics::new(node)));
+        let leader = self.leader.run_with(dead_letters);
         async move {
             tokio::join!(coordinator.run(), leader);
         }

@@ -294,7 +294,8 @@ impl ClusterCoordinator {
         // of offset commits must not delay the controller.
         tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
         tasks.spawn_data(inner.transactions.clone().run());
-        tasks.spawn_data(inner.share_groups.run(self));
+        let dead_letters = crate::client::dead_letters::DeadLetterTopics::new(self);
+        tasks.spawn_data(inner.share_groups.run(Arc::new(dead_letters)));
         tasks.spawn_data(crate::reports::activity::follow(self.clone()));
         for group in context.rafts.secondaries() {
             let metadata = context.rafts.metadata().clone();

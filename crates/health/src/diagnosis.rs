@@ -447,8 +447,8 @@ fn lag(groups: &[Group]) -> Option<Finding> {
             ) => {
                 format!(", {count} rebalances in 10 min")
             }
-            (_, Some(activity)) => format!(", reads {} a minute", activity.records_per_minute),
-            (_, None) => String::new(),
+            (_, activity) => (activity.and_then(|activity| activity.records_per_minute))
+                .map_or_else(String::new, |rate| format!(", reads {rate} a minute")),
         };
         format!("{} ({} records{topic}{members})", quoted(&name), group.lag)
     };

@@ -196,7 +196,7 @@ impl Observer {
                 self.history.add_totals(&peer.name, totals);
             }
         }
-        let lag = sum(self.groups.iter().map(|group| group.lag));
+        let lag = self.total_lag();
         let has_new_rates = self.history.sample(self.origin.elapsed(), time_ms, lag);
         if has_new_logs || has_new_rates {
             self.topics = tables::topics(&self.sources, self.history.topic_rates()).into();
@@ -265,6 +265,11 @@ impl Observer {
         }
     }
 
+    fn total_lag(&self) -> u64 {
+        let readers = (self.groups.iter()).filter(|group| !self.sources.is_redrive(&group.name));
+        sum(readers.map(|group| group.lag))
+    }
+
     fn totals(&self) -> Totals {
         let count = |field: fn(&Topic) -> usize| self.topics.iter().map(field).sum();
         Totals {
@@ -275,7 +280,7 @@ impl Observer {
             under_replicated_partitions: count(|topic| topic.under_replicated_partitions),
             groups: self.sources.groups.count,
             size_bytes: sum(self.topics.iter().map(|topic| topic.size_bytes)),
-            lag: sum(self.groups.iter().map(|group| group.lag)),
+            lag: self.total_lag(),
             ..Totals::default()
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::reports::GroupReport;
-use rivven_cluster::metadata::{ClusterState, TopicRecord};
+use rivven_cluster::metadata::{ClusterState, ConfigResource, TopicRecord};
 use rivven_cluster::types::{
     BrokerId, FencedState, NodeName, Offset, PartitionId, PartitionState, TopicId, UnixMillis,
 };
@@ -153,6 +153,14 @@ fn lag(sources: &Sources, group: &GroupReport, id: PartitionId, committed: u64) 
     Some(number(log.high_watermark).saturating_sub(next))
 }
 
+fn keeps_dead_letters(state: &ClusterState, group: &str) -> bool {
+    let configs = state
+        .configs()
+        .get(&ConfigResource::Group(group.to_owned()));
+    let topic = configs.get("errors.deadletterqueue.topic.name");
+    topic.is_some_and(|name| !name.is_empty())
+}
+
 fn time(at: Option<UnixMillis>) -> Option<u64> {
     Some(u64::try_from(at?.0).ok()?.min(MAX_NUMBER))
 }
@@ -182,7 +190,7 @@ pub(super) fn group(sources: &Sources, group: &GroupReport) -> Group {
         skipped: 0,
         topics: topics.collect(),
         activity: group.activity.map(|activity| Activity {
-            records_per_minute: activity.records_per_minute.min(MAX_NUMBER),
+            records_per_minute: activity.records_per_minute.map(|n| n.min(MAX_NUMBER)),
             last_commit_ms: time(activity.last_commit),
             rebalances: activity.rebalances.min(MAX_NUMBER),
         }),
@@ -191,6 +199,7 @@ pub(super) fn group(sources: &Sources, group: &GroupReport) -> Group {
             .and_then(|a| a.counts)
             .map(|counts| QueueCounts {
                 locked: 0,
+                keeps_dead_letters: keeps_dead_letters(&sources.state, &group.id),
                 redelivered: counts.redelivered.min(MAX_NUMBER),
                 rejected: counts.rejected.min(MAX_NUMBER),
                 exhausted: counts.exhausted.min(MAX_NUMBER),

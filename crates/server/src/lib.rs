@@ -8,6 +8,7 @@ mod descriptors;
 mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod incidents;
 mod node;
 mod oauth;
 mod telemetry;

@@ -29,7 +29,8 @@ use self::client_ports::ClientPorts;
 use crate::admin::Admin;
 use crate::config::Loaded;
 use crate::error::NodeError;
-use crate::telemetry::{self, AuditLog, Exporter, INCIDENTS};
+use crate::incidents::INCIDENTS;
+use crate::telemetry::{self, AuditLog, Exporter};
 
 const LOG: &str = "rivven_node::node";
 

@@ -70,7 +70,7 @@ impl Tokens {
             interval,
             known: watch::Sender::default(),
             wanted: Notify::new(),
-            blame: Blame::new(crate::telemetry::INCIDENTS.clone()),
+            blame: Blame::new(crate::incidents::INCIDENTS.clone()),
         }))
     }
 

@@ -15,7 +15,6 @@ mod repeats;
 mod series;
 
 pub(crate) use audit::AuditLog;
-pub(crate) use evidence::INCIDENTS;
 pub(crate) use exporter::Exporter;
 pub(crate) use gauges::feed;
 pub(crate) use logging::{install_logging, report_suppressed_lines};

@@ -350,10 +350,13 @@ async fn left_groups_are_reset_and_deleted(fixture: &Fixture) {
         .await
         .unwrap();
     assert!(dry.contains("nothing is changed"), "{dry}");
-    assert_eq!(
-        group(fixture, &format!("describe {name}")).await.unwrap(),
-        before
-    );
+    let after = group(fixture, &format!("describe {name}")).await.unwrap();
+    // The second line has the age of the last commit.
+    let lasting = |text: &str| {
+        let lines = text.lines().enumerate().filter(|(at, _)| *at != 1);
+        Vec::from_iter(lines.map(|(_, line)| line.to_owned()))
+    };
+    assert_eq!(lasting(&after), lasting(&before));
     let shift = format!("reset {name} --shift-by -5 --topic flights:1 --execute");
     let shifted = group(fixture, &shift).await.unwrap();
     assert!(shifted.contains("1 offsets of"), "{shifted}");

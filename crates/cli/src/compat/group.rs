@@ -50,6 +50,9 @@ pub(super) fn command(args: GroupArgs, json: bool) -> Result<GroupCommand, Failu
     if args.wants_share_group() {
         return Err(super::beyond_request("--share"));
     }
+    if args.prefix().is_some() {
+        return Err(super::beyond_request("--prefix"));
+    }
     let (action, kafka) = args.into_parts()?;
     super::refuse_security_flags(kafka.target())?;
     let endpoint = match kafka.target().node_file {

@@ -16,7 +16,7 @@ const FIRST_TAG: i32 = 10_000;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Activity {
-    records_per_minute: i64,
+    records_per_minute: Option<i64>,
     last_commit_ms: Option<i64>,
     /// Those of the last ten minutes.
     rebalances: i64,
@@ -51,10 +51,10 @@ impl Activity {
                 dead_lettered: field(6)?,
             })
         };
-        Ok(field(0).map(|records_per_minute| Self {
-            records_per_minute,
+        Ok(field(2).map(|rebalances| Self {
+            records_per_minute: field(0),
             last_commit_ms: field(1),
-            rebalances: field(2).unwrap_or(0),
+            rebalances,
             queue: queue(),
         }))
     }
@@ -65,14 +65,17 @@ impl Activity {
         let commit = self.last_commit_ms.map(age);
         let count = |n: i64, noun| counted(usize::try_from(n).unwrap_or(0), noun);
         let mut text = format!(
-            "Reads {} a minute{}; {} in the last 10 min\n",
-            count(self.records_per_minute, "record"),
+            "{}{}; {} in the last 10 min\n",
+            match self.records_per_minute {
+                Some(rate) => format!("Reads {} a minute", count(rate, "record")),
+                None => "The rate is not measured yet".to_owned(),
+            },
             commit.map_or_else(String::new, |age| format!("; last commit {age} ago")),
             count(self.rebalances, "rebalance"),
         );
         if let Some(queue) = &self.queue {
             text += &format!(
-                "Redelivered {}; archived {} ({} at the delivery limit, {} rejected); {}\n",
+                "Redelivered {}; given up {} ({} at the delivery limit, {} rejected); {}\n",
                 queue.redelivered,
                 queue.exhausted.saturating_add(queue.rejected),
                 queue.exhausted,

@@ -46,8 +46,12 @@ pub(crate) enum ActionArgs {
     #[command(after_help = "Examples:\n  rivven-node group delete billing audit")]
     Delete {
         /// The groups
-        #[arg(required = true, value_name = "GROUP")]
+        #[arg(required_unless_present = "prefix", value_name = "GROUP")]
         groups: Vec<String>,
+        /// All groups without members whose names start with this text
+        #[arg(long, value_name = "TEXT", conflicts_with = "groups")]
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        prefix: Option<String>,
         #[command(flatten)]
         confirm: Confirm,
         #[command(flatten)]
@@ -169,6 +173,16 @@ impl ActionArgs {
         match self {
             Self::Delete { confirm, .. } | Self::DeleteOffsets { confirm, .. } => confirm.asks(),
             _ => false,
+        }
+    }
+
+    /// The `--prefix` of `delete`, for which [`Action`] has no room.
+    pub(crate) fn prefix(&self) -> Option<(String, Confirm)> {
+        match self {
+            Self::Delete {
+                prefix, confirm, ..
+            } => Some((prefix.clone()?, *confirm)),
+            _ => None,
         }
     }
 

@@ -39,15 +39,29 @@ pub(super) fn run(args: &ConfigArgs, console: Console) -> Result<(), Failure> {
     altered.map_err(|refusal| Failure::Failed(refusal.of_change()))?;
     let mut configs = owner.describe(&mut client)?;
     // The others have no effect on this kind of group.
+    let is_of_queue = |name: &str| name.starts_with("share.") || name.starts_with("errors.");
     let is_share = configs
         .iter()
-        .any(|c| !c.is_default && c.name.starts_with("share."))
+        .any(|c| !c.is_default && is_of_queue(&c.name))
         || super::share::exists(&mut client, &args.group).unwrap_or(false);
     configs.retain(|config| {
         !config.is_default
             || config.name.starts_with("consumer.")
-            || is_share && config.name.starts_with("share.")
+            || is_share && is_of_queue(&config.name)
     });
+    let letters = changes
+        .iter()
+        .find(|(key, _)| *key == super::redrive::TOPIC_KEY);
+    if let Some(topic) = letters
+        .and_then(|(_, name)| *name)
+        .filter(|n| !n.is_empty())
+        && let Ok(metadata) = client.metadata(&[topic.to_owned()])
+        && rivven_kafka_client::find_topic(&metadata, topic).is_none()
+    {
+        console.note(&format!(
+            "note: there is no topic {topic:?} yet; `rivven-node topic create {topic}` creates it"
+        ));
+    }
     let value = json!({"group": args.group, "configs": configs});
     console.print(&value, || configs::render(&configs));
     Ok(())

@@ -12,7 +12,7 @@ use super::describe::{CLASSIC_DESCRIBE_VERSION, CONSUMER_DESCRIBE_VERSION, EMPTY
 use super::output::{self, Row, render};
 use super::positions::{Leaders, committed_of};
 use super::share::{self, LIST_GROUPS_VERSION};
-use crate::kafka_client::{Client, Result, check, text};
+use crate::kafka_client::{Client, ClientError, Result, check, text};
 
 /// Maximum number of groups in one request.
 const GROUPS_AT_ONCE: usize = 100;
@@ -56,6 +56,18 @@ fn groups(client: &mut Client, states: &[String]) -> Result<Vec<ListedGroup>> {
     let found = client.at_coordinator_of(None, LIST_GROUPS_VERSION, &request, |a| a.error_code)?;
     check(found.error_code, || "cannot list the groups".to_owned())?;
     Ok(found.groups)
+}
+
+/// The groups without members whose names start with `prefix`. There is at least one.
+pub(super) fn empty_groups(client: &mut Client, prefix: &str) -> Result<Vec<String>> {
+    let all = groups(client, &[EMPTY.to_owned()])?.into_iter();
+    let names = all.map(|group| group.group_id.to_string());
+    let names: Vec<_> = names.filter(|name| name.starts_with(prefix)).collect();
+    if names.is_empty() {
+        let message = format!("no group without members starts with {prefix:?}");
+        return Err(ClientError::BadInput(message));
+    }
+    Ok(names)
 }
 
 /// The committed offsets in `topic`, by partition, of each group that the client may describe.

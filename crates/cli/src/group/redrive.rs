@@ -22,12 +22,12 @@ use crate::confirm::Confirm;
 use crate::console::{Console, counted};
 use crate::failure::Failure;
 use crate::kafka_client::{Client, KafkaArgs, clients_of};
-use crate::topic::cluster::{route, topic_name};
-use crate::topic::{codecs, output};
+use crate::topic_lookup::{route, topic_name};
+use crate::{codecs, signals};
 
-const TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
-/// How long a partition may be unavailable.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
+/// How long a partition may be unavailable. It outlasts the session of a run that was killed.
+const TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Send the dead letters of a share group back to the topics that they came from
 ///
@@ -61,6 +61,13 @@ pub(crate) struct RedriveArgs {
 pub(super) fn run(args: &RedriveArgs, console: Console) -> Result<(), Failure> {
     let connect = &clients_of(args.kafka.target())?;
     let client = &mut connect();
+    // The letters of a deleted group can still be sent.
+    if !(args.from.is_some() && args.to.is_some() || share::exists(client, &args.group)?) {
+        let group = quoted(&args.group);
+        let message =
+            format!("there is no share group {group}; `rivven-node group list` shows them");
+        return Err(Failure::BadInput(message));
+    }
     let from = dead_letter_topic(client, args)?;
     if args.to.as_ref() == Some(&from) {
         let message = format!("--to names the dead-letter topic {from} itself");
@@ -72,21 +79,30 @@ pub(super) fn run(args: &RedriveArgs, console: Console) -> Result<(), Failure> {
     let sender = || Sender::new(args, &origins, connect, console);
     let progress = format!("{}.redrive", args.group);
 
-    if args.dry_run || args.confirm.asks() {
-        let mut counter = sender().only_counting();
-        reader(connect(), &from, &progress)?.run(&mut counter, false)?;
-        if args.dry_run || counter.sent.is_empty() {
-            report(&counter, &from, args.dry_run, console);
-            return Ok(());
-        }
-        let question = format!("Send {}? {EFFECT}.", summary(&counter, &from));
-        args.confirm.require(console, &question, EFFECT)?;
-    } else {
-        args.confirm.require(console, "", &EFFECT.to_lowercase())?;
+    let mut counter = sender().only_counting();
+    let (mut letters, expired) = reader(connect(), &from, &progress)?;
+    if expired > 0 {
+        console.note(&format!(
+            "warning: {expired} records of {from} were deleted before a redrive had read them"
+        ));
     }
+    letters.run(&mut counter, false)?;
+    if args.dry_run || counter.sent.is_empty() {
+        report(&counter, &from, args.dry_run, console);
+        return Ok(());
+    }
+    let what = summary(&counter, &from);
+    let effect = "every group that reads there gets them";
+    let (question, effect) = (
+        format!("Send {what}? Then {effect}."),
+        format!("this sends {what}, and {effect}"),
+    );
+    args.confirm.require(console, &question, &effect)?;
     let mut sender = sender();
-    output::watch_signals(Arc::clone(&sender.is_stopped))?;
-    let outcome = reader(connect(), &from, &progress)?.run_in_group(&progress, &mut sender);
+    signals::watch(Arc::clone(&sender.is_stopped))?;
+    let outcome = reader(connect(), &from, &progress)?
+        .0
+        .run_in_group(&progress, &mut sender);
     match outcome {
         Ok(()) => report(&sender, &from, false, console),
         Err(_) if sender.sent.is_empty() => {}
@@ -94,8 +110,6 @@ pub(super) fn run(args: &RedriveArgs, console: Console) -> Result<(), Failure> {
     }
     Ok(outcome?)
 }
-
-const EFFECT: &str = "Every group that reads the topic gets these records";
 
 fn dead_letter_topic(client: &mut Client, args: &RedriveArgs) -> Result<String, Failure> {
     if let Some(from) = &args.from {
@@ -114,8 +128,9 @@ fn dead_letter_topic(client: &mut Client, args: &RedriveArgs) -> Result<String, 
     })
 }
 
-/// Reads up to the present end, so that a record which fails again is not sent in a circle.
-fn reader(mut client: Client, topic: &str, progress: &str) -> Result<Consumer, Failure> {
+/// Reads up to the present end, so that a record which fails again is not sent in a circle. Also
+/// returns how many records were deleted since the last run, without being read.
+fn reader(mut client: Client, topic: &str, progress: &str) -> Result<(Consumer, i64), Failure> {
     let (route, done) = (
         route(&mut client, topic)?,
         positions::committed(&mut client, progress)?,
@@ -123,12 +138,14 @@ fn reader(mut client: Client, topic: &str, progress: &str) -> Result<Consumer, F
     let partitions: Vec<_> = (0..route.partition_count()).collect();
     let mut consumer = Consumer::new(client, route, codecs::decompress, TIMEOUT);
     consumer.set_isolation(IsolationLevel::ReadCommitted);
+    let mut expired = 0;
     for (index, bounds) in consumer.bounds(&partitions, None)? {
         let done = done.get(&(topic.to_owned(), index)).copied();
         let start = done.unwrap_or(0).max(bounds.start);
+        expired += start - done.unwrap_or(start);
         consumer.assign(index, Position::new(start, bounds.readable_end));
     }
-    Ok(consumer)
+    Ok((consumer, expired))
 }
 
 fn summary(sender: &Sender<'_>, from: &str) -> String {

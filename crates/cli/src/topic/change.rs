@@ -10,13 +10,13 @@ use kafka_protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest};
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{self, TIMEOUT_MS, topic_name};
 use crate::configs::{self, ChangeArgs, Changes, Owner, Setting, readable};
 use crate::confirm::{self, Confirm};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::kafka_client::{Client, KafkaArgs, Operation, Resource, text};
 use crate::refusal::{Refusal, fail_on};
+use crate::topic_lookup::{self, TIMEOUT_MS, topic_name};
 
 const CREATE_TOPICS_VERSION: i16 = 7;
 const CREATE_PARTITIONS_VERSION: i16 = 3;
@@ -165,7 +165,7 @@ fn send_create(
     for topic in client.any(CREATE_TOPICS_VERSION, &request)?.topics {
         let (name, code) = (topic.name.to_string(), topic.error_code);
         if args.if_not_exists && code == ResponseError::TopicAlreadyExists.code() {
-            let route = cluster::route(client, &name)?;
+            let route = topic_lookup::route(client, &name)?;
             let replicas = super::describe::replication_factor(&route.topic);
             results.push(Ok(Created {
                 name,
@@ -205,7 +205,7 @@ pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
     let mut client = args.kafka.client()?;
     let (name, before) = (
         &args.topic,
-        cluster::writable_route(&mut client, &args.topic)?,
+        topic_lookup::writable_route(&mut client, &args.topic)?,
     );
     let replicas = super::describe::replication_factor(&before.topic);
     check_min_isr(name, set, i64::try_from(replicas).unwrap_or(i64::MAX))?;

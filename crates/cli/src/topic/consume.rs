@@ -9,13 +9,13 @@ use std::time::Duration;
 use rivven_cluster::types::transaction::IsolationLevel;
 use rivven_kafka_client::{ClientError, Consumer, Position, Record, Route, Sink};
 
-use super::cluster::{self, topic_name};
-use super::codecs;
 use super::output::{self, Consumed, Format, Template};
+use crate::codecs;
 use crate::console::{Console, quoted, some_of};
 use crate::failure::Failure;
 use crate::kafka_client::KafkaArgs;
 use crate::time::{self, Moment};
+use crate::topic_lookup::{self, topic_name};
 
 /// Print the records of topics, and wait for new ones
 ///
@@ -224,7 +224,7 @@ pub(super) fn run(args: &ConsumeArgs, console: Console) -> Result<(), Failure> {
                      `rivven-node group reset {group}` moves them"
                 ));
             }
-            output::watch_signals(Arc::clone(&printer.is_closed))?;
+            crate::signals::watch(Arc::clone(&printer.is_closed))?;
             consumer.run_in_group(group, &mut printer)
         }
         None => consumer.run(&mut printer, args.partitions.is_empty() && !args.until_end),
@@ -253,7 +253,7 @@ fn consumer(args: &ConsumeArgs, console: Console) -> Result<Consumer, Failure> {
     let names = BTreeSet::from_iter(args.topics.iter().chain(&args.topic).cloned());
     let names = Vec::from_iter(names);
     let mut client = args.kafka.client()?;
-    let metadata = cluster::existing(&mut client, &names)?;
+    let metadata = topic_lookup::existing(&mut client, &names)?;
     let mut routes = names.iter().map(|name| Route::new(&metadata, name));
     let first = routes.next().ok_or_else(ClientError::no_result)??;
     let mut count = first.partition_count();
@@ -283,7 +283,7 @@ fn assign(
     console: Console,
 ) -> Result<(), Failure> {
     let start = args.offset.unwrap_or(Start::Offset(0));
-    let check = |index: &i32| cluster::check_partition(topic, count, *index);
+    let check = |index: &i32| topic_lookup::check_partition(topic, count, *index);
     let checked = args.partitions.iter().try_for_each(check);
     checked.map_err(Failure::BadInput)?;
     let mut partitions = args.partitions.clone();

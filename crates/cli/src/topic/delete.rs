@@ -8,13 +8,13 @@ use kafka_protocol::messages::{DeleteTopicsRequest, MetadataResponse};
 use rivven_kafka_client::{Route, find_topic, name_of};
 use serde_json::json;
 
-use super::cluster::{self, TIMEOUT_MS, topic_name};
 use crate::configs::check_distinct;
 use crate::confirm::Confirm;
 use crate::console::{Console, counted, some_of, table};
 use crate::failure::Failure;
 use crate::kafka_client::{Client, KafkaArgs, Operation, Resource, all_topics};
 use crate::refusal::{Refusal, fail_on};
+use crate::topic_lookup::{self, TIMEOUT_MS, topic_name};
 
 const DELETE_TOPICS_VERSION: i16 = 6;
 /// Maximum number of topics in one request.
@@ -69,12 +69,12 @@ fn select(client: &mut Client, args: &DeleteArgs) -> Result<MetadataResponse, Fa
     let (patterns, names): (Vec<_>, Vec<_>) = words.partition(|word| word.contains('*'));
     let mut metadata = match args.if_exists {
         true => client.metadata(&names)?,
-        false => cluster::existing(client, &names)?,
+        false => topic_lookup::existing(client, &names)?,
     };
     client.require_visible(&metadata)?;
     let named = names.iter().filter_map(|name| find_topic(&metadata, name));
     let mut topics: Vec<_> = named.cloned().collect();
-    topics.iter().try_for_each(cluster::refuse_internal)?;
+    topics.iter().try_for_each(topic_lookup::refuse_internal)?;
     if !patterns.is_empty() {
         let mut all = all_topics(client)?.topics;
         let is_unused = |pattern: &&String| !all.iter().any(|t| matches(pattern, name_of(t)));

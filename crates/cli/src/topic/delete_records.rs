@@ -15,12 +15,12 @@ use rivven_kafka_client::{NO_LEADER, Route, is_retriable, pause};
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{self, TIMEOUT_MS, topic_name};
 use crate::confirm::Confirm;
 use crate::console::{Console, counted, or_dash, short_table, some_of};
 use crate::failure::Failure;
 use crate::kafka_client::{Client, ClientError, KafkaArgs, Operation, Resource, text};
 use crate::refusal::fail_on;
+use crate::topic_lookup::{self, TIMEOUT_MS, topic_name};
 use crate::{configs, group, time};
 
 const DELETE_RECORDS_VERSION: i16 = 2;
@@ -103,7 +103,7 @@ fn records<'a>(cuts: impl IntoIterator<Item = &'a Cut>) -> usize {
 
 pub(super) fn run(args: &DeleteRecordsArgs, console: Console) -> Result<(), Failure> {
     let (topic, mut client) = (&args.topic, args.kafka.client()?);
-    let mut route = cluster::writable_route(&mut client, topic)?;
+    let mut route = topic_lookup::writable_route(&mut client, topic)?;
     check_allowed(&mut client, topic)?;
     let mut cuts = plan(&mut client, &mut route, args)?;
     let unread = unread(&mut client, topic, &cuts, console);
@@ -140,13 +140,13 @@ pub(super) fn run(args: &DeleteRecordsArgs, console: Console) -> Result<(), Fail
 
 /// Refuses before the question what the broker would refuse after it.
 fn check_allowed(client: &mut Client, topic: &str) -> Result<(), Failure> {
-    if !cluster::may(client, Operation::Delete, topic)? {
+    if !topic_lookup::may(client, Operation::Delete, topic)? {
         let lack = client.lacks(Operation::Delete, Resource::Topic(topic));
         return Err(Failure::Failed(lack));
     }
     let is_only_compacted =
         |c: &configs::Config| c.name == "cleanup.policy" && c.value.as_deref() == Some("compact");
-    if cluster::may(client, Operation::DescribeConfigs, topic)?
+    if topic_lookup::may(client, Operation::DescribeConfigs, topic)?
         && configs::describe(client, topic)?
             .iter()
             .any(is_only_compacted)
@@ -167,10 +167,10 @@ fn plan(
             "each of the {count} partitions of {topic} has its own offsets; name them with --partitions"
         )));
     }
-    let partitions = cluster::chosen_partitions(route, &args.partitions)?;
+    let partitions = topic_lookup::chosen_partitions(route, &args.partitions)?;
     let time = which.before.or_else(|| which.older_than.map(time::ago));
     // The time is looked up first, so that no offset for it lies beyond the end.
-    let mut ask = |since| route.bounds(client, &partitions, since, cluster::OFFSETS_PATIENCE);
+    let mut ask = |since| route.bounds(client, &partitions, since, topic_lookup::OFFSETS_PATIENCE);
     let at_time = time.map(|time| ask(Some(time))).transpose()?;
     let mut cuts = Vec::new();
     for (partition, bounds) in ask(None)? {
@@ -247,7 +247,7 @@ fn render(cuts: &[Cut], unread: &BTreeMap<String, i64>) -> String {
 /// Sends each cut to its leader, and records the failures in the cuts. Repeating one is harmless.
 fn delete(client: &mut Client, planned: &Route, cuts: &mut [Cut]) -> Result<(), Failure> {
     let (topic, started) = (planned.name(), Instant::now());
-    let mut route = cluster::route(client, topic)?;
+    let mut route = topic_lookup::route(client, topic)?;
     if route.topic.topic_id != planned.topic.topic_id {
         let message = format!("{topic} was deleted and created again, so no record is deleted");
         return Err(Failure::Failed(message));

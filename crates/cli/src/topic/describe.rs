@@ -9,12 +9,12 @@ use rivven_kafka_client::{NO_LEADER, Route, name_of};
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{self, OFFSETS_PATIENCE, ids, topic_name};
 use crate::configs::{self, Config};
 use crate::console::{Console, table};
 use crate::failure::Failure;
 use crate::kafka_client::{Client, KafkaArgs, Operation, Resource, all_topics};
 use crate::nodes::NodeNames;
+use crate::topic_lookup::{self, OFFSETS_PATIENCE, ids, topic_name};
 
 /// List the topics
 #[derive(Debug, clap::Args)]
@@ -118,9 +118,9 @@ pub(super) fn list(args: &ListArgs, console: Console) -> Result<(), Failure> {
 
 pub(super) fn describe(args: &DescribeArgs, console: Console) -> Result<(), Failure> {
     let mut client = args.kafka.client()?;
-    let mut route = cluster::route(&mut client, &args.topic)?;
+    let mut route = topic_lookup::route(&mut client, &args.topic)?;
     let partitions = partitions(&mut client, &mut route)?;
-    let configs = if cluster::may(&mut client, Operation::DescribeConfigs, &args.topic)? {
+    let configs = if topic_lookup::may(&mut client, Operation::DescribeConfigs, &args.topic)? {
         configs::describe(&mut client, &args.topic)?
     } else {
         let lack = client.lacks(Operation::DescribeConfigs, Resource::Topic(&args.topic));

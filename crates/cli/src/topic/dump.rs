@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use rivven_kafka_client::{Position, next_batch};
 
-use super::codecs;
 use super::output::{Consumed, Format, Template};
+use crate::codecs;
 use crate::console::Console;
 use crate::failure::Failure;
 

@@ -14,7 +14,6 @@ use rivven_kafka_client::{Route, address, name_of};
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{self, TIMEOUT_MS, ids, topic_name};
 use crate::configs::check_distinct;
 use crate::confirm::Confirm;
 use crate::console::{Console, counted, short_table};
@@ -22,6 +21,7 @@ use crate::failure::Failure;
 use crate::kafka_client::{Client, ClientError, KafkaArgs, Operation, Resource, all_topics, text};
 use crate::nodes::NodeNames;
 use crate::refusal::fail_on;
+use crate::topic_lookup::{self, TIMEOUT_MS, ids, topic_name};
 
 const ELECT_LEADERS_VERSION: i16 = 2;
 const DESCRIBE_PARTITIONS_VERSION: i16 = 0;
@@ -133,7 +133,7 @@ pub(super) fn run(args: &ElectUncleanArgs, console: Console) -> Result<(), Failu
 fn find(client: &mut Client, args: &ElectUncleanArgs) -> Result<Vec<Offline>, Failure> {
     let mut metadata: MetadataResponse = match args.all {
         true => all_topics(client)?,
-        false => cluster::existing(client, &args.topics)?,
+        false => topic_lookup::existing(client, &args.topics)?,
     };
     if args.all {
         (metadata.topics).retain(|topic| topic.partitions.iter().any(|p| p.leader_id.0 < 0));
@@ -144,7 +144,7 @@ fn find(client: &mut Client, args: &ElectUncleanArgs) -> Result<Vec<Offline>, Fa
     let mut offline = Vec::new();
     for name in metadata.topics.iter().map(name_of) {
         let route = Route::new(&metadata, name)?;
-        let chosen = cluster::chosen_partitions(&route, &args.partitions)?;
+        let chosen = topic_lookup::chosen_partitions(&route, &args.partitions)?;
         let leaderless = route.topic.partitions.iter().filter(|p| p.leader_id.0 < 0);
         for partition in leaderless.filter(|p| chosen.binary_search(&p.partition_index).is_ok()) {
             let mut candidates = ids(&partition.replica_nodes);
@@ -249,7 +249,7 @@ fn elect(client: &mut Client, partitions: &mut [Offline]) {
         .with_topic_partitions(Some(vec![asked]))
         .with_timeout_ms(TIMEOUT_MS);
     let response = client.any(ELECT_LEADERS_VERSION, &request);
-    let after = cluster::route(client, &topic).ok();
+    let after = topic_lookup::route(client, &topic).ok();
     for offline in &mut due {
         let result = response
             .as_ref()

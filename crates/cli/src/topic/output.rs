@@ -9,7 +9,6 @@ use rivven_kafka_client::{Data, Record};
 use serde::Serialize;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::console::Console;
 use crate::failure::Failure;
@@ -163,28 +162,6 @@ pub(super) fn watch_stdout() -> Arc<AtomicBool> {
     };
     drop(std::thread::Builder::new().spawn(watch));
     is_closed
-}
-
-/// Sets `flag` at the first SIGINT or SIGTERM, so that a member can commit and leave its group.
-/// A second one ends the process.
-pub(crate) fn watch_signals(flag: Arc<AtomicBool>) -> Result<(), Failure> {
-    let start = || {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_io().build()?;
-        let kinds = [SignalKind::interrupt(), SignalKind::terminate()];
-        let [interrupt, terminate] = runtime.block_on(async { kinds.map(signal) });
-        let (mut interrupt, mut terminate) = (interrupt?, terminate?);
-        std::thread::Builder::new().spawn(move || {
-            let mut next =
-                async || tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} };
-            runtime.block_on(next());
-            flag.store(true, Ordering::Relaxed);
-            runtime.block_on(next());
-            std::process::exit(1);
-        })
-    };
-    let failed = |error: io::Error| Failure::Failed(format!("cannot handle signals: {error}"));
-    start().map(drop).map_err(failed)
 }
 
 #[cfg(test)]

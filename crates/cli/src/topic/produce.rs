@@ -10,13 +10,13 @@ use rivven_kafka_client::Producer;
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{self, topic_name};
-use super::codecs::{self, Codec};
 use super::configs;
 use super::input::{self, MAX_QUEUED_CHUNKS, Syntax};
+use crate::codecs::{self, Codec};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::kafka_client::{Client, KafkaArgs, Operation};
+use crate::topic_lookup::{self, topic_name};
 
 /// Write each line of standard input as a record
 ///
@@ -89,9 +89,9 @@ impl Receipts {
 
 pub(super) fn run(args: ProduceArgs, console: Console) -> Result<(), Failure> {
     let mut client = args.kafka.client()?;
-    let route = cluster::writable_route(&mut client, &args.topic)?;
+    let route = topic_lookup::writable_route(&mut client, &args.topic)?;
     let count = route.partition_count();
-    let checked = cluster::check_partition(&args.topic, count, args.partition.unwrap_or(0));
+    let checked = topic_lookup::check_partition(&args.topic, count, args.partition.unwrap_or(0));
     checked.map_err(Failure::BadInput)?;
     let codec = args.compression.into();
     let mut producer = Producer::start(client, route, (codec, codecs::compress), args.timeout)?;
@@ -136,7 +136,7 @@ pub(super) fn run(args: ProduceArgs, console: Console) -> Result<(), Failure> {
 
 /// The topic's `max.message.bytes`. A client that may not read it leaves the check to the leader.
 fn max_batch_bytes(client: &mut Client, topic: &str) -> Result<usize, Failure> {
-    if !cluster::may(client, Operation::DescribeConfigs, topic)? {
+    if !topic_lookup::may(client, Operation::DescribeConfigs, topic)? {
         return Ok(MAX_RECORD_BATCH_BYTES);
     }
     let configs = configs::describe(client, topic)?;

@@ -11,7 +11,7 @@ use crate::confirm::Confirm;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::kafka_client::{Client, ClientError, KafkaArgs};
-use crate::topic::cluster::{chosen_partitions, route, topic_name};
+use crate::topic_lookup::{chosen_partitions, route, topic_name};
 
 const EFFECT: &str = "discards its records and offsets, and fences its producer";
 /// Through how many of a transaction's partitions the abort is tried.

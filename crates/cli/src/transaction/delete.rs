@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
 
-use super::coordinator::{self, Deletion};
+use super::coordinator::{self, Deletion, ONGOING};
 use crate::confirm::Confirm;
 use crate::console::{Console, counted, some_of};
 use crate::failure::Failure;
@@ -44,8 +44,11 @@ pub(super) struct DeleteArgs {
 pub(super) fn run(args: &DeleteArgs, console: Console) -> Result<(), Failure> {
     let connect = clients_of(args.kafka.target())?;
     let mut ids = chosen(&mut connect(), args)?;
-    let mut kept = Vec::new();
-    if !args.dry_run {
+    let kept = if args.dry_run {
+        let described = coordinator::describe_all(&mut connect(), &ids)?.into_iter();
+        let busy = described.filter(|id| id.state == ONGOING || id.state.starts_with("Prepare"));
+        busy.map(|id| id.transactional_id).collect()
+    } else {
         let shown = format!(
             "{} ({})",
             counted(ids.len(), "transactional id"),
@@ -54,9 +57,9 @@ pub(super) fn run(args: &DeleteArgs, console: Console) -> Result<(), Failure> {
         let question = format!("Delete {shown}? Deleting an id {EFFECT}.");
         let effect = format!("deleting a transactional id {EFFECT}");
         args.confirm.require(console, &question, &effect)?;
-        kept = delete_all(&connect, &ids)?;
-        ids.retain(|id| kept.binary_search(id).is_err());
-    }
+        delete_all(&connect, &ids)?
+    };
+    ids.retain(|id| kept.binary_search(id).is_err());
     let value = json!({"deleted": ids, "in_progress": kept, "dry_run": args.dry_run});
     let verb = if args.dry_run {
         "Would delete"

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::group::output::number;
 use crate::kafka_client::{Client, ClientError, KafkaArgs};
 use crate::refusal::fail_on;
-use crate::topic::cluster::{chosen_partitions, route, topic_name};
+use crate::topic_lookup::{chosen_partitions, route, topic_name};
 
 /// Show transactions with their partitions, or the transactions that are open in a topic
 ///

@@ -7,7 +7,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::kafka_client::KafkaArgs;
 use crate::time;
-use crate::topic::cluster::{existing, topic_name};
+use crate::topic_lookup::{existing, topic_name};
 
 const STATES: [&str; 6] = [
     "Empty",

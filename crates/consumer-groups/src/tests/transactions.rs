@@ -307,7 +307,14 @@ fn staged_offsets_reservations_and_other_state_count_against_the_limit() {
     world.coordinator.set_max_state_bytes(LIMIT);
     world.coordinator.share_state_limit(Arc::clone(&other));
     commit_plainly(&mut world, p, 1);
-    other.store(LIMIT / 8 * 7, Ordering::Relaxed);
+    for n in 0..8 {
+        let offset = to_commit(p, 1, -1, "");
+        let filler = commit_op(group(&format!("f{n}")), None, Epoch::LEAVE, offset);
+        done(&mut world, Request::Propose(filler)).unwrap();
+    }
+    // The groups fill 7/8 of what the other state leaves them.
+    let room = world.state().size_bytes() / 7 * 8;
+    other.store(LIMIT - room, Ordering::Relaxed);
 
     let full = Err(GroupError::StateFull(LIMIT));
     let plain = commit_op(group("g"), None, Epoch::LEAVE, to_commit(new, 1, -1, ""));
@@ -322,7 +329,7 @@ fn staged_offsets_reservations_and_other_state_count_against_the_limit() {
     let mut results = (0..100).map(|n| admit(&mut world, n, offsets(NOBODY, p, 2)).remove(0));
     assert_eq!(results.next(), Some(Ok(())), "an existing consumer goes on");
     assert_eq!(results.find(Result::is_err), Some(full));
-    assert!(world.state().size_bytes() <= LIMIT / 8);
+    assert!(world.state().size_bytes() <= room);
     (0..100).for_each(|n| world.resolve(n, Commit));
     assert_eq!(admit(&mut world, 7, offsets(NOBODY, p, 3)), [Ok(())]);
 }

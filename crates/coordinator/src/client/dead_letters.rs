@@ -85,7 +85,12 @@ impl DeadLetterTopics {
         let letters = letters.map_err(|error| error.to_string())??;
         let letters = letters.into_iter().map(|letter| letter.partition(index));
         let written = self.0.produce_batch(name, letters).await;
-        written.map(drop).map_err(|e| format!("{name}: {e}"))
+        written.map(drop).map_err(|error| match error {
+            ClientError::RecordTooLarge { .. } => {
+                format!("{name}: {error}; raise its max.message.bytes")
+            }
+            _ => format!("{name}: {error}"),
+        })
     }
 }
 
@@ -134,6 +139,10 @@ fn letters(
             (name, Some(Bytes::from(value)))
         };
         headers.extend(origin.map(header));
+        // A later topic of the same name has other records at these offsets.
+        let id = ("topic.id", records.partition.topic.to_string());
+        let is_bare = key.is_none() && value.is_none();
+        headers.extend(is_bare.then(|| header(id)));
         NewRecord {
             key,
             value,

@@ -24,8 +24,9 @@ const MAX_EPOCH_STEP: u64 = 10_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupActivity {
-    /// By how many records its offsets have advanced in the last minute.
-    pub records_per_minute: u64,
+    /// By how many records its offsets have advanced in the last minute. `None` if they have not
+    /// advanced, and the node has watched them for less than a minute.
+    pub records_per_minute: Option<u64>,
     /// When it last committed. For a share group it is when an offset last advanced, which a node
     /// forgets at a restart.
     pub last_commit: Option<UnixMillis>,
@@ -93,7 +94,7 @@ pub(super) struct Trails {
     tick: u64,
     /// The hash of the groups at the last sample.
     hash: u64,
-    /// The last tick at which a group had steps, so that its activity may have changed.
+    /// The last tick at which the activity of a group may have changed.
     pub(super) version: u64,
 }
 
@@ -101,7 +102,8 @@ impl Trails {
     fn advance(&mut self) {
         self.tick += 1;
         for trail in self.groups.values_mut() {
-            if !(trail.records.0.is_empty() && trail.rebalances.0.is_empty()) {
+            let is_new = self.tick - trail.first_tick <= TICKS_PER_MINUTE;
+            if is_new || !(trail.records.0.is_empty() && trail.rebalances.0.is_empty()) {
                 self.version = self.tick;
                 trail.records.age(self.tick, TICKS_PER_MINUTE);
                 trail.rebalances.age(self.tick, REBALANCE_TICKS);
@@ -160,8 +162,9 @@ impl Trails {
             return GroupActivity::default();
         };
         let ticks = (self.tick - trail.first_tick).clamp(1, TICKS_PER_MINUTE);
+        let rate = trail.records.sum().saturating_mul(TICKS_PER_MINUTE) / ticks;
         GroupActivity {
-            records_per_minute: trail.records.sum().saturating_mul(TICKS_PER_MINUTE) / ticks,
+            records_per_minute: (rate > 0 || ticks == TICKS_PER_MINUTE).then_some(rate),
             last_commit: trail.advanced_at,
             rebalances: trail.rebalances.sum(),
             counts: None,
@@ -221,7 +224,7 @@ pub(crate) async fn follow(node: ClusterCoordinator) {
 mod tests {
     use super::*;
 
-    fn tick(trails: &mut Trails, offsets: &[i64], epoch: i32) -> (u64, u64) {
+    fn tick(trails: &mut Trails, offsets: &[i64], epoch: i32) -> (Option<u64>, u64) {
         trails.advance();
         let position = Position::new(offsets.iter().copied(), epoch);
         trails.sample(UnixMillis(7), [("g", position)].into_iter());
@@ -232,11 +235,11 @@ mod tests {
     #[test]
     fn progress_counts_for_a_minute_and_a_rebalance_for_ten() {
         let trails = &mut Trails::default();
-        assert_eq!(tick(trails, &[1_000], 4), (0, 0));
-        assert_eq!(tick(trails, &[1_050], 6), (600, 2));
+        assert_eq!(tick(trails, &[1_000], 4), (None, 0));
+        assert_eq!(tick(trails, &[1_050], 6), (Some(600), 2));
         let later: Vec<_> = (0..120).map(|_| tick(trails, &[1_050], 6)).collect();
-        assert_eq!([later[10], later[11]], [(50, 2), (0, 2)]);
-        assert_eq!([later[118], later[119]], [(0, 2), (0, 0)]);
+        assert_eq!([later[10], later[11]], [(Some(50), 2), (Some(0), 2)]);
+        assert_eq!([later[118], later[119]], [(Some(0), 2), (Some(0), 0)]);
         assert_eq!(trails.of("g").last_commit, Some(UnixMillis(7)));
         let version = trails.version;
         tick(trails, &[1_050], 6);
@@ -247,7 +250,7 @@ mod tests {
     fn a_new_partition_a_reset_and_a_recovery_are_no_activity() {
         let trails = &mut Trails::default();
         tick(trails, &[1_000], 4);
-        assert_eq!(tick(trails, &[1_000, 9_000], 4), (0, 0));
-        assert_eq!(tick(trails, &[0, 0], 1 << 20), (0, 0));
+        assert_eq!(tick(trails, &[1_000, 9_000], 4), (None, 0));
+        assert_eq!(tick(trails, &[0, 0], 1 << 20), (None, 0));
     }
 }

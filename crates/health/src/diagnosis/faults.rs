@@ -98,8 +98,8 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
              it may be committed in other partitions: check the application's output."
         }
         Cause::BudgetNearlyFull => {
-            "Delete what is no longer used, or raise the limit on all nodes. docs/operate/limits.md \
-             describes each limit."
+            "Delete what is no longer used, or raise the limit on all nodes. `rivven-node group \
+             delete` and `rivven-node transaction delete` take --prefix."
         }
         Cause::CorruptionFound => "Check the node's disk, and replace it if this recurs.",
         Cause::UncleanRecovery => {

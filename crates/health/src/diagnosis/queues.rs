@@ -13,19 +13,19 @@ use crate::model::{Cause, Finding, Group, QueueCounts, Severity};
 fn age(counts: &QueueCounts, now_ms: u64) -> Option<Age> {
     let age = |at: Option<u64>| Age::of(at?, now_ms);
     match (age(counts.exhausted_ms), age(counts.rejected_ms)) {
-        (Some(Age::Finding), _) if counts.dead_lettered == 0 => Some(Age::Finding),
+        (Some(Age::Finding), _) if !counts.keeps_dead_letters => Some(Age::Finding),
         (None, None) => None,
         _ => Some(Age::Notice),
     }
 }
 
-/// One finding for all groups of this age, the one that has archived most first.
+/// One finding for all groups of this age, the one that has given up most first.
 pub(super) fn archived(facts: &Facts<'_>, wanted: Age) -> Option<Finding> {
     let queues = facts.groups.iter().filter_map(|g| Some((g, g.queue?)));
     let mut groups: Vec<_> = queues
         .filter(|(_, counts)| age(counts, facts.now_ms) == Some(wanted))
         .collect();
-    groups.sort_by_key(|(_, counts)| Reverse(counts.archived()));
+    groups.sort_by_key(|(_, counts)| Reverse(counts.given_up()));
     let describe = |(group, counts): &(&Group, QueueCounts)| {
         let name: String = group.name.chars().take(MAX_NAME_CHARS).collect();
         format!(
@@ -36,20 +36,20 @@ pub(super) fn archived(facts: &Facts<'_>, wanted: Age) -> Option<Finding> {
             counts.dead_lettered
         )
     };
-    let action = match groups.first()?.1.dead_lettered {
-        0 => {
+    let action = match groups.first()?.1.keeps_dead_letters {
+        false => {
             "Find out why the workers fail. To keep such records, set \
              `errors.deadletterqueue.topic.name` with `rivven-node group config`. `rivven-node \
              group reset` delivers past records again."
         }
-        _ => {
+        true => {
             "Find out why the workers fail. Then send the dead letters back with `rivven-node group \
              redrive`."
         }
     };
     let described: Vec<_> = groups.iter().take(MAX_NAMED).map(describe).collect();
     let message = format!(
-        "Records were archived without being processed, in share group {}.",
+        "Records were given up unprocessed, in share group {}.",
         list_of(&described, groups.len())
     );
     let names: Vec<_> = groups.iter().map(|(group, _)| &group.name).collect();
@@ -70,7 +70,7 @@ mod tests {
         let ages = [59_000, 61_000, 25 * 3_600_000].map(|now| age(&exhausted, now));
         assert_eq!(ages, [Some(Age::Finding), Some(Age::Notice), None]);
         let copied = QueueCounts {
-            dead_lettered: 1,
+            keeps_dead_letters: true,
             ..exhausted
         };
         let rejected = QueueCounts {

@@ -36,8 +36,8 @@ pub struct Group {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Activity {
-    /// By how many records its offsets have advanced in the last minute.
-    pub records_per_minute: u64,
+    /// By how many records its offsets have advanced in the last minute; `None` until measured.
+    pub records_per_minute: Option<u64>,
     pub last_commit_ms: Option<u64>,
     /// The rebalances of the last ten minutes.
     pub rebalances: u64,
@@ -52,12 +52,14 @@ pub struct QueueCounts {
     pub locked: u64,
     /// Deliveries after a record's first one.
     pub redelivered: u64,
-    /// Records that are archived because a member has rejected them.
+    /// Records that a member has rejected.
     pub rejected: u64,
-    /// Records that are archived because they have reached the delivery limit.
+    /// Records that have reached the delivery limit.
     pub exhausted: u64,
     /// Those of both kinds that have a copy in the dead-letter topic.
     pub dead_lettered: u64,
+    /// Whether the group has a dead-letter topic now.
+    pub keeps_dead_letters: bool,
     /// When a record was last rejected.
     pub rejected_ms: Option<u64>,
     /// When a record last reached the delivery limit.
@@ -65,7 +67,7 @@ pub struct QueueCounts {
 }
 
 impl QueueCounts {
-    pub(crate) const fn archived(&self) -> u64 {
+    pub(crate) const fn given_up(&self) -> u64 {
         self.rejected.saturating_add(self.exhausted)
     }
 }

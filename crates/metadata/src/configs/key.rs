@@ -140,12 +140,15 @@ impl ConfigKey {
             ConfigResource::Broker(_) if named(CLUSTER).is_some() => {
                 return Err(format!("{name} can be set only as the cluster default"));
             }
+            ConfigResource::Cluster if named(GROUP).is_some() => {
+                return Err(format!("{name} is a config of one group"));
+            }
             ConfigResource::Broker(_) | ConfigResource::Cluster => {
                 let found = named(BROKER).or_else(|| named(CLUSTER));
                 return found.or_else(topic_default).ok_or_else(|| {
                     format!(
-                        "{} cannot be changed at run time; only the replication throttles and \
-                         the defaults of topic configs can",
+                        "{} is unknown, or cannot be changed at run time; only the replication \
+                         throttles and the defaults of topics and share groups can",
                         quoted(name)
                     )
                 });

@@ -105,7 +105,7 @@ fn methods_and_bounds(admin: SocketAddr) {
     }
     let page = send(admin, "GET /", "", "");
     assert!(page.head.contains("policy: default-src 'none'"));
-    for (bytes, code) in [(60_000, 200), (64 << 10, 431)] {
+    for (bytes, code) in [(60_000, 200), (130_000, 431)] {
         let long = format!("Cookie: {}\r\n", "x".repeat(bytes));
         assert_eq!(send(admin, "GET /livez", &long, "").code, code);
     }

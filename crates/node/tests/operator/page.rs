@@ -17,6 +17,8 @@ use crate::transactions::command;
 pub(crate) use browser::Browser;
 
 const LIMIT: Duration = Duration::from_secs(90);
+const SETTINGS: &str =
+    "admin: { records: true }\n  access: { acls: enforce, super_users: [\"User:ANONYMOUS\"] }";
 const TAB: &str = "\u{e004}";
 const ENTER: &str = "\u{e007}";
 const GROUP: &str = "<img src=x onerror=alert(1)>&a=#/..";
@@ -29,7 +31,7 @@ async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     let Some(browser) = Browser::start() else {
         return;
     };
-    let mut cluster = standalone_with("admin: { records: true }").await;
+    let mut cluster = standalone_with(SETTINGS).await;
     let client = KafkaClient::new(cluster.bootstrap());
     let admin = cluster.node(0).ports.admin;
     let empty = ["Healthy", "leader", "No topics yet", "No consumer groups"];

@@ -171,7 +171,7 @@ async fn records_that_are_given_up_are_reported_kept_across_a_crash_and_sent_bac
     member.acknowledge(&[(3, reject)]).await.unwrap();
     served(admin, "/api/groups", r#""dead_lettered":3"#).await;
     let described = text("group describe workers");
-    let counts = "Redelivered 1; archived 4 (1 at the delivery limit, 3 rejected); 3 dead letters";
+    let counts = "Redelivered 1; given up 4 (1 at the delivery limit, 3 rejected); 3 dead letters";
     assert!(described.contains(counts), "{described}");
     let letters = text("topic consume dead --until-end --json");
     assert!(letters.contains("Offset rejected by client."), "{letters}");
@@ -191,5 +191,22 @@ async fn records_that_are_given_up_are_reported_kept_across_a_crash_and_sent_bac
     assert_eq!(
         text("topic consume orders --offset 4 --until-end"),
         "a\nb\nc\n"
+    );
+
+    // A letter without a copy does not stand for the record of a later topic.
+    text("group reset workers.redrive --to-earliest --execute");
+    text("topic delete orders --yes");
+    create_topic(&cluster).await;
+    produce(&cluster, b"0\n1\n2\n3\n");
+    join(&client, "two").await;
+    let shown = text("group redrive workers --dry-run");
+    assert!(
+        shown.contains("2 dead letters from") && shown.contains("Skipped 1"),
+        "{shown}"
+    );
+    assert_fails(
+        &command(&cluster, "group redrive worker -y"),
+        2,
+        "no share group",
     );
 }

@@ -298,7 +298,12 @@ async fn idle_ids_are_deleted_and_status_names_who_fills_a_budget() {
     let delete = |options: &str| command(cluster, &format!("transaction delete {options}"));
     assert_fails(&delete("--prefix sink-"), 2, "--yes");
     assert_fails(&delete("shop sink-3 --yes"), 2, "no transactional id");
-    assert!(success(delete("--prefix sink- --dry-run")).contains("2 transactional ids"));
+    assert_fails(
+        &delete("--prefix sink- --dry-run"),
+        1,
+        "in progress: sink-1;",
+    );
+    assert!(success(delete("shop --dry-run")).contains("Would delete 1"));
     assert_fails(&delete("--prefix sink- --yes"), 1, "in progress: sink-1;");
     let listed = json(cluster, "transaction list");
     let ids = [0, 1, 2].map(|index| listed[index]["transactional_id"].as_str());
@@ -313,6 +318,24 @@ async fn idle_ids_are_deleted_and_status_names_who_fills_a_budget() {
     assert_eq!(
         refused.error_code,
         kafka_protocol::ResponseError::ProducerFenced.code()
+    );
+
+    for group in ["tmp-1", "tmp-2", "kept"] {
+        success(command(
+            cluster,
+            &format!("group reset {group} --topic orders --to-earliest --execute"),
+        ));
+    }
+    assert_fails(
+        &command(cluster, "group delete --prefix tmp-"),
+        2,
+        "2 groups",
+    );
+    success(command(cluster, "group delete --prefix tmp- --yes"));
+    let groups = json(cluster, "group list");
+    assert_eq!(
+        json!([groups[0]["group"], groups[1]]),
+        json!(["kept", null])
     );
 
     let admin = cluster.node(0).ports.admin;

@@ -319,6 +319,11 @@ impl<'a> Layers<'a> {
                 Err("expected a list, with `- ` before each item".into())
             }
             (_, Kind::Address) => Err("expected host:port; put an IPv6 address in quotes".into()),
+            (YamlValue::List(_), Kind::Path) if key.name == "data_dir" => Err(
+                "a node has one data directory; join several disks with RAID or LVM, or run one \
+                 node for each"
+                    .into(),
+            ),
             _ => Err("expected one value, not a list or a section".into()),
         };
         self.set(key, source, value, items);

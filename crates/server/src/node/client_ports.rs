@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use super::{checks, resolve};
 use crate::config::ClientAccess;
 use crate::error::NodeError;
-use crate::telemetry::INCIDENTS;
+use crate::incidents::INCIDENTS;
 
 const LOG: &str = "rivven_node::node::client_ports";
 

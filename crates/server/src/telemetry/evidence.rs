@@ -5,7 +5,6 @@
 //! Notices of lost records do not come from here, but from the node's `IncidentLog`.
 
 use std::fmt::{self, Write as _};
-use std::sync::LazyLock;
 
 use rivven_health::{Gravity, Incidents};
 use tracing::field::{Field, Visit};
@@ -18,9 +17,7 @@ use tracing_subscriber::layer::{Context, Layer};
 
 use super::audit::is_audit;
 use super::repeats::SUBJECT_FIELDS;
-
-/// Like the subscriber, this exists once per process.
-pub(crate) static INCIDENTS: LazyLock<Incidents> = LazyLock::new(Incidents::default);
+use crate::incidents::INCIDENTS;
 
 const FAILING: &str = "failing_job";
 const RECOVERED: &str = "recovered_job";

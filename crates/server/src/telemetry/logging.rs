@@ -9,11 +9,12 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, Layer, fmt, registry};
 
 use super::audit::AuditLog;
-use super::evidence::{self, INCIDENTS, Tap};
+use super::evidence::{self, Tap};
 use super::log_filter;
 use super::names::ExactNames;
 use super::repeats::{Repeats, Suppressed};
 use crate::config::LogFormat;
+use crate::incidents::INCIDENTS;
 
 const LOG: &str = "rivven_node::telemetry::logging";
 

@@ -8,6 +8,8 @@ const PREFIX: &str = "__dlq.errors.";
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Letter {
     pub(super) topic: String,
+    /// The id of that topic, if the letter has it.
+    pub(super) topic_id: Option<String>,
     pub(super) partition: i32,
     pub(super) offset: i64,
     /// The record without the headers of the letter. `None` if the letter only points at it.
@@ -29,6 +31,7 @@ impl Letter {
         let is_copy = copy.key.is_some() || copy.value.is_some() || !copy.headers.is_empty();
         Some(Self {
             topic: header("topic")?.to_owned(),
+            topic_id: header("topic.id").map(str::to_owned),
             partition: header("partition")?.parse().ok()?,
             offset: header("offset")?.parse().ok()?,
             copy: is_copy.then_some(copy),

@@ -3,18 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rivven_cluster::types::Compression;
 use rivven_cluster::types::text::quoted;
+use rivven_cluster::types::{Compression, TopicId};
 use rivven_kafka_client::{Consumer, Position, Producer, Record, Route, Sink};
 
 use super::letter::Letter;
 use super::{RedriveArgs, TIMEOUT};
+use crate::codecs;
 use crate::console::Console;
 use crate::kafka_client::{Client, ClientError, Result};
 use crate::time;
-use crate::topic::codecs;
+
+/// A wait that is longer is explained.
+const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) struct Sender<'a> {
     args: &'a RedriveArgs,
@@ -24,6 +27,9 @@ pub(super) struct Sender<'a> {
     console: Console,
     only_counts: bool,
     left: u64,
+    /// When it first had nothing to read, and whether the user knows that it waits.
+    idle_since: Option<Instant>,
+    has_told: bool,
     /// The letters since the last flush.
     taken: Vec<Letter>,
     /// Each target's producer and number of partitions.
@@ -49,6 +55,8 @@ impl<'a> Sender<'a> {
             console,
             only_counts: false,
             left: args.count.unwrap_or(u64::MAX),
+            idle_since: None,
+            has_told: false,
             taken: Vec::new(),
             producers: BTreeMap::new(),
             sent: BTreeMap::new(),
@@ -72,13 +80,19 @@ impl<'a> Sender<'a> {
 
     /// The records of `letters`, which come from one partition. It reads those that have no copy.
     fn records(&self, letters: &[Letter]) -> Result<Vec<Record>> {
-        let bare = letters.iter().filter(|letter| letter.copy.is_none());
-        let mut found = Originals(bare.map(|letter| (letter.offset, None)).collect());
+        let mut found = Originals(BTreeMap::new());
         let (topic, partition) = (&letters[0].topic, letters[0].partition);
+        let needs_origin = letters.iter().any(|letter| letter.copy.is_none());
+        let origin = (needs_origin && self.origins.contains(topic)).then(|| self.route(topic));
+        let origin = origin.transpose()?;
+        let id = (origin.as_ref()).map(|(_, route)| *route.topic.topic_id.as_bytes());
+        let id = id.map(|id| TopicId::from_bytes(id).to_string());
+        let is_findable =
+            |l: &&Letter| l.copy.is_none() && (l.topic_id.is_none() || l.topic_id == id);
+        (found.0).extend(letters.iter().filter(is_findable).map(|l| (l.offset, None)));
         if let Some((&first, &last)) = found.0.keys().min().zip(found.0.keys().max())
-            && self.origins.contains(topic)
+            && let Some((client, route)) = origin
         {
-            let (client, route) = self.route(topic)?;
             let mut consumer = Consumer::new(client, route, codecs::decompress, TIMEOUT);
             for bounds in consumer.bounds(&[partition], None)?.into_values() {
                 let stop = last.saturating_add(1).min(bounds.end);
@@ -86,7 +100,10 @@ impl<'a> Sender<'a> {
             }
             consumer.run(&mut found, false)?;
         }
-        let record = |l: &Letter| l.copy.clone().or_else(|| found.0.get(&l.offset)?.clone());
+        let record = |l: &Letter| match is_findable(&l) {
+            true => found.0.get(&l.offset)?.clone(),
+            false => l.copy.clone(),
+        };
         Ok(letters.iter().filter_map(record).collect())
     }
 
@@ -158,7 +175,12 @@ impl Sink for Sender<'_> {
         self.left == 0 || self.is_stopped.load(Ordering::Relaxed)
     }
 
-    fn idle(&mut self) {}
+    fn idle(&mut self) {
+        let idle_since = self.idle_since.get_or_insert_with(Instant::now);
+        if idle_since.elapsed() > PATIENCE && !std::mem::replace(&mut self.has_told, true) {
+            self.note("Waiting for another redrive of this group to end or time out.");
+        }
+    }
 
     fn note(&self, text: &str) {
         self.console.note(text);

@@ -13,7 +13,7 @@ pub(super) fn add(node: &ClusterCoordinator, group: &mut OffsetFetchResponseGrou
         return;
     };
     let fields = [
-        Some(activity.records_per_minute),
+        activity.records_per_minute,
         activity.last_commit.and_then(|at| at.0.try_into().ok()),
         Some(activity.rebalances),
         activity.counts.map(|counts| counts.redelivered),

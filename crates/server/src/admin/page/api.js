@@ -86,7 +86,7 @@
  * @typedef {{name: string, state: string, members: number, lag: number, is_lag_growing: boolean,
  *   is_share_group: boolean, activity?: Activity | null, queue?: QueueCounts | null,
  *   skipped?: number, topics: {topic: string, lag: number}[]}} Group
- * @typedef {{records_per_minute: number, last_commit_ms: number | null, rebalances: number}} Activity
+ * @typedef {{records_per_minute: number | null, last_commit_ms: number | null, rebalances: number}} Activity
  * @typedef {{locked: number, redelivered: number, rejected: number, exhausted: number,
  *   dead_lettered: number}} QueueCounts
  * @typedef {{principal: string | null, may_change: boolean}} Caller

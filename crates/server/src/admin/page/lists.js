@@ -120,9 +120,15 @@ function committedOffset({ topic, partition, committed, log_start: start, high_w
 }
 
 /** @param {Group} group */
-function archived({ queue }) {
+function rate({ activity }) {
+  const perMinute = activity?.records_per_minute ?? null;
+  return perMinute === null ? UNKNOWN : compact(perMinute / 60);
+}
+
+/** @param {Group} group */
+function givenUp({ queue }) {
   const total = queue ? queue.exhausted + queue.rejected : 0;
-  return total > 0 && badge(queue?.exhausted ? "warning" : "plain", `${count(total)} archived`);
+  return total > 0 && badge(queue?.exhausted ? "warning" : "plain", `${count(total)} given up`);
 }
 
 /**
@@ -136,7 +142,7 @@ function groupFacts(group, { time_ms: now }) {
   const age = activity.last_commit_ms === null ? null : Math.max(now - activity.last_commit_ms, 0);
   const tiles = [
     ["Lag", count(group.lag)],
-    ["Records/s", compact(activity.records_per_minute / 60)],
+    ["Records/s", rate(group)],
     ["Last commit", age === null ? UNKNOWN : `${duration(age)} ago`],
     ["In 10 min", counted(activity.rebalances, "rebalance")],
   ];
@@ -154,10 +160,10 @@ export const GROUPS = {
   key: (group) => group.name,
   columns: [
     { title: "Group", sort: "name", cell: (g) => nameLink(href("lag", { group: g.name }), g.name) },
-    { title: "State", sort: "state", cell: (g) => [groupState(g), " ", archived(g)].flat() },
+    { title: "State", sort: "state", cell: (g) => [groupState(g), " ", givenUp(g)].flat() },
     { title: "Topics", cell: groupTopics },
     { title: "Members", sort: "members", isNumber: true, cell: (g) => count(g.members) },
-    { title: "Records/s", isNumber: true, cell: (g) => (g.activity ? compact(g.activity.records_per_minute / 60) : UNKNOWN) },
+    { title: "Records/s", isNumber: true, cell: rate },
     {
       title: "Lag",
       sort: "lag",
