@@ -17,8 +17,7 @@ use crate::transactions::command;
 pub(crate) use browser::Browser;
 
 const LIMIT: Duration = Duration::from_secs(90);
-const SETTINGS: &str =
-    "admin: { records: true }\n  access: { acls: enforce, super_users: [\"User:ANONYMOUS\"] }";
+const SETTINGS: &str = "admin: { records: true, login: false }\n  access: { acls: enforce, super_users: [\"User:ANONYMOUS\"] }";
 const TAB: &str = "\u{e004}";
 const ENTER: &str = "\u{e007}";
 const GROUP: &str = "<img src=x onerror=alert(1)>&a=#/..";

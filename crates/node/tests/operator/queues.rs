@@ -123,11 +123,6 @@ async fn records_that_are_given_up_are_reported_kept_across_a_crash_and_sent_bac
         "defaults set share.delivery.count.limit=2 --yes",
     ));
     set(&cluster, "share.auto.offset.reset=earliest");
-    assert_fails(
-        &command(&cluster, "group redrive workers -y"),
-        2,
-        "no dead-letter topic",
-    );
 
     produce(&cluster, b"lost\n");
     for delivery in ["lost1", "lost2"] {
@@ -148,6 +143,11 @@ async fn records_that_are_given_up_are_reported_kept_across_a_crash_and_sent_bac
         r#"{group="workers",outcome="exhausted"} 1"#,
     )
     .await;
+    assert_fails(
+        &command(&cluster, "group redrive workers -y"),
+        2,
+        "no dead-letter topic",
+    );
 
     // The topic is missing, so the records wait for their copies, also after a crash.
     set(&cluster, "errors.deadletterqueue.topic.name=dead");
