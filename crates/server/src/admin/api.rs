@@ -113,28 +113,35 @@ async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 /// The group is a parameter and not a path segment, because a group may be named `..`.
 async fn lag(State(admin): State<Admin>, uri: Uri) -> Reply {
     #[derive(Serialize)]
-    struct Lags<'a> {
+    struct Lags {
         #[serde(flatten)]
         page: Page<PartitionLag>,
-        group: Option<&'a Group>,
+        group: Option<Group>,
     }
     let (selection, parameters) = Selection::parse(&uri, &["group", "times"])?;
     let name: String = parameters.required("group")?;
     let wants_times = parameters.optional("times")?.unwrap_or(false);
     let snapshot = admin.monitor.current().await;
-    // The control runtime must not copy records.
-    let task = admin.data.spawn(async move {
+    let listed = render(move || {
         let unknown = || Refusal::not_found(format!("there is no group {}", quoted(&name)));
         let positions = snapshot.group_lag(&name).ok_or_else(unknown)?;
         let positions = in_natural_order(&positions, |position| &position.topic);
-        let mut page = selection.page(|| positions.iter().copied().cloned());
-        if wants_times {
-            time_lag::add(admin.coordinator.client(), &mut page.items).await;
-        }
         let group = snapshot.groups().iter().find(|group| group.name == name);
-        json(&Lags { page, group })
+        Ok(Lags {
+            page: selection.page(|| positions.iter().copied().cloned()),
+            group: group.cloned(),
+        })
     });
-    task.await.map_err(internal)?
+    let mut lags = listed.await?;
+    if wants_times {
+        // The control runtime must not copy records.
+        let task = admin.data.spawn(async move {
+            time_lag::add(admin.coordinator.client(), &mut lags.page.items).await;
+            lags
+        });
+        lags = task.await.map_err(internal)?;
+    }
+    render(move || json(&lags)).await
 }
 
 async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Reply {

@@ -130,7 +130,7 @@ def example(stage: Stage) -> None:
         with _Node(stage.folder / "rivven-node", stage.node_program, url) as node:
 
             def run(client: str, arguments: str) -> subprocess.CompletedProcess[str]:
-                command = [node.program, *arguments.split(), "--bootstrap", node.tokens]
+                command = [str(node.program), *arguments.split(), "--bootstrap", node.tokens]
                 return subprocess.run(
                     [*command, "--allow-cleartext"],
                     env={"RIVVEN_TOKEN": _token(url, client) or ""},
