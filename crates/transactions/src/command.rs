@@ -98,6 +98,7 @@ pub(crate) enum Action {
     },
 }
 
+#[cfg(feature = "tokio")]
 impl Action {
     /// The partitions and log ends of an action that only checks that a transaction has them.
     pub(crate) fn verification(&self) -> Option<(&[PartitionId], &[LogPoint])> {
