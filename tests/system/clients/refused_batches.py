@@ -1,7 +1,7 @@
 """librdkafka producers whose batches are refused.
 
 refused_batches.py BROKERS idempotent: writes numbers to the topic "moving" until its input ends,
-and prints how many it wrote and how often it has taken a new producer id or epoch.
+and prints how many it wrote and its producer epoch.
 
 refused_batches.py BROKERS too-large|re-created: runs transactions, of which the first one fails in
 that way, and prints how each has ended.
@@ -47,7 +47,7 @@ def idempotent():
     statistics.clear()
     while len(statistics) < 2:
         producer.poll(0.1)
-    print(written, statistics[-1]["epoch_cnt"] - 1, sep="\n")
+    print(written, statistics[-1]["producer_epoch"], sep="\n")
 
 
 def transactional(topic):

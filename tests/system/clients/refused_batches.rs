@@ -57,9 +57,13 @@ async fn an_idempotent_producer_keeps_its_epoch_through_many_leader_changes() {
     fixture.wait_records("moving", written).await;
     let read = read_all(&fixture.client, "moving", &BTreeMap::new(), LIMIT).await;
     for (index, partition) in fixture.pass(read).iter().enumerate() {
-        let values = partition.records.iter().map(|record| record.value.clone());
-        let expected = (index..written).step_by(3);
-        assert!(values.eq(expected.map(|n| n.to_string())));
+        let values = partition.records.iter().map(|record| record.value.parse());
+        let values: Vec<usize> = values.map(Result::unwrap).collect();
+        let expected: Vec<_> = (index..written).step_by(3).collect();
+        let equal = values.iter().zip(&expected).take_while(|(a, b)| a == b);
+        let equal = equal.count();
+        let rest = [&values, &expected].map(|all| &all[equal..all.len().min(equal + 20)]);
+        assert_eq!(rest[0], rest[1], "partition {index}, from offset {equal}");
     }
     fixture.cluster.check_no_panic().unwrap();
 }

@@ -94,7 +94,8 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
                 let target = (&topic.name, topic.id, partition.index);
                 context.client.sequences.sent(target, &header)
             });
-            idempotent.extend(sent.map(|sent| (queued.len(), sent)));
+            let has_moved = has_had_another_leader(found, partition.index);
+            idempotent.extend(sent.map(|sent| (queued.len(), sent, has_moved)));
             let checked = async {
                 allowed.clone()?;
                 let acks = acks.clone()?;
@@ -136,8 +137,13 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     Box::pin(async move {
         let late = Err(Refusal::from(BrokerError::TimedOut));
         let mut results = all_within(timeout, queued, late).await;
-        for (index, sent) in idempotent {
-            order::settle(&context.client.sequences, sent, &mut results[index]);
+        for (index, sent, has_moved) in idempotent {
+            order::settle(
+                &context.client.sequences,
+                sent,
+                has_moved,
+                &mut results[index],
+            );
         }
         let outcome = outcome(&context, &cluster, &shape, &results);
         let has_failed = outcome != Outcome::Ok;
@@ -244,6 +250,11 @@ fn authorize(
             "not authorized to write to the topic",
         )
     })
+}
+
+fn has_had_another_leader(topic: Option<&TopicInfo>, index: i32) -> bool {
+    let partition = topic.and_then(|topic| topic.partitions.get(usize::try_from(index).ok()?));
+    partition.is_some_and(|partition| partition.leader_epoch.get() > 0)
 }
 
 /// Returns the partition, and whether it may take the batch as the first of its producer whatever

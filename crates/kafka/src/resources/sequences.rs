@@ -13,7 +13,8 @@
 //!
 //! A partition that has no state for a producer must accept any sequence number, because its topic
 //! may have been re-created. It does so only for the earliest batch. If it has had another leader,
-//! it also waits for the client's retry, because an earlier batch may have gone to that one.
+//! it also waits for the client's retry, because an earlier batch may have gone to that one. For the
+//! same reason, such a partition reports a gap only to a retry.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};

@@ -4,15 +4,26 @@ use kafka_protocol::ResponseError as Kafka;
 
 use super::AppendResult;
 use super::refusal::Refusal;
-use crate::resources::sequences::{Fate, Sent, Sequences};
+use crate::resources::sequences::{Fate, Place, Sent, Sequences};
 
 /// Records the result, and replaces an error about the batch's sequence number where an earlier
 /// batch is its cause. Call it in the order of the connection's batches.
-pub(super) fn settle(sequences: &Sequences, sent: Sent, result: &mut AppendResult) {
+/// `has_moved` says whether the partition has had another leader.
+pub(super) fn settle(
+    sequences: &Sequences,
+    sent: Sent,
+    has_moved: bool,
+    result: &mut AppendResult,
+) {
     let Err(refusal) = result else {
         return sequences.stored(sent);
     };
-    match (Kafka::try_from_code(refusal.code), sequences.earlier(sent)) {
+    // The missing batch may still be on its way back from the former leader.
+    let is_elsewhere = has_moved && sent.place != Place::FirstAgain;
+    let earlier = sequences
+        .earlier(sent)
+        .or_else(|| is_elsewhere.then_some(Fate::Retried));
+    match (Kafka::try_from_code(refusal.code), earlier) {
         (Some(Kafka::UnknownProducerId | Kafka::OutOfOrderSequenceNumber), Some(Fate::GivenUp)) => {
             let message = "an earlier batch of this producer was refused";
             *refusal = Refusal::new(Kafka::OutOfOrderSequenceNumber, message);
@@ -34,4 +45,27 @@ pub(super) fn settle(sequences: &Sequences, sent: Sent, result: &mut AppendResul
         Fate::GivenUp
     };
     sequences.refused(sent, fate);
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::{BatchBuilder, ProducerEpoch, ProducerId};
+
+    use super::*;
+
+    #[test]
+    fn a_new_leader_reports_a_gap_only_when_the_batch_is_sent_again() {
+        let (retry, gap) = (Kafka::NotLeaderOrFollower, Kafka::OutOfOrderSequenceNumber);
+        for (has_moved, expected) in [(true, [retry, gap]), (false, [gap, gap])] {
+            let sequences = Sequences::default();
+            let batch = BatchBuilder::new(0).producer(ProducerId::new(1), ProducerEpoch::new(0), 7);
+            let batch = batch.record(0, None, None).build().unwrap();
+            for error in expected {
+                let sent = sequences.sent(0, batch.header()).unwrap();
+                let mut result = Err(Refusal::new(gap, ""));
+                settle(&sequences, sent, has_moved, &mut result);
+                assert_eq!(result.err().map(|refusal| refusal.code), Some(error.code()));
+            }
+        }
+    }
 }
