@@ -18,31 +18,39 @@ brokers = {"bootstrap.servers": sys.argv[1]}
 
 
 def idempotent():
-    statistics, failures = [], []
+    statistics, failures, unconfirmed = [], [], set()
+
+    def delivered(error, message):
+        unconfirmed.remove(int(message.value()))
+        if error:
+            failures.append(error)
+
     producer = Producer(
         {
             **brokers,
             "enable.idempotence": True,
             # Many small batches are in flight at each change of the leader.
-            "batch.num.messages": 2,
+            "batch.num.messages": 1,
             "linger.ms": 0,
-            "queue.buffering.max.messages": 100,
             "retry.backoff.ms": 5,
             "retry.backoff.max.ms": 20,
             "statistics.interval.ms": 100,
             "stats_cb": lambda text: statistics.append(json.loads(text)["eos"]),
-            "on_delivery": lambda error, _: error and failures.append(error),
+            "on_delivery": delivered,
         }
     )
     reader = threading.Thread(target=sys.stdin.read)
     reader.start()
     written = 0
     while reader.is_alive():
-        try:
-            producer.produce("moving", str(written), partition=written % 3)
-            written += 1
-        except BufferError:
+        # A broker remembers five batches per partition (KIP-98). At a change of leader, librdkafka
+        # can let more than five pass one that it retries, which is fatal with any broker.
+        if written - min(unconfirmed, default=written) >= 3 * 5:
             producer.poll(0.01)
+            continue
+        unconfirmed.add(written)
+        producer.produce("moving", str(written), partition=written % 3)
+        written += 1
     assert producer.flush(60) == 0 and not failures, failures[:3]
     statistics.clear()
     while len(statistics) < 2:
