@@ -148,7 +148,7 @@ async fn an_unknown_producer_starts_at_any_sequence_but_never_overtakes_an_earli
     assert!(epoch > LeaderEpoch::new(0));
     assert_eq!(node.codes("t", 3, &[1, 0, 1]).await, [6, 0, 0]);
     assert_eq!(node.codes("t", 4, &[8, 8]).await, [6, 0]);
-    assert_eq!(node.codes("t", 1, &[9, 7]).await, [45, 0]);
+    assert_eq!(node.codes("t", 1, &[9, 9, 7]).await, [6, 45, 0]);
     node.node.shutdown().await;
 }
 
