@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 from .clients import Outcome, Result
 from .processes import Failure
 
-PAGE = "docs/use/kafka-compatibility.md"
+PAGE = "docs/internals/kafka-comparison.md"
 HEADING = "## Intended differences"
 # A call that ran out of time was not refused. INVALID_TRANSACTION_TIMEOUT is a refusal.
 TIMED_OUT = re.compile(r"(?<!invalid_transaction_)time(d.)?out|deadline", re.IGNORECASE)
