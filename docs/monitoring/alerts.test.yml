@@ -165,7 +165,8 @@ tests:
               description: >-
                 It refuses produces with acks=all. Bring its missing replicas back. `rivven-node topic describe
                 orders` lists them.
-              runbook: docs/operate/troubleshooting.md#under-min-isr
+              explain: rivven-node explain under_min_isr
+              runbook: docs/reference/findings.md#under_min_isr
 
   - name: each event and each shortage on a node fires its alert
     interval: 1m

@@ -14,7 +14,8 @@ groups:
           description: >-
             Its peers cannot connect to it. Check its host and its log, and start it again. If it is lost for good,
             replace it and run `rivven-node cluster remove-node {{ $labels.node }}`.
-          runbook: docs/operate/troubleshooting.md#node-down
+          explain: rivven-node explain node_down
+          runbook: docs/reference/findings.md#node_down
 
       - alert: RivvenNodePaused
         expr: max by (job, cause, node) (rivven_health_finding{cause="node_paused"})
@@ -25,7 +26,8 @@ groups:
           description: >-
             It accepts connections but does not respond, so its replicas fall out of the ISR. Check whether the
             process is stopped, swapping or short of CPU; resume or restart it.
-          runbook: docs/operate/troubleshooting.md#node-paused
+          explain: rivven-node explain node_paused
+          runbook: docs/reference/findings.md#node_paused
 
       - alert: RivvenNodeFenced
         expr: max by (job, cause, node) (rivven_health_finding{cause="node_fenced"})
@@ -35,7 +37,8 @@ groups:
           summary: "Node {{ $labels.node }} runs but is fenced"
           description: >-
             It leads no partition. Its log says why it cannot register with the controller.
-          runbook: docs/operate/troubleshooting.md#node-fenced
+          explain: rivven-node explain node_fenced
+          runbook: docs/reference/findings.md#node_fenced
 
       - alert: RivvenQuorumLost
         expr: max by (job, cause, instance) (rivven_health_finding{cause="quorum_lost"})
@@ -46,7 +49,8 @@ groups:
           description: >-
             Without a majority of the voters, no leader is elected and no topic or group changes. Start the missing
             nodes or repair the network; `rivven-node status` names them.
-          runbook: docs/operate/troubleshooting.md#quorum-lost
+          explain: rivven-node explain quorum_lost
+          runbook: docs/reference/findings.md#quorum_lost
 
       - alert: RivvenNotJoined
         expr: max by (job, cause, instance) (rivven_health_finding{cause="not_joined"})
@@ -56,7 +60,8 @@ groups:
           summary: "{{ $labels.instance }} has not joined a cluster"
           description: >-
             Check its seeds or initial members, and that all of them run. Its log says what it waits for.
-          runbook: docs/operate/troubleshooting.md#not-joined
+          explain: rivven-node explain not_joined
+          runbook: docs/reference/findings.md#not_joined
 
       - alert: RivvenWrongSecret
         expr: max by (job, cause, node) (rivven_health_finding{cause="wrong_secret"})
@@ -67,7 +72,8 @@ groups:
           description: >-
             Handshakes with it fail. Give all nodes the same secret and security mode. A node reloads a secret file on
             SIGHUP; a secret in the environment needs a restart.
-          runbook: docs/operate/troubleshooting.md#wrong-secret
+          explain: rivven-node explain wrong_secret
+          runbook: docs/reference/findings.md#wrong_secret
 
       - alert: RivvenPeerRejected
         expr: max by (job, cause, node) (rivven_health_finding{cause="peer_rejected"})
@@ -77,7 +83,8 @@ groups:
           summary: "Handshakes with node {{ $labels.node }} are rejected"
           description: >-
             It has an untrusted certificate, another cluster id or another name. `rivven-node status` says which.
-          runbook: docs/operate/troubleshooting.md#peer-rejected
+          explain: rivven-node explain peer_rejected
+          runbook: docs/reference/findings.md#peer_rejected
 
       - alert: RivvenCertificateExpiring
         expr: max by (job, cause, node) (rivven_health_finding{cause="certificate_expiring"})
@@ -87,7 +94,8 @@ groups:
           summary: "The certificate of node {{ $labels.node }} expires within 14 days or has expired"
           description: >-
             Its peers refuse an expired certificate. Replace its certificate and key files, and send it SIGHUP.
-          runbook: docs/operate/troubleshooting.md#certificate-expiring
+          explain: rivven-node explain certificate_expiring
+          runbook: docs/reference/findings.md#certificate_expiring
 
       - alert: RivvenClientCertificateExpiring
         expr: max by (job, cause, node) (rivven_health_notice{cause="client_certificate_expiring"})
@@ -97,7 +105,8 @@ groups:
           summary: "A certificate that node {{ $labels.node }} shows to clients expires within 14 days or has expired"
           description: >-
             Clients refuse an expired certificate. Replace its certificate and key files.
-          runbook: docs/operate/troubleshooting.md#notices
+          explain: rivven-node explain client_certificate_expiring
+          runbook: docs/reference/findings.md#client_certificate_expiring
 
       - alert: RivvenAclMismatch
         expr: max by (job, cause, node) (rivven_health_notice{cause="acl_mismatch"})
@@ -107,7 +116,8 @@ groups:
           summary: "Node {{ $labels.node }} does not apply ACLs as other nodes do"
           description: >-
             A client's rights depend on the node that it asks. Give all nodes the same `access` section.
-          runbook: docs/operate/troubleshooting.md#notices
+          explain: rivven-node explain acl_mismatch
+          runbook: docs/reference/findings.md#acl_mismatch
 
       - alert: RivvenOpenPort
         expr: max by (job, cause, node) (rivven_health_notice{cause="open_port"})
@@ -117,7 +127,8 @@ groups:
           summary: "Other hosts can use node {{ $labels.node }} without authentication"
           description: >-
             Configure logins, or remove this rule if the network is trusted.
-          runbook: docs/operate/troubleshooting.md#notices
+          explain: rivven-node explain open_port
+          runbook: docs/reference/findings.md#open_port
 
       - alert: RivvenDiskFull
         expr: max by (job, cause, node) (rivven_health_finding{cause="disk_full"})
@@ -128,7 +139,8 @@ groups:
           description: >-
             It refuses produces. Free space or enlarge the disk, shorten the retention, or delete a topic. The node
             resumes by itself.
-          runbook: docs/operate/troubleshooting.md#disk-full
+          explain: rivven-node explain disk_full
+          runbook: docs/reference/findings.md#disk_full
 
       - alert: RivvenStorageFailed
         expr: max by (job, cause, node) (rivven_health_finding{cause="storage_failed"})
@@ -138,7 +150,8 @@ groups:
           summary: "The storage of node {{ $labels.node }} has failed or hangs"
           description: >-
             Check the disk and the kernel log. Restart the node once the disk works, or replace the node.
-          runbook: docs/operate/troubleshooting.md#storage-failed
+          explain: rivven-node explain storage_failed
+          runbook: docs/reference/findings.md#storage_failed
 
       - alert: RivvenWrongAdvertisedAddress
         expr: max by (job, cause, node) (rivven_health_finding{cause="wrong_advertised_address"})
@@ -148,7 +161,8 @@ groups:
           summary: "The advertised client address of node {{ $labels.node }} does not lead to it"
           description: >-
             Clients cannot use the partitions that it leads. Correct its `advertised_client_addr` and restart it.
-          runbook: docs/operate/troubleshooting.md#wrong-advertised-address
+          explain: rivven-node explain wrong_advertised_address
+          runbook: docs/reference/findings.md#wrong_advertised_address
 
       - alert: RivvenVersionSkew
         expr: max by (job, cause, node) (rivven_health_finding{cause="version_skew"})
@@ -158,7 +172,8 @@ groups:
           summary: "Node {{ $labels.node }} runs another version than its peers"
           description: >-
             An upgrade has not finished within an hour. Bring all nodes to the same version, one at a time.
-          runbook: docs/operate/troubleshooting.md#version-skew
+          explain: rivven-node explain version_skew
+          runbook: docs/reference/findings.md#version_skew
 
       - alert: RivvenPartitionOffline
         expr: max by (job, cause, topic, partition) (rivven_health_finding{cause="partition_offline"})
@@ -169,7 +184,8 @@ groups:
           description: >-
             It can be neither read nor written. Start a node that was in its ISR. `rivven-node topic describe
             {{ $labels.topic }}` lists the replicas.
-          runbook: docs/operate/troubleshooting.md#partition-offline
+          explain: rivven-node explain partition_offline
+          runbook: docs/reference/findings.md#partition_offline
 
       - alert: RivvenUnderMinIsr
         expr: max by (job, cause, topic, partition) (rivven_health_finding{cause="under_min_isr"})
@@ -180,7 +196,8 @@ groups:
           description: >-
             It refuses produces with acks=all. Bring its missing replicas back. `rivven-node topic describe
             {{ $labels.topic }}` lists them.
-          runbook: docs/operate/troubleshooting.md#under-min-isr
+          explain: rivven-node explain under_min_isr
+          runbook: docs/reference/findings.md#under_min_isr
 
       # In a rolling restart, one replica after another is missing. Wait until no node has just started.
       - alert: RivvenUnderReplicated
@@ -194,7 +211,8 @@ groups:
           description: >-
             A replica stays outside the ISR. Check that node, its disk and the replication throttle. `rivven-node
             topic describe {{ $labels.topic }}` lists the replicas.
-          runbook: docs/operate/troubleshooting.md#under-replicated
+          explain: rivven-node explain under_replicated
+          runbook: docs/reference/findings.md#under_replicated
 
       - alert: RivvenConsumerLagGrowing
         expr: max by (job, cause, group) (rivven_health_finding{cause="consumer_lag_growing"})
@@ -205,7 +223,8 @@ groups:
           description: >-
             Its consumers are stopped or slower than the producers. Restart them or add more. `rivven-node group
             describe` shows the lag by partition.
-          runbook: docs/operate/troubleshooting.md#consumer-lag-growing
+          explain: rivven-node explain consumer_lag_growing
+          runbook: docs/reference/findings.md#consumer_lag_growing
 
       # Workers reject records on purpose. That alerts only if dead letters wait for somebody.
       - alert: RivvenRecordsArchived
@@ -221,7 +240,8 @@ groups:
           description: >-
             Find out why its workers fail. `rivven-node group describe` shows the numbers, and `rivven-node group
             redrive` sends dead letters back.
-          runbook: docs/operate/troubleshooting.md#records-archived
+          explain: rivven-node explain records_archived
+          runbook: docs/reference/findings.md#records_archived
 
       - alert: RivvenBudgetNearlyFull
         expr: max by (job, cause, node) (rivven_health_finding{cause="budget_nearly_full"})
@@ -232,7 +252,8 @@ groups:
           description: >-
             New ones will be refused. `rivven-node status` names the limit and what fills it. Delete what is no
             longer used, or raise the limit.
-          runbook: docs/operate/troubleshooting.md#budget-nearly-full
+          explain: rivven-node explain budget_nearly_full
+          runbook: docs/reference/findings.md#budget_nearly_full
 
       - alert: RivvenCleanerBehind
         expr: max by (job, cause, node) (rivven_health_finding{cause="cleaner_behind"})
@@ -243,7 +264,8 @@ groups:
           description: >-
             Its compacted logs keep growing. `rivven-node status` names the log and the reason. Free disk space, or
             raise the cleaner's rate or memory.
-          runbook: docs/operate/troubleshooting.md#cleaner-behind
+          explain: rivven-node explain cleaner_behind
+          runbook: docs/reference/findings.md#cleaner_behind
 
       - alert: RivvenRequestsRefused
         expr: max by (job, cause, node) (rivven_health_finding{cause="requests_refused"})
@@ -252,7 +274,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} refuses clients"
           description: "`rivven-node status` names the error and the limit."
-          runbook: docs/operate/troubleshooting.md#requests-refused
+          explain: rivven-node explain requests_refused
+          runbook: docs/reference/findings.md#requests_refused
 
       - alert: RivvenWrongCertificate
         expr: max by (job, cause, node) (rivven_health_finding{cause="wrong_certificate"})
@@ -261,7 +284,8 @@ groups:
         annotations:
           summary: "Clients may refuse a certificate of node {{ $labels.node }}"
           description: "`rivven-node status` names the listener and the reason. Replace the certificate."
-          runbook: docs/operate/troubleshooting.md#wrong-certificate
+          explain: rivven-node explain wrong_certificate
+          runbook: docs/reference/findings.md#wrong_certificate
 
       - alert: RivvenJobFailing
         expr: max by (job, cause, node) (rivven_health_finding{cause="job_failing"})
@@ -270,7 +294,8 @@ groups:
         annotations:
           summary: "A background job of node {{ $labels.node }} fails"
           description: "`rivven-node status` quotes the line of its log."
-          runbook: docs/operate/troubleshooting.md#job-failing
+          explain: rivven-node explain job_failing
+          runbook: docs/reference/findings.md#job_failing
 
       - alert: RivvenRestartWouldFail
         expr: max by (job, cause, node) (rivven_health_finding{cause="restart_would_fail"})
@@ -279,7 +304,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} could not start again"
           description: "Correct its configuration or the files that it names. `rivven-node status` has the error."
-          runbook: docs/operate/troubleshooting.md#restart-would-fail
+          explain: rivven-node explain restart_would_fail
+          runbook: docs/reference/findings.md#restart_would_fail
 
       - alert: RivvenGossipFailing
         expr: max by (job, cause, node) (rivven_health_finding{cause="gossip_failing"})
@@ -288,7 +314,8 @@ groups:
         annotations:
           summary: "SWIM on node {{ $labels.node }} misses running nodes"
           description: "Check UDP between the cluster addresses, and the gossip secret."
-          runbook: docs/operate/troubleshooting.md#gossip-failing
+          explain: rivven-node explain gossip_failing
+          runbook: docs/reference/findings.md#gossip_failing
 
       - alert: RivvenMoveStuck
         expr: max by (job, cause, node) (rivven_health_finding{cause="move_stuck"})
@@ -297,7 +324,8 @@ groups:
         annotations:
           summary: "A drain or move on node {{ $labels.node }} makes no progress"
           description: "`rivven-node status` says why."
-          runbook: docs/operate/troubleshooting.md#move-stuck
+          explain: rivven-node explain move_stuck
+          runbook: docs/reference/findings.md#move_stuck
 
       - alert: RivvenOffsetOutOfRange
         expr: max by (job, cause, group) (rivven_health_finding{cause="offset_out_of_range"})
@@ -306,7 +334,8 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} skips records"
           description: "A committed offset lies outside the log. Reset the offsets, or delete the group."
-          runbook: docs/operate/troubleshooting.md#offset-out-of-range
+          explain: rivven-node explain offset_out_of_range
+          runbook: docs/reference/findings.md#offset_out_of_range
 
       - alert: RivvenInternalTopicHidden
         expr: max by (job, cause, topic) (rivven_health_finding{cause="internal_topic_hidden"})
@@ -315,7 +344,8 @@ groups:
         annotations:
           summary: "An ordinary topic is named {{ $labels.topic }}"
           description: "Lag monitors that read it see no commits. Delete the topic."
-          runbook: docs/operate/troubleshooting.md#internal-topic-hidden
+          explain: rivven-node explain internal_topic_hidden
+          runbook: docs/reference/findings.md#internal_topic_hidden
 
       - alert: RivvenTransactionBlocking
         expr: max by (job, cause, transaction) (rivven_health_finding{cause="transaction_blocking"})
@@ -325,7 +355,8 @@ groups:
           summary: "Transaction {{ $labels.transaction }} blocks read_committed consumers"
           description: >-
             Check its application. `rivven-node status` names its partitions and the command that aborts it.
-          runbook: docs/operate/troubleshooting.md#transaction-blocking
+          explain: rivven-node explain transaction_blocking
+          runbook: docs/reference/findings.md#transaction_blocking
 
       - alert: RivvenTransactionMarkersStuck
         expr: max by (job, cause, transaction) (rivven_health_finding{cause="transaction_markers_stuck"})
@@ -335,7 +366,8 @@ groups:
           summary: "The markers of transaction {{ $labels.transaction }} cannot be written"
           description: >-
             Its producer and read_committed consumers wait. Give its partitions a leader and enough in-sync replicas.
-          runbook: docs/operate/troubleshooting.md#transaction-markers-stuck
+          explain: rivven-node explain transaction_markers_stuck
+          runbook: docs/reference/findings.md#transaction_markers_stuck
 
       - alert: RivvenOrphanAborted
         expr: |
@@ -348,7 +380,8 @@ groups:
           summary: "Node {{ $labels.node }} has aborted a transaction that the coordinator does not know"
           description: >-
             It may be committed in other partitions. `rivven-node status` names the partition and the offset.
-          runbook: docs/operate/troubleshooting.md#orphan-aborted
+          explain: rivven-node explain orphan_aborted
+          runbook: docs/reference/findings.md#orphan_aborted
 
       - alert: RivvenHistoryDiffers
         expr: |
@@ -361,7 +394,8 @@ groups:
           summary: "Node {{ $labels.node }} has stopped, because its Raft history differs from that of its group"
           description: >-
             Replace the node, unless you have done so since. `rivven-node status` names the Raft group.
-          runbook: docs/operate/disaster-recovery.md#replace-a-lost-node
+          explain: rivven-node explain history_differs
+          runbook: docs/reference/findings.md#history_differs
 
       - alert: RivvenCorruptionFound
         expr: |
@@ -374,7 +408,8 @@ groups:
           summary: "Node {{ $labels.node }} has found corrupt records"
           description: >-
             The replica is fetched again from its leader. Check the node's disk.
-          runbook: docs/operate/troubleshooting.md#corruption-found
+          explain: rivven-node explain corruption_found
+          runbook: docs/reference/findings.md#corruption_found
 
       - alert: RivvenSettingsDiffer
         expr: max by (job, cause, node) (rivven_health_finding{cause="settings_differ"})
@@ -383,7 +418,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} differs in settings that must be equal"
           description: "`rivven-node status` names the keys. Correct them and restart the node."
-          runbook: docs/operate/troubleshooting.md#settings-differ
+          explain: rivven-node explain settings_differ
+          runbook: docs/reference/findings.md#settings_differ
 
       - alert: RivvenListenerMismatch
         expr: max by (job, cause, node) (rivven_health_finding{cause="listener_mismatch"})
@@ -392,7 +428,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} has other listeners than its peers"
           description: "Clients cannot use every node. Give all nodes the same listeners."
-          runbook: docs/operate/troubleshooting.md#listener-mismatch
+          explain: rivven-node explain listener_mismatch
+          runbook: docs/reference/findings.md#listener_mismatch
 
       - alert: RivvenAddressUnreachable
         expr: max by (job, cause, node) (rivven_health_notice{cause="address_unreachable"})
@@ -401,7 +438,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} cannot reach an address that it advertises"
           description: "Clients reach it. That is normal behind NAT."
-          runbook: docs/operate/troubleshooting.md#notices
+          explain: rivven-node explain address_unreachable
+          runbook: docs/reference/findings.md#address_unreachable
 
       - alert: RivvenClientErrors
         expr: max by (job, cause, node) (rivven_health_notice{cause="client_errors"})
@@ -410,7 +448,8 @@ groups:
         annotations:
           summary: "A client of node {{ $labels.node }} keeps failing"
           description: "Its requests are wrong or not allowed. `rivven-node status` names the error."
-          runbook: docs/operate/troubleshooting.md#notices
+          explain: rivven-node explain client_errors
+          runbook: docs/reference/findings.md#client_errors
 
       - alert: RivvenLogConflict
         expr: max by (job, cause, node) (rivven_health_finding{cause="log_conflict"})
@@ -420,7 +459,8 @@ groups:
           summary: "Node {{ $labels.node }} has committed records that their leader lacks"
           description: >-
             A log was rolled back, and two replicas have different records. `rivven-node status` names them.
-          runbook: docs/operate/troubleshooting.md#log-conflict
+          explain: rivven-node explain log_conflict
+          runbook: docs/reference/findings.md#log_conflict
 
       - alert: RivvenLogRemovalFailing
         expr: max by (job, cause, node) (rivven_health_finding{cause="log_removal_failing"})
@@ -430,7 +470,8 @@ groups:
           summary: "Node {{ $labels.node }} cannot remove logs that it no longer holds"
           description: >-
             Check its disk and the permissions of its data directory.
-          runbook: docs/operate/troubleshooting.md#log-removal-failing
+          explain: rivven-node explain log_removal_failing
+          runbook: docs/reference/findings.md#log_removal_failing
 
       - alert: RivvenLogsSetAside
         expr: max by (job, cause, node) (rivven_health_notice{cause="logs_set_aside"})
@@ -440,7 +481,8 @@ groups:
           summary: "Node {{ $labels.node }} has logs that the metadata does not account for"
           description: >-
             They are in logs/set-aside. Delete them if they are not needed.
-          runbook: docs/operate/troubleshooting.md#logs-that-were-set-aside
+          explain: rivven-node explain logs_set_aside
+          runbook: docs/reference/findings.md#logs_set_aside
 
       - alert: RivvenLogsRolledBack
         expr: max by (job, cause, node) (rivven_health_notice{cause="logs_rolled_back"})
@@ -449,7 +491,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} has started with logs that were deleted or replaced by an older copy"
           description: "Records that no other replica has are lost. Unless you changed its disk, find out what did."
-          runbook: docs/operate/failure-handling.md#a-log-is-rolled-back
+          explain: rivven-node explain logs_rolled_back
+          runbook: docs/reference/findings.md#logs_rolled_back
 
       - alert: RivvenRecentUncleanRecovery
         expr: max by (job, cause, node) (rivven_health_notice{cause="unclean_recovery"})
@@ -458,7 +501,8 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} has run an unclean recovery within the last day"
           description: "Committed records may be lost. `rivven-node status` names the latest partition."
-          runbook: docs/operate/troubleshooting.md#an-unclean-election
+          explain: rivven-node explain unclean_recovery
+          runbook: docs/reference/findings.md#unclean_recovery
 
       - alert: RivvenRecordsTruncated
         expr: max by (job, cause, node) (rivven_health_notice{cause="records_truncated"})
@@ -468,7 +512,8 @@ groups:
           summary: "Node {{ $labels.node }} keeps a copy of records that an unclean election has removed"
           description: >-
             Read them with `rivven-node log dump` within 7 days, and then delete the copy.
-          runbook: docs/operate/troubleshooting.md#an-unclean-election
+          explain: rivven-node explain records_truncated
+          runbook: docs/reference/findings.md#records_truncated
 
   - name: rivven-nodes
     rules:
@@ -481,7 +526,7 @@ groups:
           description: >-
             The node is down or paused, or its admin port is unreachable. If no node can be scraped, no other alert
             fires. Run `rivven-node status`.
-          runbook: docs/operate/troubleshooting.md#node-down
+          runbook: docs/operate/troubleshooting.md#the-node-exits
 
       - alert: RivvenNodeRestarting
         expr: |
@@ -492,7 +537,7 @@ groups:
           summary: "{{ $labels.instance }} keeps restarting"
           description: >-
             It has started more than three times in 30 minutes. The end of its log says why it exits.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/reference/metrics.md#alerts
 
       - alert: RivvenFileDescriptorsLow
         expr: |
@@ -504,7 +549,7 @@ groups:
           summary: "{{ $labels.instance }} uses over 90% of its file descriptors"
           description: >-
             Raise its limit on open files (LimitNOFILE), or lower `clients.max_connections`.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/reference/metrics.md#alerts
 
       - alert: RivvenDiskFillingUp
         expr: predict_linear(rivven_disk_free_bytes[1h], 4 * 3600) < 0
@@ -514,7 +559,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full within four hours"
           description: >-
             Enlarge the disk, shorten the retention, or move partitions to other nodes.
-          runbook: docs/operate/troubleshooting.md#disk-full
+          runbook: docs/operate/troubleshooting.md#disk-problems
 
       - alert: RivvenRaftDiskStalled
         expr: rivven_raft_disk_stalled == 1
@@ -524,7 +569,7 @@ groups:
           summary: "Raft writes hang on {{ $labels.instance }}"
           description: >-
             Check the disk of its data directory.
-          runbook: docs/operate/troubleshooting.md#storage-failed
+          runbook: docs/operate/troubleshooting.md#disk-problems
 
       - alert: RivvenUncleanElection
         expr: increase(rivven_unclean_elections_total[15m]) > 0
@@ -533,7 +578,7 @@ groups:
           summary: "{{ $labels.instance }} won an unclean election"
           description: >-
             Committed records may be lost. Its log names the partition; check it against the producers' data.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/operate/troubleshooting.md#an-unclean-election
 
       - alert: RivvenUncleanRecovery
         expr: increase(rivven_partition_recoveries_total[15m]) > 0
@@ -542,7 +587,7 @@ groups:
           summary: "{{ $labels.instance }} elected the longest log of a partition without a complete replica"
           description: >-
             Committed records may be lost. Its log names the partition; check it against the producers' data.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/operate/troubleshooting.md#an-unclean-election
 
       - alert: RivvenCommittedRecordsTruncated
         expr: increase(rivven_isr_committed_truncations_total[15m]) > 0
@@ -551,7 +596,7 @@ groups:
           summary: "{{ $labels.instance }} truncated committed records"
           description: >-
             Consumers may have read records that no longer exist. Its log names the partition and the offsets.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/operate/troubleshooting.md#an-unclean-election
 
       - alert: RivvenRaftRestarted
         expr: increase(rivven_raft_restarts_total[15m]) > 0
@@ -560,7 +605,7 @@ groups:
           summary: "Raft restarted after a panic on {{ $labels.instance }}"
           description: >-
             The node has recovered by itself. Report the panic in its log as a bug.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/reference/metrics.md#alerts
 
       - alert: RivvenRaftSnapshotFailing
         expr: increase(rivven_raft_snapshot_failures_total[15m]) > 0
@@ -569,7 +614,7 @@ groups:
           summary: "{{ $labels.instance }} cannot write Raft snapshots"
           description: >-
             Its Raft log grows until it can. Check the free space and the permissions of its data directory.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/reference/metrics.md#alerts
 
       - alert: RivvenRaftSnapshotCorrupt
         expr: |
@@ -580,7 +625,7 @@ groups:
           summary: "{{ $labels.instance }} started with a corrupt Raft snapshot"
           description: >-
             It has recovered from an older one. Check its disk.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/reference/metrics.md#alerts
 
       - alert: RivvenGroupStateFull
         expr: |
@@ -591,7 +636,7 @@ groups:
           summary: "{{ $labels.instance }} refuses consumer groups or transactions for lack of memory"
           description: >-
             Delete unused groups, use fewer transactional ids, or raise `limits.max_group_state_bytes`.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/reference/metrics.md#alerts
 
       - alert: RivvenReloadFailed
         expr: |
@@ -614,4 +659,4 @@ groups:
           summary: "{{ $labels.instance }} refused a 0-RTT request that is not read-only"
           description: >-
             No correct peer sends one. Its log names the peer; check that node.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/reference/metrics.md#alerts

@@ -245,7 +245,7 @@ fn prepare(options: &CertsOptions, clients: &[String]) -> Result<Vec<NewFile>, C
     Ok(files)
 }
 
-/// So many random bytes from the operating system, in hex.
+/// Returns `bytes` random bytes from the operating system, in hex.
 pub(crate) fn random_hex(bytes: usize) -> String {
     let mut bytes = vec![0; bytes];
     OsEntropy.fill(&mut bytes);

@@ -14,8 +14,20 @@ use super::failure::Failure;
 
 /// Run a node or a small cluster on this machine, without a configuration
 ///
-/// The nodes listen on loopback only and create topics on first use. Their data survives a restart.
-/// RIVVEN_* variables tune them, except those for names, addresses, directories and security.
+/// The nodes listen on loopback without authentication, and create topics on first use. Topics get up to 3
+/// replicas, and are as durable as on any other node. Once the nodes are ready, the command prints their
+/// addresses, process ids and logs, and the commands to paste next.
+///
+/// A data directory keeps its number of nodes, from 1 to 9, in dev.json. The ports may change between runs.
+/// Delete the directory to start afresh. Each node logs to node.log, and node.log.1 is the log of the
+/// previous run. If XDG_DATA_HOME is set, it replaces ~/.local/share.
+///
+/// Ctrl-C or SIGTERM stops all nodes, and they also stop if the command is killed. If a node exits, the
+/// command keeps the others running and prints how to bring it back. You must stop a node yourself if you
+/// have brought it back that way.
+///
+/// RIVVEN_* variables tune the nodes. Those for names, addresses, paths, mode, transport, security,
+/// listeners and access are ignored, so that the variables of a real node cannot lead to its data.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node dev

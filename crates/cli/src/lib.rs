@@ -17,6 +17,7 @@ mod console;
 mod defaults;
 mod dev;
 mod dev_layout;
+mod explain;
 mod failure;
 mod group;
 mod kafka_client;
@@ -66,6 +67,7 @@ Start:
 
 Use and watch a running cluster:
   status           Say whether the cluster is healthy, or what is wrong and what to do
+  explain          Say what a finding of `status` means and what to do; needs no node
   topic            Create, inspect and change topics; produce, consume and delete records
   defaults         List and change the defaults of all topics and share groups, such as retention
   group            List, describe, reset and delete consumer groups and share groups
@@ -94,7 +96,7 @@ Inspect and recover a stopped node:
   recover-quorum   Recover from the loss of a majority of the voters
 
 Options:
-  -c, --config FILE  Run a node with this YAML configuration (docs/operate/configuration.md has every key)
+  -c, --config FILE  Run a node with this YAML configuration (`config --help` lists every key)
       --node-id ...  Each key has a flag, such as --raft-voters 5; it overrides variables and the file
       --check        Validate the configuration and exit; changes nothing
       --json         Print results and errors as JSON; every command takes it

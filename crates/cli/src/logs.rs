@@ -20,18 +20,27 @@ use crate::topic::dump::{self, DumpArgs};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum LogArgs {
     /// Show the partition logs of a stopped node; changes nothing
+    ///
+    /// It lists the logs by directory, and adds the names of their topics if it can read the node's
+    /// metadata.
     #[command(after_help = "Examples:\n  rivven-node log inspect /var/lib/rivven")]
     Inspect {
         /// The node's data directory
         data_dir: PathBuf,
     },
     /// Show the logs and check every record; exit status 1 if one is corrupt
+    ///
+    /// It lists a log only up to the first damage. It cannot tell that a log was deleted or rolled back;
+    /// the node finds that out when it starts.
     #[command(after_help = "Examples:\n  rivven-node log verify /var/lib/rivven")]
     Verify {
         /// The node's data directory
         data_dir: PathBuf,
     },
     /// Print the records in segment files, such as those of a log that was set aside or truncated
+    ///
+    /// It has the formats of `topic consume`, but names the topic by its id. It also prints the records of
+    /// aborted transactions.
     #[command(after_help = "Examples:
   rivven-node log dump /var/lib/rivven/logs/truncated/NAME --json")]
     Dump(DumpArgs),
@@ -94,7 +103,8 @@ fn read(data_dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, Failure> 
 struct TopicNames(Arc<ClusterState>);
 
 impl TopicNames {
-    /// Knows no name if the Raft store is missing, corrupt or in use. The logs are shown all the same.
+    /// Reads the topics' names. If the Raft store is missing, corrupt or in use, the result is empty
+    /// and the logs are shown without names.
     fn read(data_dir: &Path) -> Self {
         let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
         Self(read_metadata(&vfs, data_dir).unwrap_or_default())

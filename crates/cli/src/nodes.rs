@@ -17,7 +17,7 @@ const NODE_NAMES_TAG: i32 = 10_000;
 pub(crate) struct NodeNames(BTreeMap<i32, String>);
 
 impl NodeNames {
-    /// Asks a Kafka port. Older nodes and Apache Kafka tell no names.
+    /// Asks a Kafka port for the nodes' names. Older nodes and Apache Kafka do not report them.
     pub(crate) fn of(client: &mut Client) -> Self {
         let request = DescribeClusterRequest::default()
             .with_unknown_tagged_field(NODE_NAMES_TAG, Bytes::new());

@@ -22,7 +22,7 @@ Commands, for a stopped node:
   inspect       What the store holds: identity, vote, log, membership, snapshots
   verify        Check every record, checksum and reference; print what is wrong
   dump          One line for each entry of the log
-  force-single  Make this node the only voter of one group. What only the other members held is lost.
+  force-single  Make this node the only voter of one group. Entries that it lacks are lost.
                 After the loss of a majority, use `rivven-node recover-quorum`: it shows what may be
                 lost and recovers both groups
 

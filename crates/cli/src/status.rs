@@ -36,6 +36,10 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 ///
 /// The exit status is 0 if the cluster is healthy, and 1 if it is not or no node responds. Given
 /// several addresses, it shows a node that has contact with a quorum, if one has.
+///
+/// The screen shows up to 5 root causes and 9 nodes. --json prints the node's /api/overview, with up to 20
+/// root causes and all nodes. The command gives up if no node responds within 5 s. `rivven-node explain`
+/// says more about each finding.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node status
@@ -47,7 +51,7 @@ pub(super) struct StatusArgs {
     /// Refresh every 2 seconds until interrupted
     #[arg(short, long, conflicts_with_all = ["wait", "probe"])]
     watch: bool,
-    /// Wait until the cluster is healthy
+    /// Wait until a node responds, there is a controller, and two views in a row are healthy
     #[arg(long)]
     wait: bool,
     /// Stop waiting after this time, such as 90s or 1h30m, with exit status 1
@@ -60,6 +64,15 @@ pub(super) struct StatusArgs {
     #[arg(long, value_name = "CAUSE", value_delimiter = ',', value_parser = cause)]
     ignore: Vec<Cause>,
     /// Also produce, consume and commit through every node, and show the latencies
+    ///
+    /// The probe connects to every node at its advertised address, with your TLS settings and login.
+    /// Through each node it produces a record with acks=all, consumes it and commits its offset. It only
+    /// connects to a draining node. If a step fails, the verdict is UNHEALTHY. With --json, the times are
+    /// in `probe`.
+    ///
+    /// It creates a topic and a group named `__rivven-probe-` and 16 hexadecimal digits. It needs Create,
+    /// Write, Read and Delete on topics with that prefix, and Read and Delete on such groups. It deletes
+    /// both when it ends, also after Ctrl-C. If it is killed, the nodes delete them after 60 s.
     #[arg(long)]
     probe: bool,
     /// The Kafka port for --probe
@@ -80,7 +93,7 @@ pub(super) struct StatusArgs {
 
 fn cause(code: &str) -> Result<Cause, &'static str> {
     let known = Some(Cause::of(code)).filter(|cause| cause.code() == code);
-    known.ok_or("no such cause; `status` shows each in brackets, such as version_skew")
+    known.ok_or("no such cause; `rivven-node explain` lists them, such as version_skew")
 }
 
 /// The output of `--json`.
@@ -329,8 +342,8 @@ fn watch(client: &AdminClient, ignored: &[Cause], console: Console) -> Result<()
     }
 }
 
-/// Asks all addresses at once. Returns the first current view, or else the best one. The inner
-/// error says why no node responds. The outer one is for a denial, which waiting does not mend.
+/// Asks all addresses at once. Returns the first current view, or else the best one. The inner error
+/// says why no node responds. The outer error is a denial of access, which waiting cannot fix.
 fn best_view(client: &AdminClient) -> Result<Result<View, String>, Failure> {
     let (sender, outcomes) = mpsc::channel();
     for address in client.addresses() {

@@ -61,7 +61,7 @@ pub(super) fn may(client: &mut Client, operation: Operation, name: &str) -> Resu
     let metadata = client.any(METADATA_VERSION, &request)?;
     let bits =
         find_topic(&metadata, name).map_or(i32::MIN, |topic| topic.topic_authorized_operations);
-    // The least number stands for an unknown set.
+    // `i32::MIN` means that the broker has not reported the operations.
     Ok(bits == i32::MIN || bits & (1 << operation.code()) != 0)
 }
 

@@ -6,8 +6,8 @@ use clap_complete::Shell;
 use super::console::Console;
 use super::failure::Failure;
 use super::{
-    HELP, acl, backup, cluster, config, defaults, dev, group, placement, quota, raft, recover,
-    set_replicas, setup, status, topic, transaction, user,
+    HELP, acl, backup, cluster, config, defaults, dev, explain, group, placement, quota, raft,
+    recover, set_replicas, setup, status, topic, transaction, user,
 };
 use crate::{certs, logs};
 
@@ -33,6 +33,7 @@ pub(super) enum Command {
     Setup(setup::SetupArgs),
     Config(config::ConfigArgs),
     Status(status::StatusArgs),
+    Explain(explain::ExplainArgs),
     #[command(arg_required_else_help = false)]
     Topic(topic::TopicArgs),
     #[command(arg_required_else_help = false)]
@@ -87,6 +88,7 @@ impl Cli {
             Command::Setup(args) => setup::run(args, console),
             Command::Config(args) => config::run(args, console),
             Command::Status(args) => status::run(args, console),
+            Command::Explain(args) => explain::run(&args, console),
             Command::Topic(args) => topic::run(args, console),
             Command::Defaults(args) => defaults::run(args, console),
             Command::Backup(args) => backup::run(args, console),

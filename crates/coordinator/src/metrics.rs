@@ -19,7 +19,8 @@ declare_metrics! {
     UNCLEAN_ELECTIONS: Counter = "rivven_unclean_elections_total", [],
         "Unclean elections that this node won";
     PARTITION_RECOVERIES: Counter = "rivven_partition_recoveries_total", [],
-        "Elections of the longest log for a partition with an empty ISR and ELR";
+        "Elections of the longest log by this controller, for a partition with an empty ISR and ELR; \
+         those after backup restore do not count";
     DISK_BALLAST_BYTES: Gauge = "rivven_disk_ballast_bytes", [],
         "Disk space that the node holds back for starting and for freeing space on a full disk";
     PLACEMENT_MOVES_IN_FLIGHT: Gauge = "rivven_placement_moves_in_flight", [],

@@ -1,7 +1,8 @@
 //! The settings of a node: [`ClusterConfig`] and its sections.
 //!
 //! The fields have the names and units of the keys in the YAML file that `rivven-node` reads. A field
-//! that is `None` takes its default. Unknown keys are errors, so a misspelt setting is never ignored.
+//! that is `None` takes its default, which docs/reference/node-config.md lists. Unknown keys are
+//! errors, so a misspelt setting is never ignored.
 
 mod addresses;
 mod checker;
@@ -77,40 +78,49 @@ declare::cluster_config! {
     /// # Ok::<(), rivven_coordinator::ConfigError>(())
     /// ```
     keys {
-        /// The name of this node, unique in the cluster. Required.
+        /// The name of this node, unique in the cluster and fixed for a data directory. Required. Range: 1
+        /// to 128 letters, digits, `.`, `_` or `-`.
         node_id: String, Text, "The node's name; fixed for a data directory";
-        /// Whether the node has peers. Default: `cluster`.
+        /// Whether the node has peers. In `cluster` mode it needs `seeds` or `initial_members`. A
+        /// `standalone` node has the same durability, and must have no seeds.
         #[serde(default, deserialize_with = "lenient::choice_or_default")]
         mode: ClusterMode, Choice(&["cluster", "standalone"]), "Whether the node has peers";
-        /// The failure domain of this node, for rack-aware placement.
+        /// The failure domain of this node, for rack-aware placement and follower reads. Range: 1 to 128
+        /// letters, digits, `.`, `_` or `-`.
         rack: Option<String>, Text, "The rack, for placement and follower reads";
-        /// The directory for metadata and records. Default: `/var/lib/rivven`.
+        /// The one directory for metadata and records, for one process at a time. Join several disks with
+        /// RAID or LVM. Default: `/var/lib/rivven`.
         #[serde(default, deserialize_with = "lenient::one_directory")]
         data_dir: Option<PathBuf>, Path, "The data directory";
-        /// The `host:port` on which the program serves its clients. The coordinator only publishes it.
-        /// `rivven-node` listens there for Kafka clients, by default on `127.0.0.1:9092`. An embedded
-        /// node without one publishes its cluster address.
+        /// The TCP address on which `rivven-node` listens for Kafka clients, without TLS or login. It is
+        /// the short form of one `plaintext` listener named `default`. An embedded node only publishes it,
+        /// and publishes its cluster address if it is not set. Default: `127.0.0.1:9092`, or none with
+        /// `listeners`.
         client_addr: Option<String>, Address, "Listens for Kafka clients, without TLS or login";
-        /// The `host:port` on which the node listens for peers, over TCP and UDP. Default:
-        /// `127.0.0.1:9093`. An embedded standalone node may use port 0.
+        /// The address on which the node listens for peers, over TCP, and over UDP for SWIM. An embedded
+        /// standalone node may use port 0. Default: `127.0.0.1:9093`.
         cluster_addr: Option<String>, Address, "Listens for peers, over TCP and UDP";
-        /// The address at which clients reach this node. Default: `client_addr`. If that is a wildcard,
-        /// `rivven-node` uses the host's name or address, and an embedded node uses the host that peers connect to.
+        /// The address at which clients reach this node. It is never a wildcard. If `client_addr` is one,
+        /// `rivven-node` uses the host's name or address, and an embedded node uses the host that peers
+        /// connect to. Default: `client_addr`.
         advertised_client_addr: Option<String>, Address, "The address given to clients";
-        /// The address at which peers reach this node. Default: `cluster_addr`. If that is a wildcard,
-        /// `rivven-node` uses the host's name or address, and an embedded node requires this key.
+        /// The address at which peers reach this node. It is never a wildcard. If `cluster_addr` is one,
+        /// `rivven-node` uses the host's name or address, and an embedded node requires this key. Default:
+        /// `cluster_addr`.
         advertised_cluster_addr: Option<String>, Address, "The address given to peers";
-        /// The Kafka listeners of `rivven-node`, in place of `client_addr`. An embedded node refuses them.
+        /// Up to 16 Kafka listeners of `rivven-node`. A node with this key opens only those, and refuses
+        /// `client_addr` and `advertised_client_addr`. An embedded node refuses the key.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         #[serde(default, deserialize_with = "lenient::or_default")]
         listeners: Vec<ListenerSettings>, Listeners,
             "Named Kafka listeners with TLS and SASL, in place of client_addr";
         /// The address of the admin HTTP port of `rivven-node`. An embedded node ignores it.
         admin_addr: Option<String>, Address, "Listens for admin HTTP: status page, metrics and commands";
-        /// The protocol between nodes. Default: `tcp`.
+        /// The protocol between nodes. `quic` needs the security mode `mutual_tls`. Default: `tcp`.
         #[serde(default, deserialize_with = "lenient::optional_choice")]
         transport: Option<TransportKind>, Choice(&["tcp", "quic"]), "The protocol between nodes";
-        /// The UDP address for QUIC. Default: `cluster_addr` with the next higher port.
+        /// The UDP address for QUIC. It must differ from `cluster_addr`. Default: `cluster_addr` with the
+        /// next higher port.
         quic_addr: Option<String>, Address, "Listens for QUIC";
         /// The address at which peers reach this node over QUIC. Default: `quic_addr` if set, otherwise
         /// the advertised cluster address with the next higher port.
@@ -128,13 +138,14 @@ declare::cluster_config! {
         /// The nodes that form the cluster, with their names and including this node. Overrides `seeds`.
         #[serde(default, deserialize_with = "lenient::or_default")]
         initial_members: Vec<MemberSettings>, Members, "The nodes that form the cluster, including this one";
-        /// The defaults of `swim`, `raft`, `replication` and `session`. A key that is set overrides
-        /// them. Default: `lan`.
+        /// The defaults of `swim`, `raft`, `replication` and `session`: `wan` is for nodes in different
+        /// regions, and `large` for many nodes. A key that is set overrides the preset. Default: `lan`.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[serde(default, deserialize_with = "lenient::optional_choice")]
         preset: Option<Preset>, Choice(&["lan", "wan", "large"]),
             "The defaults of Raft, SWIM, sessions and replication; wan is for distant nodes, large for many";
-        /// The format of the log of `rivven-node`. Default: `text`. An embedded node ignores it.
+        /// The format of the log of `rivven-node`; `json` writes one object per line. An embedded node
+        /// ignores it. Default: `text`.
         // Not written by default, so that older builds can read what this one serializes.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[serde(default, deserialize_with = "lenient::optional_choice")]

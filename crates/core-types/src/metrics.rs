@@ -138,6 +138,12 @@ impl Metric {
         self.labels.iter().map(|label| label.0)
     }
 
+    /// The values of `label` that are known before the first event. Others may occur too.
+    pub fn label_values(&self, label: &str) -> Vec<&'static str> {
+        let found = self.labels.iter().find(|known| known.0 == label);
+        found.map(Label::values).unwrap_or_default()
+    }
+
     /// One line that says what is measured.
     pub const fn help(&self) -> &'static str {
         self.help

@@ -42,8 +42,8 @@ impl ClientPort {
     }
 }
 
-/// How far a client without credentials gets. The check goes no further, because a refusal would
-/// look like a wrong address and would end up in the audit log.
+/// How far a client without credentials gets at a listener. The address check stops there, because a
+/// refusal would look like a wrong address and would appear in the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reach {
@@ -62,9 +62,9 @@ pub(super) enum Visit {
     TooEarly,
     /// The address is that of the listener itself.
     Own,
-    /// What responds there may be the listener. With TLS, it shows these certificates.
+    /// The server at the address may be this listener. With TLS, it shows these certificates.
     Answers(Option<Chain>),
-    /// A node of this cluster responds, but there is no telling which.
+    /// A node of this cluster responds, but the check cannot identify it.
     Unknown,
     /// This node cannot connect, for this reason. Clients elsewhere may be able to.
     Unreachable(String),
@@ -175,8 +175,9 @@ async fn identify(
     }
 }
 
-/// Whether the broker behind `stream` denies leading a partition that this node leads. No Kafka
-/// response names its sender. Returns `None` if there is no telling.
+/// Whether the broker behind `stream` denies leading a partition that this node leads, which proves
+/// that it is another node. No Kafka response names its sender, so the check needs this detour. Returns
+/// `None` if it is inconclusive.
 async fn leads_elsewhere(node: &ClusterCoordinator, stream: &mut TcpStream) -> Option<bool> {
     let (state, replication) = (node.cluster_state(), node.replication()?);
     let own = replication.node_id();

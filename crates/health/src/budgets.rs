@@ -8,8 +8,9 @@ use rivven_cluster::types::text::quoted;
 use crate::incidents::fault;
 use crate::model::{Cause, Severity};
 
-/// From which share of a limit its use is a notice, and from which a finding, in percent. Idle
-/// transactional ids expire between the two, so they cause a finding only if that does not help.
+/// The use of a limit, in percent, at which a notice begins and at which a finding begins. Idle
+/// transactional ids expire early between the two, so they cause a finding only if expiry frees too
+/// little.
 const NOTICE_PERCENT: usize = 70;
 const FINDING_PERCENT: usize = 90;
 const MAX_NAME_CHARS: usize = 80;

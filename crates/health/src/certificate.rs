@@ -1,7 +1,7 @@
 //! Obtains a listener's certificates, and judges them as a client would.
 //!
-//! The handshake ends without a word once the certificates have arrived. So the listener neither
-//! logs a failure nor audits a login.
+//! The check closes the connection without a TLS alert once the certificates have arrived. So the
+//! listener neither logs a failure nor audits a login.
 
 use std::sync::{Arc, OnceLock};
 

@@ -12,7 +12,8 @@ use tokio::task::JoinSet;
 
 /// The timeout for connecting to a node that did not respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a state must last that a node also passes through when it starts.
+/// How long a node must stay in a state before it is reported, if a starting node also passes through
+/// that state.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 /// What happened when this node asked another for its report.
@@ -126,7 +127,8 @@ fn classify(outcome: &Result<NodeReport, RpcError>) -> Option<Contact> {
     })
 }
 
-/// Tells a paused process from one that is gone: its kernel still completes TCP handshakes.
+/// Distinguishes a paused process from one that has exited: the kernel still completes TCP handshakes
+/// for a paused one.
 async fn probe(address: &Address) -> Contact {
     let connect = TcpStream::connect((address.host(), address.port()));
     match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {

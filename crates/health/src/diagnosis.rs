@@ -38,7 +38,7 @@ const MAX_NAMED: usize = 3;
 const MAX_SYMPTOMS: usize = 3;
 /// Maximum length of a group's name in a message, in characters.
 const MAX_NAME_CHARS: usize = 80;
-/// From so many recent rebalances on, they are named as the reason for a lag.
+/// With at least this many recent rebalances, a finding names them as the reason for a group's lag.
 const MANY_REBALANCES: u64 = 10;
 
 /// Everything that the diagnosis depends on.
@@ -110,9 +110,10 @@ pub(super) struct TroubledPartition {
     pub(super) topic: TopicName,
     pub(super) index: u32,
     pub(super) health: PartitionHealth,
-    /// The replicas that could mend it: those outside the ISR, or all if it has no leader.
+    /// The replicas whose return would fix the partition: those outside the ISR, or all if it has no
+    /// leader.
     pub(super) missing: Vec<NodeName>,
-    /// Such replicas on removed nodes, which never return. `missing` leaves them out.
+    /// The missing replicas on removed nodes. They never return, so `missing` leaves them out.
     pub(super) removed: Vec<NodeName>,
 }
 
@@ -162,13 +163,14 @@ pub(super) fn is_outage(cause: Cause) -> bool {
     cause <= Cause::NodeFenced || matches!(cause, Cause::PartitionOffline | Cause::UnderMinIsr)
 }
 
-/// Puts each fault below a finding that explains it, or else beside them.
+/// Adds each fault as a consequence of a finding that explains it, or else as a finding of its own.
 fn add_faults(facts: &Facts<'_>, findings: &mut Vec<Finding>) {
     let (mut faults, mut symptoms) = (faults::findings(facts), 0);
     faults.sort_by_key(|(fault, _)| (fault.severity, fault.cause));
     for (mut fault, is_symptom) in faults {
         if fault.cause == Cause::HistoryDiffers {
-            // Starting such a node again does not help.
+            // The node is down because of its history, so drop the `node_down` finding and its advice
+            // to start the node.
             let is_effect =
                 |f: &mut Finding| f.cause == Cause::NodeDown && f.subjects == fault.subjects;
             for mut down in findings.extract_if(.., is_effect) {
@@ -176,7 +178,7 @@ fn add_faults(facts: &Facts<'_>, findings: &mut Vec<Finding>) {
             }
         }
         let explains = |root: &&mut Finding| match root.cause {
-            // A reload fails on the same files.
+            // The files that would fail a restart also make the reload job fail.
             Cause::RestartWouldFail => {
                 fault.cause == Cause::JobFailing && fault.subjects == root.subjects
             }
@@ -286,8 +288,8 @@ pub(super) fn list(names: &[impl AsRef<str>]) -> String {
     list_of(names, names.len())
 }
 
-/// Adds what the metadata shows. Each partition and move goes below the finding of a node that it
-/// misses, or else beside them.
+/// Adds the unhealthy partitions and the stuck moves. Each becomes a consequence of the finding about a
+/// node that it waits for, or else a finding of its own.
 fn with_effects(facts: &Facts<'_>, found: Vec<Root<'_>>) -> Vec<Finding> {
     let (mut findings, mut roots) = (Vec::new(), BTreeMap::new());
     for (index, (finding, names)) in found.into_iter().enumerate() {

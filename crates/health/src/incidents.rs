@@ -31,7 +31,8 @@ const MAX_STREAKS: usize = 256;
 const MAX_SERVED: usize = 32_768;
 /// The principal of clients without a login.
 const ANONYMOUS: &str = "User:ANONYMOUS";
-/// For how long a client counts as one that used to be served, if it is not refused by then.
+/// How long the node remembers that it has served a client. If that client is refused within this time,
+/// the refusal is a warning and not only a notice.
 const SERVED_MEMORY: Duration = Duration::from_secs(600);
 /// Maximum length of a name or a reason, in characters.
 const MAX_TEXT_CHARS: usize = 300;
@@ -52,7 +53,8 @@ pub enum Gravity {
     Panic,
 }
 
-/// How often clients have used a listener. Only an increase has a meaning.
+/// How often clients have connected to a listener, and how often it has served them. The counts are not
+/// exact, so compare two readings only to learn whether the listener was used in between.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Usage {
     pub(crate) connected: u64,
@@ -66,10 +68,11 @@ pub struct Incidents(Arc<Mutex<Log>>);
 #[derive(Debug, Default)]
 struct Log {
     streaks: BTreeMap<Pattern, BTreeMap<u64, Streak>>,
-    /// When a principal last logged in, or last got one or any service, on a topic or group or at all.
+    /// When each principal was last served. A key is the hash of the principal, with or without the
+    /// kind of service and the topic or group.
     served: HashMap<u64, Instant>,
     usage: BTreeMap<String, Usage>,
-    /// The jobs that fail until they say otherwise, with the cause and the reason.
+    /// The jobs that have reported a failure and no recovery since, each with the cause and the reason.
     failing: BTreeMap<String, (Cause, String)>,
     /// The repairs that the program has reported itself.
     repairs: BTreeMap<&'static str, Repairs>,
@@ -126,8 +129,8 @@ impl Incidents {
         self.set(Cause::RestartWouldFail, what, reason);
     }
 
-    /// Takes in a token that was refused for a reason that may lock out every client, or with `None`
-    /// one that was accepted.
+    /// Records the result of checking a token. `reason` is `None` if the token was accepted, and
+    /// otherwise a reason for its refusal that may lock out every client.
     pub fn set_token_refusal(&self, reason: Option<&str>) {
         self.log().token_checked(reason, Instant::now());
     }
@@ -174,7 +177,8 @@ impl Incidents {
         self.log().usage.get(listener).copied().unwrap_or_default()
     }
 
-    /// Forgets what an outage that has just ended may have caused. What goes on comes back.
+    /// Forgets the incidents that an outage may have caused, once that outage has ended. A fault that
+    /// persists is recorded again by its next incident.
     pub(crate) fn forget_symptoms(&self) {
         self.log()
             .streaks
@@ -210,7 +214,8 @@ impl Log {
                 if principal != ANONYMOUS {
                     self.note_served(key((principal, "")), now);
                 }
-                // The login of a connection that is still in use may be older than the memory.
+                // A connection can outlive the record of its login, which expires after
+                // `SERVED_MEMORY`.
                 let login = key((principal, Service::Login, ""));
                 if !self.served.contains_key(&login) {
                     self.note_served(login, now);
@@ -225,8 +230,8 @@ impl Log {
                 detail,
                 pause,
             } => {
-                // The mistakes of different clients, and the elections of different topics, do not
-                // add up to something that lasts.
+                // Each client's mistakes and each topic's elections get their own streak. Otherwise
+                // unrelated short incidents would look like one lasting fault.
                 let (pattern, id) = match blame {
                     Blame::Client => (Pattern::ClientError, key((what, principal, subject))),
                     Blame::Transient => (Pattern::Transient, key((what, subject))),
@@ -279,7 +284,8 @@ impl Log {
         }
     }
 
-    /// Counts an incident. Returns its streak if the texts are due to be written, once per second.
+    /// Counts an incident. Returns its streak at most about once per second, so that the caller updates
+    /// the streak's texts no more often.
     fn hit(&mut self, pattern: Pattern, id: u64, now: Instant) -> Option<&mut Streak> {
         let streaks = self.streaks.entry(pattern).or_default();
         if streaks.len() >= MAX_STREAKS && !streaks.contains_key(&id) {

@@ -1,4 +1,4 @@
-//! Tells a state that lasts from one that a cluster passes through.
+//! Distinguishes a lasting condition from one that a cluster only passes through.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

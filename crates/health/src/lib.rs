@@ -45,7 +45,8 @@ pub use snapshot::Snapshot;
 
 /// The pause between two rounds, if the metadata does not change.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The pause grows by `INTERVAL` for every so many nodes, which bounds a node's rate of requests.
+/// The pause grows by `INTERVAL` each time the cluster has this many more nodes, which bounds a node's
+/// rate of requests.
 const NODES_PER_INTERVAL: usize = 50;
 /// Up to this many nodes all ask each other. See [`Monitor::is_on_demand`].
 const MAX_NODES_ASKING_ALL: usize = 20;
@@ -258,7 +259,7 @@ impl Monitor {
         self.incidents.recorded_faults(&records, &state, now_ms())
     }
 
-    /// Whether a listener wants a login that nobody has.
+    /// Reports a fault if a listener needs a password and the cluster has no user.
     fn login_fault(&self, lasting: &mut Lasting<()>, now: Duration) -> Option<FaultReport> {
         let has_sasl = self
             .listeners

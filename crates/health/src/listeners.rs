@@ -51,7 +51,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// A listener of which no more is known.
+    /// Creates a listener whose protocol and TLS settings are not known.
     pub fn new(name: &str, port: ClientPort, advertised: Address) -> Self {
         Self {
             name: name.to_owned(),
@@ -71,7 +71,8 @@ pub(super) struct Checks(Mutex<Vec<Checked>>);
 #[derive(Debug, Clone, Default)]
 struct Checked {
     report: ListenerReport,
-    /// The listener's usage when the address began to fail, and when the judgement last changed.
+    /// The listener's usage when its address began to fail, and when the result of the certificate
+    /// check last changed. More usage since then shows that clients are served despite the fault.
     before_fault: Usage,
     before_certificate: Usage,
 }

@@ -5,8 +5,12 @@
 
 #![allow(missing_docs, reason = "the names are those of the documented JSON")]
 
+mod causes;
+mod explanation;
 mod groups;
 
+pub use causes::Cause;
+pub use explanation::Explanation;
 pub use groups::{Activity, Group, PartitionLag, QueueCounts, TopicLag};
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +53,8 @@ pub struct Overview {
 pub(crate) const BEHIND_NAT: &str = "Nothing, if the node is behind NAT or a port mapping.";
 
 impl Overview {
-    /// Turns a finding about unreachable addresses into a notice if the caller, which stands where
-    /// clients do, reaches them all.
+    /// Turns a finding about unreachable addresses into a notice if the caller reaches them all. The
+    /// caller must run on the clients' side of the network.
     pub fn check_from_outside(&mut self, reaches: impl Fn(&str) -> bool) {
         self.demote(|finding| {
             let addresses = &finding.unreachable;
@@ -153,133 +157,6 @@ impl Severity {
             Self::Warning => "warning",
         }
     }
-}
-
-macro_rules! causes {
-    ($($(#[$doc:meta])* $variant:ident $(($number:literal))? = $code:literal,)*) => {
-        /// The kind of a finding. The codes are stable. Among findings of one severity, an earlier
-        /// variant is listed first, because it can explain a later one.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        #[non_exhaustive]
-        pub enum Cause {
-            $($(#[$doc])* #[serde(rename = $code)] $variant $(= $number)?,)*
-            /// A cause that only a newer build knows.
-            #[serde(other, rename = "other")]
-            // A release has this number, so the later causes skip it.
-            Other = 35,
-        }
-
-        impl Cause {
-            /// The code in JSON and in metric labels.
-            pub const fn code(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $code,)*
-                    Self::Other => "other",
-                }
-            }
-
-            /// The cause with this code, or else [`Self::Other`].
-            pub fn of(code: &str) -> Self {
-                match code {
-                    $($code => Self::$variant,)*
-                    _ => Self::Other,
-                }
-            }
-        }
-    };
-}
-
-causes! {
-    /// Two nodes do not share a secret or a security mode.
-    WrongSecret = "wrong_secret",
-    /// A handshake fails for another reason: a certificate, a foreign cluster or a wrong name.
-    PeerRejected = "peer_rejected",
-    /// This node has not joined a cluster yet.
-    NotJoined = "not_joined",
-    /// This node has no contact with a majority of the voters.
-    QuorumLost = "quorum_lost",
-    /// A node refuses connections or cannot be reached.
-    NodeDown = "node_down",
-    /// A node accepts connections and does not respond: it is paused, overloaded or cut off.
-    NodePaused = "node_paused",
-    /// A node refuses records because its disk is almost full.
-    DiskFull = "disk_full",
-    /// A node has failed logs, a stalled disk or a failed Raft store.
-    StorageFailed = "storage_failed",
-    /// A node responds, but the controller has fenced it.
-    NodeFenced = "node_fenced",
-    /// A node's advertised client address does not lead to that node.
-    WrongAdvertisedAddress = "wrong_advertised_address",
-    /// A node's certificate expires within 14 days, or has expired.
-    CertificateExpiring = "certificate_expiring",
-    /// The nodes run different builds.
-    VersionSkew = "version_skew",
-    /// A replica keeps committed records that its leader lacks, and cannot catch up.
-    LogConflict = "log_conflict",
-    /// Partitions have no leader.
-    PartitionOffline = "partition_offline",
-    /// Partitions have fewer in-sync replicas than `min.insync.replicas`.
-    UnderMinIsr = "under_min_isr",
-    /// Partitions have replicas outside the ISR.
-    UnderReplicated = "under_replicated",
-    /// A consumer group falls further and further behind.
-    ConsumerLagGrowing = "consumer_lag_growing",
-    /// A node's log cleaner fails on some logs, or has kept one waiting for over an hour.
-    CleanerBehind = "cleaner_behind",
-    /// A node cannot remove logs that it no longer holds.
-    LogRemovalFailing = "log_removal_failing",
-    /// A notice: a node has logs that the metadata does not account for.
-    LogsSetAside = "logs_set_aside",
-    /// A notice: a node keeps a copy of committed records that an unclean election has removed.
-    RecordsTruncated = "records_truncated",
-    /// A notice: the nodes differ in whether they enforce ACLs.
-    AclMismatch = "acl_mismatch",
-    /// A notice: other hosts can use a Kafka listener or an admin port without authentication.
-    OpenPort = "open_port",
-    /// A notice: a certificate that a node shows to clients expires within 14 days, or has expired.
-    ClientCertificateExpiring = "client_certificate_expiring",
-    /// The nodes differ in the names or protocols of their listeners.
-    ListenerMismatch = "listener_mismatch",
-    /// Clients cannot accept a listener's certificate.
-    WrongCertificate = "wrong_certificate",
-    /// A node refuses connections or requests.
-    RequestsRefused = "requests_refused",
-    /// A node could not start with its files as they are now.
-    RestartWouldFail = "restart_would_fail",
-    /// A background job of a node fails.
-    JobFailing = "job_failing",
-    /// SWIM does not see a running node as alive.
-    GossipFailing = "gossip_failing",
-    /// The nodes differ in settings that must be equal.
-    SettingsDiffer = "settings_differ",
-    /// A drain or a reassignment makes no progress.
-    MoveStuck = "move_stuck",
-    /// A group's committed offset lies outside the log, so the group skips records.
-    OffsetOutOfRange = "offset_out_of_range",
-    /// A notice: clients reach an advertised address, but its node does not.
-    AddressUnreachable = "address_unreachable",
-    /// A notice: a client keeps sending requests that are wrong or not allowed.
-    ClientErrors = "client_errors",
-    /// The markers of a decided transaction cannot be written.
-    TransactionMarkersStuck(36) = "transaction_markers_stuck",
-    /// A transaction stays open for minutes or past its timeout, and consumers wait for it.
-    TransactionBlocking = "transaction_blocking",
-    /// A leader has aborted a transaction that the coordinator does not know. Later it is a notice.
-    OrphanAborted = "orphan_aborted",
-    /// A node has found a corrupt replica and fetches it again. Later it is a notice.
-    CorruptionFound = "corruption_found",
-    /// An ordinary topic has the name `__consumer_offsets`, so lag monitors read no offsets there.
-    InternalTopicHidden = "internal_topic_hidden",
-    /// A notice: no replica of a partition was known to be complete, so the longest log leads.
-    UncleanRecovery = "unclean_recovery",
-    /// A notice: a node has started with logs that were deleted or replaced by an older copy.
-    LogsRolledBack = "logs_rolled_back",
-    /// A node has stopped because its Raft history differs from its group's. Later it is a notice.
-    HistoryDiffers = "history_differs",
-    /// A share group gives up records that nobody has processed. Later it is a notice.
-    RecordsArchived = "records_archived",
-    /// Replicated state is near a limit at which new groups, topics or the like are refused.
-    BudgetNearlyFull = "budget_nearly_full",
 }
 
 /// What the subjects of a finding are.

@@ -1,13 +1,15 @@
 //! Finds committed offsets that lie outside their partition's log.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rivven_cluster::types::{BrokerId, Offset, PartitionId};
 
 use crate::snapshot::Sources;
 
-/// How long an offset must stay outside. The reports of groups and of logs differ in age.
+/// How long an offset must stay outside the log before it is reported. A group and a log are reported
+/// at different times, so a valid offset can briefly seem to be outside.
 const SETTLING_TIME: Duration = Duration::from_secs(4);
 
 /// A committed offset outside the log.
@@ -28,9 +30,16 @@ impl Stray {
     }
 }
 
-/// Since when each offset has been outside, and what it was then.
+/// A committed offset that was seen outside the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Sighting {
+    at: Duration,
+    committed: u64,
+}
+
+/// The first sighting of each offset that is outside its log, by group and partition.
 #[derive(Debug, Default)]
-pub(super) struct Strays(BTreeMap<(String, PartitionId), (Duration, u64)>);
+pub(super) struct Strays(BTreeMap<(String, PartitionId), Sighting>);
 
 impl Strays {
     pub(super) fn is_empty(&self) -> bool {
@@ -51,23 +60,24 @@ impl Strays {
                 let Some(log) = sources.logs.get(id) else {
                     continue;
                 };
-                let committed = &sources.markers.skip(*id, *committed);
+                let committed = sources.markers.skip(*id, *committed);
                 let [start, end] = [log.log_start, log.log_end].map(|at| at.since(Offset::ZERO));
                 let leader = || sources.state.partition(id)?.leader;
-                if (start..=end).contains(committed) || !leader().is_some_and(has_reported) {
+                if (start..=end).contains(&committed) || !leader().is_some_and(has_reported) {
                     continue;
                 }
                 let key = (group.id.clone(), *id);
-                let first = first_seen(before.get(&key).copied(), (now, *committed), start, end);
+                let current = Sighting { at: now, committed };
+                let first = first_sighting(before.get(&key).copied(), current, &(start..=end));
                 self.0.insert(key, first);
                 if let Some(topic) = sources.state.topic_by_id(&id.topic)
-                    && now >= first.0 + SETTLING_TIME
+                    && now >= first.at + SETTLING_TIME
                 {
                     strays.push(Stray {
                         group: group.id.clone(),
                         partition: format!("{}-{}", topic.name, id.index),
-                        committed: *committed,
-                        bound: if *committed < start { start } else { end },
+                        committed,
+                        bound: if committed < start { start } else { end },
                     });
                 }
             }
@@ -76,33 +86,43 @@ impl Strays {
     }
 }
 
-/// A group that keeps up is always a little ahead of the latest report of the log. So an offset
-/// beyond the end starts anew whenever the log has reached the earlier one.
-fn first_seen(
-    earlier: Option<(Duration, u64)>,
-    current: (Duration, u64),
-    start: u64,
-    end: u64,
-) -> (Duration, u64) {
-    let still_holds = |(_, then): &(Duration, u64)| match current.1 < start {
-        true => *then < start,
-        false => *then > end,
+/// Returns the sighting from which [`SETTLING_TIME`] counts: `earlier` if that offset is still outside
+/// `log` on the same side as the `current` one, and otherwise `current`.
+///
+/// A group that keeps up with a growing log is always a little beyond the end that was last reported.
+/// The log soon reaches each of its offsets, so the time keeps restarting and nothing is reported.
+fn first_sighting(
+    earlier: Option<Sighting>,
+    current: Sighting,
+    log: &RangeInclusive<u64>,
+) -> Sighting {
+    let is_still_outside = |earlier: &Sighting| match current.committed < *log.start() {
+        true => earlier.committed < *log.start(),
+        false => earlier.committed > *log.end(),
     };
-    earlier.filter(still_holds).unwrap_or(current)
+    earlier.filter(is_still_outside).unwrap_or(current)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// The second from which an offset counts as outside `log`, if the group had committed `earlier`
+    /// at second 0 and has committed `current` at second 2.
+    fn outside_since(earlier: u64, current: u64, log: &RangeInclusive<u64>) -> u64 {
+        let sighting = |second, committed| Sighting {
+            at: Duration::from_secs(second),
+            committed,
+        };
+        let first = first_sighting(Some(sighting(0, earlier)), sighting(2, current), log);
+        assert!([sighting(0, earlier), sighting(2, current)].contains(&first));
+        first.at.as_secs()
+    }
+
     #[test]
     fn a_group_that_keeps_up_with_a_growing_log_is_never_beyond_its_end_for_long() {
-        let at = |second, offset| (Duration::from_secs(second), offset);
-        assert_eq!(first_seen(Some(at(0, 110)), at(2, 210), 0, 200), at(2, 210));
-        assert_eq!(
-            first_seen(Some(at(0, 5_000)), at(2, 5_000), 0, 200),
-            at(0, 5_000)
-        );
-        assert_eq!(first_seen(Some(at(0, 5)), at(2, 50), 90, 200), at(0, 5));
+        assert_eq!(outside_since(110, 210, &(0..=200)), 2, "keeps up");
+        assert_eq!(outside_since(5_000, 5_000, &(0..=200)), 0, "beyond the end");
+        assert_eq!(outside_since(5, 50, &(90..=200)), 0, "before the start");
     }
 }

@@ -69,7 +69,7 @@ impl Snapshot {
         }
     }
 
-    /// This view, after its successor has failed to arrive.
+    /// Returns this view marked as stale, for use when the next round is overdue.
     pub(super) fn expired(&self) -> Self {
         let mut expired = self.clone();
         let overview = &mut expired.overview;

@@ -18,8 +18,8 @@ use crate::tables::sum;
 /// An open transaction of this age counts as stuck, however long its timeout is. A stream processor
 /// that commits once a minute can miss a checkpoint and stay below it.
 const MAX_OPEN_MS: u64 = 180_000;
-/// A leader has had this long to abort an orphan by itself. A younger transaction may also have ended
-/// between two nodes' reports.
+/// How long a transaction that only leaders report must be open before it counts as an orphan. By then
+/// its leader should have aborted it. A younger one may simply have ended between two nodes' reports.
 const ORPHAN_TIME: Duration = Duration::from_secs(10);
 /// How long a transaction must seem stuck. This covers a change of leader or coordinator.
 const SETTLING_TIME: Duration = Duration::from_secs(5);

@@ -28,7 +28,7 @@ declare_metrics! {
         "Logs that the scrubber has found corrupt or unreadable";
     CLEANINGS: Counter = "rivven_isr_cleanings_total",
         [Label::of("result", "done key_map_full outdated failed")],
-        "Cleanings of compacted logs";
+        "Cleanings of compacted logs; the result is outdated if the log changed meanwhile";
     CLEANER_BACKLOG: Gauge = "rivven_isr_cleaner_backlog", [],
         "Compacted logs that are due and wait for the cleaner";
     CLEANER_DELAY_SECONDS: Gauge = "rivven_isr_cleaner_delay_seconds", [],
@@ -62,11 +62,13 @@ declare_metrics! {
         "Led partitions that have an open transaction";
     OLDEST_TRANSACTION_SECONDS: Gauge = "rivven_isr_oldest_open_transaction_seconds",
         [Label::open("shard")],
-        "How long the oldest transaction in a led partition has been open";
+        "How long the oldest transaction in a led partition has been open, counted at most from this \
+         node's start";
     THROTTLED_BYTES: Counter = "rivven_isr_throttled_bytes_total", [SIDE],
         "Bytes counted against the replication throttle";
     THROTTLE_WAITS: Counter = "rivven_isr_throttle_waits_total", [SIDE],
-        "Reads delayed by the replication throttle";
+        "Reads delayed by the replication throttle; if they keep growing and a reassignment never \
+         ends, raise the throttle above the partitions' write rate";
 }
 
 /// `rivven_isr_truncations_total`, for a node that counts what log recovery has truncated.

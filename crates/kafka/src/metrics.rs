@@ -14,7 +14,8 @@ const RELOAD: Label = Label::of("outcome", "ok failed");
 declare_metrics! {
     ZERO_COPY_BYTES: Counter = "rivven_kafka_zero_copy_bytes_total", [],
         "Bytes of records that went to consumers straight from the page cache";
-    CONNECTIONS: Gauge = "rivven_kafka_connections", [], "Open connections of Kafka clients";
+    CONNECTIONS: Gauge = "rivven_kafka_connections", [],
+        "Open connections of Kafka clients, without those that have yet to authenticate";
     REQUESTS: Counter = "rivven_kafka_requests_total",
         [API, Label::of("outcome", "ok error failed")],
         "Kafka requests";
@@ -26,9 +27,10 @@ declare_metrics! {
     THROTTLED_CONNECTIONS: Counter = "rivven_kafka_throttled_connections_total", [],
         "New connections that the quota of their address has delayed";
     OFFSETS_TOPIC_RECORDS: Gauge = "rivven_kafka_offsets_topic_records", [],
-        "Records of __consumer_offsets that this node holds for readers";
+        "Records of __consumer_offsets that this node holds for readers; 0 without a reader";
     OFFSETS_TOPIC_BUILDS: Counter = "rivven_kafka_offsets_topic_builds_total", [],
-        "Times that this node has built __consumer_offsets from the state of the groups";
+        "Times that this node has built __consumer_offsets from the state of the groups; readers then \
+         get every record again";
     THROTTLE_SECONDS: Histogram = "rivven_kafka_throttle_seconds", [API],
         "Throttle time given to clients that exceeded a quota";
     REJECTED: Counter = "rivven_kafka_rejected_total",
@@ -40,7 +42,8 @@ declare_metrics! {
     LOGINS: Counter = "rivven_kafka_logins_total",
         [Label::of("mechanism", "SCRAM-SHA-256 SCRAM-SHA-512 PLAIN OAUTHBEARER certificate none"),
             Label::of("outcome", "ok failed")],
-        "Logins and re-authentications of Kafka clients";
+        "Logins and re-authentications of Kafka clients; the mechanism is none if the client chose no \
+         valid one";
     PENDING_LOGINS: Gauge = "rivven_kafka_pending_logins", [],
         "Connections of Kafka clients that have not authenticated yet";
     CLIENT_TLS_CERT_EXPIRY_TIMESTAMP_SECONDS: Gauge = "rivven_client_tls_cert_expiry_timestamp_seconds",
@@ -50,7 +53,8 @@ declare_metrics! {
         "Reloads of the certificates of the Kafka and admin ports; the old ones stay after a failure";
     AUTHORIZATION_DENIALS: Counter = "rivven_authorization_denials_total",
         [Label::of("outcome", "denied would_deny")],
-        "Operations that the ACLs do not allow";
+        "Operations that the ACLs do not allow, on the Kafka and admin ports; the outcome is \
+         would_deny while ACLs are only audited";
 }
 
 /// Counts the requests of one connection. It caches the last metric handles, because a lookup by

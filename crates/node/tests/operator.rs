@@ -26,12 +26,16 @@ mod configuration;
 mod deployment;
 #[path = "operator/dev.rs"]
 mod dev;
+#[path = "operator/explain.rs"]
+mod explain;
 #[path = "operator/faults.rs"]
 mod faults;
 #[path = "operator/page.rs"]
 mod page;
 #[path = "operator/queues.rs"]
 mod queues;
+#[path = "operator/reference.rs"]
+mod reference;
 #[path = "operator/released_paths.rs"]
 mod released_paths;
 #[path = "operator/salvage.rs"]

@@ -24,11 +24,12 @@ declare_metrics! {
     LOG_FSYNC_SECONDS: Histogram = "rivven_raft_log_fsync_seconds", [RAFT_GROUP],
         "Time of a sync of the Raft log";
     DISK_STALLED: Gauge = "rivven_raft_disk_stalled", [RAFT_GROUP],
-        "1 while a Raft write has waited too long for the disk";
+        "1 while a Raft write has waited over 1 s for the disk; a Raft leader then transfers its \
+         leadership";
     RESTARTS: Counter = "rivven_raft_restarts_total", [RAFT_GROUP],
         "Restarts of the Raft instance after a panic";
     SNAPSHOT_FAILURES: Counter = "rivven_raft_snapshot_failures_total", [RAFT_GROUP],
-        "Raft snapshots that could not be written";
+        "Raft snapshots that could not be written or read back";
     SNAPSHOT_FALLBACKS: Counter = "rivven_raft_snapshot_fallbacks_total", [RAFT_GROUP],
         "Starts that found the newest Raft snapshot corrupt";
 }

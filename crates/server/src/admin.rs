@@ -1,7 +1,7 @@
 //! The admin port: probes, metrics, the status page with its API, and changes to the cluster.
 //!
 //! Liveness never depends on the cluster. Otherwise an orchestrator would kill the surviving nodes
-//! when the quorum is lost. docs/operate/admin-api.md lists the routes.
+//! when the quorum is lost. `routes.rs` declares the routes.
 
 mod access;
 mod api;

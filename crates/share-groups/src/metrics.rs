@@ -10,14 +10,17 @@ declare_metrics! {
     MEMBERS: Gauge = "rivven_share_members", [],
         "Members of share groups, on the coordinator";
     STATE_BYTES: Gauge = "rivven_share_state_bytes", [],
-        "Estimated size of the share groups, on the coordinator";
+        "Estimated size of the share groups, on the coordinator; counts against \
+         limits.max_group_state_bytes";
     PARTITIONS: Gauge = "rivven_share_partitions", [Label::of("state", "open full failing")],
-        "Pairs of a share group and a partition that this node serves";
+        "Pairs of a share group and a partition that this node serves; full means that the window of \
+         records in flight is full, and failing that the state cannot be loaded or stored";
     DELIVERED: Counter = "rivven_share_delivered_records_total", [],
         "Records that members of share groups have acquired";
     OUTCOMES: Counter = "rivven_share_record_outcomes_total",
         [Label::of("outcome", "accepted released expired rejected exhausted deleted skipped")],
-        "Records of share groups that were acknowledged, made available again or archived";
+        "Records of share groups that were acknowledged, made available again or archived; no member \
+         has processed the exhausted and the deleted ones";
     WRITE_TIME: Histogram = "rivven_share_write_seconds", [],
         "Time for a partition leader to store the state of share groups";
 }

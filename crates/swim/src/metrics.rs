@@ -3,7 +3,8 @@
 use rivven_core_types::metrics::{Label, declare_metrics};
 
 declare_metrics! {
-    MEMBERS: Gauge = "rivven_swim_members", [Label::open("state")], "SWIM members in each state";
+    MEMBERS: Gauge = "rivven_swim_members", [Label::of("state", "alive suspect dead left")],
+        "SWIM members in each state";
     PROBES: Counter = "rivven_swim_probes_total",
         [Label::of("outcome", "direct indirect stream failed")],
         "SWIM probes, by how the target responded";
@@ -22,7 +23,7 @@ declare_metrics! {
     USER_EVENTS: Counter = "rivven_swim_user_events_total", [],
         "Application events received through gossip";
     MEMBERS_WITHOUT_PRIMARY_KEY: Gauge = "rivven_swim_members_without_primary_key", [],
-        "Live members that lack this node's current secret";
+        "Live members that lack this node's current secret, as during a rotation";
     MEMBERS_WITHOUT_ENCRYPTION: Gauge = "rivven_swim_members_without_encryption", [],
         "Live members, including this node, that have not turned on the encryption of datagrams";
 }

@@ -15,11 +15,12 @@ declare_metrics! {
     COMPLETING: Gauge = "rivven_transactions_completing", [],
         "Decided transactions whose markers are being written, on the coordinator";
     STATE_BYTES: Gauge = "rivven_transactions_state_bytes", [],
-        "Estimated size of the transactional ids and their transactions, on the coordinator";
+        "Estimated size of the transactional ids and their transactions, on the coordinator; counts \
+         against limits.max_group_state_bytes";
     OLDEST_AGE: Gauge = "rivven_transactions_oldest_age_seconds", [],
         "Age of the oldest open or completing transaction, on the coordinator";
     ENDED: Counter = "rivven_transactions_ended_total", [Label::of("outcome", "commit abort")],
-        "Accepted requests to end a transaction";
+        "Accepted requests to end a transaction; timeouts and fencing do not count";
     TIMED_OUT: Counter = "rivven_transactions_timed_out_total", [],
         "Transactions that the coordinator aborted at their timeout";
     OVER_BUDGET: Counter = "rivven_transactions_over_budget_total", [],

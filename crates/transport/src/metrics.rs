@@ -43,9 +43,9 @@ declare_metrics! {
     PEER_RTT_SECONDS: Histogram = "rivven_transport_peer_rtt_seconds", [Label::open("peer")],
         "Time from a ping to the next received frame";
     INFLIGHT_REQUESTS: Gauge = "rivven_transport_inflight_requests", [Label::open("peer"), LANE],
-        "Requests awaiting a response";
+        "Requests awaiting a response; sampled twice per ping interval";
     SEND_QUEUE_FRAMES: Gauge = "rivven_transport_send_queue_frames", [Label::open("peer"), LANE],
-        "Frames waiting to be written";
+        "Frames waiting to be written; sampled twice per ping interval";
     MEMORY_BYTES: Gauge = "rivven_transport_memory_bytes", [],
         "Memory that peers' requests and responses occupy";
     BYTES: Counter = "rivven_transport_bytes_total", [DIRECTION],

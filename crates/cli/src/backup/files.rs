@@ -17,7 +17,8 @@ use crate::failure::Failure;
 const LOST_AND_FOUND: &str = "lost+found";
 /// This file only holds disk space back, and a node creates it when it starts.
 const BALLAST: &str = "BALLAST";
-/// The mark of a restore, which each restore writes anew. It may have a temporary file too.
+/// The file that marks a restored directory. Each restore rewrites it, and may leave a temporary file
+/// beside it.
 const MARK: &str = "RESTORE";
 /// The content of `IDENTITY` during a copy. No build starts a node on it, whereas a node would take
 /// a directory without the file for a new one.

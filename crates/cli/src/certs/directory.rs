@@ -78,7 +78,7 @@ impl Issuer {
         }
     }
 
-    /// Adds to them, and forgets those that have expired.
+    /// Adds `old` to the list of replaced certificates, and drops the expired ones from that list.
     pub(super) fn remember(&self, old: &[Issued]) -> Result<(), String> {
         let now = std::time::SystemTime::now();
         let earlier = self.replaced()?;
@@ -138,7 +138,8 @@ pub(super) fn issued(dir: &Path) -> Result<Vec<Issued>, String> {
             }
             match Issued::read(&path) {
                 Ok(issued) => found.push(issued),
-                // With a key beside it, it is one that must not be left to expire unnoticed.
+                // A file with a key beside it is a certificate in use. Skipping it would let it expire
+                // unnoticed.
                 Err(error) if path.with_extension("key").exists() && !path.ends_with(CA) => {
                     return Err(error);
                 }

@@ -54,7 +54,7 @@ pub(super) fn run(args: &CertsArgs, console: Console) -> Result<(), Failure> {
     });
     let end = SystemTime::now() + Duration::from_secs(86_400) * args.days;
     if *issuer.info.validity.end() < end {
-        console.note("The CA expires before these certificates; docs/operate/certificates.md says how to replace it.");
+        console.note("The CA expires before these certificates, and they stop working with it. Replace the CA before then; docs/operate/certificates.md has the steps.");
     }
     Ok(())
 }

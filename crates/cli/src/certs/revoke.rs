@@ -29,7 +29,8 @@ pub(super) fn run(args: &CertsArgs, given: &[String], console: Console) -> Resul
     Ok(())
 }
 
-/// The new list, its files, and the number of certificates that `given` stands for.
+/// Returns the new revocation list, the files to write it to, and the number of certificates that
+/// `given` selects.
 fn prepare(args: &CertsArgs, given: &[String]) -> Result<(String, Vec<PathBuf>, usize), String> {
     let issuer = Issuer::open(&args.out)?;
     args.check_cluster(&issuer)?;

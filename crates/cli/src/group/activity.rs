@@ -18,7 +18,7 @@ const FIRST_TAG: i32 = 10_000;
 pub(super) struct Activity {
     records_per_minute: Option<i64>,
     last_commit_ms: Option<i64>,
-    /// Those of the last ten minutes.
+    /// The number of rebalances in the last ten minutes.
     rebalances: i64,
     #[serde(flatten)]
     queue: Option<QueueCounts>,

@@ -26,7 +26,7 @@ const FETCHED_AT_ONCE: usize = 128;
 /// The byte limit per partition of a fetch that reads batch timestamps. Producers with default
 /// settings send no larger batch.
 const SHORT_BATCH_BYTES: i32 = 32 << 10;
-/// The search for a batch timestamp ends after so many offsets without a record.
+/// The search for a batch timestamp ends after this many offsets without a record.
 const MAX_PASSED: i64 = 1_000;
 
 /// A topic's name and a partition's index.

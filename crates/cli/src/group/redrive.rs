@@ -73,7 +73,8 @@ pub(super) fn run(args: &RedriveArgs, console: Console) -> Result<(), Failure> {
         let message = format!("--to names the dead-letter topic {from} itself");
         return Err(Failure::BadInput(message));
     }
-    // Whoever can write a dead letter must not choose where the operator writes.
+    // Send records only to topics that the group reads. Otherwise a client that may write dead letters
+    // could make the operator write to any topic.
     let [starts, _] = share::offsets(client, &args.group)?;
     let origins: BTreeSet<_> = starts.into_keys().map(|(topic, _)| topic).collect();
     let sender = || Sender::new(args, &origins, connect, console);

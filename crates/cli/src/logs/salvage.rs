@@ -20,6 +20,23 @@ use crate::failure::Failure;
 /// Give up the damaged batches of a corrupt log that has no intact replica
 ///
 /// All other records keep their offsets. The damaged files are kept in logs/salvaged.
+///
+/// Stop the node, and run the command as the node's user. The disk needs space for the damaged files and
+/// for one more segment. Repeat the command if it is interrupted. With --json, a range of offsets excludes
+/// its `end`.
+///
+/// The command refuses a partition that has other replicas, because they would keep the records that this
+/// one gives up. Repair the log from one of them if you can. Otherwise check that a run without --yes lists
+/// the damage, and only then stop the other nodes. Move their `logs/<topic uuid>-<index>` elsewhere, and
+/// add --last-copy. If the partition then gets no leader, run `topic elect-unclean`.
+///
+/// If it says that the journal may hold records of the log, start the node and stop it again. If it cannot
+/// read a file, copy the data directory to a working disk, with zeros for the unreadable sectors.
+///
+/// It cannot salvage a log if the damage hides where the log ends, or may include the marker of a
+/// transaction with intact records. The same holds if `meta`, `epochs` or `compaction` is damaged, the
+/// first segment is missing, or segments overlap. Restore the files from a backup, or read what is left
+/// with `log dump` and create the topic again.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node log salvage /var/lib/rivven orders-0

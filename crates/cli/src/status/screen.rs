@@ -62,6 +62,10 @@ impl Screen {
             text += "\n";
             text += &self.labelled("notice", notice);
         }
+        if let Some(first) = overview.findings.iter().chain(&overview.notices).next() {
+            let hint = format!("Run `rivven-node explain {}`.", first.cause.code());
+            text += &self.line("more help", None, &hint);
+        }
         if !overview.nodes.is_empty() {
             text += &format!("\n{}\n{}", nodes(&overview.nodes), totals(overview));
         }
@@ -257,7 +261,7 @@ fn totals(overview: &Overview) -> String {
     }
     if overview.moves.count > 0 || overview.moves.rebalancing {
         let moving = counted(overview.moves.count, "partition");
-        text += &format!("Moving {moving}; see `rivven-node placement status`\n");
+        text += &format!("Moving {moving}; see `rivven-node placement`\n");
     }
     text
 }
@@ -290,7 +294,12 @@ mod tests {
         assert!(text.lines().count() <= 40, "{text}");
         assert!(text.lines().all(|line| line.len() <= 80), "{text}");
         assert!(!text.contains('\x1b'));
-        for expected in ["node-99  100     down", "45 more", "and 91 more"] {
+        for expected in [
+            "node-99  100     down",
+            "45 more",
+            "and 91 more",
+            "`rivven-node explain node_down`",
+        ] {
             assert!(text.contains(expected), "{expected}: {text}");
         }
     }

@@ -24,6 +24,9 @@ const CREATE_PARTITIONS_VERSION: i16 = 3;
 const DEFAULT_COUNT: i16 = -1;
 
 /// Create topics
+///
+/// It checks all topics before it creates the first. With --set, a key that ends in .ms also takes a
+/// duration such as 7d. A key that ends in .bytes also takes a size such as 1GiB (2^30) or 1GB (10^9).
 #[derive(Debug, clap::Args)]
 pub(super) struct CreateArgs {
     /// The names of the topics

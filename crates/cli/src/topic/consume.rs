@@ -21,6 +21,14 @@ use crate::topic_lookup::{self, topic_name};
 ///
 /// It prints each value on a line. With --json it prints each record as a JSON object on a line.
 /// Without --group it joins no consumer group and commits no offsets.
+///
+/// It keeps the order within a partition, but not between partitions or topics. Transaction markers take an
+/// offset each, and are never printed. If retention deletes records before they are read, the command says
+/// so on standard error and continues.
+///
+/// A pipe or a file gets the bytes unchanged. A terminal gets \xNN for control characters and invalid
+/// UTF-8. The command ends with status 0 when its reader does, as in `consume orders | head`. It fails at
+/// once if no node responds.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node topic consume orders
@@ -37,11 +45,18 @@ pub(super) struct ConsumeArgs {
     #[arg(short, long, value_parser = topic_name, value_delimiter = ',')]
     topic: Vec<String>,
     /// Share the partitions with this consumer group, begin at its offsets, and commit what is printed
+    ///
+    /// The command joins with the consumer protocol (KIP-848). --offset and --since apply only to
+    /// partitions without a committed offset. It commits every second, before it gives up a partition, and
+    /// when it ends, also after Ctrl-C or SIGTERM. After `kill -9`, the group reads the last records again.
+    /// A record in a pipe counts as printed, so take a few records with --count and not with `head`.
     #[arg(short, long, conflicts_with = "partitions")]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: Option<String>,
     /// Where to begin in each partition: start, end, an offset, or -N for the last N offsets
     /// [default: start]
+    ///
+    /// -N gives fewer than N records where the offsets have gaps or transaction markers.
     #[arg(short, long, allow_negative_numbers = true, value_parser = Start::parse)]
     offset: Option<Start>,
     /// The same as --offset start
@@ -49,10 +64,14 @@ pub(super) struct ConsumeArgs {
     from_beginning: bool,
     /// Begin at the first record of this time or later: '2026-03-01 14:00' (UTC), 1h for an hour ago,
     /// or the milliseconds that %d prints
+    ///
+    /// A time may also be `now`. A number of ten digits is refused, because it looks like seconds.
     #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = time::moment)]
     #[arg(allow_hyphen_values = true)]
     since: Option<Moment>,
     /// Stop before the first record of this time or later
+    ///
+    /// A partition without such a record stops at its end once that time has passed.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::moment)]
     until: Option<Moment>,
     /// Only these partitions, separated by commas
@@ -70,6 +89,10 @@ pub(super) struct ConsumeArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Stop at the offsets where the partitions end now
+    ///
+    /// With read_committed, a partition ends at its last stable offset, which is the start of its oldest
+    /// open transaction. With --group, the command reads the partitions that it is assigned, and waits up
+    /// to --timeout for other members to give them up.
     #[arg(short = 'e', long)]
     until_end: bool,
     /// Which records of transactions to print

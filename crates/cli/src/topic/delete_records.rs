@@ -30,6 +30,13 @@ const ONLY_COMPACTED: &str = "it has cleanup.policy=compact, which keeps the las
                               key; set cleanup.policy=compact,delete to delete records";
 
 /// Delete the oldest records of a topic
+///
+/// It first shows the new start of each partition, and the groups that have not read the records. It
+/// deletes exactly up to those offsets, so records that arrive meanwhile stay. The topic, its configs and
+/// its offsets stay too. If a chosen partition has no leader, it deletes nothing.
+///
+/// It counts offsets, and a compacted or transactional topic has more offsets than records. The disk space
+/// returns in whole segments.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node topic delete-records orders --older-than 7d

@@ -27,6 +27,9 @@ pub(super) struct ListArgs {
 }
 
 /// Show a topic's partitions with leader, replicas, ISR and offsets, and its configs
+///
+/// END is the high watermark, which is the offset after the last committed record. With --json, replicas
+/// are broker ids, and `nodes` has their names.
 #[derive(Debug, clap::Args)]
 pub(super) struct DescribeArgs {
     /// The name of the topic

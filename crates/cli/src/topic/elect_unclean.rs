@@ -38,6 +38,9 @@ const NO_INTACT_LOG: &str = "no replica that is up has a usable log; start anoth
 ///
 /// The longest log among the replicas that are up wins. Committed records that it lacks are lost.
 /// Start the other replicas instead if you can.
+///
+/// The command shows the replicas that can win and those that were last in sync, and then asks. It leaves
+/// every partition that has a leader alone.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node topic elect-unclean orders --partitions 0

@@ -46,6 +46,10 @@ pub(super) struct Syntax {
     #[arg(short = 'Z', long, alias = "tombstone")]
     tombstones: bool,
     /// Read records as `consume --json` or `kcat -J` prints them, one after another or in an array
+    ///
+    /// Only `value` is needed, and `topic`, `partition` and `offset` are ignored. A record may span several
+    /// lines. A key or a value may be any JSON, which is sent as written, without the spaces between its
+    /// parts. `headers` may also be an object that maps names to values.
     #[arg(long)]
     from_json: bool,
     /// Split the input at each LF, and keep all other bytes: a CR, a byte order mark, UTF-16
@@ -101,12 +105,21 @@ fn too_large(max_batch_bytes: usize) -> String {
     format!("the record exceeds the limit of {max_batch_bytes} bytes (max.message.bytes)")
 }
 
+/// The next line or JSON object in the input that has not been consumed yet.
+#[derive(Debug)]
+struct Piece {
+    /// The bytes of the record, without what separates it from its neighbours.
+    content: std::ops::Range<usize>,
+    /// How many bytes to consume, including those separators.
+    consumed: usize,
+}
+
 /// Lines that were available together.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     /// Each record, after the number of its line.
     pub(super) lines: Vec<(u64, Record)>,
-    /// What looks wrong with one of them.
+    /// A warning about the encoding of one of these lines.
     pub(super) warning: Option<String>,
     /// What is wrong with the line after these. Nothing follows it.
     pub(super) error: Option<String>,
@@ -161,7 +174,7 @@ impl<'a, R: Read> Records<'a, R> {
                 true => self.objects.split(text, has_ended)?,
                 false => self.lines.split(text, has_ended, is_full),
             };
-            let Some((range, used)) = found else {
+            let Some(Piece { content, consumed }) = found else {
                 if has_ended || !chunk.lines.is_empty() {
                     break;
                 } else if is_full {
@@ -170,7 +183,7 @@ impl<'a, R: Read> Records<'a, R> {
                 self.source.fill()?;
                 continue;
             };
-            let (line, number) = (&text[range], self.line());
+            let (line, number) = (&text[content], self.line());
             if !self.syntax.has_no_record(line) {
                 let record = self.syntax.parse(line)?;
                 if HEADER_BYTES + record.size() > max {
@@ -187,7 +200,7 @@ impl<'a, R: Read> Records<'a, R> {
                 chunk.lines.push((number, record));
             }
             self.count += 1;
-            self.source.consume(used);
+            self.source.consume(consumed);
         }
         Ok(())
     }

@@ -21,6 +21,18 @@ use crate::topic_lookup::{self, topic_name};
 /// Write each line of standard input as a record
 ///
 /// The exit status is 0 only if all in-sync replicas have stored every record.
+///
+/// A record is a line without its line end, and must fit into the topic's max.message.bytes. The command
+/// sends a line as soon as it is complete, and batches the lines that arrive meanwhile. Records without a
+/// key that arrive together go to one partition. With --key-separator, blank lines are skipped.
+///
+/// The producer is idempotent and uses acks=all, so a leader change neither loses nor duplicates a record.
+/// After a failure, the message names the first line that was not acknowledged. That line and later ones
+/// may or may not be stored, so running the command again can duplicate them.
+///
+/// If standard input is a file, the command checks every line before it sends the first. On a pipe, it
+/// stops at an invalid line. It then exits with status 2 if it has sent nothing yet. Otherwise it stores
+/// all earlier lines and exits with status 1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node topic produce orders --key-separator : --header source=shop

@@ -21,6 +21,9 @@ const MAX_PARTITIONS_TRIED: usize = 16;
 ///
 /// An application that commits after a restart, as Flink does, loses the transaction's records. Restart
 /// the application instead, if you can. A transaction that is already committed stays committed.
+///
+/// The transaction's records and offsets are discarded. An orphan is aborted only in the partition that you
+/// name. The exit status is 1 if no transaction is open, or if it is already decided.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node transaction abort billing-1

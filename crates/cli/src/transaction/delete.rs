@@ -12,7 +12,8 @@ use crate::failure::Failure;
 use crate::kafka_client::{Client, KafkaArgs, Result, clients_of};
 
 const EFFECT: &str = "fences a producer that still uses it";
-/// Each deletion waits for a Raft commit, so many ids are deleted over so many connections.
+/// The maximum number of connections that delete ids in parallel. Each deletion waits for a Raft
+/// commit, so one connection would be slow.
 const CONNECTIONS: usize = 16;
 const MIN_IDS_PER_CONNECTION: usize = 50;
 
@@ -20,6 +21,8 @@ const MIN_IDS_PER_CONNECTION: usize = 50;
 ///
 /// The next producer with such an id starts anew. An application that repeats its last commit after a
 /// restart, as Flink does, fails if that id is gone.
+///
+/// An id with a transaction in progress is kept, and the exit status is then 1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node transaction delete billing-1 billing-2

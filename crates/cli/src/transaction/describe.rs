@@ -91,8 +91,8 @@ pub(super) fn run(args: &DescribeArgs, console: Console) -> Result<(), Failure> 
     }
 }
 
-/// Each partition with its open transactions. Adds one line to `errors` for each reason why leaders
-/// do not tell them.
+/// Returns each partition with its open transactions. Adds one line to `errors` for each distinct error
+/// of the leaders.
 fn ask_leaders(
     client: &mut Client,
     route: &mut Route,

@@ -19,6 +19,10 @@ const STATES: [&str; 6] = [
 ];
 
 /// List the transactional ids, each with the state of its latest transaction
+///
+/// The state is Empty before the producer has begun a transaction, and Ongoing while one is open.
+/// PrepareCommit and PrepareAbort mean that it is decided and that its markers are being written.
+/// CompleteCommit and CompleteAbort mean that it has ended.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node transaction list

@@ -14,8 +14,15 @@
 //!   before is the default, and what it holds in the end is the effective value.
 //! - `shows` replaces both if a rule in `tuning.rs` checks the value and sets the option.
 //! - `preset` names the presets that change the default.
+//!
+//! docs/reference/node-config.md is generated from the rows. It takes the range from `within`, and the
+//! default from the effective configuration. If those do not say it all, end the documentation with a
+//! sentence that begins with `Range: `, one that begins with `Default: `, or both in that order. The
+//! paragraphs after the first of a section's documentation go there too.
 
 use std::any::Any;
+use std::marker::PhantomData;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -68,6 +75,8 @@ macro_rules! rows {
     )*) => {
         #[allow(unused, reason = "not every row has every part")]
         const _: () = {
+            use std::marker::PhantomData;
+
             use $crate::settings::checker::Checker;
             use $crate::settings::declare::{self, Declared, Paths};
             use $crate::settings::keys::{Key, Kind};
@@ -80,6 +89,7 @@ macro_rules! rows {
                         name: concat!($prefix, stringify!($field)),
                         kind: Kind::$kind $(($($argument),*))?,
                         help: $help,
+                        range: None $(.or_else(|| declare::bounds(PhantomData::<$type>, &($range))))?,
                         presets: &[$($(Preset::$preset),+)?],
                     }),*];
                     $(keys.extend(<$section_type>::keys());)*
@@ -172,7 +182,11 @@ macro_rules! fields {
     )*) => {
         $(#[$attribute])*
         $visibility struct $name {
-            $($(#[$field_attribute])* $visibility $field: $type,)*
+            $(
+                $(#[$field_attribute])*
+                $(#[doc = ""] #[doc = concat!(" Validation allows `", stringify!($range), "`.")])?
+                $visibility $field: $type,
+            )*
             $($more)*
         }
     };
@@ -193,6 +207,15 @@ pub(super) fn add_paths<'a>(key: &'static str, field: &'a mut dyn Any, paths: &m
             .collect()
     };
     paths.extend(found.into_iter().flatten().map(|path| (key, path)));
+}
+
+/// The lowest and the highest value of a field with the type `Option<T>`. The first argument gives the
+/// literals in `range` that type.
+pub(super) fn bounds<T: Number>(
+    _: PhantomData<Option<T>>,
+    range: &RangeInclusive<T>,
+) -> Option<(u64, u64)> {
+    range.start().get(1).zip(range.end().get(1))
 }
 
 /// Copies a key's value to its option, or the other way. `None` changes nothing.

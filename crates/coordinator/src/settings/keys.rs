@@ -63,6 +63,9 @@ pub struct Key {
     pub kind: Kind,
     /// What it sets, in a few words.
     pub help: &'static str,
+    /// The lowest and the highest number that it takes, if those are fixed. A rule between keys may
+    /// allow less.
+    pub range: Option<(u64, u64)>,
     /// The presets that change its default.
     pub presets: &'static [Preset],
 }

@@ -52,9 +52,8 @@ fn open_ports(facts: &Facts<'_>) -> Option<Finding> {
         list(&names),
         list(ports)
     );
-    let action = "Use a listener with `protocol: sasl_ssl` and set `admin.login`, as \
-                  docs/operate/security.md describes. Until then, keep the ports on a trusted \
-                  network.";
+    let action = "Use a listener with `protocol: sasl_ssl` and set `admin.login`. Until then, keep \
+                  the ports on a trusted network.";
     Some(finding(
         Cause::OpenPort,
         Severity::Warning,

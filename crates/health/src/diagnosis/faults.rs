@@ -46,14 +46,15 @@ fn merged(facts: &Facts<'_>, wants_notices: bool) -> Vec<(Finding, bool)> {
         .collect()
 }
 
-/// Its subjects are the members that have stopped, which the details name, and not the reporters.
+/// The finding for members whose Raft history differs. Its subjects are those members, which each fault
+/// names in its detail, and not the nodes that have reported them.
 fn history_differs(what: &str, reported: &[(&str, &FaultReport)]) -> Finding {
     let mut names: Vec<_> = reported.iter().map(|(_, f)| f.detail.as_str()).collect();
     names.sort_by(|a, b| natural_order(a, b));
     names.dedup();
     let message = format!("{} had to stop: {what}.", list(&names));
-    let action = "Unless you have done so since, replace each such node, as in \
-                  docs/operate/disaster-recovery.md#replace-a-lost-node.";
+    let action = "Unless you have done so since, replace each such node: run `rivven-node cluster \
+                  remove-node NAME`, and start it with an empty data directory.";
     let (cause, severity) = (Cause::HistoryDiffers, Severity::Warning);
     finding(cause, severity, &names, message, action)
 }

@@ -25,7 +25,7 @@ fn names<'a>(ports: &[Port<'a>]) -> Vec<&'a str> {
     names
 }
 
-/// The first of `ports`, as the subject of a sentence that stands for all.
+/// Names the first of `ports`, as the subject of a message that is about all of them.
 fn first(ports: &[Port<'_>]) -> String {
     let (node, listener) = ports[0];
     format!(
@@ -76,7 +76,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Faults that clients have shown not to mind.
+/// Notices about listeners that fail a check, but have served clients since.
 pub(super) fn notices(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let ports = ports(facts);
     let reached = select(&ports, |l| l.address_fault.is_some() && l.is_reached);
@@ -169,7 +169,8 @@ fn misleading<'a>(ports: &[Port<'a>]) -> Vec<(Port<'a>, Severity, String)> {
         };
         let mut siblings = others().filter(|(_, other)| other.name == listener.name);
         let (severity, why) = match (twin, owner) {
-            // The twin has found out that the address is not its own.
+            // Another node advertises the same address, and its own check shows that it is the wrong
+            // one.
             (Some((_, twin)), _) if is_elsewhere(twin) && !is_elsewhere(listener) => continue,
             (Some((twin, _)), _) => (Severity::Critical, format!("{twin} advertises it too")),
             (_, Some((owner, _))) => (Severity::Critical, format!("{owner} responds there")),

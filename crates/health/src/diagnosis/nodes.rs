@@ -107,7 +107,8 @@ fn storage(node: &NodeFacts, report: &NodeReport) -> Option<Finding> {
     Some(full)
 }
 
-/// A node that responds and is not active. Without a quorum no node is, and the metadata cannot tell.
+/// The finding for a node that responds but is not an active broker. There is none without a quorum,
+/// because no node is active then and the metadata may be stale.
 fn fenced(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
     let name = &node.name;
     let reason = node.contact.report();
@@ -119,7 +120,8 @@ fn fenced(facts: &Facts<'_>, node: &NodeFacts) -> Option<Finding> {
         Some(FencedState::Fenced) => "runs but is fenced",
         Some(FencedState::Removed) | None => "runs but has not registered",
     };
-    // The reason says what keeps a node from becoming active, which one that stops does not try.
+    // The reason explains why a node cannot become active. It does not apply to a node that is shutting
+    // down.
     let reason = reason.filter(|_| node.broker != Some(FencedState::ShuttingDown));
     let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
     let message = format!("{name} {what}{why}.");
@@ -201,7 +203,7 @@ pub(super) fn client_address(facts: &Facts<'_>, node: &NodeFacts) -> Option<Find
             && other.client_address.as_ref() == Some(address)
     };
     let (severity, message) = match (facts.nodes.iter().find(is_twin), fault(node)) {
-        // The twin has found out that the address is not its own.
+        // Another node advertises the same address, and its own check shows that it is the wrong one.
         (Some(twin), None) if fault(twin).is_some() => return None,
         (Some(twin), _) => (
             Severity::Critical,

@@ -3,10 +3,11 @@
 use super::{Facts, NodeFacts, finding, grouped, list};
 use crate::model::{Cause, Finding};
 
-/// From this many nodes on, equal findings are one, even without a common rack or host.
+/// If at least this many nodes have the same finding, they are merged even without a common rack or
+/// host.
 const MANY: usize = 3;
 
-/// A finding, and all nodes that it stands for. Its subjects may be fewer.
+/// A finding with all nodes that it covers. The finding's own list of subjects may be shorter.
 pub(super) type Root<'a> = (Finding, Vec<&'a str>);
 
 /// `found` has the finding of each node that does not serve its replicas.

@@ -116,8 +116,8 @@ fn waiting(transaction: &Transaction) -> Option<String> {
     (!names.is_empty()).then(|| list_of(&names, transaction.waiting_partitions))
 }
 
-/// What names the transaction on a command line. A client chooses the id, so only one that means
-/// nothing to a shell is offered for pasting.
+/// The arguments that identify the transaction in a suggested command. Clients choose their ids, so an
+/// id is used only if it has no characters that a shell interprets.
 fn arguments(transaction: &Transaction) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     let producer = format!("--producer-id {}", transaction.producer_id);

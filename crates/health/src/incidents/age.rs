@@ -2,8 +2,8 @@
 
 use rivven_cluster::coordinator::IncidentRecord;
 
-/// An incident is a finding for the first time, and a notice for the second. It is over, so it must
-/// not keep `status --wait` waiting.
+/// An incident is shown as a finding until `FINDING_MS` after it happened, and as a notice until
+/// `NOTICE_MS`. The first period is short, because a past incident must not block `status --wait`.
 pub(super) const FINDING_MS: u64 = 60 * 1_000;
 pub(super) const NOTICE_MS: u64 = 24 * 3_600 * 1_000;
 

@@ -10,7 +10,7 @@ use super::age::{Age, time_ms};
 use super::{cut, fault};
 use crate::model::{Cause, Severity};
 
-/// The latest repair of one kind, and the number of all.
+/// The latest repair of one kind, and how many repairs of that kind there have been.
 #[derive(Debug, Clone)]
 pub(crate) struct Repairs {
     cause: Cause,

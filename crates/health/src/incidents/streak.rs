@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 /// Incidents within this time count as one hit.
 const HIT: Duration = Duration::from_millis(900);
-/// A streak lasts once it has this many hits over this long. An election is over sooner.
+/// A streak counts as lasting once it has `LASTING_HITS` hits over `LASTING_TIME`. An ordinary election
+/// ends sooner than that.
 const LASTING_HITS: u32 = 5;
 const LASTING_TIME: Duration = Duration::from_secs(10);
 /// The longest pause within a streak. Clients retry at least every 10 s.
@@ -43,14 +44,15 @@ impl Pattern {
 pub(super) struct Streak {
     pub(super) what: String,
     pub(super) detail: String,
-    /// Identifies what the latest refusal has denied its client: that service, and any service.
+    /// The keys in `Log::served` of the client that was refused last: one for the service that it asked
+    /// for, and one for any service. They show whether that client was served before.
     pub(super) denied: [Option<u64>; 2],
     /// For how long the latest refusal holds its client back.
     pub(super) pause: Duration,
     pub(super) first: Instant,
     last: Instant,
     hits: u32,
-    /// When the hits began to follow each other closely, and how many have since.
+    /// The start of the current run of closely spaced hits, and the number of hits in that run.
     dense: (Instant, u32),
     /// The last two pauses between hits, the latest first.
     gaps: [Duration; 2],

@@ -1,11 +1,12 @@
-//! The configs that were accepted below metadata level 4 without being stored, and whose cluster
-//! default can lose records.
+//! The topic configs that need protection from a cluster default. Below metadata level 4, a topic
+//! accepted them without storing them, and a default with another value could make it lose records.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Configs, TopicConfig};
 
-/// One of those configs. The order is that of the bits in a [`GuardedSet`].
+/// A topic config whose cluster default can make an older topic lose records. The variants have the
+/// order of the bits in a [`GuardedSet`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Guarded {
     RetentionMs,

@@ -113,6 +113,14 @@ impl ConfigKey {
         }
     }
 
+    /// Describes the values that the config accepts, as in "an integer from 1 to 17".
+    pub fn accepted_values(&self) -> String {
+        match (self.refusal, self.default) {
+            (Some(reason), Some(default)) => format!("only {default}, because {reason}"),
+            _ => self.values.expected(),
+        }
+    }
+
     /// Returns what the config does, in a sentence or two.
     pub const fn documentation(&self) -> &'static str {
         self.documentation

@@ -2,6 +2,9 @@
 //! defaults of share groups.
 //!
 //! A row never changes what it accepts, and a new row takes a new metadata level.
+//!
+//! docs/reference/topic-configs.md is generated from the rows. A row without a default of its own ends
+//! its text with a sentence that begins with `Default: `.
 
 use super::key::Values::{Boolean, GzipLevel, Int, ListOf, Long, OneOf, Ratio, Replicas, Text};
 use super::key::{ConfigKey, Values};
@@ -100,7 +103,7 @@ pub(super) const TOPIC: &[ConfigKey] = &[
         "compression.lz4.level",
         Int(1, 17),
         Some("9"),
-        "The level for compression.type=lz4.",
+        "The level for compression.type=lz4. It has no effect, because the encoder has one level.",
     )
     .or_cluster("compression.lz4.level"),
     effective(
@@ -139,7 +142,7 @@ pub(super) const TOPIC: &[ConfigKey] = &[
         "errors.deadletterqueue.group.enable",
         Boolean,
         None,
-        "With false, share groups cannot write their dead letters to this topic.",
+        "With false, share groups cannot write their dead letters to this topic. Default: true.",
     ),
     stored(L4, "file.delete.delay.ms", Long(0), Some("60000"))
         .or_cluster("log.segment.delete.delay.ms"),
@@ -148,14 +151,16 @@ pub(super) const TOPIC: &[ConfigKey] = &[
         "flush.messages",
         Long(1),
         Some(NO_LIMIT),
-        "Met by durability=fsync, which flushes every record. Refused with replicated.",
+        "Any value is met by durability=fsync, which flushes every record. It is refused with \
+         durability=replicated, where the broker flushes on its own schedule.",
     ),
     effective(
         L4,
         "flush.ms",
         Long(0),
         Some(NO_LIMIT),
-        "Met by durability=fsync, which flushes every record. Refused with replicated.",
+        "Any value is met by durability=fsync, which flushes every record. It is refused with \
+         durability=replicated, where the broker flushes on its own schedule.",
     ),
     effective(
         L4,
@@ -238,7 +243,8 @@ pub(super) const TOPIC: &[ConfigKey] = &[
         "min.compaction.lag.ms",
         Long(0),
         Some("0"),
-        "How long a record is safe from compaction, in milliseconds.",
+        "How long a record is safe from compaction, in milliseconds. It must not exceed \
+         max.compaction.lag.ms.",
     )
     .or_cluster("log.cleaner.min.compaction.lag.ms"),
     effective(
@@ -246,7 +252,8 @@ pub(super) const TOPIC: &[ConfigKey] = &[
         "min.insync.replicas",
         Int(1, i32::MAX),
         None,
-        "How many in-sync replicas acks=all needs. A partition with fewer replicas needs all.",
+        "How many in-sync replicas acks=all needs. A partition with fewer replicas needs all. \
+         Default: the nodes' replication.min_isr.",
     )
     .or_cluster("min.insync.replicas"),
     stored(L4, "preallocate", Boolean, Some("false")).or_cluster("log.preallocate"),
@@ -315,14 +322,16 @@ pub(super) const BROKER: &[ConfigKey] = &[
         "follower.replication.throttled.rate",
         Long(0),
         None,
-        "Bytes per second that the broker fetches for listed replicas outside the ISR.",
+        "Bytes per second that the broker fetches for listed replicas outside the ISR. A value \
+         below 1024 counts as 1024.",
     ),
     effective(
         L4,
         "leader.replication.throttled.rate",
         Long(0),
         None,
-        "Bytes per second that the broker sends from listed replicas to followers outside the ISR.",
+        "Bytes per second that the broker sends from listed replicas to followers outside the \
+         ISR. A value below 1024 counts as 1024.",
     ),
     stored(
         L4,
@@ -385,35 +394,42 @@ pub(super) const GROUP: &[ConfigKey] = &[
         "consumer.assignment.interval.ms",
         Int(0, 15_000),
         None,
-        "The minimum time between two target assignments, in milliseconds.",
+        "The minimum time between two target assignments, in milliseconds. Default: the broker's \
+         group.consumer.assignment.interval.ms.",
     ),
     effective(
         L4,
         "consumer.heartbeat.interval.ms",
         Int(100, 15_000),
         None,
-        "The heartbeat interval in the consumer protocol, in milliseconds.",
+        "The heartbeat interval of a stable group in the consumer protocol, in milliseconds. It \
+         must be below the session timeout, and is shorter during a rebalance. If only one of the \
+         two is set, the interval is at most a third of the timeout. Default: 1 s, and up to 10 s \
+         if the cluster has many members.",
     ),
     effective(
         L4,
         "consumer.session.timeout.ms",
         Int(6_000, 1_800_000),
         None,
-        "The session timeout in the consumer protocol, in milliseconds.",
+        "A member of the consumer protocol that is silent for this many milliseconds is removed. \
+         Default: the nodes' groups.consumer_session_timeout_ms.",
     ),
     effective(
         L10,
         "errors.deadletterqueue.copy.record.enable",
         Boolean,
         None,
-        "With false, a dead letter has only headers, and not the record's key and value.",
+        "With false, a dead letter has only headers, and not the record's key and value. Default: \
+         true.",
     ),
     effective(
         L10,
         "errors.deadletterqueue.topic.name",
         Text,
         None,
-        "The topic that gets the records which a share group gives up.",
+        "The topic that gets the records which a share group gives up. Setting it needs Write on \
+         that topic.",
     ),
     stored(
         L4,
@@ -426,21 +442,25 @@ pub(super) const GROUP: &[ConfigKey] = &[
         "share.auto.offset.reset",
         Text,
         Some("latest"),
-        "Where a share group starts: latest, earliest, or by_duration: with an ISO 8601 duration.",
+        "Where a share group starts: latest, earliest, or by_duration: with an ISO 8601 duration \
+         in days, hours, minutes and seconds, as in by_duration:PT1H. A duration may start the \
+         group at the beginning of a compressed batch.",
     ),
     effective(
         L4,
         "share.delivery.count.limit",
         Int(2, i32::MAX),
         Some("5"),
-        "How often a record is delivered before it is archived.",
+        "How often a record is delivered before it is archived. A value above 32,767 counts as \
+         32,767.",
     ),
     effective(
         L4,
         "share.heartbeat.interval.ms",
         Int(1, i32::MAX),
         Some("5000"),
-        "The time between two heartbeats of a member of a share group.",
+        "The time between two heartbeats of a member of a share group. Members use at most half \
+         the session timeout.",
     ),
     effective(
         L4,
@@ -454,7 +474,8 @@ pub(super) const GROUP: &[ConfigKey] = &[
         "share.partition.max.record.locks",
         Int(100, i32::MAX),
         Some("2000"),
-        "How many records of a partition may be in flight. At most 10,000 take effect.",
+        "How many records of a partition may be in flight. A value above 10,000 counts as 10,000. \
+         The rest of a batch may exceed the limit.",
     ),
     effective(
         L4,

@@ -178,15 +178,10 @@ fn values_of<'a>(key: &'a str, yaml: &'a str) -> impl Iterator<Item = &'a str> {
 #[test]
 fn the_rules_pass_their_tests_and_each_rule_has_one() {
     let (rules, tests) = (shipped("alerts.yml"), shipped("alerts.test.yml"));
-    let manual = shipped("../operate/monitoring.md");
     for name in values_of("- alert", &rules) {
         assert!(
             tests.contains(&format!("alertname=\"{name}\"")),
             "{name} has no test"
-        );
-        assert!(
-            manual.contains(&format!("`{name}`")),
-            "{name} is not in the manual"
         );
     }
     if has_tool("promtool") {
@@ -198,19 +193,19 @@ fn the_rules_pass_their_tests_and_each_rule_has_one() {
 
 #[test]
 fn every_cause_has_an_alert() {
-    // `Cause` has no list of its variants, so the codes are read from its definition.
-    let (_, causes) = include_str!("../../../health/src/model.rs")
-        .split_once("\ncauses! {")
-        .unwrap();
-    let (causes, _) = causes.split_once("\n}").unwrap();
-    let codes = causes
-        .lines()
-        .filter_map(|line| line.split_once(" = ")?.1.strip_suffix(','));
+    let findings = crate::explain::findings();
+    let codes = findings
+        .iter()
+        .map(|finding| finding["finding"].to_string());
     let rules = shipped("alerts.yml");
     let rules = rules.replace("rivven_health_notice", "rivven_health_finding");
     let selectors = rules.split("rivven_health_finding{cause=").skip(1);
     let alerted = selectors.filter_map(|rest| rest.split('}').next());
-    assert_eq!(codes.collect::<BTreeSet<_>>(), alerted.collect());
+    let codes: BTreeSet<_> = codes.collect();
+    assert_eq!(codes, alerted.map(str::to_owned).collect());
+    let explained = values_of("explain", &rules);
+    let explained = explained.map(|line| line.strip_prefix("rivven-node explain ").unwrap());
+    assert_eq!(codes, explained.map(|code| format!("{code:?}")).collect());
 }
 
 #[test]
@@ -226,6 +221,7 @@ fn every_alert_links_to_a_heading_of_the_docs() {
             line.trim_start_matches(['#', ' '])
                 .to_lowercase()
                 .replace(' ', "-")
+                .replace('`', "")
         });
         assert!(anchors.any(|found| found == anchor), "{link}");
     }

@@ -2,7 +2,6 @@
 
 use axum::extract::{FromRef, State};
 use axum::http::Uri;
-use axum::routing::get;
 use rivven_core_types::text::quoted;
 use rivven_health::Monitor;
 use rivven_health::model::{
@@ -12,26 +11,7 @@ use serde::Serialize;
 
 use super::listing::{Column, Key, Page, Row, Selection, natural};
 use super::reply::{Refusal, Reply, internal, json, render};
-use super::routes::Route;
-use super::{Admin, details, records, security, time_lag};
-
-pub(super) fn routes() -> [Route; 13] {
-    [
-        ("/api/overview", get(overview)),
-        ("/api/history", get(history)),
-        ("/api/topics", get(topics)),
-        ("/api/partitions", get(partitions)),
-        ("/api/groups", get(groups)),
-        ("/api/lag", get(lag)),
-        ("/api/transactions", get(transactions)),
-        ("/api/members", get(details::members)),
-        ("/api/configs", get(details::configs)),
-        ("/api/users", get(security::users)),
-        ("/api/acls", get(security::acls)),
-        ("/api/quotas", get(security::quotas)),
-        (records::PATH, get(records::show)),
-    ]
-}
+use super::{Admin, time_lag};
 
 impl FromRef<Admin> for Monitor {
     fn from_ref(admin: &Admin) -> Self {
@@ -40,11 +20,11 @@ impl FromRef<Admin> for Monitor {
 }
 
 /// The overview is small, so it does not queue behind other responses that are being rendered.
-async fn overview(State(monitor): State<Monitor>) -> Reply {
+pub(super) async fn overview(State(monitor): State<Monitor>) -> Reply {
     json(monitor.current().await.overview())
 }
 
-async fn history(State(monitor): State<Monitor>) -> Reply {
+pub(super) async fn history(State(monitor): State<Monitor>) -> Reply {
     #[derive(Serialize)]
     struct History<'a> {
         samples: &'a [Sample],
@@ -57,7 +37,7 @@ async fn history(State(monitor): State<Monitor>) -> Reply {
     .await
 }
 
-async fn topics(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+pub(super) async fn topics(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, _) = Selection::parse(&uri, &[])?;
     let snapshot = monitor.current().await;
     render(move || {
@@ -67,7 +47,7 @@ async fn topics(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     .await
 }
 
-async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+pub(super) async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, parameters) = Selection::parse(&uri, &["topic", "node"])?;
     let snapshot = monitor.current().await;
     render(move || {
@@ -86,7 +66,7 @@ async fn partitions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     .await
 }
 
-async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+pub(super) async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, parameters) = Selection::parse(&uri, &["topic"])?;
     let snapshot = monitor.current().await;
     render(move || {
@@ -111,7 +91,7 @@ async fn groups(State(monitor): State<Monitor>, uri: Uri) -> Reply {
 }
 
 /// The group is a parameter and not a path segment, because a group may be named `..`.
-async fn lag(State(admin): State<Admin>, uri: Uri) -> Reply {
+pub(super) async fn lag(State(admin): State<Admin>, uri: Uri) -> Reply {
     #[derive(Serialize)]
     struct Lags {
         #[serde(flatten)]
@@ -144,7 +124,7 @@ async fn lag(State(admin): State<Admin>, uri: Uri) -> Reply {
     render(move || json(&lags)).await
 }
 
-async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
+pub(super) async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Reply {
     let (selection, _) = Selection::parse(&uri, &[])?;
     let snapshot = monitor.current().await;
     render(move || {

@@ -1,6 +1,7 @@
 //! The files of the status page, embedded in the binary.
 
 use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use axum::routing::get;
 
 use super::routes::Route;
@@ -20,9 +21,8 @@ macro_rules! asset {
     };
 }
 
-/// The path, media type and content of each file.
-const FILES: [(&str, &str, &str); 16] = [
-    ("/", HTML, include_str!("page/index.html")),
+/// The path, media type and content of each file that the page loads.
+const FILES: [(&str, &str, &str); 15] = [
     asset!("style.css", CSS),
     asset!("icon.svg", SVG),
     asset!("access.js", SCRIPT),
@@ -39,6 +39,11 @@ const FILES: [(&str, &str, &str); 16] = [
     asset!("route.js", SCRIPT),
     asset!("table.js", SCRIPT),
 ];
+
+/// `GET /`.
+pub(super) async fn index() -> impl IntoResponse {
+    ([(CONTENT_TYPE, HTML)], include_str!("page/index.html"))
+}
 
 pub(super) fn routes() -> [Route; FILES.len()] {
     FILES.map(|(path, kind, content)| (path, get(([(CONTENT_TYPE, kind)], content))))

@@ -9,7 +9,10 @@ use rivven_kafka::security::Operation;
 use tokio::runtime::Handle;
 
 use super::reply::{Reply, render};
-use super::{Admin, api, cluster, guard, page, placement, plan, probes, replication_factor};
+use super::{
+    Admin, api, cluster, details, guard, page, placement, plan, probes, records,
+    replication_factor, security,
+};
 
 /// The paths that need no right.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
@@ -47,36 +50,211 @@ impl From<Right> for Operation {
 /// A path with its handler.
 pub(super) type Route = (&'static str, MethodRouter<Admin>);
 
+/// Declares routes, one in each row. A row needs a doc comment, because docs/reference/routes.md is
+/// generated from the comments in this file.
+macro_rules! routes {
+    ($($(#[doc = $line:literal])+ $method:ident $path:literal => $handler:expr;)*) => {
+        vec![$(($path, $method($handler))),*]
+    };
+}
+
 /// The routes for GET and HEAD. They must change nothing. `control` is the control runtime.
 pub(super) fn reads(control: Handle) -> Vec<Route> {
-    let mut routes = vec![
-        ("/livez", get(move || probes::liveness(control))),
-        ("/readyz", get(probes::readiness)),
-        ("/status", get(probes::status)),
-        ("/metrics", get(metrics)),
-        ("/cluster", get(cluster::show)),
-        ("/placement", get(placement::show)),
-        ("/placement/plan", get(plan::show)),
-        ("/placement/replicas", get(replication_factor::show)),
-        ("/api/whoami", get(guard::whoami)),
-    ];
-    routes.extend(api::routes());
+    let mut routes = routes! {
+        /// Returns 200 while the process runs, whatever the state of the cluster. It needs no login.
+        get "/livez" => move || probes::liveness(control);
+        /// Returns 200 or 503, with one line of fixed text per check. It needs no login. The node is ready if all of
+        /// these hold:
+        ///
+        /// - A controller has responded within the session timeout.
+        /// - This broker is registered and not fenced.
+        /// - The Kafka port is serving.
+        /// - No local log has failed, and the node has had no fatal error.
+        get "/readyz" => probes::readiness;
+        /// Summarizes the node and the cluster as JSON.
+        ///
+        /// | Fields | Meaning |
+        /// |:--|:--|
+        /// | `node`, `broker`, `node_epoch`, `cluster` | This node's identities |
+        /// | `health` | `healthy`, `degraded` or `unhealthy` |
+        /// | `controller`, `term`, `applied` | Leader, term and applied index of the metadata group |
+        /// | `metadata_hash` | Hash of the metadata; equal on all nodes that have the same `applied` |
+        /// | `brokers`, `active_brokers`, `topics`, `partitions` | Counts |
+        /// | `offline_partitions`, `under_replicated_partitions`, `under_min_isr_partitions` | Counts |
+        /// | `fenced` | Whether this broker is fenced |
+        /// | `metadata_level`, `levels` | The active metadata level, and the range that this build supports |
+        /// | `stale` | `null`, or `reason` and `since_ms` if this node has no contact with a quorum |
+        ///
+        /// The cluster is `unhealthy` if it has no controller or a partition has no leader. It is `degraded` if a
+        /// broker is inactive or a partition is under-replicated. The `verdict` of `/api/overview` also counts findings
+        /// such as a full disk.
+        get "/status" => probes::status;
+        /// Returns the metrics in Prometheus's text format.
+        get "/metrics" => metrics;
+        /// Lists the nodes as JSON, with the fields `cluster`, `controller`, `term`, `applied`, `metadata_level`,
+        /// `stale` and `nodes`. `format=table` gives text, which starts with a line `STALE: ...` if the view is stale.
+        ///
+        /// | Fields of a node | Meaning |
+        /// |:--|:--|
+        /// | `name`, `broker`, `raft_id`, `incarnation`, `address` | Identities and cluster address |
+        /// | `role` | `leader`, `voter`, `learner` or `none` |
+        /// | `state` | `active`, `fenced`, `stopping`, `removed` or `unregistered` |
+        /// | `replicas`, `leads` | Numbers of partitions that the node holds and leads |
+        /// | `behind` | Its lag in Raft entries; known only to the controller |
+        ///
+        /// `raft_id` is a decimal number in a string, because JavaScript and jq 1.6 round integers above 2^53.
+        get "/cluster" => cluster::show;
+        /// Returns the output of `rivven-node placement`. `format=json` gives the fields `rebalancing`, `reassigning`,
+        /// `under_min_isr`, `not_preferred`, `draining`, `stale` and `moves`.
+        ///
+        /// | Field of a move | Meaning |
+        /// |:--|:--|
+        /// | `partition` | The partition that moves |
+        /// | `copying_to` | The target replicas outside the ISR |
+        /// | `inactive` | The target replicas outside the ISR whose nodes are not active |
+        /// | `offline` | Whether the partition has no leader to copy from |
+        get "/placement" => placement::show;
+        /// Returns the output of `rivven-node plan`. `format=json` gives JSON.
+        get "/placement/plan" => plan::show;
+        /// Takes `topic=T&replicas=N`, and returns what `rivven-node set-replicas` would change. The JSON has `topic`,
+        /// `topic_id`, `replicas`, `warnings`, `changes` and `nodes`. A change has `partition`, and the broker ids in
+        /// `from` and `to`. `nodes` maps each id to its name.
+        get "/placement/replicas" => replication_factor::show;
+        /// Returns the caller's `principal`, which is `null` without a login, and whether it `may_change` the cluster.
+        get "/api/whoami" => guard::whoami;
+        /// Returns what `rivven-node status` shows: `verdict`, `stale`, `findings`, `notices`, `totals`, `nodes`,
+        /// `moves` and `oldest_transaction`.
+        get "/api/overview" => api::overview;
+        /// Returns `samples` of the throughput and the lag in the last 10 minutes.
+        get "/api/history" => api::history;
+        /// Lists the topics. `problems=true` keeps the unhealthy ones. `sort` takes `health`, `partitions`, `records`,
+        /// `rate` and `size`.
+        get "/api/topics" => api::topics;
+        /// Lists the partitions, which are named like `orders-3`. `topic=T` and `node=N` narrow the list, and
+        /// `problems=true` keeps the unhealthy ones. `sort` takes `health`, `leader`, `high_watermark` and `size`.
+        get "/api/partitions" => api::partitions;
+        /// Lists the groups with their `activity`. A share group also has `is_share_group`, and its counts in `queue`.
+        /// `topic=T` keeps the groups with offsets in that topic, and counts only their lag in it. `problems=true`
+        /// keeps those with a growing lag or with records at the delivery limit. `sort` takes `state`, `members` and
+        /// `lag`.
+        get "/api/groups" => api::groups;
+        /// Takes `group=G`, and lists the group's committed offsets. The response also has the `group` itself.
+        /// `times=true` adds `time_lag_ms` where the leader responds within 2 s. `problems=true` keeps the offsets with
+        /// lag. `sort` takes `lag`.
+        get "/api/lag" => api::lag;
+        /// Lists the transactions in progress. `problems=true` keeps the stuck ones. `sort` takes `state`, `age` and
+        /// `held`.
+        ///
+        /// | Field | Meaning |
+        /// |:--|:--|
+        /// | `transactional_id`, `producer_id`, `producer_epoch` | The producer. An id is cut after 200 characters |
+        /// | `state` | `Ongoing`, `PrepareCommit`, `PrepareAbort` or `Unknown` |
+        /// | `started_ms`, `age_ms`, `timeout_ms` | When it began, how long ago, and how long it may stay open |
+        /// | `partitions` | Up to 64 of its partitions |
+        /// | `partition_count`, `waiting_partitions` | The number of its partitions, and of those that wait |
+        /// | `groups` | Up to 3 groups whose offsets it may hold |
+        /// | `held_offsets` | The number of offsets above the last stable offsets that it holds back |
+        /// | `is_stuck` | Whether a finding reports it |
+        ///
+        /// A transaction is `Unknown` if only leaders report it. It then has no id, start or timeout. A partition
+        /// `is_waiting` if the transaction holds back its last stable offset, or if it cannot take a marker.
+        /// `held_offsets` counts a partition only if the transaction is the oldest there and has been open for 1 s.
+        ///
+        /// The list comes from any voter and from the leaders, so it needs no coordinator. It holds the oldest
+        /// transactions that fit into 512 KiB, which is about 1,000 with 16 partitions each. `totals.transactions` in
+        /// the overview counts all.
+        get "/api/transactions" => api::transactions;
+        /// Takes `group=G`, and lists the group's members with their partitions. `problems=true` keeps the members
+        /// without partitions. `sort` takes `host` and `partitions`. The status is 424 if this node is not a voter and
+        /// cannot reach the coordinator.
+        get "/api/members" => details::members;
+        /// Takes `topic=T`, and lists the topic's configs. Each has its `source`: `topic`, `cluster` or `default`.
+        /// `problems=true` keeps the configs that are set. `sort` takes `source`.
+        get "/api/configs" => details::configs;
+        /// Lists the stored users with their `mechanisms`.
+        ///
+        /// The names of users would help an attacker to guess a login. So the status is 403 unless the port needs a
+        /// login, ACLs are enforced, or `admin.records` is set.
+        get "/api/users" => security::users;
+        /// Lists the ACLs, under the same conditions as `/api/users`. `problems=true` keeps those that deny. `sort`
+        /// takes `resource`.
+        get "/api/acls" => security::acls;
+        /// Lists the quotas, under the same conditions as `/api/users`. It also needs `DescribeConfigs` on the cluster.
+        /// `sort` takes `key`.
+        get "/api/quotas" => security::quotas;
+        /// Takes `topic=T`, and returns the topic's newest records. The status is 403 unless `admin.records` is on and
+        /// the caller may read the topic. Client quotas do not apply to these reads, and the throughput plot does not
+        /// count them.
+        ///
+        /// | Parameter | Meaning | Default |
+        /// |:--|:--|:--|
+        /// | `partition` | One partition, or a range such as `0-9`; only the first 500 are read | all |
+        /// | `from` | `newest` reads backwards from the end, and `oldest` forwards from the start | `newest` |
+        /// | `offset`, `time` | Reads forwards from this offset, or from this time in milliseconds | |
+        /// | `before`, `after` | Continues from the cursor `older` or `newer`. Repeat the other parameters | |
+        /// | `since` | Reads backwards from the end, down to the cursor `newer`; for a live tail | |
+        /// | `filter` | Text in the key, the value or a header, in any letter case; up to 256 bytes | |
+        /// | `isolation` | `read_committed` hides aborted records, and ends at the last stable offset | `read_uncommitted` |
+        /// | `limit` | The number of records, up to 500 | 50 |
+        /// | `bytes` | How much of the key, the value and the headers to return: up to 1 MiB each, and up to 2 MiB divided by `limit` | 4096 |
+        ///
+        /// | Field of the response | Meaning |
+        /// |:--|:--|
+        /// | `records` | Each has `partition`, `offset`, `next_offset`, `time_ms`, `key`, `value`, up to 100 `headers`, and `header_count` |
+        /// | `is_newest_first` | The order of `records` |
+        /// | `older`, `newer` | The cursors at both ends of the page. Pages neither miss nor repeat a record |
+        /// | `has_older`, `has_newer` | Whether offsets lie beyond those cursors |
+        /// | `is_complete` | `false` if a limit has ended the request |
+        /// | `searched`, `skipped` | The number of offsets that the page covers, and of those between `since` and the page |
+        /// | `partitions` | `log_start`, `end` and `error` of each partition that was asked for |
+        /// | `partition_count` | The topic's number of partitions |
+        ///
+        /// A key or a value is `null`, or has its full `size`, `is_cut`, and either `text` or `base64`. A record with
+        /// an `error` represents a batch that cannot be decoded. An incomplete page may be short, and its partitions
+        /// may be out of order with those of the next page. An offset outside the log counts as the nearer end.
+        ///
+        /// A leader that does not respond sets the `error` of its partitions, and the status stays 200. An unknown
+        /// topic or partition gives 404, and the cursor of an earlier topic with the same name gives 410.
+        ///
+        /// | Limit | Value |
+        /// |:--|:--|
+        /// | Requests that read at once | 4; a further one waits 1 s, and then gets 503 |
+        /// | Requests that decode at once | 1 |
+        /// | Reading for one request | 2 s, or 256 MiB read and decompressed |
+        /// | Reads of one request in flight | 16, or as many batches of `max.message.bytes` as fit into 32 MiB, but at least 1 |
+        /// | Time for a leader to respond | 3 s |
+        /// | A batch after decompression | 32 MiB |
+        get "/api/records" => records::show;
+        /// Returns the status page. Its scripts and styles are below `/page/`.
+        get "/" => page::index;
+    };
     routes.extend(page::routes());
     routes
 }
 
 /// The routes for POST.
 pub(super) fn changes() -> Vec<Route> {
-    vec![
-        ("/cluster/remove-node", post(cluster::remove_node)),
-        ("/cluster/transfer", post(cluster::transfer)),
-        ("/placement/drain", post(placement::drain)),
-        ("/placement/rebalance", post(placement::rebalance)),
-        ("/placement/elect-preferred", post(placement::elect)),
-        ("/placement/reassign", post(placement::reassign)),
-        ("/placement/add-partitions", post(placement::add_partitions)),
-        ("/placement/set-replicas", post(replication_factor::set)),
-    ]
+    routes! {
+        /// Takes `node=N`, and removes that node permanently. `accept_loss=true` removes it even if no other electable
+        /// replica holds a partition's records.
+        post "/cluster/remove-node" => cluster::remove_node;
+        /// Takes `node=N`, and responds once that voter is the controller. Any node accepts the request.
+        post "/cluster/transfer" => cluster::transfer;
+        /// Takes `node=N&draining=true`, and starts to move everything off that node. `draining=false` ends the drain.
+        post "/placement/drain" => placement::drain;
+        /// Takes `active=true`, and starts to balance replicas and leaders. `active=false` stops that.
+        post "/placement/rebalance" => placement::rebalance;
+        /// Elects the preferred replicas that are in sync.
+        post "/placement/elect-preferred" => placement::elect;
+        /// Takes `topic=T&partition=P&nodes=A,B`, and moves the partition to those nodes. An empty `nodes=` cancels the
+        /// move.
+        post "/placement/reassign" => placement::reassign;
+        /// Takes `topic=T&total=N`, and adds partitions up to that total.
+        post "/placement/add-partitions" => placement::add_partitions;
+        /// Takes `topic=T&replicas=N`, and changes the topic's replication factor. Add `topic_id=ID` to leave the topic
+        /// alone if it has been deleted and created again.
+        post "/placement/set-replicas" => replication_factor::set;
+    }
 }
 
 async fn metrics(State(admin): State<Admin>) -> Reply {

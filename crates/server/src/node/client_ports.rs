@@ -183,7 +183,7 @@ fn warn_of_open_ports(report: &AccessReport) {
             target: LOG,
             name = %listener,
             "other hosts can use this Kafka listener without authentication; \
-             see docs/operate/security.md"
+             `rivven-node explain open_port` says what to do"
         );
     }
     if let Some(address) = &report.open_admin_port {
@@ -191,7 +191,7 @@ fn warn_of_open_ports(report: &AccessReport) {
             target: LOG,
             %address,
             "other hosts can use the admin port without authentication; \
-             see docs/operate/security.md"
+             `rivven-node explain open_port` says what to do"
         );
     }
 }

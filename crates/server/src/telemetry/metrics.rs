@@ -9,10 +9,11 @@ declare_metrics! {
     HEALTH_FINDING: Gauge = "rivven_health_finding",
         [Label::open("cause"), Label::open("severity"), Label::open("node"), Label::open("topic"),
             Label::open("partition"), Label::open("group"), Label::open("transaction")],
-        "1 for each problem that this node's diagnosis finds";
+        "1 for each problem that this node's diagnosis finds, with the labels of its place; at most \
+         500 series";
     HEALTH_NOTICE: Gauge = "rivven_health_notice",
         [Label::open("cause"), Label::open("severity"), Label::open("node")],
-        "1 for each notice about kept records or the protection of client ports";
+        "1 for each notice of this node's diagnosis";
     OAUTH_KEYS: Gauge = "rivven_oauth_keys", [], "Known keys of the identity provider";
     OAUTH_KEY_READS: Counter = "rivven_oauth_key_reads_total", [Label::of("outcome", "ok failed")],
         "Reads of the identity provider's keys; the old ones stay after a failure";
@@ -35,21 +36,25 @@ declare_metrics! {
     BROKER_FAILED_LOGS: Gauge = "rivven_broker_failed_logs", [],
         "Local logs with a disk error or corruption";
     TOPIC_PRODUCED_BYTES: Counter = "rivven_topic_produced_bytes_total", [Label::open("topic")],
-        "Bytes of record batches that Kafka clients wrote through this broker";
+        "Bytes of record batches that Kafka clients wrote through this broker; a retried batch counts \
+         again";
     TOPIC_PRODUCED_RECORDS: Counter = "rivven_topic_produced_records_total", [Label::open("topic")],
-        "Records that Kafka clients wrote through this broker";
+        "Records that Kafka clients wrote through this broker; a retried batch counts again";
     TOPIC_FETCHED_BYTES: Counter = "rivven_topic_fetched_bytes_total", [Label::open("topic")],
-        "Bytes of record batches that Kafka clients read from this broker";
+        "Bytes of record batches that Kafka clients read from this broker, without replication";
     TOPIC_SIZE_BYTES: Gauge = "rivven_topic_size_bytes", [Label::open("topic")],
-        "Size of one replica of each of the topic's partitions; only on the controller";
+        "Size of the leaders' logs, to be multiplied by the replication factor for the disk space; \
+         only on the controller";
     CONSUMER_LAG_RECORDS: Gauge = "rivven_consumer_lag_records",
         [Label::open("group"), Label::open("topic")],
-        "Records between a group's committed offsets and the high watermarks; only on the controller";
+        "Records between a group's committed offsets and the high watermarks, in the partitions that \
+         have a commit; only on the controller";
     SHARE_GROUP_RECORDS: Counter = "rivven_share_group_records_total",
         [Label::open("group"), Label::of("outcome", "redelivered rejected exhausted dead_lettered")],
-        "Records of a share group that were delivered again or archived; only on the controller";
-    METRICS_FOLDED_SERIES: Gauge = "rivven_metrics_folded_series", [Label::open("kind")],
-        "Topics, group-topic pairs or findings that exceed the bound on labelled series";
+        "Records of a share group that were delivered again or archived since its offsets were last \
+         reset; only on the controller";
+    METRICS_FOLDED_SERIES: Gauge = "rivven_metrics_folded_series", [Label::of("kind", "topic lag finding")],
+        "Series that exceed their bound; the kind lag covers group-topic pairs and share groups";
     TLS_REFUSED_FILES: Gauge = "rivven_tls_refused_files", [],
         "Sets of new certificate files that the node refuses; the old ones stay in use";
     AUDIT_EVENTS_LOST: Counter = "rivven_audit_events_lost_total", [],
@@ -59,7 +64,7 @@ declare_metrics! {
     RAFT_HAS_LEADER: Gauge = "rivven_raft_has_leader", [],
         "1 if a controller has responded within the session timeout";
     GROUPS_STATE_BYTES: Gauge = "rivven_groups_state_bytes", [],
-        "Estimated size of all groups and offsets";
+        "Estimated size of all groups and offsets; counts against limits.max_group_state_bytes";
     #[cfg(target_os = "linux")]
     PROCESS_CPU_SECONDS: Counter = "process_cpu_seconds_total", [], "User and system CPU time";
     #[cfg(target_os = "linux")]

@@ -1,16 +1,18 @@
 //! Reads records in JSON: those of `consume --json` and of `kcat -J`.
 //!
-//! A value that is JSON itself is sent as it was written, so its members keep their order and its
-//! numbers their digits. kcat writes bytes that are not UTF-8 into strings. `serde_json::Value` would
-//! do for neither, so this module finds the parts of a record and leaves only those to serde.
+//! `serde_json::Value` is unsuitable for two reasons. A value that is JSON itself must be sent as it
+//! was written, with the order of its members and the digits of its numbers. And kcat writes bytes that
+//! are not UTF-8 into strings. So this module finds the parts of a record, and leaves only those to
+//! serde.
 
 use std::fmt;
-use std::ops::Range;
 
 use rivven_cluster::types::text::{self, BYTE_ORDER_MARK};
 use rivven_kafka_client::{Data, Header, Record};
 use serde::Deserializer as _;
 use serde::de::{IgnoredAny, Visitor};
+
+use super::Piece;
 
 /// The fields that say where a record was, or how kcat decoded it.
 const IGNORED: [&str; 7] = [
@@ -64,14 +66,9 @@ impl Objects {
         self.lines.0 + 1
     }
 
-    /// Finds the first object of `text`, and how many bytes to consume with it. The range is empty if
-    /// only what lies between objects has arrived. An object that cannot be valid ends early, so that
-    /// [`parse`] names its fault.
-    pub(super) fn split(
-        &mut self,
-        text: &[u8],
-        has_ended: bool,
-    ) -> Result<Option<(Range<usize>, usize)>, String> {
+    /// Finds the first object of `text`. The content is empty if only the separators between objects
+    /// have arrived. An object that cannot be valid ends early, so that [`parse`] names its fault.
+    pub(super) fn split(&mut self, text: &[u8], has_ended: bool) -> Result<Option<Piece>, String> {
         while let Some(&byte) = text.get(self.scanned) {
             let rest = &text[self.scanned..];
             let line_ends = u64::from(byte == b'\r' || byte == b'\n' && !self.follows_cr);
@@ -94,17 +91,23 @@ impl Objects {
             }
         }
         match self.depth {
-            0 if self.scanned > 0 => Ok(Some((0..0, std::mem::take(&mut self.scanned)))),
+            0 if self.scanned > 0 => Ok(Some(Piece {
+                content: 0..0,
+                consumed: std::mem::take(&mut self.scanned),
+            })),
             0 if has_ended && self.is_in_array => Err("the array does not end with ]".to_owned()),
             1.. if has_ended => Ok(Some(self.take())),
             _ => Ok(None),
         }
     }
 
-    fn take(&mut self) -> (Range<usize>, usize) {
+    fn take(&mut self) -> Piece {
         let end = std::mem::take(&mut self.scanned);
         self.depth = 0;
-        (self.start..end, end)
+        Piece {
+            content: self.start..end,
+            consumed: end,
+        }
     }
 
     fn between_objects(&mut self, rest: &[u8]) -> Result<(), String> {

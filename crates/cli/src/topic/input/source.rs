@@ -6,7 +6,7 @@ use rivven_cluster::types::text::{Encoding, TextError};
 
 /// The most bytes of input that are read at once.
 const READ_BYTES: usize = 256 << 10;
-/// The bytes that tell the encoding.
+/// How many bytes at the start of the input are needed to detect its encoding.
 const MARK_BYTES: usize = 4;
 
 pub(super) struct Source<R> {

@@ -1,4 +1,4 @@
-//! The sources, the catalogue, the manual, the rules and the dashboard name the same metrics.
+//! The sources, the catalogue, the rules and the dashboard name the same metrics.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -72,17 +72,6 @@ fn the_catalogue_has_exactly_the_metrics_of_the_sources() {
     for metric in catalogue() {
         let is_counter = metric.kind() == MetricKind::Counter;
         assert_eq!(metric.name().ends_with("_total"), is_counter, "{metric:?}");
-    }
-}
-
-#[test]
-fn the_manual_has_exactly_the_metrics_of_the_catalogue_with_their_labels() {
-    let manual = shipped("../operate/monitoring.md");
-    assert_same(&mentioned(&manual));
-    for metric in catalogue() {
-        let labels = metric.labels().collect::<Vec<_>>().join(",");
-        let series = format!("`{}{{{labels}}}`", metric.name()).replace("{}", "");
-        assert!(manual.contains(&series), "{series}");
     }
 }
 

@@ -131,6 +131,7 @@ function findingItem(finding, isNotice) {
       {},
       h("p", { class: "message" }, says(finding)),
       h("p", {}, h("span", { class: "lead" }, "What to do: "), withCode(action)),
+      h("p", {}, h("span", { class: "lead" }, "More help: "), h("code", {}, `rivven-node explain ${cause}`)),
       consequences.map((each) => h("p", { "data-key": each.cause }, h("span", { class: "lead" }, "As a result: "), says(each))),
     ),
   );
