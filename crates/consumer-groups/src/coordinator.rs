@@ -123,11 +123,11 @@ struct Session {
     deadline: MonoTime,
     /// When the session's timer fires.
     timer: MonoTime,
-    /// When the JoinGroup or SyncGroup is due that a classic member owes a group of the consumer
+    /// The deadline for a classic member's next JoinGroup or SyncGroup, in a group of the consumer
     /// protocol.
     step_deadline: Option<MonoTime>,
-    /// The assignment that the member last confirmed. A flag would not do: a proposal with an unknown
-    /// outcome can change the assignment without any response.
+    /// The assignment that the member last confirmed. A flag would not be enough, because a
+    /// proposal with an unknown outcome can change the assignment without any response.
     confirmed: Option<Partitions>,
     /// Whether the member may have missed a response that gave it more partitions. Such a response
     /// need not raise the member epoch, so the epoch in its next heartbeat does not show whether it

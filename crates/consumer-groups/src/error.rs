@@ -182,7 +182,7 @@ pub enum GroupError {
     /// An open transaction may still change the partition's committed offset (KIP-447). Retriable.
     #[error("an open transaction has staged an offset for the partition")]
     UnstableOffset,
-    /// All kinds of groups share one namespace. Not retriable.
+    /// A share group has this id. All kinds of groups share one namespace. Not retriable.
     #[error("group {0} is a share group")]
     ShareGroup(GroupId),
 }

@@ -244,7 +244,8 @@ impl Controller {
             (Some(_), _) => {
                 let status = self.raft.status();
                 let dead = |name: &NodeName| trusts_swim && self.is_dead(name);
-                // The level comes first, so that a new cluster has it once its brokers are active.
+                // Raise the metadata level first, so that a new cluster has that level by the time
+                // its brokers are active.
                 let mut due = Vec::from_iter(first_level_due(&state, LevelRange::SUPPORTED));
                 due.extend(level_due(&state, &status));
                 due.extend(state.settlement_due(self.default_min_isr));

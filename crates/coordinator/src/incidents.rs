@@ -25,7 +25,7 @@ pub use subscription::{IncidentEvent, IncidentSubscription};
 const IO_TASK: &str = "rivven-incidents";
 /// The writer's pause after a write, so that a burst of incidents shares a few syncs.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
-/// Its pause after a failed write.
+/// The writer's pause after a failed write.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The recent [incidents](Incident) of one node. Clones refer to the same log.

@@ -292,8 +292,8 @@ pub(crate) struct ClaimsReply {
     /// other fields, where earlier releases ignore it.
     #[serde(skip)]
     pub(crate) was_restored: bool,
-    /// Whether an operator has marked that restore. Sent after `was_restored`, if the request has a
-    /// body. That of an earlier release has none.
+    /// Whether an operator has marked that restore. It follows `was_restored`, and is sent only if
+    /// the request has a body. A request from an earlier release has no body.
     #[serde(skip)]
     pub(crate) is_marked: bool,
 }

@@ -95,7 +95,8 @@ impl ClusterCoordinator {
         let is_simulated = !matches!(ports.runtime, RuntimeHooks::Production);
         let start = Box::pin(Self::open_and_serve(config, ports, limits, store));
         if is_simulated {
-            // Simulated nodes share their paths, and a dropped start stands for a crash.
+            // Skip the tracking of abandoned nodes. Simulated nodes share their paths, and a
+            // dropped start simulates a crash.
             return start;
         }
         Box::pin(custody::start(place, control, start))
@@ -264,7 +265,8 @@ impl ClusterCoordinator {
 
         let raft = context.rafts.metadata().clone();
         tasks.spawn_control(async move {
-            // Most nodes never become the controller, and need no timer.
+            // Start the recovery's timer only once this node leads. Most nodes never become the
+            // controller.
             drop(
                 raft.watch_status()
                     .wait_for(|now| now.state == RaftState::Leader)

@@ -36,7 +36,7 @@ use outbox::Outbox;
 const LEVEL: MetadataLevel = MetadataLevel::EIGHTH;
 /// The pause before a failed renewal of the producer ids is repeated.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(200);
-/// How often the coordinator learns its limit without a request.
+/// How often the coordinator's memory limit is updated when no request arrives.
 const BUDGET_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The transaction coordinator of a node, for a server that speaks Kafka's protocol. Applications use
@@ -119,7 +119,8 @@ impl TransactionService {
         tokio::join!(coordinator, outbox, renewals, self.follow_budget());
     }
 
-    /// Lets idle ids make room for groups even while no producer makes a request.
+    /// Periodically updates the coordinator's memory limit, so that idle transactional ids make
+    /// room for groups even while no producer sends a request.
     async fn follow_budget(&self) {
         loop {
             let room = self.0.state.room_of_transactions();

@@ -1,4 +1,4 @@
-//! The table of all APIs. An API's row is all that names it: the row advertises it, decodes its
+//! The table of all APIs. An API is named only in its row, which advertises it, decodes its
 //! requests, starts its handler, offers its decoder to the fuzzer and labels its metrics.
 
 /// Passes the table to the macro `$expand`. `protocol/api.rs` makes `ApiKey` of it, and

@@ -37,7 +37,8 @@ use crate::identity::Identity;
 /// The `tracing` target of all audit events.
 pub const TARGET: &str = "rivven::audit";
 
-// Separate limiters keep unauthenticated clients from crowding out the denials.
+// The limiter of failed logins. Denials have their own, so that unauthenticated clients cannot
+// crowd them out.
 static LOGINS: Mutex<Limiter> = Mutex::new(Limiter::new());
 static DENIALS: Mutex<Limiter> = Mutex::new(Limiter::new());
 
@@ -60,7 +61,7 @@ pub fn login_failed(
         outcome: "failed",
         detail: bounded(reason),
     };
-    // The client chooses the user name, so only its address identifies it.
+    // Limit the events by address alone, because the client can claim any user name.
     limited(&LOGINS, String::new(), record);
 }
 

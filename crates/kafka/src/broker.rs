@@ -80,9 +80,9 @@ pub trait Broker: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Produced, BrokerError>>;
 
-    /// Like [`Broker::produce`], for an idempotent batch that no earlier batch of its producer is
-    /// waiting to precede. A producer that the partition does not know may start at any sequence
-    /// number, as it does after its topic was re-created.
+    /// Like [`Broker::produce`], for an idempotent batch whose producer has no earlier unconfirmed
+    /// batch that must be stored first. A producer that the partition does not know may then start
+    /// at any sequence number, as it does after its topic was re-created.
     fn produce_resuming(
         &self,
         partition: PartitionId,

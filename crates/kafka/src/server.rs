@@ -52,7 +52,8 @@ pub struct KafkaServer {
     local_addr: SocketAddr,
     stop: watch::Sender<bool>,
     listeners: JoinHandle<()>,
-    /// Only its observer is set through it, which a panic cannot leave half done.
+    /// The server uses this only to set the observer. A panic cannot leave that half done, so it is
+    /// unwind safe.
     admission: AssertUnwindSafe<Arc<Admission>>,
 }
 
@@ -294,7 +295,8 @@ struct Pace {
 }
 
 impl Pace {
-    /// Gives way to the clients that have authenticated, if the burst is complete.
+    /// Pauses accepting after a full burst of connections, so that the clients that have
+    /// authenticated are served.
     async fn rest(&mut self) {
         if self.accepted < ACCEPT_BURST {
             return;

@@ -65,8 +65,9 @@ pub(crate) fn install_leader(
 }
 
 /// Takes the replicas that lack committed records, including the leader, out of the ISR, the ELR
-/// and the last known ISR. If no electable replica is left, `holder` becomes one. With its
-/// flag it leads in any case. Without a `holder`, the leader only begins a new epoch.
+/// and the last known ISR. If no electable replica is left, `holder` becomes one. If the flag
+/// beside `holder` is set, it becomes the leader in any case. Without a `holder`, the leader only
+/// begins a new epoch.
 pub(crate) fn replace_lacking(
     old: &PartitionState,
     lacks: impl Fn(BrokerId) -> bool,

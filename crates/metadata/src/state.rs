@@ -62,8 +62,8 @@ pub struct ClusterState {
     raft_ids: RedBlackTreeMapSync<RaftNodeId, BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, TopicRecord>,
     topic_names: RedBlackTreeMapSync<TopicName, TopicId>,
-    /// The names that contain a dot, each after its form with `_` for `.`. The name is always
-    /// `Some`; `None` is the lower bound of a search.
+    /// The topic names that contain a dot, each keyed by its form with `_` in place of `.`. The
+    /// stored name is always `Some`. `None` is used only as the lower bound of a search.
     dotted_names: RedBlackTreeSetSync<(String, Option<TopicName>)>,
     /// The timestamp limits of the topics that have one.
     topic_options: RedBlackTreeMapSync<TopicId, TopicOptions>,

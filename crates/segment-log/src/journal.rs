@@ -75,7 +75,8 @@ struct Shared {
     departures: AtomicU64,
     /// Whether a background job from `Journal::job` is pending or running.
     has_job: AtomicBool,
-    /// The logs whose files could not be synced. `state` is locked during syncs, and this is not.
+    /// The logs whose files could not be synced. They have their own lock, because `state` stays
+    /// locked during syncs.
     failed: Mutex<BTreeSet<PartitionId>>,
     state: Mutex<State>,
 }

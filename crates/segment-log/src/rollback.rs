@@ -105,8 +105,8 @@ impl Positions {
         self.found().is_older_directory
     }
 
-    /// The offset that each log must reach. No log reaches that of a diverged one. `None` if the
-    /// store has kept no positions so far.
+    /// The offset that each log must reach. A log that has diverged gets an offset that no log can
+    /// reach. `None` if the store has kept no positions so far.
     pub(crate) fn offsets(&self) -> Option<BTreeMap<PartitionId, Offset>> {
         let found = self.found();
         let diverged = found.diverged.iter().map(|id| (*id, Offset::MAX));

@@ -236,7 +236,8 @@ impl SegmentLogStore {
                 self.positions().forget(*partition);
             }
         } else {
-            // A new log must not be taken for an older copy of its predecessor.
+            // Make the removal of an earlier log's position durable first, so that the new log is
+            // not mistaken for an older copy of that log.
             self.positions().sync_decreases()?;
         }
         let path = self.stored_logs_path();
@@ -278,7 +279,8 @@ impl SegmentLogStore {
         &self.0.positions
     }
 
-    /// Call it after each change of a log.
+    /// Records the log's end and epochs for the detection of rollbacks. Call it after each change
+    /// of a log.
     fn observe(&self, log: &SegmentLog) {
         let positions = self.positions();
         positions.observe(log.partition(), log.log_end(), log.epochs());

@@ -30,13 +30,15 @@ pub(crate) struct Command<O = Op> {
     pub(crate) ops: Vec<O>,
 }
 
-/// What the proposer knows. It is in the command, so that all nodes refuse the same operations.
+/// The limits and the generation as the proposer knows them. They are part of the command, so that
+/// all nodes refuse the same operations.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Terms {
     /// The limit on this state and `other_bytes` together.
     pub(crate) max_bytes: u64,
     pub(crate) other_bytes: u64,
-    /// It rises when leader epochs may have gone back, as in a recovery from a lost quorum.
+    /// A counter that rises when leader epochs may have gone back, as in a recovery from a lost
+    /// quorum.
     pub(crate) generation: u64,
 }
 
@@ -69,7 +71,7 @@ pub(crate) enum Action {
     /// leaders of earlier epochs. Version 0.1.4 cannot decode it.
     ResetInEpochs(Vec<Start>),
     /// Like [`Self::Write`], with the leader's counts since its claim. Version 0.1.4 cannot decode
-    /// it, nor the next one.
+    /// this variant or the next one.
     WriteWithCounts {
         partition: PartitionId,
         claim: u64,

@@ -24,7 +24,8 @@ const MAX_GROUP_ID_BYTES: usize = 32_767;
 const MAX_MEMBER_BYTES: usize = 256 << 10;
 /// The maximum number of partitions or topics in one reset or deletion.
 const MAX_ITEMS: usize = 100_000;
-/// How much progress one response carries. Further claims are repeated.
+/// Maximum size of the progress in one response, in bytes. The claims that do not fit must be
+/// repeated.
 const MAX_LOADED_BYTES: usize = 2 << 20;
 /// How often [`ShareCoordinator::run_on_raft`] confirms its leadership.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
@@ -331,7 +332,8 @@ impl ShareCoordinator {
         let (mut checked, mut admitted) = (Vec::new(), Vec::new());
         for (group, action) in ops {
             let claimed = match action {
-                // The cleanup would take a topic that this node does not know yet for a deleted one.
+                // Refuse a claim for a topic that this node does not know yet, because the cleanup
+                // would treat that topic as deleted.
                 Action::Claim(p, _) if !self.catalog.has_topic(p.topic) => {
                     Err(ShareError::UnknownPartition)
                 }

@@ -1,4 +1,4 @@
-//! What has gone wrong with a group's records.
+//! Counts of the records that a group has redelivered or given up.
 
 use rivven_core_types::UnixMillis;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ pub struct RecordCounts {
     pub rejected: u64,
     /// Records that have reached the delivery limit.
     pub exhausted: u64,
-    /// Those of both kinds whose dead letter is stored.
+    /// Rejected or exhausted records whose dead letter is stored.
     pub dead_lettered: u64,
     /// When a record was last rejected.
     pub rejected_at: Option<UnixMillis>,

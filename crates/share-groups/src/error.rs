@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ShareError {
-    /// Retry at the coordinator.
+    /// This node is not the coordinator. Retry at the coordinator.
     #[error("not the group coordinator")]
     NotCoordinator,
-    /// The change may still take effect. Retriable.
+    /// The request did not complete. The change may still take effect. Retriable.
     #[error("the group coordinator cannot store the state of share groups")]
     Unavailable,
-    /// Some node is too old.
+    /// Share groups are not enabled yet, because some node runs an older version.
     #[error("share groups are not enabled until all nodes are upgraded to metadata level 9")]
     NotEnabled,
     /// The request breaks this rule.
@@ -22,16 +22,16 @@ pub enum ShareError {
     /// There is no such share group.
     #[error("the share group does not exist")]
     GroupNotFound,
-    /// All kinds of groups share one namespace.
+    /// Another kind of group has this id. All kinds of groups share one namespace.
     #[error("the group id belongs to a consumer group")]
     OtherKind,
-    /// The members must leave first.
+    /// The group has members, which must leave first.
     #[error("the share group has members")]
     NonEmptyGroup,
-    /// The member must join again.
+    /// The group has no such member. The member must join again.
     #[error("unknown member")]
     UnknownMember,
-    /// The member must join again.
+    /// The member's epoch is not valid. The member must join again.
     #[error("the member never had this epoch")]
     FencedMemberEpoch,
     /// The group has this many members.

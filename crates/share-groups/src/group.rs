@@ -55,7 +55,7 @@ pub(crate) struct PartitionRecord {
     pub(crate) sequence: u64,
     /// `None` until the first leader has chosen the start offset.
     pub(crate) progress: Option<Progress>,
-    /// A snapshot has it in an entry of its own.
+    /// The partition's record counts. A snapshot stores them in a separate kind of entry.
     #[serde(skip)]
     pub(crate) tally: Tally,
 }
@@ -123,8 +123,9 @@ impl ShareGroup {
         count.is_some_and(|count| partition.index.get() >= *count)
     }
 
-    /// Those of `topics` for which the group lacks the number of partitions that they had when it
-    /// subscribed, each with that number. It is 0 for a topic that has appeared under a subscriber.
+    /// Returns those of `topics` for which the group has not recorded a partition count at
+    /// subscription, each with the count to record. The count is 0 for a topic that was created
+    /// while a member already subscribed to its name.
     #[cfg(feature = "tokio")]
     pub(crate) fn new_topics(
         &self,

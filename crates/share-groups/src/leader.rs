@@ -36,7 +36,7 @@ struct Shared {
     has_requests: Notify,
     /// The running task owns it, because it may refer back to this leader.
     dead_letters: OnceLock<Weak<dyn DeadLetters>>,
-    /// The turns to copy dead letters.
+    /// Limits how many partitions copy dead letters at the same time.
     copies: Semaphore,
 }
 

@@ -71,8 +71,8 @@ impl Progress {
         }
     }
 
-    /// Lets `epoch` stand in for that of the last record read, if none is known. Without an epoch,
-    /// [`Self::reconcile`] cannot tell that the log has lost its tail.
+    /// Uses `epoch` as the leader epoch of the last record read, if none is known. Without an
+    /// epoch, [`Self::reconcile`] cannot tell that the log has lost its tail.
     pub(crate) fn anchor(&mut self, epoch: LeaderEpoch) {
         if self.epochs.is_empty() {
             let end = self.end();

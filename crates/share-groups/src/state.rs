@@ -74,7 +74,7 @@ impl ShareState {
     /// Creates a group or changes its epoch. `None` removes a group that holds nothing.
     fn set_epoch(&mut self, id: &str, epoch: Option<i32>) {
         let old = self.groups.get(id);
-        // The other groups keep a copy of the id.
+        // Count the id twice, because the consumer groups keep a copy of it as a reservation.
         let digest = |epoch| (wire::hash(0, &(id, epoch)), RECORD_BYTES + 2 * id.len());
         self.totals
             .replace(old.map(ShareGroup::epoch), epoch, digest);

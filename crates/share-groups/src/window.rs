@@ -182,8 +182,10 @@ impl Window {
         let limit = self.settings.delivery_limit;
         for (offsets, count) in again.chain(unread) {
             let mut taken = length(&offsets).min(demand.records + demand.slack);
-            // A record that crashes its members must not take its neighbours with it (KAFKA-17541).
-            // From half the limit on, records go in smaller fetches, and the last time alone.
+            // Isolate a record that may be crashing its consumers, so that its neighbours do not
+            // reach the delivery limit with it (KAFKA-17541). Once a record has had half of its
+            // allowed deliveries, it is sent in smaller fetches. For its last delivery it is sent
+            // alone.
             let delivery = count.saturating_add(1);
             let is_suspect = count > 0 && count >= limit - limit / 2;
             if taken <= 0 || is_suspect && demand.has_acquired {
@@ -282,8 +284,8 @@ impl Window {
         self.settle();
     }
 
-    /// Starts the locks of an acquisition anew at `sent_at`. Without that time, or if the holder
-    /// has lost some of the records, it undoes the acquisition and returns false.
+    /// Restarts the lock timers of an acquisition at `sent_at`. If `sent_at` is `None`, or if the
+    /// holder has lost some of the records, it undoes the acquisition instead and returns false.
     #[cfg(feature = "tokio")]
     pub(crate) fn conclude(
         &mut self,
@@ -364,7 +366,7 @@ impl Window {
         length(&offsets).unsigned_abs()
     }
 
-    /// Returns the number of offsets.
+    /// Gives up the records at these offsets, and returns their number.
     fn give_up(&mut self, offsets: Range<i64>, lock: Lock, reason: ArchiveReason) -> u64 {
         if !self.keeps_dead_letters {
             return self.finish(offsets);
@@ -374,7 +376,7 @@ impl Window {
         length(&offsets).unsigned_abs()
     }
 
-    /// Returns the number of offsets.
+    /// Marks the offsets as finished, and returns their number.
     fn finish(&mut self, offsets: Range<i64>) -> u64 {
         let records = length(&offsets);
         self.spans.set(offsets, State::Finished(records));
@@ -395,7 +397,8 @@ impl Window {
 
     /// Records the leader epoch of the next unread batch.
     fn note_epoch(&mut self, epoch: LeaderEpoch) {
-        // Until the first read, the epoch of the leader or of the reset stands in.
+        // Drop any later epoch. Until the first read, the list holds the epoch of the leader or of
+        // the reset as a placeholder.
         self.epochs.retain(|(known, _)| *known <= epoch);
         if self.epochs.last().is_none_or(|(last, _)| *last < epoch) {
             if self.epochs.len() == MAX_EPOCHS {

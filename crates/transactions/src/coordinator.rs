@@ -132,8 +132,9 @@ impl<T> Core<T> {
 
     /// Takes a request.
     ///
-    /// A verification that the applied state confirms needs no entry. That state may be stale, but a
-    /// transaction can end right after any answer, and the partition detects both by its markers.
+    /// A verification that the applied state confirms needs no Raft entry. That state may be stale,
+    /// which is no worse than a transaction that ends right after the response. The partition
+    /// detects both cases by its markers.
     pub(crate) fn request(&mut self, view: View<'_>, op: Op, caller: T) {
         if self.is_leading
             && let Op::Act {

@@ -194,8 +194,8 @@ pub struct ProducerRecord {
     pub id: TransactionalId,
     /// The producer that may use it. No producer holds the highest epoch.
     pub producer: Producer,
-    /// The producer before the epoch last rose, if that was the same instance. It may repeat the
-    /// request whose response it has missed.
+    /// The producer id and epoch before the epoch last rose, if the same producer instance raised
+    /// it. That producer may repeat the request whose response it has missed.
     pub(crate) previous: Option<Producer>,
     /// The number of the open transaction, or else of the last one.
     pub(crate) number: TransactionNumber,

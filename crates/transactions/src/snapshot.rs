@@ -16,7 +16,7 @@ use crate::state::TransactionsState;
 
 /// The version of the header of a state that tracks starts.
 const WITH_STARTS: u8 = VERSION + 1;
-/// The same, once an id was removed early.
+/// The version of the header of a state from which an id was removed early.
 const WITH_FENCE: u8 = VERSION + 2;
 /// The maximum size of a record. It fits the three largest transactions that an id can have.
 const MAX_RECORD_BYTES: u32 = 32 * 1024 * 1024;

@@ -46,8 +46,11 @@ impl GroupCoordinator {
             beat.make_mut().owned = None;
         }
         let mut trial = self.trial(view, &beat);
-        if let (Ok(changes), Some(member)) = (&mut trial, member) {
-            *changes &= !self.repeats_a_grant(member, &beat, *changes);
+        if let (Ok(changes), Some(member)) = (&mut trial, member)
+            && self.repeats_a_grant(member, &beat, *changes)
+        {
+            // Do not propose the change yet. The response first repeats the current assignment.
+            *changes = false;
         }
         // A join that the applied state rejects may still succeed below.
         if trial.is_ok() || beat.epoch == Epoch::JOIN && member.is_none() {
@@ -289,7 +292,8 @@ impl GroupCoordinator {
         let settled = match (own.heartbeat_interval, own.session_timeout) {
             (None, None) => usual,
             (Some(interval), Some(_)) => interval,
-            // One setting alone must not let the sessions of live members expire.
+            // If the group overrides only one of the two settings, shorten the interval so that the
+            // sessions of live members do not expire.
             (interval, session) => {
                 let session = session.unwrap_or(config.consumer_session_timeout);
                 let interval = interval.unwrap_or(usual);

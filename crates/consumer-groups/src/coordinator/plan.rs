@@ -196,8 +196,9 @@ impl GroupCoordinator {
         let local = self.groups.get(group.id());
         let viewers = local.map_or(Viewers::NONE, |local| &local.viewers);
         if !viewers.are_known(consumer, view.topics) {
-            // A guess would rebalance the group after each failover. The member's next heartbeat
-            // repeats this check, and its removal causes a new target assignment.
+            // Skip the check while a member's viewer is unknown, because a guess would rebalance
+            // the group after each failover. The member's next heartbeat repeats this check, and
+            // its removal causes a new target assignment.
             return;
         }
         // Also check groups that already await a target assignment. One in flight is based on

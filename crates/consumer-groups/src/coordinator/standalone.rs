@@ -46,7 +46,8 @@ impl GroupCoordinator {
             return;
         }
         let op = match op {
-            // Every release knows `Expire`, which also deletes a group that has nothing left.
+            // Without the extensions, propose the deletion as `Expire`, which every release knows.
+            // That also deletes a group that has nothing left.
             Op::RemoveOffsets {
                 group,
                 epoch,

@@ -1,7 +1,7 @@
 //! Limits each member's subscription pattern to the topics that the member may describe.
 //!
-//! Who a member is stays out of the replicated state, because every heartbeat tells it again. After
-//! a failover it is unknown until the member's next heartbeat. Until then, the member's pattern
+//! A member's user and host are not replicated, because every heartbeat supplies them again. After
+//! a failover they are unknown until the member's next heartbeat. Until then, the member's pattern
 //! matches only the topics that its target assignment already has.
 
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ impl Viewer {
 pub(super) enum Scope<'a> {
     All,
     Of(&'a Viewer),
-    /// Those in the target assignment of this member, whose viewer is unknown.
+    /// The topics in the target assignment of this member, whose viewer is unknown.
     TargetOf(&'a MemberId),
 }
 

@@ -204,7 +204,8 @@ impl Task {
     }
 
     fn end(&self) {
-        // A callback that runs in the task cannot wait for it.
+        // Skip this if the call comes from the task itself, as from a callback, because the task
+        // cannot wait for its own end.
         if tokio::task::try_id() != Some(self.handle.id())
             && let Some(work) = self.work.upgrade()
         {

@@ -109,7 +109,8 @@ pub struct ConsumerGroup {
     /// For each topic and partition index: the owner's `ConsumerMember::slot`, or 0 if it has no
     /// owner.
     owners: RedBlackTreeMapSync<TopicId, Arc<Vec<u32>>>,
-    /// Empty, or has an entry for each member.
+    /// The epochs at which each member received its partitions. The map is either empty or has an
+    /// entry for every member.
     granted: RedBlackTreeMapSync<MemberId, AssignmentEpochs>,
     subscriptions: Subscriptions,
     /// The members that the current operation has removed.

@@ -31,7 +31,7 @@ pub(crate) struct StagedOffset {
 impl StagedOffset {
     fn tally(&self, group: &GroupId) -> Tally {
         let mut tally = Tally::of(digest::Kind::StagedOffset, &(group, self));
-        // It is in two maps.
+        // Count the overhead twice, because a staged offset is stored in two maps.
         tally.bytes += RECORD_OVERHEAD_BYTES;
         tally
     }

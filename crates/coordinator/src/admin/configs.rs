@@ -70,7 +70,7 @@ impl ClusterCoordinator {
             .check_configs(resource, change, default_min_isr)?)
     }
 
-    /// Waits briefly for metadata level 4 if no registered broker stands in its way, as in a new
+    /// Waits briefly for metadata level 4 if every registered broker supports it, as in a new
     /// cluster. Returns what is left of `deadline`.
     pub(super) async fn wait_for_due_overrides(&self, deadline: Duration) -> Duration {
         let is_due = || {
@@ -84,7 +84,7 @@ impl ClusterCoordinator {
         }
         let raised = async { while is_due() && states.changed().await.is_ok() {} };
         let wait = tokio::time::timeout(MAX_RAISE_WAIT.min(deadline / 2), raised);
-        // Without the raise, the older commands still work.
+        // A timeout is not an error: without the higher level, the older commands still work.
         wait.await.unwrap_or_default();
         deadline.saturating_sub(self.now().since(started))
     }

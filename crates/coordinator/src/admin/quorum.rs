@@ -102,7 +102,8 @@ fn local_status(node: &ClusterCoordinator) -> Result<QuorumStatus, RpcError> {
         let (matched, silent_for) = if raft_id == own.raft_id {
             (status.last_log, Some(Duration::ZERO))
         } else {
-            // The status may be older than the membership, and no member is ahead of the leader.
+            // Cap the member's progress at the leader's last entry. The status may be older than
+            // the membership, and no member is ahead of the leader.
             let matched = membership.matched.get(&raft_id).copied();
             let silent_for = membership.silent_for.get(&raft_id).copied();
             (matched.min(status.last_log), silent_for)

@@ -71,7 +71,8 @@ impl ClusterCoordinator {
             if let Some((topic, options)) = self.below_level_4(topic, &configs)? {
                 let command = |spec: TopicSpec| spec.into_command(options.clone());
                 let id = self.create(&topic, deadline, &command).await?;
-                // If the level has risen meanwhile, overrides that equal the default can be kept.
+                // If the metadata level has risen meanwhile, store the configs as overrides too.
+                // Those that equal the default would otherwise be lost.
                 if !configs.is_empty() && self.cluster_state().level() >= MetadataLevel::FOURTH {
                     let (topic, change) =
                         (ConfigResource::Topic(id), ConfigChange::setting(configs));
@@ -150,7 +151,7 @@ impl ClusterCoordinator {
             .await
             .map_err(|_| CoordinatorError::NotYet)??;
         let state = self.cluster_state();
-        // From level 4 on, the state machine checks this.
+        // Check for a colliding topic name. From level 4 on, the state machine does this itself.
         if state.level() < MetadataLevel::FOURTH && state.topic(&topic.name).is_none() {
             state.check_collision(&topic.name)?;
         }

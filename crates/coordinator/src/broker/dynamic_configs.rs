@@ -58,7 +58,8 @@ impl DynamicConfigs {
         }
     }
 
-    /// Turns retention on only now that the logs have their new limits.
+    /// Turns retention on for the topics that use it. This comes after the update, so that the logs
+    /// already have their new limits.
     pub(super) fn after_update(&self, replication: &ReplicationManager) {
         for (topic, config) in self.cleanup.iter().filter(|(_, config)| config.delete) {
             replication.set_cleanup(*topic, *config);

@@ -51,7 +51,7 @@ impl DiskInventory {
         held.filter(|id| self.is_missing(id)).collect()
     }
 
-    /// Whether the disk has never had a log, as that of a node that was replaced.
+    /// Whether the disk has never had a log, as is the case after a node was replaced.
     pub(crate) fn is_new(&self) -> bool {
         self.remembered.is_none() && self.partitions.is_empty() && self.short.is_empty()
     }
@@ -63,8 +63,9 @@ impl DiskInventory {
     /// The partitions whose logs were deleted, or may have been replaced by an older copy. Such a log
     /// may lack whole epochs.
     ///
-    /// In an older directory, any log may lack its latest records. A partition's only replica is
-    /// spared unless it is short, because no other could supply them.
+    /// If the whole log directory is an older copy, any log may lack its latest records, so all are
+    /// listed. The exception is a partition's only replica, because no other replica could supply
+    /// the records. It is listed only if its log is short.
     pub(crate) fn rolled_back(&self, broker: BrokerId, state: &ClusterState) -> Vec<PartitionId> {
         let is_rolled_back = |p: &&PartitionState| {
             if self.is_older_copy && p.replicas.len() > 1 {
@@ -99,7 +100,8 @@ pub(crate) async fn take(
     let logs = logs.clone();
     let inventory = blocking::outlast_shortage(io, "rivven-recovery", move || {
         let partitions: BTreeSet<PartitionId> = logs.store().list()?.into_iter().collect();
-        // The checkpoint is not replaced before the broker has registered.
+        // Read the high-watermark checkpoint of the previous process. It is not replaced before the
+        // broker has registered.
         let mut short = logs.committed_offsets()?;
         let mut unclean = Vec::new();
         for partition in &partitions {
@@ -113,7 +115,8 @@ pub(crate) async fn take(
                     unclean.push(*partition);
                     end
                 }
-                // The log has lost nothing, and the next start can open it.
+                // A shortage fails the start. The log has lost nothing, and the next start can open
+                // it.
                 Err(error) if error.is_shortage() => return Err(error.into()),
                 Err(error) => {
                     tracing::error!(%partition, %error, "a log cannot be opened: reporting its records as lost");

@@ -18,7 +18,8 @@ const BUILT_IN_DIR: &str = "logs";
 /// Holds the checkpoint and the kept records of a node that uses the application's store. Its
 /// presence marks the data directory as such a node's.
 const EXTERNAL_DIR: &str = "external-logs";
-/// A file in the built-in store, from the node's first registration on.
+/// The name of a file that the built-in store has from the node's first registration on. Its
+/// presence shows that the data directory uses that store.
 const BUILT_IN_MARK: &str = "shutdown";
 
 /// A log store that the application supplies.

@@ -45,7 +45,8 @@ pub(crate) struct AlterPartitions {
 }
 
 impl PartitionController for AlterPartitions {
-    /// The reconciler deletes the log once the metadata shows that it is not needed.
+    /// Keeps the corrupt log. The reconciler deletes it once the metadata shows that it is not
+    /// needed.
     fn before_repair(&self, partition: PartitionId) -> Result<(), rivven_core_types::LogError> {
         let kept = self.segments.kept();
         kept.keep_corrupt(partition, self.clock.wall()).map(drop)

@@ -17,7 +17,8 @@ pub(crate) struct ProducerIds {
     // The lock is deliberately held during the proposal: one block is allocated at a time, and
     // concurrent callers take their ids from it.
     block: Mutex<Range<i64>>,
-    /// Whether a recovery has yet to move the producer ids.
+    /// Whether a recovery from a lost quorum has yet to move the producer ids past those that may
+    /// have been issued.
     is_recovering: Box<dyn Fn() -> bool + Send + Sync>,
 }
 

@@ -66,12 +66,13 @@ fn fate(
             None => Fate::SetAsideUntilRestart,
         });
     };
-    // Without a leader, the other replicas may be lost.
+    // Keep the log while the partition has no leader, because the other replicas may be lost.
     if partition.is_replica(me) || partition.leader.is_none() {
         return Ok(Fate::Stay);
     }
-    // The log may have records that an unclean election has lost since, or that were written after
-    // restored metadata was backed up.
+    // Delete the log only if it is certainly obsolete. It may hold records that a later unclean
+    // election has lost. If the metadata was restored from a backup, it may also hold records that
+    // were written after that backup.
     let removed_in = state.replica_removed_in(&id, me);
     let is_obsolete = state.last_unclean_election(&id) < removed_in && last_epoch()? < removed_in;
     Ok(if is_obsolete {
@@ -165,7 +166,8 @@ impl Reconciler {
         Ok(found)
     }
 
-    /// Holds back metadata updates meanwhile, so that replication opens none of these logs.
+    /// Reconciles these logs. Metadata updates wait meanwhile, so that replication opens none of
+    /// them.
     async fn step(&self, partitions: Vec<PartitionId>) -> Result<(), CoordinatorError> {
         let fed = Arc::clone(&self.fed).lock_owned().await;
         self.blocking(move |this| {
@@ -174,7 +176,7 @@ impl Reconciler {
             };
             let closed = partitions.into_iter();
             let closed = closed.filter(|id| this.replication.status(*id).is_none());
-            // A failure does not keep the others from their turn.
+            // Continue with the other logs after a failure, and return the first error.
             let mut outcome = Ok(());
             for id in closed {
                 let next = this.reconcile(id, state);
@@ -214,7 +216,8 @@ impl Reconciler {
         if kept.is_empty() {
             return Ok(kept);
         }
-        // Metadata from before the listing could show a corrupt replica as in sync.
+        // Read the metadata after listing the logs. Earlier metadata could still show a corrupt
+        // replica as in sync.
         let state = self.fed.lock().await.clone().unwrap_or_default();
         self.blocking(move |this| this.delete_due(kept, &state))
             .await
@@ -244,7 +247,8 @@ impl Reconciler {
             tracing::warn!(path = %log.path.display(), is_disk_full, "deleted records that were kept for an operator");
         }
         for log in kept.iter().filter(|log| replaced(log) == Replaced::Copied) {
-            // An offline status may still be that of the corrupt log itself.
+            // Ignore an offline status, which may still be that of the corrupt log and not of its
+            // replacement.
             let status = self.replication.status(log.partition);
             if let Some(new) = status.filter(|status| status.offline_reason.is_none()) {
                 self.logs

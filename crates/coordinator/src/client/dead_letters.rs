@@ -154,7 +154,8 @@ fn letters(
 }
 
 impl DeadLetters for DeadLetterTopics {
-    /// A group that reads its own dead-letter topic must not copy those records in a circle.
+    /// Whether the group has a dead-letter topic for the records of `topic`. It has none for the
+    /// dead-letter topic itself, whose records would otherwise be copied in a circle.
     fn is_enabled(&self, group: &str, topic: TopicId) -> bool {
         let state = self.0.node.cluster_state();
         let name = config(&state, &ConfigResource::Group(group.to_owned()), TOPIC_NAME);

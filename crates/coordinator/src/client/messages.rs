@@ -50,7 +50,8 @@ pub(crate) enum FetchRequest {
     Slice { from: FetchFrom, max_bytes: u32 },
 }
 
-/// The body of `CLIENT_FETCH`. A node that ignores it is too old to have transactions.
+/// Encodes the isolation level as the body of `CLIENT_FETCH`. A node that ignores the body is too
+/// old to have transactions.
 pub(super) const fn encode_isolation(isolation: IsolationLevel) -> Bytes {
     match isolation {
         IsolationLevel::ReadUncommitted => Bytes::new(),
@@ -99,7 +100,7 @@ pub(crate) type FetchReply = Vec<Result<FetchedSlice, Refusal>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FetchedSlice {
     pub(crate) log_start: Offset,
-    /// The last stable offset instead, with `read_committed`.
+    /// The high watermark or, with `read_committed`, the last stable offset.
     pub(crate) high_watermark: Offset,
     /// How many bytes of the body belong to this partition.
     pub(crate) length: u32,

@@ -321,7 +321,8 @@ pub(super) struct Draft {
     bytes: usize,
 }
 
-/// The records' positions in the caller's order, from the places and the base offset of each draft.
+/// The records' positions, in the caller's order. Each item of `written` is a partition, the
+/// indexes of its records in the caller's list, and the offset of its first record.
 pub(super) fn positions(
     written: impl IntoIterator<Item = (PartitionId, Vec<usize>, Offset)>,
 ) -> Vec<RecordPosition> {

@@ -85,7 +85,8 @@ impl Client {
 pub struct ShareConsumer {
     member: Arc<Member>,
     inbox: Arc<Inbox>,
-    /// It holds at most one message for each record, and one for each renewal.
+    /// The channel to the consumer's task. It is bounded in effect, because it holds at most one
+    /// message for each record and one for each renewal.
     settlements: mpsc::UnboundedSender<Settlement>,
     task: JoinHandle<Result<(), ClientError>>,
     max_poll_records: u32,

@@ -27,8 +27,8 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 /// Minimum interval between two shared polls at one leader, unless the first is full. With
 /// [`MAX_WAIT`] it bounds how many are in flight.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a poll at least gathers positions, so that the consumers of one that has ended stay
-/// together.
+/// The minimum time for which a poll gathers positions before it is sent, so that the consumers of
+/// a finished poll share the next one too.
 const GATHER: Duration = Duration::from_millis(2);
 
 /// The long polls of this node at other nodes.
@@ -43,7 +43,8 @@ struct SharedPoll {
     send_at: Instant,
     /// `None` once the poll is sent.
     positions: Mutex<Option<BTreeSet<FetchFrom>>>,
-    /// The positions at which nothing has happened, once the poll has ended. None is idle if it failed.
+    /// The positions that had neither records nor an error, once the poll has ended. The set is
+    /// empty if the poll failed.
     idle: watch::Receiver<Option<BTreeSet<FetchFrom>>>,
 }
 

@@ -1,7 +1,7 @@
 //! Notices a data directory that is deleted, moved or replaced while the node runs.
 //!
-//! Writes to open files go on succeeding then, although no restart would find them. Writes by path
-//! would be worse: in a restored copy, they would erase the evidence that it is older.
+//! Writes to open files still succeed in that case, although no restart would find them. Writes by
+//! path would be worse: in a restored copy, they would erase the evidence that the copy is older.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ struct Anchor {
     path: PathBuf,
     /// `None` if only the path's existence is checked.
     file: Mutex<Option<Arc<dyn VfsFile>>>,
-    /// Whether it has been there. A new log store writes its first file only later.
+    /// Whether the path has existed at some time. A new log store writes its first file only after
+    /// the start.
     was_seen: AtomicBool,
 }
 
@@ -54,7 +55,7 @@ impl AnchoredVfs {
             let file = file.filter(|file| matches!(file.is_at(&path), Ok(Some(_))));
             (path, file)
         };
-        // The node replaces these files itself.
+        // Check only that these files exist, because the node replaces them itself.
         let replaced = ["IDENTITY", "logs/shutdown"].map(|name| (data_dir.join(name), None));
         let anchor = |(path, file): (PathBuf, _)| {
             let was_seen = AtomicBool::new(self.vfs.exists(&path)?);

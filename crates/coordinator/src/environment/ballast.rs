@@ -1,9 +1,9 @@
-//! The ballast: a file that holds disk space back for the moment when no other is left.
+//! The ballast: a file that reserves disk space for the time when the disk is full.
 //!
-//! Freeing space takes small writes first: a Raft entry, a log's new start offset, a cleaned
-//! segment. So does a start. [`BallastVfs`] repeats a write that finds the disk full after shrinking
-//! the ballast. It shrinks it in small steps, because another program may be filling the disk.
-//! New records never get this space.
+//! Freeing space needs small writes first, such as a Raft entry, a log's new start offset or a
+//! cleaned segment. Starting the node needs some too. [`BallastVfs`] repeats a write that finds the
+//! disk full after shrinking the ballast. It shrinks it in small steps, because another program may
+//! be filling the disk. New records never get this space.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -52,7 +52,8 @@ impl Ballast {
     /// Returns whether it has freed anything.
     fn shrink(&self, bytes: u64) -> bool {
         let held = lock(&self.file);
-        // A start writes before it has locked the directory.
+        // Open the file here if it is not held yet, because a starting node writes before it has
+        // locked the directory.
         let open = || {
             self.vfs
                 .open(&self.dir.join(FILE_NAME), OpenMode::ReadWrite)

@@ -132,7 +132,8 @@ impl StateMachine for Machine {
         let before = self.others_applied();
         let results = batch.iter().map(|entry| self.apply_entry(entry));
         let results = results.collect::<Result<_, _>>()?;
-        // The offsets come first, so that whoever sees a decision also sees them.
+        // Publish the offsets first, so that a reader that sees a transaction's decision also sees
+        // its offsets.
         if !batch.is_empty() {
             self.groups.publish();
         }

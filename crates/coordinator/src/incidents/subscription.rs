@@ -18,7 +18,8 @@ use super::incident::IncidentRecord;
 pub enum IncidentEvent {
     /// The next incident.
     Raised(IncidentRecord),
-    /// The node no longer keeps the next so many incidents, because of later ones of their kinds.
+    /// This many incidents were skipped. The node no longer keeps them, because later incidents of
+    /// the same kinds have displaced them.
     Missed(u64),
 }
 

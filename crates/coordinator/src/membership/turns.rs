@@ -1,7 +1,8 @@
-//! Makes the changes of the members take turns, and admits all waiting nodes in one of them.
+//! Runs membership changes one at a time, and admits all waiting nodes in a single change.
 //!
-//! Raft refuses a change while another is uncommitted, and one that comes between the two steps of
-//! a change of the voters makes that one fail. Each change also sends all members to all members.
+//! Raft refuses a change while another is uncommitted. A change of the voters has two steps, and
+//! fails if another change comes between them. Each change also sends the whole member list to
+//! every member, so fewer changes are cheaper.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -66,7 +67,8 @@ impl Turns {
         if members.members().any(|m| m.raft_id == learner.raft_id) {
             return Ok(true);
         }
-        // A node whose name is taken gets its refusal in its own turn.
+        // Leave out a waiting node whose name is taken. Its own request is refused when its turn
+        // comes.
         let is_free = |other: &Arc<Member>| {
             other.name != learner.name && members.members().all(|m| m.name != other.name)
         };

@@ -1,8 +1,8 @@
 //! Looks after the nodes of this process to which the application has no handle.
 //!
-//! Such a node is a *stray*. One whose start was cancelled or given up stops in the background. Any
-//! other runs on until a new start takes its place. A start waits for the strays that are in its way,
-//! because a `Drop` cannot wait for them.
+//! Such a node is a *stray*. A stray whose start was cancelled or given up stops in the background.
+//! Any other stray keeps running until a new start takes its place. A start waits for the strays
+//! that are in its way, because a `Drop` cannot wait for them.
 
 use std::future::poll_fn;
 use std::path::PathBuf;
@@ -75,7 +75,7 @@ pub(crate) async fn start(
         start: Some(start),
     };
     let started = poll_fn(|cx| {
-        // It is taken out, so that a start that has panicked is not resumed.
+        // Take the future out while it is polled, so that a start that has panicked is not resumed.
         let Some(mut start) = unfinished.start.take() else {
             return std::task::Poll::Pending;
         };
@@ -133,7 +133,8 @@ fn in_background(place: Place, control: &Handle, stop: BoxFuture<'static, ()>) {
     let mut stopping = lock(&STOPPING);
     stopping.retain(|(_, stopped)| stopped.has_changed().is_ok());
     stopping.push((place, stopped));
-    // A runtime that has shut down drops the task at once, and that may drop another node.
+    // Release the lock before spawning. A runtime that has shut down drops the task at once, and
+    // that may drop another node.
     drop(stopping);
     control.spawn(async move {
         stop.await;

@@ -23,7 +23,7 @@ pub(crate) struct Lifecycle {
     stopped: watch::Sender<bool>,
     released: AtomicBool,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// The aborted tasks that nobody has seen end yet.
+    /// The aborted tasks whose end has not been awaited yet.
     ending: tokio::sync::Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -55,7 +55,8 @@ impl Lifecycle {
     /// Takes a box, so that tokio's task code is compiled once for all tasks.
     fn spawn_on(&self, runtime: &Handle, task: BoxFuture<'static, ()>) {
         let mut tasks = lock(&self.tasks);
-        // A task that is being aborted runs until its next await, and may get here.
+        // Spawn nothing after the stop. A task that is being aborted runs until its next await, and
+        // may still call this.
         if !self.is_stopped() {
             tasks.push(runtime.spawn(self.hooks.hold(task)));
         }

@@ -332,7 +332,8 @@ fn admit(peer: &PeerIdentity, command: &[u8], state: &ClusterState) -> Result<()
         let reason = format!("{} must not propose this command", peer.name);
         return Err(ProposeReply::Forbidden { reason });
     }
-    // An earlier build does not check this before it forwards the command.
+    // Check the new cluster defaults here too, because an earlier build forwards the command
+    // without checking them.
     if let Command::AlterConfigs {
         resource: ConfigResource::Cluster,
         change,

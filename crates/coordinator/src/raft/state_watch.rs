@@ -58,7 +58,8 @@ impl StateWatch {
         self.sender.send_if_modified(|newest| {
             let is_newest = state.applied() >= newest.applied();
             if is_newest {
-                // This comes first: whoever sees a new topic must also see the ACLs before it.
+                // Publish the security state first, so that a reader that sees a new topic also
+                // sees the ACLs that were created before it.
                 if !Arc::ptr_eq(newest.security(), state.security()) {
                     self.security.send_replace(Arc::clone(state.security()));
                 }

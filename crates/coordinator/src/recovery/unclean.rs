@@ -194,7 +194,8 @@ impl UncleanRecovery {
         };
         match self.proposer.commit(&command, PROPOSE_DEADLINE).await {
             Ok(committed) => {
-                // The operator knows that a backup lacks the records that came after it.
+                // Report no incident if an operator has restored all these replicas, and so knows
+                // that the backups lack later records.
                 if !partition.last_known_isr.iter().all(|b| marked.contains(b)) {
                     report_recovery(&committed.result, &self.state.current(), &self.incidents);
                 }
@@ -308,7 +309,7 @@ impl UncleanRecovery {
             return self.claims(request);
         }
         let mut call = messages::request(RpcKind::LOG_CLAIMS, request, CALL_DEADLINE)?;
-        // Asks for `ClaimsReply::is_marked`.
+        // A request with a body asks the broker to send `ClaimsReply::is_marked`.
         call.body = messages::encode(&())?;
         let response = self.rpc.call(&name, call).await?;
         ClaimsReply::from_response(&response)

@@ -17,7 +17,8 @@ const TICK: Duration = Duration::from_secs(5);
 const TICKS_PER_MINUTE: u64 = 12;
 /// For how many samples a rebalance counts.
 const REBALANCE_TICKS: u64 = 10 * TICKS_PER_MINUTE;
-/// An epoch that rises by more has been renewed by a recovery.
+/// The largest rise of a group's epoch that counts as rebalances. A larger rise comes from a
+/// recovery.
 const MAX_EPOCH_STEP: u64 = 10_000;
 
 /// What a group has done lately. Only voters know it.
@@ -125,7 +126,8 @@ impl Trails {
                 (id.to_owned(), trail)
             });
             let last = std::mem::replace(&mut trail.position, position);
-            // The first offset in a partition is no progress, and neither is a reset to the past.
+            // Count only real progress. The first offset committed in a partition does not count,
+            // and neither does a reset to an earlier offset.
             let records = (position.offsets.checked_sub(last.offsets))
                 .filter(|records| *records > 0 && position.partitions == last.partitions);
             let epochs = u64::try_from(i64::from(position.epoch) - i64::from(last.epoch));
@@ -210,7 +212,8 @@ pub(crate) async fn follow(node: ClusterCoordinator) {
         tokio::time::sleep(TICK).await;
         let trails = &mut *lock(node.trails());
         if !node.session().is_active() {
-            // What the node catches up on has happened earlier.
+            // Forget the samples while the node catches up, because the changes that it applies
+            // happened earlier.
             (trails.groups, trails.hash) = (BTreeMap::new(), 0);
             continue;
         }

@@ -7,7 +7,7 @@ use rivven_metadata::security::{MAX_ACLS, MAX_QUOTA_ENTITIES, MAX_USERS};
 
 use crate::node::ClusterCoordinator;
 
-/// About so many names are looked at to find the largest user.
+/// The approximate number of names that are sampled to find the largest user.
 const MAX_SAMPLES: usize = 10_000;
 
 /// What a limit on replicated state counts.
@@ -44,7 +44,8 @@ pub struct BudgetReport {
     pub largest: Option<(String, usize)>,
 }
 
-/// Takes every so many of the `count` items, each a name with a weight.
+/// Returns the name or name pattern with the largest total weight, and its share in percent. It
+/// examines an evenly spaced sample of the `count` items, each of which is a name with a weight.
 fn largest<N: AsRef<str>>(
     count: usize,
     items: impl Iterator<Item = (N, usize)>,

@@ -285,7 +285,8 @@ impl Received {
                     }
                 }
             }
-            // The sender or this node lags behind the metadata. Get those logs again.
+            // Advance the cursor only if every log was accepted. Otherwise the sender or this node
+            // lags behind the metadata, and the logs are requested again.
             if is_complete {
                 self.cursors.insert(name, seen);
             }

@@ -25,7 +25,8 @@ pub struct Evidence {
     pub settings: Vec<(String, String)>,
 }
 
-/// Something that fails. The node words it, so that an older build can show a newer kind.
+/// A fault of the node. The node writes the texts itself, so that an older build can display a
+/// newer kind of fault.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FaultReport {
@@ -105,13 +106,14 @@ impl Evidence {
 pub enum Blame {
     /// The request is wrong or not allowed.
     Client,
-    /// The cluster's, if it lasts longer than a change of leader.
+    /// The cluster is at fault if the refusal lasts longer than a change of leader.
     Transient,
-    /// The cluster's.
+    /// The cluster is at fault.
     Cluster,
 }
 
-/// What a client wants. Being served in one way does not make up for a refusal of another.
+/// The kind of service that a client asks for. A success in one kind does not cancel a refusal in
+/// another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Service {

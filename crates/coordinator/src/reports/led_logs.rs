@@ -6,8 +6,8 @@ use rivven_core_types::PartitionId;
 
 use super::LogReport;
 
-/// A log that seems unchanged is read again in every so many scans. Its start offset and leader
-/// epoch can change while its size does not.
+/// A log that seems unchanged is still read once in this many scans, because its start offset and
+/// leader epoch can change while its size does not.
 const FULL_SCAN_PERIOD: u64 = 16;
 
 #[derive(Debug)]

@@ -29,7 +29,8 @@ type Details = (Vec<u8>, Vec<Option<GroupActivity>>, Vec<(String, u64)>);
 /// third for the [`Evidence`]. The hash of the sender's settings may follow, and then a byte for the
 /// [`TransactionsReport`] and one for the [`Details`]. A build ignores the bytes that it does not know.
 const WANTS_ALL: &[u8] = &[1, 1, 1];
-/// No access report starts with this byte, which would be its number of open listeners.
+/// The byte that announces the remarks where an access report could stand. No access report starts
+/// with this byte, which would be its number of open listeners.
 const REMARKS_FOLLOW: u8 = 127;
 
 /// The body of a request for all parts. The response leaves out settings that have this hash.
@@ -84,7 +85,8 @@ impl ReportReply {
                 if hash.starts_with(&evidence.settings_hash()) {
                     evidence.settings.clear();
                 }
-                // A report that is too long would make the node look like another build.
+                // Leave the evidence out if the report is too long with it. A failed response would
+                // make the node look like another build.
                 messages::encode(&(older, evidence)).or_else(|_| messages::encode(&older))
             }
             ([1, ..], Some(access)) => messages::encode(&(self, access)),

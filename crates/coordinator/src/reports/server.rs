@@ -42,14 +42,15 @@ const OFFSET_BYTES: usize = 32;
 /// What a node keeps between requests for its report.
 #[derive(Debug, Default)]
 pub(super) struct ReportServer {
-    /// Random, because a restored data directory repeats boot ids.
+    /// A random value for this process. The boot id is not enough, because a restored data
+    /// directory repeats boot ids.
     salt: OnceLock<u64>,
     /// The led logs, and when they were last scanned.
     logs: Mutex<(LedLogs, Option<MonoTime>)>,
     disk: Arc<DiskSpace>,
     client_port: Mutex<ClientPortReport>,
     access: Mutex<Option<AccessReport>>,
-    /// With the hash of its settings.
+    /// The program's evidence, with the hash of the settings in it.
     evidence: Mutex<Option<(Evidence, [u8; 8])>>,
     rejected_peers: Mutex<Vec<NodeName>>,
 }
@@ -181,7 +182,8 @@ fn changed_logs(
 
 fn log_report(replication: &ReplicationManager, id: PartitionId) -> Option<LogReport> {
     let status = replication.status(id)?;
-    // The log may have grown between the two calls.
+    // Use the markers only if they end at this status's log end. The log may have grown between the
+    // two calls.
     let markers = replication.trailing_markers(id);
     let markers = markers.filter(|markers| markers.end == status.log_end);
     let markers = markers.map_or(0, |markers| markers.end.since(markers.start));

@@ -85,7 +85,8 @@ impl ShareCatalog for Catalog {
         partitions: Vec<PartitionId>,
     ) -> BoxFuture<'_, Result<BTreeMap<PartitionId, LeaderEpoch>, ShareError>> {
         Box::pin(async move {
-            // With an outdated epoch, the group would go back to where that epoch has ended.
+            // Wait for current metadata. With an outdated leader epoch, the group would go back to
+            // the offset at which that epoch ended.
             let barrier = self.metadata.read_barrier(BARRIER_DEADLINE).await;
             barrier.map_err(|_| ShareError::Unavailable)?;
             let cluster = self.cluster.current();
@@ -160,7 +161,7 @@ impl LogReader for Logs {
 impl PartitionLogs for Logs {
     #[cfg(any(test, feature = "record-codecs"))]
     fn decompress(&self, batch: &rivven_core_types::RecordBatch) -> Option<Vec<u8>> {
-        /// It runs on a thread that serves other requests too.
+        /// Limit the output, because this runs on a thread that also serves other requests.
         const MAX_BYTES: usize = 8 << 20;
         crate::codecs::decompress(batch.header().compression(), batch.payload(), MAX_BYTES).ok()
     }
@@ -192,7 +193,8 @@ impl PartitionLogs for Logs {
             let found = match position {
                 Position::End(isolation) => find(OffsetTarget::Latest, isolation).await?,
                 Position::Time(time, isolation) => {
-                    // The end comes first, so that no record arrives between the two unseen.
+                    // Look up the end before the timestamp, so that a record that arrives between
+                    // the two lookups is not skipped.
                     let end = find(OffsetTarget::Latest, isolation).await?;
                     find(OffsetTarget::Timestamp(time.0), isolation)
                         .await?

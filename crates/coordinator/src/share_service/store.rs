@@ -1,4 +1,5 @@
-//! The way from a partition leader to the coordinator of share groups, on this node or another.
+//! Routes a partition leader's requests to the coordinator of share groups, on this node or
+//! another.
 
 use std::sync::Arc;
 use std::time::Duration;

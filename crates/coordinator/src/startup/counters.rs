@@ -32,7 +32,8 @@ impl Found {
             .map(|(_, e)| *e)
             .max();
         let producer = self.producer.filter(|id| *id >= state.next_producer_id());
-        // A forgotten epoch proves that ids may have been forgotten too.
+        // If the metadata has lost a leader epoch, it may have lost producer ids too, so move both
+        // counters.
         let highest = producer.or_else(|| epoch.map(|_| state.next_producer_id()))?;
         Some(Counters::beyond(highest, epoch))
     }
@@ -75,7 +76,8 @@ async fn raise(node: ClusterCoordinator, found: Found) {
         }
     }
     loop {
-        // A follower may have fetched the batches of a new producer ahead of its metadata.
+        // Wait for current metadata, because a follower may have fetched a new producer's batches
+        // before it has applied the allocation of its id.
         if context
             .rafts
             .metadata()

@@ -48,7 +48,8 @@ pub(super) async fn register(
     if all.len() > reported.len() {
         local = session.register(&all).await;
     }
-    // An operator knows what a restored or a new disk lacks.
+    // Do not report a rollback after a marked restore or on a new disk. The operator already knows
+    // that records are missing.
     if !inner.generations.restore().is_restored() && !inventory.is_new() {
         report_rollback(inner, &rolled_back, &inventory.missing(local.id, &state)).await;
     }

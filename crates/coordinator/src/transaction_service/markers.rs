@@ -57,8 +57,8 @@ impl Markers {
         })
     }
 
-    /// Returns the partitions that are not known to be deleted. One that this node's metadata lacks
-    /// may also be new.
+    /// Removes the partitions that are known to be deleted. This first waits for current metadata,
+    /// because a partition that is missing from stale metadata may be new.
     async fn without_deleted(self, mut partitions: Vec<PartitionId>) -> Vec<PartitionId> {
         if self.metadata.read_barrier(self.timeout).await.is_ok() {
             let cluster = self.cluster.current();

@@ -139,7 +139,7 @@ impl Outbox {
             tokio::select! {
                 biased;
                 Some(()) = requests.next() => {}
-                // The tasks that are ready to run add their calls first.
+                // Yield, so that other runnable tasks can add their calls to the same request.
                 () = self.0.has_calls.notified() => tokio::task::yield_now().await,
             }
         }

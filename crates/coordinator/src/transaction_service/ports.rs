@@ -31,7 +31,8 @@ impl rivven_transactions::ProducerIds for NewProducerIds {
         let (this, local) = (self.clone(), self.session.borrow().local);
         Box::pin(async move {
             let next = this.ids.next(local?, &this.proposer, ALLOCATION_TIMEOUT);
-            // Callers take turns, so their timeouts would add up.
+            // Bound the whole wait. Callers allocate one at a time, so their timeouts would
+            // otherwise add up.
             let next = tokio::time::timeout(ALLOCATION_TIMEOUT, next);
             next.await.ok()?.ok()
         })

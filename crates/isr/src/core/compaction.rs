@@ -87,7 +87,8 @@ pub(super) fn read_records(
     };
     let mut rest = log.read(next, limit, max_bytes.saturating_sub(slice.bytes.len()))?;
     if first.record_count > 0 {
-        // Only decompression could tell whether one of its records is at or after `from`.
+        // Keep the first read's batches too. Only decompression could tell whether they have a
+        // record at or after `from`.
         rest.bytes = [slice.bytes, rest.bytes].concat().into();
     }
     Ok(rest)
@@ -108,8 +109,8 @@ impl PartitionReplica {
     ) -> Option<CleaningRequest> {
         let mut end = self.last_stable_offset(log);
         if end < self.high_watermark {
-            // The last stable record stays even if it is aborted, so that a `read_committed`
-            // consumer's read finds a record.
+            // Do not clean the last record below the last stable offset, even if it is aborted, so
+            // that a `read_committed` consumer's read finds a record.
             end = Offset::new(end.get() - 1).unwrap_or(Offset::ZERO);
         }
         let mut request = CleaningRequest::new(config, now, end);
@@ -117,8 +118,8 @@ impl PartitionReplica {
             _ if self.is_delayed() => return None,
             Role::Idle | Role::Offline(_) => return None,
             Role::Follower(_) => {}
-            // Tombstones wait for the followers that are alive, so that a copy is not restarted
-            // again and again.
+            // The leader keeps a tombstone until every eligible follower has fetched it. Otherwise
+            // a follower that is copying the log would have to restart again and again.
             Role::Leader(leader) => {
                 for (broker, remote) in leader.remotes.iter() {
                     if !view.ineligible.contains(&broker) {

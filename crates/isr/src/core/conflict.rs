@@ -1,15 +1,17 @@
 //! Protects committed records from a leader whose log was rolled back
 //! (`docs/decisions/0021-records-are-destroyed-only-on-evidence.md`).
 //!
-//! Truncation by epoch trusts the leader to have every committed record. A follower that would
-//! truncate below the highest high watermark that it has seen knows better. Unless an unclean
-//! election explains the difference, it keeps its log and says so in its fetches. The leader then
-//! resigns, unless that would give up records that were committed since.
+//! Truncation by epoch trusts the leader to have every committed record. A follower that would have
+//! to truncate below the highest high watermark that it has seen knows that the leader lacks some.
+//! Unless an unclean election explains the difference, the follower keeps its log and reports the
+//! conflict in its fetches. The leader then resigns, unless that would give up records that were
+//! committed since.
 //!
-//! A follower's high watermark lags, above all after a crash. So before it truncates a log that
-//! extends the leader's, it offers that log. A leader accepts if nothing has confirmed its own log
-//! since it was opened. While such an offer may still come, the leader gives no client a reason to
-//! move its position.
+//! A follower's high watermark lags, above all after a crash, so the follower may not know that its
+//! last records are committed. Before it truncates a log that extends the leader's, it therefore
+//! offers that log to the leader. The leader accepts if nothing has confirmed its own log since it
+//! was opened. While such an offer may still come, the leader gives no response that would make a
+//! client move its position.
 #![cfg_attr(
     not(feature = "tokio"),
     expect(dead_code, reason = "only the driver knows the unclean elections")
@@ -48,11 +50,13 @@ pub(crate) enum Offer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UncleanElections {
-    /// It does not record them, so followers always truncate to match their leader.
+    /// The controller does not record unclean elections, so followers always truncate to match
+    /// their leader.
     Unknown,
-    /// There was none, or this broker's replica has been in the ISR since the last one.
+    /// The partition has had no unclean election, or this broker's replica has been in the ISR
+    /// since the last one.
     Never,
-    /// The last one began this leader epoch.
+    /// The last unclean election began this leader epoch.
     Last(LeaderEpoch),
 }
 
@@ -81,13 +85,14 @@ pub enum LogConflict {
         holder: IsrMember,
         /// The followers whose logs match this one, and so lack the records too.
         lacking: Vec<BrokerId>,
-        /// Whether the records are known to be committed. If not, `holder` must lead next: its log
-        /// extends this one, which may well be complete.
+        /// Whether the records are known to be committed. If they are not, the resigned leader's
+        /// log may well be complete. `holder` must then lead next, because its log extends that
+        /// log.
         is_committed: bool,
     },
 }
 
-/// See [`PartitionReplica::precaution`].
+/// What a follower must do before it removes records. See [`PartitionReplica::precaution`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Precaution {
     /// An unclean election explains the loss. Keep a copy of the records from this offset on.
@@ -117,7 +122,8 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
     ) -> Option<Precaution> {
         if let FetchReply::OutOfRange { log_start, log_end } = reply {
-            // This log has deleted, and so committed, offsets that the leader would use again.
+            // The leader's log ends below this log's start. Only committed records are deleted, so
+            // the leader would reuse offsets that were committed.
             let offers = *log_end < log.log_start()
                 && self.offer() == Some(Offer::NotMade)
                 && self.is_current(asked, log)
@@ -162,7 +168,8 @@ impl PartitionReplica {
             // Only committed records are deleted.
             _ if log.log_start() >= end => true,
             Some(ours) => ours.epoch == epoch && ours.end >= end,
-            // The leader has deleted all below `end`. An electable log has what was committed there.
+            // The leader has deleted every record below `end`, so there is no epoch to compare. An
+            // electable replica has all records that were committed there.
             None => epoch.get() < 0 && self.is_electable(self.me),
         };
         matches && end < log.log_end()
@@ -195,8 +202,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Handles the leader's refusal of an offer. A leader refuses a log that starts below its own,
-    /// so this one deletes the same records and is offered again.
+    /// Handles the leader's refusal of an offer. A leader refuses a log that starts below its own.
+    /// In that case the follower deletes the records that the leader has deleted, and offers its
+    /// log again.
     pub(super) fn on_offer_declined(
         &mut self,
         leader_start: Offset,
@@ -214,8 +222,8 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// Whether this follower's fetches say that it holds or offers records, instead of asking for
-    /// any.
+    /// The special epoch and the offset with which this follower's fetches report that it holds or
+    /// offers records. Returns `None` if its fetches ask for records as usual.
     pub(super) fn claim(&self) -> Option<(LeaderEpoch, Offset)> {
         match (self.conflict(), &self.role) {
             (Some(LogConflict::Holding { diverges_at, .. }), _) => {
@@ -246,8 +254,10 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) -> bool {
         let position = &fetch.position;
-        // An empty log has no epoch to compare. If it is electable, it had what it has deleted.
-        // Only committed records are deleted, so any log that starts beyond this one proves a loss.
+        // Find the offset up to which the two logs count as matching. An empty log has no epoch to
+        // compare, so the records that an electable follower has deleted count as shared. The same
+        // holds for any follower whose log starts beyond what this leader may have committed: only
+        // committed records are deleted, so its log start proves that this leader has lost records.
         let shared =
             if self.is_electable(fetch.broker) || position.log_start > self.may_be_committed() {
                 position.durable_end.max(position.log_start)
@@ -277,8 +287,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Whether this leader would still give way to a longer log, which an electable replica that has
-    /// not fetched yet may have. Consumers may then have read beyond this log.
+    /// Whether this leader's log may be an older copy, so that it would still accept the offer of a
+    /// longer log. An electable replica that has not fetched yet may have such a log, and consumers
+    /// may then have read beyond this one.
     pub(super) fn may_be_rolled_back(&self, leader: &Leader) -> bool {
         let is_unknown = |(broker, remote): (BrokerId, &Remote)| {
             remote.progress.is_none() && self.is_electable(broker)
@@ -302,8 +313,8 @@ impl PartitionReplica {
         self.high_watermark >= leader.epoch_start && !self.may_be_rolled_back(leader)
     }
 
-    /// The end of this leader's records that may be committed. That includes all of earlier epochs
-    /// (KIP-207).
+    /// The end of this leader's records that may be committed. That includes all records of earlier
+    /// epochs (KIP-207).
     fn may_be_committed(&self) -> Offset {
         match &self.role {
             Role::Leader(leader) => self.high_watermark.max(leader.epoch_start),
@@ -313,8 +324,9 @@ impl PartitionReplica {
 
     /// Handles the fetch of a follower that has committed records which this leader lacks.
     ///
-    /// An electable follower has every committed record. Any other may lack what this log has
-    /// committed after the divergence. Then both keep their logs, and an operator must choose.
+    /// If the follower is electable, it has every committed record. Any other follower may lack
+    /// records that this leader has committed after the divergence. In that case both replicas keep
+    /// their logs, and an operator must choose between them.
     pub(super) fn on_challenge(&mut self, fetch: &ReplicaFetch, out: &mut Vec<Output>) {
         if self.may_be_committed() <= fetch.position.durable_end || self.is_electable(fetch.broker)
         {
@@ -338,7 +350,8 @@ impl PartitionReplica {
             lacking: lacking.map(|(broker, _)| broker).collect(),
             is_committed,
         }));
-        // The log has this epoch, so the replica does not lead in it again.
+        // The log already has this leader epoch, so the replica cannot become the leader in it
+        // again.
         self.leave_role(out);
     }
 }

@@ -69,7 +69,8 @@ impl PartitionReplica {
             } else {
                 let slice = read_records(log, read.offset, limit, read.max_bytes)
                     .map_err(|error| self.on_log_error(&error, out))?;
-                // The records that displaced the ones here lie above this lagging high watermark.
+                // Compaction has removed the records here in favour of later ones, which lie above
+                // this replica's lagging high watermark.
                 if !end_known && lacks_record(&slice.bytes, read.offset) {
                     return Err(ReplicationError::OffsetNotAvailable);
                 }

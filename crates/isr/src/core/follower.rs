@@ -120,8 +120,9 @@ impl PartitionReplica {
         }
     }
 
-    /// A new leader may merely have got the metadata later than this follower, and its first write
-    /// waits meanwhile. The first pauses of an epoch are therefore short.
+    /// Starts the backoff after a refused fetch. The first pauses in an epoch are short, because a
+    /// new leader may merely have received the metadata later than this follower, and its first
+    /// write waits for this follower's fetch.
     fn on_refusal(&mut self, now: MonoTime) {
         if let Role::Follower(follower) = &mut self.role {
             let longest = self.settings.fetch_retry;
@@ -226,8 +227,8 @@ impl PartitionReplica {
             log.reset_to(leader_end.min(log_end))?;
             return self.after_truncation(log);
         };
-        // After an unclean election, the truncated records may be those for which compaction has
-        // removed earlier ones. Only the leader still has these.
+        // After an unclean election, the truncated records may be the ones that replaced earlier
+        // records in compaction. Only the leader still has those earlier records.
         let loses_committed = self.is_compacted && target < self.high_watermark;
         if target < log.cleaned_to() || loses_committed {
             log.reset_to(target.min(log.log_start()))?;

@@ -210,7 +210,9 @@ impl PartitionReplica {
         let Some(remote) = leader.remotes.get_mut(fetch.broker) else {
             return;
         };
-        // A replica that was out of sync has no longer log to offer, whatever this one has lost.
+        // A follower below the high watermark was out of sync, so it cannot offer a longer log even
+        // if this leader has lost records. Confirmation must then come from another replica, even a
+        // fenced one.
         leader.awaits_fenced |=
             leader.confirmation_checks > 0 && fetch.position.fetch_offset < self.high_watermark;
         let progress = Progress {

@@ -23,8 +23,8 @@ pub(crate) struct Leader {
     /// The log end offset when the epoch started. The true high watermark is unknown until the
     /// local one reaches this offset (KIP-207).
     pub(crate) epoch_start: Offset,
-    /// The number of lag checks for which it still waits for the other replicas to confirm its log
-    /// ([`PartitionReplica::may_be_rolled_back`]).
+    /// The number of lag checks for which the leader still waits for the other replicas to confirm
+    /// its log ([`PartitionReplica::may_be_rolled_back`]).
     pub(crate) confirmation_checks: u8,
     /// Whether the ISR waits even for a fenced replica to confirm the log
     /// ([`PartitionReplica::awaits_confirmation`]).
@@ -167,11 +167,12 @@ pub struct PartitionReplica {
     pub(crate) standalone: bool,
     /// Whether the topic is compacted, so that the log may have gaps that another replica made.
     pub(crate) is_compacted: bool,
-    /// Whether a transaction coordinator ends this log's transactions. Without one, transactional and
-    /// control batches are the application's own affair: they are written and deleted like any other.
+    /// Whether a transaction coordinator ends this log's transactions. Without a coordinator,
+    /// transactional and control batches are written and deleted like any other batch.
     pub(crate) has_authority: bool,
     pub(crate) delay: Delay,
-    /// Whether the last flush lacked a file descriptor. The next one then waits for a pause.
+    /// Whether the last flush failed for lack of a file descriptor. The next flush then starts only
+    /// after a pause.
     is_flush_delayed: bool,
 }
 

@@ -39,7 +39,7 @@ const NO_PRODUCER: ProducerId = ProducerId::new(-1);
 const EVICTED_NONE: u8 = 0;
 const EVICTED_UNKNOWN: u8 = 1;
 const EVICTED_UP_TO: u8 = 2;
-/// In place of that byte: the transactions follow, and then the table.
+/// A first byte which says that the encoded transactions come next, followed by the table.
 const WITH_TRANSACTIONS: u8 = 3;
 
 /// The number of producers for which [`PartitionReplica::active_producers`] reads a timestamp.
@@ -275,7 +275,8 @@ impl ProducerTable {
         ids.filter_map(|id| Some((id, self.transactions().last_marker(id)?.offset)))
     }
 
-    /// How many markers directly precede `log_end`, up to 255. Only each producer's last one is known.
+    /// The number of markers that directly precede `log_end`, up to 255. The table knows only each
+    /// producer's last marker, so the count stops at any earlier one.
     pub(crate) fn markers_before(&self, log_end: Offset) -> u8 {
         let (known, mut end, mut count) = (self.known(), log_end, 0);
         while count < u8::MAX
@@ -291,8 +292,9 @@ impl ProducerTable {
     /// Builds the table from the log's checkpoint and the batches after it.
     pub(crate) fn rebuild(max: usize, log: &dyn ReplicaLog) -> Result<Self, LogError> {
         let kept = log.producers().and_then(|(end, table)| {
-            // Compaction stays below the last stable offset. If it has passed the checkpoint, the
-            // transactions that were open then have ended, and their markers may be gone.
+            // Compaction stays below the last stable offset. So if compaction has passed the
+            // checkpoint, the transactions that were open at the checkpoint have ended, and their
+            // markers may be gone.
             let have_ended = end < log.cleaned_to();
             Some((end, Self::decode_with(max, &table, have_ended)?))
         });

@@ -1,6 +1,6 @@
 //! What a replica does when its log runs out of file descriptors or disk space.
 //!
-//! A refused write is its client's to retry. The replica retries its own work: it neither fetches
+//! A client retries a write that was refused. The replica retries its own work, and neither fetches
 //! nor starts to lead until the log has completed the interrupted change.
 
 use rivven_core_types::{LogError, MonoTime, ReplicaLog};
@@ -91,7 +91,8 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// Handles the error of a change to the log. If it is a shortage, `delay` is left to do.
+    /// Handles the error of a change to the log. If the error is a shortage, the replica is delayed
+    /// and later retries the work that `delay` names.
     pub(super) fn delay_or_fail(
         &mut self,
         error: &LogError,

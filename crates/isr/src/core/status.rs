@@ -139,7 +139,7 @@ impl CompactStatus {
         Some(Offset::new(self.log_end.get() - i64::from(markers)).ok()?..self.log_end)
     }
 
-    /// `None` unless the log has failed; then whether corruption is the cause.
+    /// Returns `None` unless the log has failed. Otherwise returns whether corruption is the cause.
     pub const fn failure(&self) -> Option<bool> {
         match self.role {
             CompactRole::Offline { corrupt, .. } => Some(corrupt),

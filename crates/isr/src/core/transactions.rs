@@ -30,18 +30,20 @@ const MIN_INQUIRY_PAUSE: Duration = Duration::from_secs(2);
 /// The pause grows with the transaction's age, up to this.
 const MAX_INQUIRY_PAUSE: Duration = Duration::from_secs(15);
 
-/// The write must wait until an earlier transaction has ended, or must be enlisted again.
+/// The error for a write that must wait until an earlier transaction has ended, or that must be
+/// enlisted again.
 pub(crate) const CONCURRENT: ReplicationError =
     ReplicationError::Transaction(TransactionError::Concurrent);
 
-/// What a write is, beyond its batch.
+/// The kind of a write, with the information that its batch does not hold.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     #[default]
     Plain,
     /// A producer that this replica does not know may start at any sequence number.
     Resuming,
-    /// Such a producer must start at 0, even if its batches may have been deleted.
+    /// A producer that this replica does not know must start at sequence number 0, even if its
+    /// batches may have been deleted.
     FromZero,
     Transactional {
         protocol: Protocol,
@@ -75,7 +77,8 @@ pub(crate) struct Enlisted {
     pub(crate) asked: AskedAt,
 }
 
-/// Identifies an open transaction. An answer of the coordinator applies only while all of it holds.
+/// Identifies an open transaction. The coordinator's response about it applies only while all three
+/// fields still match the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OpenTransaction {
     pub(crate) producer: Producer,
@@ -83,7 +86,7 @@ pub(crate) struct OpenTransaction {
     pub(crate) leader_epoch: LeaderEpoch,
 }
 
-/// The transactions that keep the last stable offset from the log end.
+/// The transactions that hold the last stable offset below the log end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unstable {
     pub(crate) last_stable_offset: Offset,
@@ -222,7 +225,8 @@ impl PartitionReplica {
         }
         let check = self.producers.check(header, knows_all)?;
         // After an abort, librdkafka may give new records the sequence numbers of a batch whose
-        // acknowledgement was lost. As a duplicate they would be missing from their transaction.
+        // acknowledgement was lost. If they were treated as a duplicate, they would be missing from
+        // their transaction.
         if let (Some(producer), SequenceCheck::Duplicate { end, .. }) = (producer, check)
             && header.is_transactional()
             && let Some(marker) = self.producers.transactions().last_marker(producer.id)
@@ -260,8 +264,9 @@ impl PartitionReplica {
         if !is_valid {
             return Err(CONCURRENT);
         }
-        // An earlier batch may have failed to enlist, and this one would overtake its retry. A
-        // marker without a batch in a whole log shows that one was refused.
+        // An earlier batch may have failed to enlist, and this batch must not overtake its retry.
+        // If the log has deleted nothing and has a marker of this epoch but no batch, a batch must
+        // have been refused.
         let has_gap = log.log_start() == Offset::ZERO
             && last.is_some_and(|last| last.rank.0 == producer.epoch);
         if protocol == Protocol::V2 || !may_resume || has_gap {
@@ -286,8 +291,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Decides whether to append a marker. One that is not needed is a duplicate of what has
-    /// superseded it. [`CONCURRENT`] means that the coordinator must confirm it first.
+    /// Decides whether to append a marker. A marker that is not needed is reported as a duplicate
+    /// of the marker or batch that has superseded it. [`CONCURRENT`] means that the coordinator
+    /// must confirm the marker first.
     fn check_marker(
         &self,
         marker: &Marker,
@@ -317,7 +323,7 @@ impl PartitionReplica {
         };
         match open.number {
             Some(number) if rank < (open.producer.epoch, number) => superseded(end),
-            // It may be a delayed copy of an earlier marker that this log no longer has.
+            // The marker may be a delayed copy of an earlier marker that this log no longer has.
             None if epoch == open.producer.epoch => Err(CONCURRENT),
             // A later transaction's marker must not commit an orphan.
             number => append_if(
@@ -365,7 +371,8 @@ impl PartitionReplica {
         })
     }
 
-    /// The place of the record at `offset`. For a deleted record it may be a later place.
+    /// The leader epoch and offset of the record at `offset`. For a deleted record, the epoch may
+    /// be a later one than it was written in.
     pub(crate) fn point_of(&self, offset: Offset, log: &dyn ReplicaLog) -> LogPoint {
         let mut epoch = log.last_epoch().unwrap_or(self.state.leader_epoch);
         let before = |epoch: LeaderEpoch| log.epoch_end(LeaderEpoch::new(epoch.get() - 1));
@@ -386,8 +393,9 @@ impl PartitionReplica {
         }
     }
 
-    /// Dates the transactions that were opened since the last call, and frees those that are
-    /// stable. Returns whether this replica leads and has an open one.
+    /// Records `now` as the first sighting of each transaction that was opened since the last call,
+    /// and frees the transactions that are stable. Returns whether this replica is the leader and
+    /// has an open transaction.
     pub(crate) fn review_transactions(&mut self, now: MonoTime) -> bool {
         let Some(transactions) = self.producers.transactions_mut() else {
             return false;
@@ -423,7 +431,8 @@ impl PartitionReplica {
         }
     }
 
-    /// `None` if every transaction has a committed marker.
+    /// The transactions that hold back the last stable offset, or `None` if every transaction has a
+    /// committed marker.
     pub(crate) fn unstable(&self, log: &dyn ReplicaLog) -> Option<Unstable> {
         let transactions = self.producers.transactions();
         let _first = transactions.first_unstable(self.high_watermark)?;

@@ -155,9 +155,10 @@ pub struct ProduceOptions<'a> {
     /// number, as it does after its topic was re-created. Set it only if the producer has no earlier
     /// batch to retry, because this one would overtake it.
     pub may_resume: bool,
-    /// Whether such a producer must start at sequence number 0, unless `may_resume` is set. By
-    /// default it need not once the log has deleted records, which may have been its own. Set it if
-    /// the producer may have an earlier batch to retry.
+    /// Whether an idempotent producer that the partition does not know must start at sequence
+    /// number 0, unless `may_resume` is set. By default it need not once the log has deleted
+    /// records, which may have been its own. Set it if the producer may have an earlier batch to
+    /// retry.
     pub starts_at_zero: bool,
     /// The write's turn, for a caller that pipelines batches without sequence numbers. Once a write
     /// was refused for load or for lack of disk space, those of later turns fail with

@@ -144,7 +144,8 @@ impl ReplicaResponse {
 pub(crate) struct WriteOptions {
     /// Whether a producer that the partition does not know may start at any sequence number.
     pub(crate) may_resume: bool,
-    /// Whether it must start at 0, even if its batches may have been deleted.
+    /// Whether a producer that the partition does not know must start at sequence number 0, even if
+    /// its batches may have been deleted.
     pub(crate) starts_at_zero: bool,
     /// Receives the `LogAppendTime` of the original batch if this one is a duplicate.
     pub(crate) original_time: Option<Arc<OnceLock<i64>>>,
@@ -167,7 +168,7 @@ impl WriteOptions {
 #[derive(Debug)]
 pub(crate) struct TransactionalWrite {
     pub(crate) kind: WriteKind,
-    /// `None` for a marker.
+    /// The producer's transactional id, or `None` for a marker.
     pub(crate) id: Option<TransactionalId>,
 }
 
@@ -197,13 +198,13 @@ pub(super) enum TransactionCommand {
         producer: ProducerId,
         reply: Responder<Option<OpenTransaction>>,
     },
-    /// Asks for the place of a record.
+    /// Asks for the leader epoch and offset of a record.
     Locate {
         partition: PartitionId,
         offset: Offset,
         reply: Responder<LogPoint>,
     },
-    /// The coordinator has told an open transaction's number.
+    /// The coordinator has reported the number of an open transaction.
     Numbered {
         partition: PartitionId,
         transaction: OpenTransaction,

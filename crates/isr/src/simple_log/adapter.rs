@@ -188,8 +188,8 @@ impl AdaptedLog {
     fn append(&mut self, placed: &Placed) -> Result<Appended, LogError> {
         self.call(|log| log.append_replicated_batch(&placed.batch))?;
         self.advance(placed);
-        // In this mode a record counts as stored before any flush, and the adapter could not
-        // report its loss after a crash.
+        // With `Durability::Replicated` a record counts as stored before any flush, and the adapter
+        // could not report its loss after a crash.
         if self.durability == Durability::Replicated {
             self.sync()?;
         }

@@ -94,7 +94,8 @@ impl Rights {
         if access.is_open() || access.is_super_user(identity.principal()) {
             return Self(None);
         }
-        // See `AccessControl::audit_only`.
+        // Requests that change ACLs or passwords need their right even if the ACLs are only
+        // audited. See `AccessControl::audit_only`.
         let grants_rights = matches!(
             api,
             ApiKey::CreateAcls | ApiKey::DeleteAcls | ApiKey::AlterUserScramCredentials
@@ -127,8 +128,8 @@ impl Rights {
         self.allows(Operation::Describe, Resource::Topic(name))
     }
 
-    /// Like [`Self::allows`], but tells what the ACLs say even if they are only audited. It is for
-    /// a right that makes a later [`Self::require`] unnecessary.
+    /// Like [`Self::allows`], but returns what the ACLs say even if they are only audited. Use it
+    /// to check a right that makes a later [`Self::require`] unnecessary.
     pub(crate) fn has(&self, operation: Operation, resource: Resource<'_>) -> bool {
         (self.0.as_ref()).is_none_or(|subject| subject.has(operation, resource))
     }

@@ -12,7 +12,7 @@ use crate::identity::Identity;
 /// Maximum length of a field in bytes, apart from the `...` that marks a longer one. Any name that an
 /// ACL takes fits, with its type.
 const MAX_FIELD_BYTES: usize = MAX_NAME_BYTES + 32;
-/// The same for `detail`, which may hold an ACL or several configs.
+/// Maximum length of the field `detail`, in bytes. It may hold an ACL or several configs.
 const MAX_DETAIL_BYTES: usize = 3 * MAX_FIELD_BYTES;
 
 /// One event. An empty field is omitted.

@@ -303,8 +303,10 @@ impl BrokerError {
             if matches!(error, TransactionError::Fenced) {
                 return Kafka::InvalidProducerEpoch.code();
             }
-            // Producers do not retry a coordinator's codes here. A producer gets this far only once
-            // transactions are enabled, so a node that says otherwise is merely behind.
+            // Report these errors as `NOT_ENOUGH_REPLICAS`, because producers do not retry a
+            // coordinator's error codes in a Produce response. `NotEnabled` is retriable too: a
+            // producer gets this far only once transactions are enabled, so this node's metadata is
+            // merely behind.
             if error.is_retriable() || matches!(error, TransactionError::NotEnabled) {
                 return Kafka::NotEnoughReplicas.code();
             }

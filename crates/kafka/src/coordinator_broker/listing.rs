@@ -19,7 +19,7 @@ const DEAD_LISTING_TIME: Duration = Duration::from_secs(3);
 pub(super) struct Listing {
     /// The active brokers, and those in controlled shutdown, which may still lead partitions.
     unfenced: BTreeSet<BrokerId>,
-    /// The others, with the time at which they were first seen fenced.
+    /// The fenced brokers, each with the time at which it was first seen fenced.
     fenced: BTreeMap<BrokerId, MonoTime>,
     /// Those of `fenced` that do not seem to run.
     dead: BTreeSet<BrokerId>,
@@ -50,8 +50,8 @@ impl Listing {
                 self.unfenced.insert(broker.id);
                 self.fenced.remove(&broker.id);
             } else if self.unfenced.remove(&broker.id) || !self.has_started {
-                // The first list has fenced brokers too, because clients may know them from other
-                // brokers.
+                // The first list also includes brokers that are already fenced, because clients may
+                // know them from other brokers.
                 self.fenced.insert(broker.id, now);
             }
         }

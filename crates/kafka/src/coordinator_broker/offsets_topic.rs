@@ -26,7 +26,7 @@ use crate::metrics;
 const LOCATE_WAIT: Duration = Duration::from_millis(50);
 /// How often a long poll looks for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After an update, the log rests for this many times as long as the update took.
+/// After an update, the next one waits this many times as long as the update took.
 const REST_FACTOR: u32 = 9;
 const MAX_REST: Duration = Duration::from_secs(2);
 /// The log is freed after this time without a reader.
@@ -132,7 +132,8 @@ impl OffsetsTopic {
     ) -> ReadOutcome {
         let mut slot = self.current(false).await?;
         if slot.log.is_beyond(from) {
-            // The offset may come from a successor of which this node has not heard.
+            // The offset may come from a newer coordinator that this node does not know of yet, so
+            // read again with an exact log.
             drop(slot);
             slot = self.current(true).await?;
         }
@@ -169,8 +170,9 @@ impl OffsetsTopic {
         leads.then_some(status.term).ok_or(NOT_LEADER)
     }
 
-    /// Returns the log, which it builds or updates as needed. If `is_exact`, the log has every change
-    /// that was committed before the call. Otherwise it may lag while it rests.
+    /// Returns the log, which it builds or updates as needed. If `is_exact`, the log has every
+    /// change that was committed before the call. Otherwise it may lag during the pause after an
+    /// update.
     async fn current(self: &Arc<Self>, is_exact: bool) -> Result<Locked, BrokerError> {
         let term = self.term()?;
         if is_exact || self.slot.lock().await.term != Some(term) {
@@ -201,7 +203,8 @@ impl OffsetsTopic {
 
     fn update(self: &Arc<Self>, slot: &mut Slot, term: Term) -> Result<(), BrokerError> {
         let began = Instant::now();
-        // In this order, the metadata knows the topic of every offset.
+        // Read the groups before the metadata, so that the metadata knows the topic of every
+        // offset.
         let groups = self.node.groups().applied_state();
         let source = Source {
             groups,

@@ -182,7 +182,8 @@ impl Logs {
         };
         let results = match polled {
             None if has_others => {
-                // Half, so that busy logs leave room for the internal topic.
+                // Give the other partitions half of the byte limit, so that busy logs leave room
+                // for the internal topic.
                 (others.max_wait, others.max_bytes) =
                     (Duration::ZERO, request.max_bytes.div_ceil(2));
                 self.read(&others, budget).await

@@ -46,7 +46,8 @@ const MAX_DELETED_TOPICS: usize = 10_000;
 pub(super) struct GroupsLocation {
     pub(super) coordinator: Option<BrokerId>,
     pub(super) voters: Vec<BrokerId>,
-    /// As in Kafka, the list of all topics has the topic only once groups are used.
+    /// Whether consumer groups are in use. As in Kafka, the list of all topics includes
+    /// `__consumer_offsets` only then.
     pub(super) is_used: bool,
 }
 
@@ -61,7 +62,8 @@ impl GroupsLocation {
         let (isr, offline_replicas) = replicas
             .iter()
             .partition(|id| state.is_active(**id) || Some(**id) == self.coordinator);
-        // Without an epoch, clients do not look for a truncation, which cannot happen.
+        // Report no leader epoch, so that clients do not check for a truncation, which cannot
+        // happen in this topic.
         PartitionInfo {
             leader: self.coordinator,
             leader_epoch: LeaderEpoch::new(-1),
@@ -83,7 +85,7 @@ struct Published {
     listing: Listing,
     groups: GroupsLocation,
     have_groups_moved: bool,
-    /// The oldest first.
+    /// The recently deleted topics, oldest first.
     deleted: VecDeque<(TopicId, TopicName)>,
     snapshot: Arc<ClusterSnapshot>,
 }

@@ -38,8 +38,9 @@ fn too_many(count: usize, what: &str) -> Result<(), TopicFailure> {
     Err(TopicFailure::new(BrokerError::PolicyViolation, message))
 }
 
-/// The time for creating or deleting topics. A timeout of 0 means that the client expects the work
-/// to go on after the response, so the server does it before.
+/// The timeout for creating or deleting topics. A client that sends 0 expects the work to continue
+/// after the response. The server finishes the work before it responds instead, within a default
+/// timeout.
 fn topic_timeout(timeout_ms: i32) -> Duration {
     if timeout_ms <= 0 {
         return UNSPECIFIED_TIMEOUT;

@@ -108,7 +108,7 @@ async fn serve(
     fetch.max_bytes = fetch.max_bytes.min(share);
     if let Some(limit) = quota.as_ref().map(throttle::max_fetch_bytes) {
         fetch.max_bytes = fetch.max_bytes.min(limit);
-        // Half, because whole batches seldom add up to the limit.
+        // Wait for at most half of the limit, because whole batches seldom add up to it exactly.
         fetch.min_bytes = fetch.min_bytes.min(limit.div_ceil(2));
     }
     let fetched = reading::read(context, fetch, max_batch_bytes).await;

@@ -38,7 +38,8 @@ impl Outcome {
         }
     }
 
-    /// For a request that only its client can make fail. All others pass their codes on.
+    /// The outcome of a request that can fail only through its client's fault. Handlers of all
+    /// other requests pass their error codes instead.
     pub(crate) const fn of(failed: bool) -> Self {
         if failed { Self::Error } else { Self::Ok }
     }
@@ -81,7 +82,7 @@ impl Outcome {
         }
     }
 
-    /// Takes in the code of one more item of the response.
+    /// Records the error code of one more item of the response.
     pub(crate) fn add(&mut self, code: i16, subject: &str, detail: &dyn Display) {
         match (code != 0).then(|| blame(code)) {
             Some(Some(blame)) => self.add_blamed(blame, code, subject, detail),

@@ -214,7 +214,8 @@ async fn apply(context: &Context, request: &AlterQuotasRequest) -> Vec<Result<()
         .collect()
 }
 
-/// Leaves out removals of what the metadata level cannot store yet, and refuses to set it.
+/// Handles the quota keys that the metadata level cannot store yet. A removal of such a key is
+/// dropped, and an attempt to set one is refused.
 fn storable(context: &Context, mut changes: Vec<QuotaChange>) -> Result<Vec<QuotaChange>, Refused> {
     let active = context
         .broker

@@ -61,7 +61,7 @@ pub(super) fn find(context: &Context, key: QuotaKey, client_id: &StrBytes) -> Op
     let (entity, rate) = security.quotas().lookup(user, client_id, key)?;
     let by_user = (*entity.user() != QuotaName::Absent).then_some(user);
     let by_id = (*entity.client_id() != QuotaName::Absent).then_some(client_id.as_str());
-    // With the rate in its name, a changed quota starts with a new tracker.
+    // The tracker's id includes the rate, so a changed quota starts with a new tracker.
     let rates = &context.admission.rates;
     Some(Quota {
         key,
@@ -125,7 +125,7 @@ pub(super) async fn produce(
     let mut left = charge.debt;
     if !has_waited && !charge.debt_before.is_zero() {
         let max_hold = timeout.map_or(MAX_MUTE, |t| (t * 2 / 3).clamp(MIN_HOLD, MAX_HOLD));
-        // The client may give up before the wait ends.
+        // Report the throttling before the wait, because the client may give up before it ends.
         report(context, quota, "produce", charge.debt);
         let (began, progress) = (Instant::now(), Progress::new());
         tokio::select! {

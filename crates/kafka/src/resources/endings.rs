@@ -5,8 +5,8 @@
 //!
 //! An EndTxn is therefore stale if a newer connection has carried one for the same producer, unless
 //! the producer has since added to a transaction on the older connection. Other requests do not
-//! count, because clients spread them over several connections. This narrows the hole but cannot
-//! close it: a proxy may reorder connections, and each broker knows only its own.
+//! count, because clients spread them over several connections. This makes the race rarer but
+//! cannot prevent it: a proxy may reorder connections, and each broker knows only its own.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};

@@ -67,7 +67,8 @@ struct Cache {
     entries: BTreeMap<i32, Entry>,
     by_use: BTreeSet<(Instant, i32)>,
     by_size: BTreeSet<(usize, i32)>,
-    /// Makes ids random, so that a client from before a restart finds nobody else's session.
+    /// Makes session ids random, so that an id from before a restart does not match another
+    /// client's session.
     hasher: RandomState,
     ids_tried: u64,
 }

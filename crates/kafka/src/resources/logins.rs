@@ -30,8 +30,9 @@ pub(crate) struct Logins {
     max: usize,
     max_per_source: usize,
     threads: usize,
-    // Separate limits keep slow password checks from delaying handshakes, and keep strangers from
-    // delaying a client that authenticates again.
+    // Limits the concurrent TLS handshakes. Password checks and re-authentications have separate
+    // limits, so that slow password checks do not delay handshakes, and unauthenticated clients do
+    // not delay one that authenticates again.
     handshakes: Arc<Semaphore>,
     passwords: Arc<Semaphore>,
     renewals: Arc<Semaphore>,
@@ -44,7 +45,7 @@ struct Pending {
     arrivals: u64,
     /// Only sources with a pending connection.
     sources: BTreeMap<IpAddr, Source>,
-    /// The last one loses a connection next.
+    /// The sources by rank. The last one is the next to lose a connection.
     ranking: BTreeSet<Rank>,
 }
 

@@ -1,10 +1,12 @@
 //! Keeps the order of a connection's batches that have no sequence numbers.
 //!
 //! When a batch is refused under load, those that the client has pipelined behind it must be
-//! refused too. The server cannot tell them from the client's retries. So it refuses the next batch
-//! and closes the connection, and the client sends all of them again, in order, on a new one.
+//! refused too. The server cannot tell those pipelined batches from the client's retries. So it
+//! refuses the next batch and closes the connection, and the client sends all of them again, in
+//! order, on a new one.
 //!
-//! That is not needed if the client waits for each response, or has long had the refusal.
+//! Closing is not needed if the client waits for each response, or if it received the refusal long
+//! ago.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -14,7 +16,8 @@ use rivven_coordinator::replication::{WriteOrder, WriteTurn};
 use rivven_core_types::Unpoisoned;
 use tokio::time::Instant;
 
-/// A request that arrives this long after a response was sent after the client had that response.
+/// An upper bound on the round trip. A request that arrives this long after a response must have
+/// been sent after the client received that response.
 pub(crate) const MAX_ROUND_TRIP: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]

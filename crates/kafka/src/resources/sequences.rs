@@ -1,20 +1,22 @@
 //! Keeps the order of a connection's idempotent batches after a refusal.
 //!
-//! The connection remembers the earliest unconfirmed batch of each producer and partition. A batch
-//! behind it is stored only if the partition has all earlier ones. Otherwise it shares their fate:
+//! The connection remembers the earliest unconfirmed batch of each producer and partition. A later
+//! batch is stored only if the partition has all earlier ones. Otherwise its error depends on what
+//! happens to the earliest batch:
 //!
 //! - If the client will retry the earliest batch, it is told to retry this one too. Kafka reports a
 //!   gap in the sequence numbers. librdkafka then raises its epoch, and sends all unconfirmed batches
 //!   as new ones, also those that a dead leader had stored.
 //! - If the earliest batch was refused for good, the gap is real and is reported.
 //!
-//! A client retries its earliest batch first. So a batch that arrives twice behind another has
-//! become the earliest: the client has given up the other one, or stored it on another broker.
+//! A client retries its earliest batch first. So if a batch arrives twice while an earlier one is
+//! unconfirmed, it has become the earliest: the client has given up the earlier batch, or has
+//! stored it on another broker.
 //!
 //! A partition that has no state for a producer must accept any sequence number, because its topic
-//! may have been re-created. It does so only for the earliest batch. If it has had another leader,
-//! it also waits for the client's retry, because an earlier batch may have gone to that one. For the
-//! same reason, such a partition reports a gap only to a retry.
+//! may have been re-created. It does so only for the producer's earliest batch. If the partition
+//! has had another leader, an earlier batch may have gone to that leader. The partition then
+//! accepts the batch, or reports a gap, only when the client retries it.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
@@ -34,9 +36,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Where a batch stands among its producer's unconfirmed batches for the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// The connection has carried no earlier one.
+    /// The connection has carried no earlier unconfirmed batch.
     First,
-    /// The same, and the batch is a retry.
+    /// The connection has carried no earlier unconfirmed batch, and this batch is a retry.
     FirstAgain,
     /// An earlier batch is in flight or was refused.
     Later,

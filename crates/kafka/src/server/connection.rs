@@ -52,7 +52,7 @@ pub(super) struct Shared {
     pub(super) access: AccessControl,
     pub(super) listener: Arc<Listener>,
     /// Limits the warnings about closed connections. Those that never authenticated have their own
-    /// limit, so that strangers cannot hide the others.
+    /// limit, so that they cannot hide the warnings about the others.
     pub(super) gate: Arc<LogGate>,
     pub(super) login_gate: Arc<LogGate>,
 }

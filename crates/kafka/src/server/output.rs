@@ -135,7 +135,7 @@ fn advance(progress: &mut Progress, written: usize) -> Result<(), Close> {
     Ok(())
 }
 
-/// When a client that does not read is given up.
+/// The limits after which a client that does not read its responses is disconnected.
 struct Patience<'a> {
     client: &'a Client,
     /// How long the client may go without accepting any bytes.

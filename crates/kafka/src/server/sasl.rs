@@ -60,7 +60,7 @@ struct Granted {
 struct Refusal {
     /// The name that the client claimed.
     user: Option<String>,
-    /// For the audit log.
+    /// The reason, for the audit log.
     reason: &'static str,
     /// Whether the client may learn the reason, because it says nothing about any user.
     is_public: bool,
@@ -340,7 +340,8 @@ impl Sasl {
                 "the authorization id is not the token's user",
             ));
         }
-        // To a client, a lifetime of 0 means none.
+        // The lifetime is at least 1 ms, because a client takes 0 to mean that the session never
+        // expires.
         let lifetime = token
             .lifetime
             .clamp(Duration::from_millis(1), MAX_TOKEN_LIFETIME);

@@ -39,7 +39,7 @@ pub(crate) fn print(content: &[u8]) -> Option<String> {
     }
     let name =
         TaggedDerValue::from_tag_pc_and_bytes(TAG_SEQUENCE, PCBit::Constructed, content.to_vec());
-    // BER, because some CAs do not sort the attributes of a relative name.
+    // Parse as BER and not DER, because some CAs do not sort the attributes of a relative name.
     let parsed = yasna::parse_ber(&encode(&name), |name| {
         name.collect_sequence_of(|relative| Ok(relative.collect_set_of(attribute)?.join("+")))
     });

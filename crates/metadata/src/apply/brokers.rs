@@ -233,8 +233,8 @@ const fn changed(broker: BrokerId, state: FencedState, partitions_changed: u32) 
 
 /// Marks the broker as having lost its disk in every partition whose last known ISR includes it.
 ///
-/// Neither its empty log nor the records that it fetches later show what it held before. It is
-/// marked even if an earlier registration already removed it from the ISR.
+/// Neither the broker's empty log nor the records that it fetches later show what it held before.
+/// The broker is marked even if an earlier registration already removed it from the ISR.
 fn mark_lost(state: &mut ClusterState, broker: BrokerId) {
     let affected: Vec<PartitionId> = state
         .partitions_of(broker)

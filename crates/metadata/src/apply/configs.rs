@@ -133,7 +133,8 @@ pub(super) fn alter(
     Ok(CommandResult::ConfigsAltered)
 }
 
-/// `replace` does not count: a tool may have written back what it was shown.
+/// Whether the change explicitly deletes the override of `key`. Omitting the key from a `replace`
+/// does not count, because a tool may just have written back what it was shown.
 fn deletes(change: &ConfigChange, key: Guarded) -> bool {
     let mut operations = change.operations.iter();
     operations.any(|(name, op)| name == key.name() && *op == ConfigOperation::Delete)

@@ -6,7 +6,8 @@ use crate::command::counters::Counters;
 use crate::result::CommandResult;
 use crate::state::ClusterState;
 
-/// No command moves the leader epochs further, so that half of them are left.
+/// The highest leader epoch that a command can raise the epochs to. It leaves half of the range for
+/// elections.
 const MAX_EPOCH: LeaderEpoch = LeaderEpoch::new(i32::MAX / 2);
 
 /// Idempotent.

@@ -23,19 +23,20 @@ pub(super) fn report(
     Ok(CommandResult::ConfigsAltered)
 }
 
-/// Follows a change of the reports.
+/// Updates the topics' min ISR after the brokers' reported defaults have changed.
 pub(super) fn follow_all(state: &mut ClusterState, index: LogIndex) {
     let ids: Vec<TopicId> = state.configs().min_isr_followers().copied().collect();
     follow(state, index, ids);
 }
 
-/// Gives the default to those of these topics that take their min ISR from it.
+/// Sets the brokers' default min ISR in each of these topics that follows the default.
 pub(super) fn follow(
     state: &mut ClusterState,
     index: LogIndex,
     ids: impl IntoIterator<Item = TopicId>,
 ) {
-    // While a broker has not reported, no value falls.
+    // Lower no topic's value while a broker that has not reported its default might have a higher
+    // one.
     let reported = state.reported_min_isr(0);
     let may_fall = reported == state.reported_min_isr(u32::MAX);
     for id in ids {

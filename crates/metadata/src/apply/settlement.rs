@@ -13,7 +13,7 @@ use crate::levels::MetadataLevel;
 use crate::records::TopicRecord;
 use crate::state::ClusterState;
 
-/// Follows a raise of the level from `from`.
+/// Updates the topics after the metadata level was raised from `from`.
 pub(super) fn after_raise(state: &mut ClusterState, index: LogIndex, from: MetadataLevel) {
     if from >= MetadataLevel::SIXTH || state.level() < MetadataLevel::SIXTH {
         return;
@@ -38,8 +38,8 @@ pub(super) fn apply(state: &mut ClusterState, index: LogIndex, settlement: Settl
     }
 }
 
-/// Returns the state in which the topics that a change of `resource` reaches are settled, unless
-/// they all are.
+/// Returns a state in which the topics affected by a change of `resource` are settled, or `None` if
+/// all of them already are.
 pub(super) fn before_change(
     state: &ClusterState,
     index: LogIndex,
@@ -57,15 +57,15 @@ pub(super) fn before_change(
     settled
 }
 
-/// Follows the creation of a topic by a command without overrides. At level 6 such a command was
-/// in flight during the raise, or comes from a user of this crate.
+/// Runs after a topic was created by a command without overrides. At level 6, such a command was
+/// either in flight while the level was raised, or comes from a user of this crate.
 pub(super) fn after_create(state: &mut ClusterState, index: LogIndex, id: TopicId) {
     if state.level() >= MetadataLevel::SIXTH {
         settle_old(state, index, id);
     }
 }
 
-/// Follows a change of a topic's values by a command without overrides.
+/// Runs after a topic's values were changed by a command without overrides.
 pub(super) fn after_alter(state: &mut ClusterState, id: TopicId, change: &TopicChange) {
     let limit = |limit: Option<u64>| limit.map_or_else(|| "-1".to_owned(), |n| n.to_string());
     let value = |key| match key {

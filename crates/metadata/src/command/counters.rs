@@ -1,7 +1,8 @@
-//! Moves producer ids and leader epochs past those that the metadata has forgotten.
+//! Moves producer ids and leader epochs past those that the metadata has lost, as after a restore.
 //!
-//! Metadata that has gone back in time would issue them again. A leader takes the batches of a
-//! reissued producer id for duplicates, and replicas take the records of a reissued epoch for equal.
+//! Metadata that has gone back in time would issue the same ids and epochs again. A leader would
+//! then treat the batches of a reissued producer id as duplicates, and replicas would treat
+//! different records of a reissued epoch as equal.
 
 use rivven_core_types::{LeaderEpoch, ProducerId};
 use serde::{Deserialize, Serialize};
@@ -22,15 +23,15 @@ const ID_MARGIN: i64 = 1 << 24;
 #[non_exhaustive]
 pub struct Counters {
     pub(crate) next_producer_id: ProducerId,
-    /// For all partitions.
+    /// The lowest leader epoch, for all partitions.
     pub(crate) leader_epoch: LeaderEpoch,
     /// Whether the command is allowed at any metadata level.
     is_after_recovery: bool,
 }
 
 impl Counters {
-    /// No command moves the producer ids further. A client can write batches with any id, and must
-    /// not be able to use them up.
+    /// The highest value that a command can raise the next producer id to. A client can write
+    /// batches with any id, and must not be able to use up the ids that way.
     pub const MAX_PRODUCER_ID: ProducerId = ProducerId::new(i64::MAX / 2);
 
     /// The counters after the n-th restore or recovery from a lost quorum. `next_producer_id` is that

@@ -1,12 +1,13 @@
-//! The topic configs that need protection from a cluster default. Below metadata level 4, a topic
-//! accepted them without storing them, and a default with another value could make it lose records.
+//! The *guarded* topic configs. Below metadata level 4, a topic's override of such a config was
+//! accepted but not stored. A cluster default that takes the place of that override can lose
+//! records.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Configs, TopicConfig};
 
-/// A topic config whose cluster default can make an older topic lose records. The variants have the
-/// order of the bits in a [`GuardedSet`].
+/// A topic config whose override was not stored below metadata level 4, and whose cluster default
+/// can lose records. The variants are in the order of the bits in a [`GuardedSet`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Guarded {
     RetentionMs,
@@ -88,8 +89,9 @@ impl Guarded {
         }
     }
 
-    /// Returns the overrides that a topic may have been given besides `overrides`. They lose no
-    /// record that either the built-in defaults or `config`, the values in effect, would keep.
+    /// Returns the overrides that a topic may have been given in addition to the stored
+    /// `overrides`. Their values are chosen to keep every record that either the built-in defaults
+    /// or `config`, the values in effect, would keep.
     pub(crate) fn lacking(
         config: &TopicConfig,
         overrides: &Configs,
@@ -108,7 +110,8 @@ impl Guarded {
             }
             Self::CleanupPolicy => Some("delete".to_owned()),
             Self::UncleanElection => Some("false".to_owned()),
-            // No default is below 1, and an override would keep a higher one out.
+            // A min ISR of 1 needs no override. No default is below 1, and an override would keep a
+            // higher default from applying.
             Self::MinIsr => (min_isr > 1).then(|| min_isr.to_string()),
         };
         let open = Self::ALL.into_iter().filter(|key| is_open(*key));

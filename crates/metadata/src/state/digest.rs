@@ -20,7 +20,7 @@ pub(crate) enum Kind {
     Levels = 10,
     TopicOptions = 11,
     Configs = 12,
-    // 13 and 14 are those of `rivven-auth`.
+    // The numbers 13 and 14 are used by `rivven-auth`.
     PartitionHistory = 15,
     Unsettled = 16,
     DeletedTopic = 17,

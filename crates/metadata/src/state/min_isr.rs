@@ -5,8 +5,8 @@
 //! highest one applies. It does not depend on which node is the controller, and one node with a
 //! wrong setting cannot lower it.
 //!
-//! A topic from before level 7 does not follow, because its value may have been chosen: commands
-//! below level 4 stored no overrides.
+//! A topic from before level 7 does not follow the default, because a user may have chosen its
+//! value. Commands below level 4 stored no overrides that would show this.
 
 use rivven_core_types::{BrokerId, FencedState, PartitionState, TopicId};
 
@@ -31,8 +31,8 @@ impl ClusterState {
         })))
     }
 
-    /// Returns the highest default that a broker has reported. `unreported` stands for that of the
-    /// brokers that have reported none yet.
+    /// Returns the highest default that a broker has reported. A broker that has reported none yet
+    /// counts with the value `unreported`.
     pub(crate) fn reported_min_isr(&self, unreported: u32) -> u32 {
         let brokers = self.brokers().filter(|b| b.state != FencedState::Removed);
         let reports = brokers.map(|b| self.min_isr_reports.get(&b.id).copied());

@@ -28,12 +28,13 @@ const MAX_INHERITING_TOPICS: usize = 200_000;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Unsettled {
-    /// From level 6, the topics that are not settled yet. Below it, no topic is.
+    /// The topics that are not settled yet, from level 6 on. Below level 6 no topic is settled, and
+    /// this set is not used.
     topics: RedBlackTreeSetSync<TopicId>,
     /// The configs that the applied commands show to follow the cluster default. Neither hashed nor
     /// part of a snapshot, so no command may read it.
     inheriting: RedBlackTreeMapSync<TopicId, GuardedSet>,
-    /// In a state that [`keeping_records`] has changed, the original.
+    /// The original replicated state, if this is a copy that [`keeping_records`] has changed.
     replicated: Option<Arc<ClusterState>>,
 }
 
@@ -41,8 +42,9 @@ impl ClusterState {
     /// Returns the command that gives the topics from before metadata level 6 their overrides, if
     /// it is due. `default_min_isr` is the node's default of `min.insync.replicas`.
     ///
-    /// The command exempts the topics that this node has seen to follow the cluster defaults.
-    /// Without it, the next change of a topic's or the cluster's configs exempts none.
+    /// The command exempts the topics that this node knows from the log to follow the cluster
+    /// defaults. If the command is not proposed, the next change of a topic's or the cluster's
+    /// configs settles the topics without any exemption.
     pub fn settlement_due(&self, default_min_isr: u32) -> Option<Command> {
         if self.unsettled.topics.is_empty() {
             return None;

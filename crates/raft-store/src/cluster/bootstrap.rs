@@ -137,7 +137,8 @@ impl Request {
             body: Bytes::new(),
             deadline: match self {
                 Self::Probe | Self::Locate | Self::Hello { moved_to: None } => PROBE_DEADLINE,
-                // The peer probes the old address and the new one.
+                // The peer may probe both the sender's old address and its new one before it
+                // responds.
                 Self::Hello { .. } => 3 * PROBE_DEADLINE,
                 Self::Found { .. } | Self::Invite { .. } => JOIN_DEADLINE,
             },

@@ -185,7 +185,8 @@ impl Remote {
                 .or_insert_with(|| "has not responded".to_owned());
             asked.push(locate(name.clone(), address.clone()));
         }
-        // A silent member must not delay the next search, which may find a newly elected leader.
+        // The search has a deadline, because a silent member must not delay the next search, which
+        // may find a newly elected leader.
         let mut until = RaftInstant::after(2 * bootstrap::PROBE_DEADLINE);
         let started = RaftInstant::after(Duration::ZERO);
         while let Ok(Some((name, location))) = timeout_at(until, asked.next()).await {
@@ -214,7 +215,8 @@ impl Remote {
         Ok(false)
     }
 
-    /// Learns from a member of the group. The first one decides the cluster for good.
+    /// Records what a member of the group has reported. The first such report fixes the cluster id,
+    /// and reports from another cluster are rejected.
     fn accept(&self, location: &Location) -> bool {
         let Some(cluster) = location.cluster.filter(|_| !location.voters.is_empty()) else {
             return false;

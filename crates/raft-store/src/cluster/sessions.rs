@@ -2,8 +2,9 @@
 //! section 6.3). They are part of the replicated state.
 //!
 //! A session needs no registration and no clock. The least recently used ones are evicted, and the
-//! table remembers up to which log index it has forgotten commands. Each command names an index that
-//! precedes its first attempt. If that is before what was forgotten, the command is refused.
+//! table remembers up to which log index it has forgotten commands. Each command carries a log
+//! index from before its first attempt. If the table has forgotten commands after that index, it
+//! refuses the command, which may already have been applied.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ pub(crate) struct CommandId {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Session {
-    /// [`Sessions::forgotten`] when the session began. The client may have had an earlier one.
+    /// The value of [`Sessions::forgotten`] when the session began. The client may have had an
+    /// earlier session that was evicted.
     forgotten: u64,
     oldest: u64,
     last_index: u64,

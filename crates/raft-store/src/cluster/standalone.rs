@@ -47,7 +47,8 @@ pub(crate) async fn start(client: &RaftClient) -> Result<(), RaftStoreError> {
 /// Gives a node that was standalone until now a cluster id and an address. Does nothing on any
 /// other member. Each step can be repeated after a crash.
 pub(crate) async fn grow(client: &RaftClient) -> Result<(), RaftStoreError> {
-    // The newest membership counts: a node that is being added may hold an old one of another node.
+    // Use the newest membership. A node that is being added to a group may still hold an old
+    // membership that names only another node.
     let voters = client.handle.status().voters;
     let is_alone = matches!(&voters[..], [own] if own.raft_id == client.raft_id());
     let has_address = !voters.iter().any(|voter| is_placeholder(&voter.address));
@@ -55,7 +56,8 @@ pub(crate) async fn grow(client: &RaftClient) -> Result<(), RaftStoreError> {
     if voters.is_empty() || has_cluster && (has_address || !is_alone) {
         return Ok(());
     }
-    // Otherwise several standalone nodes with one list would each become a group of their own.
+    // `initial_members` must name only this node. Otherwise several standalone nodes with the same
+    // list would each become a separate group.
     let listed = &client.handle.context().config.initial_members;
     let own = match &listed[..] {
         [own] if is_alone && own.name == client.name => own,

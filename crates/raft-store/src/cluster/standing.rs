@@ -99,14 +99,16 @@ pub(super) async fn serve(
     let handle = &client.handle;
     match (handle.member(id), moved_to) {
         (Some(member), Some(address)) => {
-            // The address in use stays while it works, so a stale configuration does no harm.
+            // Keep using the present address while the member responds there, so that a stale
+            // configuration does no harm.
             standing.is_reached = if responds(client, &member).await {
                 client.link.address(&member.name) == Some(address)
             } else {
                 try_address(client, &member, &address).await
             };
         }
-        // The leader greets a member that it has removed.
+        // A `Hello` from the leader may mean that it has removed this node, so check the
+        // membership.
         (Some(member), None) if handle.published_leader().as_ref() == Some(&member.name) => {
             client.link.doubt.notify_one();
         }
@@ -158,7 +160,7 @@ pub(super) async fn maintain(client: &RaftClient) {
     );
 }
 
-/// Asks the other members whether this node is still one, whenever no leader is heard.
+/// Whenever no leader is heard from, asks the other members whether this node is still a member.
 async fn notice_removal(client: &RaftClient) {
     let handle = &client.handle;
     let silence = Duration::from_millis(handle.context().config.election_timeout_max_ms);
@@ -225,7 +227,8 @@ fn new_address(client: &RaftClient) -> Option<Address> {
     let listed = &client.handle.context().config.initial_members;
     let address = match listed.iter().find(|member| member.name == client.name) {
         Some(own) => own.address.clone(),
-        // A host name is expected to follow its host.
+        // A recorded host name needs no update, because it is expected to resolve to the host's new
+        // address.
         None if recorded.host().parse::<IpAddr>().is_err() => return None,
         None => Address::from(client.link.endpoint()?.local_addr()),
     };
@@ -257,8 +260,9 @@ async fn announce_address(client: &RaftClient) {
     }
 }
 
-/// Asks each member for its command version until it has this node's. Only a voter needs them. A
-/// new leader asks all again, since one may have gone back to an earlier build.
+/// Asks each member for its command version until that has reached this node's version. Only a
+/// voter needs these versions. A new leader asks all members again, because one may have gone back
+/// to an earlier build.
 async fn learn_command_versions(client: &RaftClient) {
     let own = own_command_version(client);
     let mut watch = client.handle.watch_status();

@@ -1,9 +1,10 @@
 //! Rolling upgrades of an application's types.
 //!
-//! A member that has migrated a snapshot, or applies a log that an earlier `STATE_VERSION` began,
-//! holds a *provisional* state: other members may have come to another one. Such a state gives no
-//! output and no linearizable answer. A voter of the earlier version leads as long as one responds.
-//! Then the leader writes its own state into the log, and every member takes it at the same entry.
+//! A member's state is *provisional* if the member has migrated a snapshot, or applies a log that
+//! began under an earlier `STATE_VERSION`. Other members may then have reached a different state,
+//! so a provisional state gives no output and no linearizable answer. A voter of the earlier
+//! version leads as long as one responds. After that, the leader writes its own state into the log,
+//! and every member adopts it at the same entry.
 
 pub(crate) mod commands;
 pub(crate) mod driver;
@@ -112,7 +113,8 @@ impl Upgrade {
         let (this, context) = (Arc::clone(self), client.handle.context());
         let vfs = Arc::clone(&context.options.vfs);
         let path = past::path(&context.config.data_dir, context.group());
-        // The job reads the origin itself, so that of two jobs the later writes the newer one.
+        // The job reads the origin when it runs, so that the later of two jobs writes the newer
+        // value.
         let write = move || {
             let mut past = this.past.clone();
             past.origin = this.lineage.facts().origin;

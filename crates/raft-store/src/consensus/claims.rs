@@ -18,12 +18,13 @@ use crate::runtime::{RaftInstant, random_below, sleep, timeout};
 
 /// How long a leader must have lasted before it is asked, unless the election timeout is longer.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Each recent takeover doubles that time, up to this often. A member that keeps losing its
-/// leadership thus disturbs the group ever less.
+/// Maximum number of times that recent takeovers double the wait before a claim. A member that
+/// keeps losing its leadership thus disturbs the group less and less often.
 const MAX_DOUBLINGS: u32 = 6;
 /// For how long a takeover is recent.
 const MEMORY: Duration = Duration::from_secs(300);
-/// When a member with a priority asks again after a refusal. The leader's may have been lowered.
+/// How long a member with a priority waits before it asks again after a refusal. The leader's
+/// priority may have been lowered by then.
 const REPEAT: Duration = Duration::from_secs(30);
 
 /// Runs until the Raft core stops.

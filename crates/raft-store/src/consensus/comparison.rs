@@ -24,7 +24,7 @@ use crate::storage::state_machine::Machine;
 
 /// The time between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The same while the group rests.
+/// The time between two comparisons while the group rests.
 const RESTING_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of one request, unless the election timeout is longer.
 const DEADLINE: Duration = Duration::from_secs(1);
@@ -146,7 +146,8 @@ impl Comparer {
         is_stopping: bool,
     ) -> Result<HistoryReply, RpcError> {
         let (context, raft) = (&self.shared.context, &self.instance.raft);
-        // Read after the digest, so that its entry was committed in this term or before.
+        // Read the term after the digest, so that the digest's entry was committed in this term or
+        // an earlier one.
         let term = raft.with_raft_state(|state| state.vote_ref().leader_id.term);
         let message = HistoryMessage {
             target: to.raft_id.get(),

@@ -340,8 +340,8 @@ impl Instance {
         Ok(())
     }
 
-    /// Starts a leadership transfer. The leader wakes first, or a failed transfer would lead to no
-    /// election.
+    /// Starts a leadership transfer. It first ends the group's rest, because the followers of a
+    /// resting leader would start no election if the transfer failed.
     pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), String> {
         self.rest.wake();
         let transfer = self.raft.trigger().transfer_leader(to).await;

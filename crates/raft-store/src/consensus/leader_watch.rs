@@ -170,7 +170,8 @@ async fn campaign(
             }
             () = sleep(pause) => {}
         }
-        // openraft knows nothing of a promise to a resting leader.
+        // Wait until this node's promise to a resting leader has expired, because openraft does not
+        // know of that promise.
         pause = instance.rest.promise_left();
         if pause.is_zero() {
             instance.raft.trigger().elect(true).await.map_err(drop)?;

@@ -158,7 +158,7 @@ async fn renew(context: &Context, name: &NodeName, peer: &SharedPeer) -> Duratio
             *guard(&peer.restless_until) = Some(RaftInstant::after(RESTLESS));
             sleepers.iter().for_each(|sleeper| sleeper.rest.wake());
         }
-        // Heartbeats would not reach the peer either.
+        // Keep resting after a transient failure. Heartbeats would not reach the peer either.
         Ok(Err(_)) | Err(_) => {}
     }
     (sent + interval.unwrap_or(IDLE)).left()

@@ -11,13 +11,16 @@ use crate::runtime::RaftInstant;
 /// When the log has grown by this multiple of the minimum bytes between snapshots (see
 /// `RaftLimits::snapshot_min_log_bytes`), a snapshot is due regardless of the number of entries.
 const BYTES_ONLY_FACTOR: u64 = 4;
-/// Takes the place of a minimum of 0 in that rule.
+/// The value that `BYTES_ONLY_FACTOR` multiplies if the configured minimum is 0.
 const BYTES_ONLY_BASE: u64 = 64 * 1024 * 1024;
-/// From this size on, a snapshot waits until the log has grown by as much as the last one.
+/// After a snapshot of at least this size, the next one waits until the log has grown by the size
+/// of that snapshot.
 const LARGE_SNAPSHOT_BYTES: u64 = 1024 * 1024;
-/// It also waits this many times as long as the last one took, so that snapshots take 2 % of the time.
+/// After a large snapshot, the next one also waits this many times as long as it took, so that
+/// snapshots take 2 % of the time.
 const PAUSE_FACTOR: u32 = 50;
-/// The log grows by at most this many bytes during that pause, which bounds the next start.
+/// The pause after a large snapshot ends once the log has grown by this many bytes, which bounds
+/// the time of the next start.
 const MAX_PAUSE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// When the last snapshot was requested, and how much the log had grown before it.
@@ -79,8 +82,8 @@ impl SnapshotTrigger {
         let (log_bytes, snapshot_bytes) = instance.store.log.bytes_since_snapshot();
         let min_bytes = shared.context.options.limits.snapshot_min_log_bytes;
         let grown = log_bytes.saturating_sub(self.bytes_at_trigger);
-        // The size of a snapshot that has failed is unknown. The log before it stands in for it,
-        // so attempts become ever rarer.
+        // The size of a failed snapshot is unknown, so use the log's growth before that attempt in
+        // its place. Repeated attempts thus become rarer and rarer.
         let size = snapshot_bytes.max(self.bytes_at_trigger);
         let pause_left = self.pause_ends.map_or(Duration::ZERO, RaftInstant::left);
         let is_due = since >= shared.context.config.snapshot_threshold

@@ -1,9 +1,9 @@
 //! Compares the members' states, to find an `apply` that is not deterministic.
 //!
-//! The leader names an entry that nobody has passed yet, and each member returns the digest of its
-//! state at that entry. If they differ, the leader tells all members. One that differs from a
-//! majority of the voters stops. Without such a majority nobody knows the right state, so all go on
-//! and report the difference.
+//! The leader names an entry that no member has applied yet, and each member returns the digest of
+//! its state at that entry. If the digests differ, the leader tells all members. A member that
+//! differs from a majority of the voters stops. Without such a majority the right state is unknown,
+//! so all members keep running and report the difference.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use crate::status::Member;
 
 /// Minimum time between two comparisons.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The pause is also this many times as long as the leader has waited for its own digest. Commands
-/// wait while it is computed.
+/// The pause between two comparisons is at least this many times as long as the leader waited for
+/// its own digest, because commands wait while a digest is computed.
 const PAUSE_FACTOR: u32 = 100;
 /// Maximum time between two comparisons of a group that applies entries.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
@@ -105,7 +105,7 @@ async fn lead(shared: &Shared, instance: &Instance) -> Option<()> {
             } else {
                 Duration::ZERO
             };
-            // A wait for an entry that has never come says nothing about the cost.
+            // The wait counts as the digest's cost only if the chosen entry was actually applied.
             let cost = waited.saturating_sub(lead) * u32::from(last() >= Some(index));
             (own.unwrap_or_default(), cost)
         };
@@ -137,7 +137,8 @@ async fn lead(shared: &Shared, instance: &Instance) -> Option<()> {
     }
 }
 
-/// `agreed` is the last index at which all members had one digest.
+/// Compares the members' digests at `index`, and describes any difference. `agreed` is the last
+/// index at which all members had the same digest.
 fn judge(
     digests: &[(&Member, u64)],
     voters: &[Member],

@@ -46,7 +46,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 /// [`DISK_STALL`].
 const DISK_CHECK: Duration = Duration::from_millis(250);
 
-/// Takes the place of that interval while the group rests.
+/// Interval between checks for a stalled disk while the group rests.
 const RESTING_CHECK: Duration = Duration::from_secs(5);
 /// A write that waits longer than this counts as a disk stall, and the leader transfers leadership.
 /// A leader that cannot write blocks the group, while its heartbeats prevent an election.
@@ -437,7 +437,7 @@ impl Shared {
                 let now = metrics.borrow_watched();
                 (KeyState::of(&now), progress_of(&now))
             };
-            // Publishing copies all members.
+            // Skip publishing if nothing has changed, because it copies the whole member list.
             let now = Some((published, self.is_removed()));
             if std::mem::replace(&mut last, now) == now {
                 let status = self.status.borrow();
@@ -447,7 +447,8 @@ impl Shared {
             }
             trigger.snapshot_if_due(self, instance).await;
             let not_before = RaftInstant::after(PROGRESS_INTERVAL);
-            // Any write changes the status, which ends the longer pause.
+            // A resting group can check less often, because any write changes the status and so
+            // ends the longer pause.
             let pause = match instance.rest.is_resting() && instance.store.log.waited().is_zero() {
                 true => RESTING_CHECK,
                 false => next_disk_check.left(),

@@ -39,14 +39,15 @@ pub(crate) enum ClaimReply {
     Denied,
 }
 
-/// The terms in which something has happened.
+/// The terms in which this node has claimed, granted or pinned the leadership.
 #[derive(Default)]
 struct Terms {
     /// This node has asked for the leadership.
     claimed: Option<u64>,
     /// This node has given the leadership to a member that asked for it.
     granted: Option<u64>,
-    /// This node was made the leader on purpose, and grants no claim.
+    /// The term in which this node was made the leader by an explicit transfer. It grants no claim
+    /// in that term.
     pinned: Option<u64>,
 }
 
@@ -86,8 +87,9 @@ impl Claims {
 /// The place of the voter `id` in the order in which `group` prefers its `count` voters, which are
 /// numbered from 0.
 ///
-/// Each block of `count` consecutive groups prefers every voter once. The blocks differ in their
-/// first choice, for ids with a stride, and in the others, to spread the groups of a lost node.
+/// Each block of `count` consecutive groups prefers every voter once. The first choice differs from
+/// block to block, so that group ids with a regular stride are spread too. The later choices also
+/// differ, so that the groups of a lost node spread over the remaining voters.
 fn place(group: u64, number: u64, count: u64) -> u64 {
     let block = group / count;
     let first = (group % count + mix(0, block) % count) % count;

@@ -346,7 +346,8 @@ async fn truncate_later_terms(
 ) -> Result<(), RpcError> {
     let conflicts = |own: &LogId| own.leader_id.term > snapshot.term && own.index < snapshot.index;
     while let Some(own) = log.last_log_id().filter(conflicts) {
-        // A follower removes an entry for which its leader names another term.
+        // Send the core an AppendEntries request whose previous entry has another term, which makes
+        // a follower remove that entry.
         let request = AppendEntriesRequest::<TypeConfig> {
             vote,
             prev_log_id: Some(LogId::new_term_index(snapshot.term, own.index)),
@@ -370,7 +371,8 @@ async fn append(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcRe
         entries: decode_entries(&request.body)?,
         leader_commit: message.commit.map(Into::into),
     };
-    // An earlier release skips the entries that it has purged during a replication stream.
+    // Check that the entries directly follow `prev_log_id`. An earlier release skips the entries
+    // that it has purged during a replication stream.
     let next = rpc
         .prev_log_id
         .map_or(Some(0), |prev| prev.index.checked_add(1));
@@ -397,8 +399,9 @@ async fn vote(call: &RequestContext<'_>, request: &RpcRequest) -> Result<RpcResp
     call.check(message.target, message.vote.node)?;
     let mut rpc = VoteRequest::<TypeConfig>::new(message.vote.into(), message.last.map(Into::into));
     if message.transfer {
-        // A successor campaigns in the next term, and a term has one leader. So this is the vote of
-        // the leader that has chosen it, or else a transfer that this node need not honour.
+        // Derive the vote of the leader that has handed over. A successor campaigns in the next
+        // term, and a term has only one leader. So if this node's vote is from the preceding term,
+        // it names that leader. Otherwise this node need not honour the transfer.
         let own = call.raft.with_raft_state(|state| *state.vote_ref()).await;
         let is_predecessor =
             |own: &Vote| message.vote.term.checked_sub(1) == Some(own.leader_id.term);

@@ -1,5 +1,5 @@
-//! Lets an idle group rest: its leader's node renews it with one message per peer, shared with all
-//! other resting groups, in place of the group's own heartbeats.
+//! Lets an idle group *rest*: the group sends no heartbeats of its own. Instead, its leader's node
+//! sends each peer one message that renews the rest of all its resting groups.
 //!
 //! openraft sees none of these messages, so this module does what a heartbeat would: it stops the
 //! follower's election timer, and makes the members refuse votes. Safety does not depend on it. A
@@ -92,7 +92,8 @@ impl Rest {
         guard(&self.state).refuses_until.left()
     }
 
-    /// Whether to refuse a vote or a pre-vote. A leader also wakes, since a member misses it.
+    /// Whether to refuse a vote or a pre-vote. The call also wakes a resting leader, because the
+    /// request shows that a member has not heard from it.
     pub(crate) fn refuses_vote(&self) -> bool {
         self.wake();
         !self.promise_left().is_zero()

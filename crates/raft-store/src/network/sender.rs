@@ -239,8 +239,9 @@ impl Peer {
             || last.is_none_or(|sent| (sent + learners::HEARTBEAT_INTERVAL).left().is_zero())
     }
 
-    /// No commit waits for a learner. With one request at a time, many of them get fewer and
-    /// larger requests while the leader is busy.
+    /// The number of AppendEntries requests that may be in flight to this peer. Each of many
+    /// learners gets one at a time, and so fewer and larger requests while the leader is busy. No
+    /// commit waits for a learner.
     fn max_in_flight(&self) -> usize {
         if self.network.learners.is_one_of_many(self.target) {
             1

@@ -223,7 +223,8 @@ impl Unsaved {
         let Some(upgrade) = &client.link.upgrade else {
             return Ok(());
         };
-        // First, because the new schema file no longer tells which version came before.
+        // Save the directory's past before the new schema file, which no longer shows which version
+        // came before.
         if self.past {
             upgrade.save(client).await?;
         }
@@ -277,7 +278,8 @@ impl Parts {
         Ok((options, link))
     }
 
-    /// Comes before the comparison of the types, whose advice would be wrong for another kind of state.
+    /// Checks the kind of the stored state. This must precede the comparison of the types, whose
+    /// advice would be wrong for another kind of state.
     fn check_kind(
         &self,
         options: &RaftNodeOptions,

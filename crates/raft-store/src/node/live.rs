@@ -22,8 +22,9 @@ use crate::runtime::{WatchSender, guard};
 const SLICE: Duration = Duration::from_millis(2);
 /// Maximum wait of the writer for readers to take their turn.
 const TURN: Duration = Duration::from_millis(20);
-/// How long a thread that reads another group's state respects a claim. That group's writer may
-/// wait for it, while this group's writer waits for a thread that reads both in the other order.
+/// How long a thread that is already reading another group's state waits for this group's writer.
+/// The wait is bounded to avoid a deadlock: the other group's writer may wait for this thread,
+/// while this group's writer waits for a thread that reads both states in the opposite order.
 const NESTED_PATIENCE: Duration = Duration::from_millis(50);
 /// How long a task blocks its worker before it hands the worker's other tasks over.
 const BRIEF: Duration = Duration::from_millis(1);
@@ -95,7 +96,8 @@ impl<S> Reading<'_, S> {
         query(&self.state)
     }
 
-    /// Keeps this edition. The next command clones the state if it is still kept then.
+    /// Keeps this version of the state. If it is still kept when the next command is applied, that
+    /// command clones the state.
     pub(super) fn keep(self) -> Arc<S> {
         Arc::clone(&self.state)
     }

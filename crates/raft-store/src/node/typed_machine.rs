@@ -217,8 +217,8 @@ pub(super) fn restate<S: ReplicatedState>(command: &[u8], version: u32) -> Optio
     restate_with(command, version, command_of::<S>)
 }
 
-/// Labels a command with the lower `version`, if `decode` reads the same bytes as the same command
-/// then.
+/// Labels a command with the lower `version`, provided that its bytes decode to the same command
+/// under that version.
 pub(super) fn restate_with<T: Serialize>(
     command: &[u8],
     version: u32,
@@ -226,7 +226,8 @@ pub(super) fn restate_with<T: Serialize>(
 ) -> Option<Bytes> {
     let Record { header, value } = Record::parse(command).ok()?;
     let meaning = |value| record::plain(&decode(value).ok()?, usize::MAX).ok();
-    // `migrate_command` may not expect bytes that no earlier build has written.
+    // Catch a panic, because `migrate_command` may not expect bytes that no earlier build has
+    // written.
     let earlier = catch_unwind(|| meaning(Encoded::new(version, value.plain))).ok()??;
     let plain = (earlier == meaning(value)?).then(|| Bytes::copy_from_slice(value.plain))?;
     Some(record::join(version, header, plain))

@@ -28,7 +28,7 @@ pub(crate) fn path(data_dir: &Path, group: RaftGroupId) -> PathBuf {
 }
 
 impl Past {
-    /// What a directory means that has this schema file and no other.
+    /// The past that is assumed for a directory that has this schema file and no `versions` file.
     fn implied(schema: &Schema) -> Self {
         Self {
             origin: Some(schema.state.0),
@@ -50,7 +50,7 @@ impl Past {
         let past = found.clone().or_else(|| before.map(Self::implied));
         let (mut past, version) = (past.unwrap_or_default(), now.state.0);
         if past.origin.is_none_or(|origin| origin > version) {
-            // Only the first version knows that no other came before it.
+            // Only a build of the first version knows that no earlier version has written the log.
             let first = (version <= FIRST_VERSION).then_some(version);
             (past.origin, past.inherited) = (first, first);
         }

@@ -65,8 +65,8 @@ impl Shapes {
         ))
     }
 
-    /// The fields that `earlier` lacks although it has the place around them. The build that
-    /// recorded it stopped at a field that rejected its placeholder.
+    /// The fields that `earlier` lacks although it has the enclosing type. They are missing because
+    /// the build that recorded `earlier` stopped tracing at a field that rejected its placeholder.
     pub(crate) fn unrecorded(&self, earlier: &Self) -> Vec<String> {
         let has = |path: &[u32]| earlier.0.contains_key(path);
         let is_cut = |path: &Path| match path.split_last() {
@@ -82,11 +82,11 @@ impl Shapes {
     }
 
     /// The first difference by which bytes of the `earlier` type would be misread as this one.
-    /// Renaming, widening an integer and appending a variant are none.
+    /// Renaming, widening an integer and appending a variant do not count as differences.
     pub(crate) fn conflict(&self, earlier: &Self) -> Option<String> {
         self.0.iter().find_map(|(path, now)| {
             let (before, place) = (earlier.0.get(path)?, &now.place);
-            // Nothing of such a type was ever read, so replacing it is a repair.
+            // postcard could never read a type of the kind `Any`, so replacing it loses no data.
             if before.kind != now.kind && before.kind != Kind::Any {
                 return Some(format!(
                     "{place} was {:?} and is {:?}",

@@ -27,8 +27,8 @@ pub(crate) struct At<'a> {
     place: String,
     /// The types around this place, each with the length of its path.
     within: Vec<(TypeKey, usize)>,
-    /// Whether one of them contains itself. It is traced further out, so lists are empty here and
-    /// no further places are planned.
+    /// Whether one of the enclosing types contains itself. Its outer occurrence is already being
+    /// traced, so lists are empty here and no further places are planned.
     is_repeated: bool,
 }
 
@@ -67,7 +67,10 @@ impl<'a> At<'a> {
         let (key, depth) = ((type_name::<T>(), name), self.path.len());
         let is_same = |(other, at): &&(TypeKey, usize)| *other == key && *at < depth;
         let repeats = self.within.iter().filter(is_same).count();
-        // A container repeats for good only in a `transparent` type, which has no name.
+        // Detect recursion. A named type is recursive at its first repetition. A container has no
+        // serde name and may simply be nested, so it counts only at its second. This rule is needed
+        // for a recursive `transparent` type, which shows no name of its own, but only its
+        // container.
         self.is_repeated |= repeats > usize::from(name.is_empty());
         self.within.push((key, depth));
         if self.within.len() <= MAX_DEPTH {
@@ -85,8 +88,8 @@ impl<'a> At<'a> {
         rest.first().copied()
     }
 
-    /// The number of elements of the container at this place. `lengths` are for one that is only
-    /// in the way.
+    /// The number of elements to give the container at this place. It is picked from `lengths` if
+    /// the container neither leads to the target nor lies inside it.
     fn length(&self, lengths: &[usize]) -> usize {
         if self.is_repeated {
             0
@@ -302,7 +305,8 @@ impl<'de> de::Deserializer<'de> for At<'_> {
         let mut indexes = (0..).zip(&parts).cycle();
         let chosen = match self.next_step() {
             Some(step) => indexes.take(parts.len()).find(|(index, _)| *index == step),
-            // The variants so far contain the enum itself.
+            // Fail if the enum is nested in itself and no variant has been built yet: the variants
+            // tried so far contain the enum again.
             None if built.is_none() && repeats > 1 => None,
             None => indexes.nth(built.map_or(0, |index| index as usize) + shift),
         };

@@ -203,7 +203,7 @@ fn state_path(data_dir: &Path, group: RaftGroupId) -> PathBuf {
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
     Memory,
-    /// The state file is created first, so a group that has run before must have one.
+    /// A state on disk. Its file is created first, so a group that has run before must have one.
     Disk {
         has_run: bool,
     },

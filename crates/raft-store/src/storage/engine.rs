@@ -100,7 +100,7 @@ pub(crate) enum Engine {
 }
 
 impl Engine {
-    /// `position` gives that of the batch's end.
+    /// Applies a batch of commands. `position` returns the position of the batch's last entry.
     pub(crate) fn apply(
         &mut self,
         commands: &[CommittedEntry],

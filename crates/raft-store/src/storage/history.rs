@@ -39,8 +39,8 @@ pub(crate) const fn mix(sum: u64, word: u64) -> u64 {
     x ^ x >> 31
 }
 
-/// Leaves out a membership's content: the survivors of a lost quorum may each write their own
-/// addresses into the same entry.
+/// The checksum of one entry. It leaves out the content of a membership, because the survivors of a
+/// lost quorum may each write their own addresses into the same entry.
 fn checksum(entry: &Entry) -> u64 {
     let content = match &entry.payload {
         EntryPayload::Normal(command) => {

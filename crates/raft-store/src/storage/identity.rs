@@ -22,8 +22,8 @@ use crate::runtime::guard;
 const FILE_NAME: &str = "IDENTITY";
 /// The format of a file with up to [`FEW_GROUPS`].
 const FORMAT: u32 = 1;
-/// The format of a file with more. It looks the same, but keeps earlier releases out, which would
-/// forget the further groups.
+/// The format of a file with more than `FEW_GROUPS` groups. Its layout is the same, but earlier
+/// releases refuse it. They would otherwise forget the further groups.
 const MANY_GROUPS_FORMAT: u32 = 2;
 const FEW_GROUPS: usize = 64;
 /// Maximum size of the identity file, in bytes.

@@ -107,7 +107,8 @@ impl Startup<'_> {
         let Some(last) = last else {
             return Ok(AppliedState::new(None));
         };
-        // The process has died while it installed a snapshot, or the log could not be written.
+        // The state is ahead of the log if the process died while it installed a snapshot, or if
+        // the log could not be written.
         let is_ahead = last.index >= self.stored.begin
             && self.stored.terms.term_at(last.index) != Some(last.term);
         if is_ahead && (self.stored.last).is_some_and(|end| end.leader_id.term > last.term) {

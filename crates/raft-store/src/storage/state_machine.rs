@@ -195,7 +195,8 @@ impl Machine {
         &self.workers.files
     }
 
-    /// Whether it is time to build a snapshot that a shortage has prevented. It says so once.
+    /// Whether it is time to retry a snapshot that a shortage has prevented. Returns true only once
+    /// for each retry.
     pub(crate) fn take_snapshot_retry(&self) -> bool {
         let retry = &mut guard(&self.core).snapshot_retry;
         retry.take_if(|at| at.left() == Duration::ZERO).is_some()

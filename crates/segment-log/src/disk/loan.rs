@@ -1,4 +1,5 @@
-//! An open file that regions use. It keeps its descriptor even if the pool closes the file.
+//! An open file that is lent to regions, the byte ranges that are sent to consumers without a copy.
+//! It keeps its descriptor even if the pool closes the file.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -24,7 +25,7 @@ impl Loans {
     }
 }
 
-/// It counts until it is dropped, and cannot change the file.
+/// A lent file. It counts as a loan until it is dropped, and cannot be used to change the file.
 #[derive(Debug)]
 pub(super) struct Loan {
     pub(super) file: Arc<dyn VfsFile>,

@@ -61,7 +61,7 @@ pub(crate) struct PooledFile {
     used: AtomicBool,
     /// Whether the file is in the pool's eviction queue. Changes only while that queue is locked.
     queued: AtomicBool,
-    /// Whether a region has had the open file.
+    /// Whether the open file has been lent to a region.
     was_lent: AtomicBool,
     /// The latest loan, which further regions share.
     loan: Mutex<Weak<Loan>>,
@@ -154,7 +154,8 @@ impl OpenFiles {
         queue.shrink_to_fit();
     }
 
-    /// Whether [`Self::close_returned`] has work. From the first call on, files are kept for it.
+    /// Whether [`Self::close_returned`] has files to close. From the first call on, the pool keeps
+    /// lent files until that method closes them.
     pub(crate) fn has_returned(&self) -> bool {
         let mut lent = self.0.lent.lock().unpoisoned();
         lent.get_or_insert_default()

@@ -113,8 +113,9 @@ impl SegmentLog {
     /// Closes the active segment if its records have waited too long for a cleaning, or if the disk
     /// is short of space.
     ///
-    /// `segment.ms` counts only if the log is dirty enough to be cleaned then. Otherwise a trickle
-    /// of records with old timestamps would leave one more segment at every check.
+    /// A segment is closed for `segment.ms` only if the log is then dirty enough to be cleaned.
+    /// Otherwise a trickle of records with old timestamps would leave one more segment at every
+    /// check.
     fn roll_if_old(&mut self, request: &CleaningRequest) {
         let max_lag = request.config.max_compaction_lag_ms;
         let cleaned_to = self.cleaned_to();
@@ -197,8 +198,8 @@ impl SegmentLog {
             .iter()
             .filter(|s| s.length > 0 && s.end > start);
         for segment in stored.take_while(|s| s.end <= end) {
-            // The batches below the log start are left out. They do not have to be valid. If their
-            // end cannot be found they stay, and so does the base offset, which recovery checks.
+            // Leave out the batches below the log start, which do not have to be valid. If their
+            // end cannot be found, keep them and the segment's base offset, which recovery checks.
             let first = segment.first()?;
             let kept = (first.offset < start).then(|| self.reader().boundary_of(segment, start));
             inputs.push(Input {
@@ -242,7 +243,8 @@ impl SegmentLog {
             return Ok(CleaningProgress::Outdated);
         }
         if job.missing_to > self.log_start() {
-            // Retention has not deleted that file. The scrubber decides whether it is lost.
+            // A segment file is missing although retention has not deleted it. The scrubber decides
+            // whether it is lost.
             return Ok(CleaningProgress::Failed("a segment is missing".to_owned()));
         }
         let failed = |error: io::Error| CleaningProgress::Failed(error.to_string());

@@ -60,7 +60,8 @@ struct Packed {
     mark: Option<Offset>,
     has_unsynced_dir_entry: bool,
     generation: u64,
-    /// `None` stands for the default in both, which most logs have.
+    /// The segment size, or `None` for the default, which most logs have. The same holds for
+    /// `retention`.
     segment_bytes: Option<u64>,
     retention: Option<Retention>,
     scrubber: Scrubber,

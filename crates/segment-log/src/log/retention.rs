@@ -9,13 +9,15 @@ use crate::segment::Segment;
 use crate::segment::age::{is_implausible, is_older, is_undated};
 use crate::segment::list::SegmentList;
 
-/// An append closes a segment for its timestamps only beyond this size and this span, so that a
-/// backfill creates no tiny segments. The periodic check closes the others.
+/// An append closes a segment because of its timestamps only once the segment exceeds this size and
+/// `MIN_SPAN_MS`, so that a backfill creates no tiny segments. The periodic check closes smaller
+/// segments.
 const MIN_SPAN_BYTES: u64 = 256 << 10;
 const MIN_SPAN_MS: u64 = 30_000;
 
-/// The time that the active segment covers during an append. A replica that catches up would
-/// otherwise put old records into one segment with new ones, and keep them as long as those.
+/// The time span that the active segment covers, tracked during an append. Without it, a replica
+/// that catches up would put old and new records into one segment, and keep the old ones as long as
+/// the new ones.
 pub(super) struct Span {
     max_ms: u64,
     first_timestamp: i64,

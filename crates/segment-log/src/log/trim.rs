@@ -141,7 +141,8 @@ impl BackgroundTrim for SegmentLog {
         self.epochs.trim(trim.start);
         self.hints.clear();
         let segments = self.segments.drain_below(trim.start).map(|segment| {
-            // Even after its region has ended, a socket may refer to the file's pages.
+            // Do not shrink a file that was lent to a region. Even after the region has ended, a
+            // socket may refer to the file's pages.
             let bytes = if segment.file.was_lent() {
                 0
             } else {

@@ -22,12 +22,12 @@ use crate::state_files::meta::Meta;
 pub(super) enum Steps {
     /// `meta` has a new log start, and these segments lie below it.
     Deletion {
-        /// Each with the number of bytes that may be freed in steps.
+        /// The segment files, each with the number of bytes that may be freed in steps.
         segments: Vec<(PathBuf, u64)>,
         is_durable: bool,
     },
-    /// The log was truncated. `Some` if its files have yet to be, with the segments to delete,
-    /// newest first.
+    /// The log was truncated in memory. The value is `Some` while its files have yet to be
+    /// truncated, and lists the segments to delete, newest first.
     Truncation(Option<Vec<PathBuf>>),
     /// `meta` records a reset, which deletes these segments, newest first.
     Reset(Vec<PathBuf>),
@@ -45,7 +45,7 @@ pub(super) struct Unfinished {
     pub(super) steps: Option<Box<Steps>>,
     /// The value that [`Meta::lazy`] has to get.
     pub(super) lazy: Option<bool>,
-    /// Unlike the others, this does not hold up appends.
+    /// The trim in progress. Unlike the other unfinished work, it does not hold up appends.
     pub(super) trim: Option<Trim>,
 }
 

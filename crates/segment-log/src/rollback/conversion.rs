@@ -98,7 +98,7 @@ pub(super) fn remove(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     vfs.sync_dir(dir.parent().unwrap_or(dir))?;
     for partition in partitions(vfs, dir)? {
         let count = partition_dir(dir, partition).join(OWN_COUNT);
-        // Nothing reads a count that stays.
+        // A failure is harmless, because nothing reads a count file that is left behind.
         frame::remove_if_present(vfs, &count).unwrap_or_default();
     }
     Ok(())

@@ -161,15 +161,17 @@ impl Table {
         }
     }
 
-    /// Gives up what the logs are known to lack.
+    /// Lowers each position to its log's end, and so accepts the loss of what the log is known to
+    /// lack.
     pub(super) fn lower_to_log_ends(&mut self) {
         for entry in self.entries.values_mut() {
             entry.move_to(entry.position.offset);
         }
     }
 
-    /// A checkpoint is saved in the background, so it may be older than a position. It lowers none,
-    /// and drops only those of logs that nothing has used.
+    /// Raises the positions to the checkpoint's high watermarks. A checkpoint is saved in the
+    /// background, so it may be older than a position. It therefore lowers no position, and drops
+    /// only those of logs that this process has not used.
     pub(super) fn checkpoint(&mut self, stamp: u64, high_watermarks: &[(PartitionId, Offset)]) {
         self.stamp = stamp;
         self.entries.retain(|_, entry| {
@@ -232,7 +234,8 @@ impl Table {
         let entry = self.entries.get_mut(&partition)?;
         let before = entry.position;
         entry.epochs = epochs.clone();
-        // No checkpoint may raise the position again before the records are gone.
+        // Lower the known log end too, so that no checkpoint raises the position again before the
+        // records are gone.
         entry.end = Some(end);
         entry.move_to(before.offset);
         entry.change_since(partition, before)

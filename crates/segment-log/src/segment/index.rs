@@ -17,7 +17,8 @@ use crate::segment::transactions::Summary;
 
 const SUFFIX: &str = "index";
 const ENTRY_BYTES: usize = 24;
-/// Starts an index with transactions. Any other starts with its length, which is never 0.
+/// The first bytes of an index that has transactions. Any other index starts with its length, which
+/// is never 0.
 const WITH_TRANSACTIONS: [u8; 8] = [0; 8];
 
 /// The position of one batch.

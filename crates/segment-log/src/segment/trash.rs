@@ -22,7 +22,8 @@ const PREFIX: &str = "deleted-";
 const SUFFIX: &str = ".tmp";
 /// Files shrink to multiples of this.
 const STEP_BYTES: u64 = 4 << 20;
-/// The steps grow so that the waiting files take about this many. Deletions thus keep up with writes.
+/// The approximate number of steps in which all waiting files are freed. The steps grow with the
+/// backlog, so that deletions keep up with writes.
 const STEPS_PER_PURGE: u64 = 128;
 /// Files are freed at once if less than `1 / FREE_SPACE_DIVISOR` of the disk would stay free.
 const FREE_SPACE_DIVISOR: u64 = 10;
@@ -42,7 +43,7 @@ struct State {
     is_enabled: bool,
     is_paused: bool,
     next: u64,
-    /// Each with the number of bytes that may be freed in steps.
+    /// The waiting files, each with the number of bytes that may be freed in steps.
     files: VecDeque<(PathBuf, u64)>,
 }
 
@@ -89,8 +90,8 @@ impl Trash {
         self.discard_gradually(vfs, segment, 0)
     }
 
-    /// Like [`Self::discard_segment`], and frees the first `bytes` in steps. Neither a region nor
-    /// recovery may need them, because a crash can bring back a shortened file.
+    /// Like [`Self::discard_segment`], and frees the first `bytes` in steps. Those bytes must not
+    /// be needed by a region, nor by recovery, because a crash can bring back a shortened file.
     pub(crate) fn discard_gradually(
         &self,
         vfs: &dyn Vfs,

@@ -15,7 +15,8 @@ const MAX_EPOCHS: usize = (frame::MAX_EPOCHS_FILE_BYTES - 64) / ENTRY_BYTES;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EpochTable {
-    /// No `Vec`, because every idle log has one and it rarely changes.
+    /// The entries. This is a boxed slice, which is smaller than a `Vec`, because every idle log
+    /// has one and it rarely changes.
     entries: Box<[(LeaderEpoch, Offset)]>,
 }
 

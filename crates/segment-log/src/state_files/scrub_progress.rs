@@ -21,13 +21,13 @@ const MAX_INDEX: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct ScrubProgress(Mutex<Progress>);
 
-/// A log that is scrubbed in one turn costs 8 bytes.
+/// The scrubbing progress of all logs. A log that is scrubbed in a single turn costs only 8 bytes.
 #[derive(Debug, Default)]
 struct Progress {
     /// By topic and index, the number of each log's latest turn; 0 if it has had none.
     turns: BTreeMap<TopicId, Vec<u64>>,
     last_turn: u64,
-    /// Where the passes that are under way continue.
+    /// The offset at which each unfinished pass continues.
     resumes: BTreeMap<PartitionId, Offset>,
     /// The log whose turn it was at the restart, and the last turn before that.
     interrupted: Option<(PartitionId, u64)>,
@@ -79,8 +79,8 @@ impl ScrubProgress {
         Self(Mutex::new(progress))
     }
 
-    /// Returns where the log's pass continues. `None` if it has had its turn in the round that the
-    /// restart has interrupted.
+    /// Starts the log's turn, and returns the offset at which its pass continues. Returns `None` if
+    /// the log already had its turn in the round that the restart interrupted.
     pub(crate) fn begin_turn(&self, partition: PartitionId) -> Option<Offset> {
         let mut progress = self.0.lock().unpoisoned();
         let is_done = progress.interrupted.is_some_and(|(next, last_turn)| {

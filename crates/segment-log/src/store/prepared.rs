@@ -30,10 +30,11 @@ impl Prepared {
         Ok(outcome.transpose()?.is_some())
     }
 
-    /// A failed sync must reach the append, because a second sync might falsely succeed.
+    /// Records the outcome of creating these logs. A failed sync must be reported to the first
+    /// append, because a second sync might falsely succeed.
     fn record(&self, partitions: &[PartitionId], outcome: &io::Result<()>) {
         if outcome.as_ref().is_err_and(is_shortage) {
-            // No write was lost, and each append creates its own log.
+            // After a shortage no write is lost, and each append creates its own log.
             return;
         }
         let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
@@ -59,7 +60,8 @@ impl SegmentLogStore {
             let created = match self.update_stored_logs(Entry::Stored, &partitions) {
                 Ok(()) => create_directories(self.vfs(), self.dir(), some),
                 Err(LogError::Io(error)) => Err(error),
-                // Each append meets the same error, or succeeds alone.
+                // Leave the logs to their first appends. Each of those meets the same error or
+                // succeeds by itself.
                 Err(_) => return,
             };
             self.0.prepared.record(&partitions, &created);

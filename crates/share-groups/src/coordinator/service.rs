@@ -123,7 +123,8 @@ impl Coordinator for Service {
     type Proposal = Proposal;
     type Results = Vec<OpResult>;
 
-    /// Each leader already joins its writes, and every delivery would pay a pause.
+    /// Proposals are not delayed. Each leader already batches its writes, and every delivery would
+    /// have to wait for the pause.
     const PROPOSAL_INTERVAL: Duration = Duration::ZERO;
 
     fn lead(&mut self, now: MonoTime) {
@@ -163,7 +164,7 @@ impl Coordinator for Service {
                         "a member of a share group has timed out"
                     );
                     expired.push((id.to_string(), Action::Leave(member.clone())));
-                    // The next attempt, in case this one fails.
+                    // Schedule the next attempt now, in case this one fails.
                     *until = now + CLEANUP_INTERVAL;
                 }
                 exists

@@ -63,7 +63,8 @@ impl Batches {
                 .get(next)
                 .is_some_and(|a| a.offsets.start < offsets.end)
         });
-        // A few batches must not keep a large read in memory.
+        // Copy the batches if they are a small part of the read, so that they do not keep the whole
+        // read in memory.
         let is_small = self.whole.iter().map(|(_, b)| b.len()).sum::<usize>() < self.read_bytes / 4;
         let batches = self.whole.into_iter().map(|(_, bytes)| bytes);
         batches

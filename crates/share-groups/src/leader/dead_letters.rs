@@ -62,7 +62,8 @@ impl Shared {
             }
             self.with_table(|table| {
                 table.change(handle, |slot| {
-                    // After a failure too, because a write finds out whether the claim has ended.
+                    // Request a write after a failure too, because the write reveals whether the
+                    // claim has ended.
                     slot.is_due = true;
                     let window = slot.window().filter(|_| stored.is_ok());
                     window.map(|window| window.archive(&letters, sink.is_some()))

@@ -295,7 +295,7 @@ impl Fetch<'_> {
                 });
                 turns.extend(turn.flatten());
             }
-            // All signals so far are accounted for.
+            // Discard the pending signal, because this pass has seen every change so far.
             self.turn.notified().now_or_never();
         });
         Some(turns)

@@ -24,7 +24,7 @@ pub struct ShareSession {
     pub(super) shared: Arc<Shared>,
     pub(super) group: Arc<str>,
     pub(super) holder: u64,
-    /// Lock it before the table.
+    /// The partitions that this session has fetched from. Lock this before the leader's table.
     pub(super) visits: Mutex<Visits>,
 }
 

@@ -18,9 +18,9 @@ use crate::window::{Outcomes, Window};
 const MAX_REQUEST_BYTES: usize = 256 << 10;
 /// The maximum number of slots that wait for their claim. All others count against the state's limit.
 const MAX_UNCLAIMED: usize = 10_000;
-/// How long an unused window is kept, and how often a used one checks its claim at least.
+/// How long an unused window is kept. A window in use also checks its claim at least this often.
 const IDLE_TIME: Duration = Duration::from_secs(30);
-/// The same for a window that is paused, or has no claim.
+/// The shorter time that replaces `IDLE_TIME` for a window that is paused or has no claim.
 const RECHECK_TIME: Duration = Duration::from_secs(2);
 
 /// A group id and a partition.
@@ -57,7 +57,7 @@ pub(super) struct Slot {
     /// The numbers of the last request that was sent, and of the last that has succeeded.
     sent: u64,
     stored: u64,
-    /// Those who wait for a write with at least this number.
+    /// The callers that wait for a write, each with the lowest write number that satisfies it.
     waiters: Vec<(u64, oneshot::Sender<()>)>,
     used_at: MonoTime,
     sent_at: MonoTime,
@@ -80,7 +80,7 @@ impl Slot {
         stored
     }
 
-    /// Takes in the success of a request.
+    /// Handles the success of a request.
     pub(super) fn stored(&mut self, sequence: u64, is_full: bool) {
         self.stored = self.stored.max(sequence);
         self.fault = is_full.then_some(ShareError::OverBudget);
@@ -114,7 +114,8 @@ impl Slot {
         }
         let outcomes = self.window().map(Window::take_outcomes).unwrap_or_default();
         if outcomes != Outcomes::default() {
-            // The acknowledgement of a redelivery is written anyway.
+            // A redelivery alone needs no write. Its count is stored with the write that
+            // acknowledges it.
             let redelivered = outcomes.redelivered;
             self.is_due |= outcomes
                 != Outcomes {
@@ -138,7 +139,8 @@ impl Slot {
         new.dead_lettered += outcomes.dead_lettered;
     }
 
-    /// The claim, or else the write of the window. `wall` is `None` if counts cannot be stored yet.
+    /// Builds the slot's next request: a claim if it has none, and otherwise a write of its window.
+    /// `wall` is `None` if counts cannot be stored yet.
     fn request(&mut self, wall: Option<UnixMillis>) -> Action {
         let (partition, sequence) = (self.handle.key.1, self.sent);
         let Some((claim, window)) = &self.open else {

@@ -76,7 +76,7 @@ impl Shared {
             .unwrap_or_else(|| vec![Err(ShareError::Unavailable); ops.len()])
     }
 
-    /// Takes in the result of a claim or a write.
+    /// Handles the result of a claim or a write.
     async fn settle(&self, handle: Handle, sequence: u64, result: OpResult) {
         let error = match result {
             Ok(reply) => match self.accept(&handle, sequence, reply).await {
@@ -133,8 +133,8 @@ impl Shared {
         Ok(archives == Some(true))
     }
 
-    /// Builds the window of a new claim. Acknowledgements of records that the log has lost must not
-    /// swallow those that now have their offsets.
+    /// Builds the window of a new claim. If the log has lost records, their acknowledgements are
+    /// dropped, so that the new records at those offsets are still delivered.
     async fn open(&self, handle: &Handle, stored: Option<Progress>) -> Result<Window, ShareError> {
         let epoch = self.with_table(|table| table.change(handle, |slot| slot.epoch));
         let (epoch, (group, partition)) = (epoch.ok_or(ShareError::NotLeader)?, handle.key.clone());

@@ -149,7 +149,8 @@ impl ShareState {
         if old.is_none() && group.is_some_and(|group| group.members.size() >= MAX_MEMBERS) {
             return Err(ShareError::GroupMaxSize(MAX_MEMBERS));
         }
-        // Only members can finish the records that fill the state, so the first is always admitted.
+        // An empty group with progress always admits its first member, even at the size limit,
+        // because only members can finish the records that fill the state.
         if group.is_none_or(|group| !group.members.is_empty() || group.partitions.is_empty()) {
             let growth = member.bytes().saturating_sub(old.map_or(0, Member::bytes));
             self.admit(growth, terms, group.is_none())?;
@@ -224,7 +225,8 @@ impl ShareState {
             if let Some(epoch) = epoch {
                 progress.anchor(epoch);
             }
-            // An earlier leader may lack the offset, and would move the group back.
+            // Fence the leaders of earlier epochs. Their logs may lack the new start offset, and
+            // they would move the group back.
             let leader = self.record(id, partition).and_then(|old| old.leader);
             let new = PartitionRecord {
                 leader: leader.max(epoch.map(|epoch| (terms.generation, epoch))),

@@ -24,7 +24,7 @@ enum Entry<'a> {
         claims: u64,
         hash: u64,
     },
-    /// A partition that has counts. Version 0.1.4 cannot decode it, nor the next one.
+    /// A partition that has counts. Version 0.1.4 cannot decode this entry or the next one.
     PartitionWithCounts(PartitionId, Cow<'a, PartitionRecord>, Tally),
     /// How many partitions a topic had when the group subscribed.
     Topic(TopicId, u32),

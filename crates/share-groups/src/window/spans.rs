@@ -9,7 +9,7 @@ use super::ArchiveReason;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// With the number of deliveries so far.
+    /// The records are available. The value is the number of deliveries so far.
     Available(i16),
     Acquired(Lock),
     /// Given up after this many deliveries. It waits for its dead letter.
@@ -29,8 +29,9 @@ impl State {
         }
     }
 
-    /// A delivery counts once it has ended. A record that waits for its dead letter has twice its
-    /// deliveries, plus 1 if it was rejected, with a minus sign.
+    /// The value that is stored for this state. A delivery counts only once it has ended. For a
+    /// record that waits for its dead letter, the value is negative: its magnitude is twice the
+    /// deliveries, plus 1 if the record was rejected.
     pub(super) fn to_stored(self) -> Option<i16> {
         match self {
             Self::Available(count) => Some(count),

@@ -16,7 +16,7 @@ pub enum Acknowledgement {
     Release,
     /// The record cannot be processed. Do not deliver it again.
     Reject,
-    /// Start the lock's time again (KIP-1222).
+    /// Restart the lock's timer (KIP-1222).
     Renew,
 }
 
@@ -72,7 +72,7 @@ impl LogBatch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Demand {
     pub(crate) records: i64,
-    /// How many more it takes to complete a batch.
+    /// How many records beyond the demand the fetch may take to complete a batch.
     pub(super) slack: i64,
     pub(super) has_acquired: bool,
 }

@@ -17,7 +17,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
 const RELIEF_INTERVAL: Duration = Duration::from_secs(2);
 /// A search queues operations up to this number.
 const MAX_QUEUED: usize = MAX_QUEUED_OPS / 8;
-/// Ids expire early above the first share of the limit, until the second is reached, in eighths.
+/// Two shares of the size limit, in eighths. When the state exceeds the first, ids expire early
+/// until it has shrunk to the second.
 const EIGHTHS: (usize, usize) = (6, 5);
 /// No id expires before it has been idle for this long.
 const MIN_IDLE: Duration = Duration::from_secs(10);
@@ -63,8 +64,8 @@ impl<T> Core<T> {
     }
 
     /// Removes the oldest idle ids that have not `expired` anyway. An id that was used within the
-    /// longest transaction timeout may well be in use. So it goes only if it is one of the most
-    /// numerous kind, and an application that floods the state harms only itself.
+    /// longest transaction timeout may well still be in use. Such an id is removed only if it is of
+    /// the most numerous kind, so that an application that floods the state harms only itself.
     fn relieve(&mut self, view: View<'_>, expired: i64) {
         let before = |time| view.wall.0.saturating_sub(millis(time));
         let (recent, in_use) = (before(MIN_IDLE), before(self.config.max_timeout));

@@ -72,8 +72,9 @@ impl<T> Waiter<T> {
         let partitions = action.partitions().unwrap_or_default();
         let is_earlier =
             decided.marker.producer.id != producer.id || decided.marker.number < *number;
-        // Within one epoch, a leader cannot tell two transactions apart. The completion must
-        // therefore be in the log, so that no later coordinator calls the earlier one unfinished.
+        // Within one producer epoch, a leader cannot tell two transactions apart. The earlier
+        // transaction's completion must therefore be in the Raft log first, so that no later
+        // coordinator treats it as unfinished.
         let is_done = is_durable && decided.writer() != *producer;
         is_earlier && !is_done && partitions.iter().any(|p| decided.partitions.contains(p))
     }
@@ -195,7 +196,8 @@ impl<T> Core<T> {
         let (Some(open), Some(key)) = (&record.open, record.open_key()) else {
             return;
         };
-        // A clock that is behind the one that began the transaction adds at most one timeout.
+        // If this node's clock is behind the one that began the transaction, the abort is late by
+        // at most one timeout.
         let age = u64::try_from(view.wall.0.saturating_sub(open.started_at.0)).unwrap_or(0);
         let left = record.timeout().saturating_sub(Duration::from_millis(age));
         let known = known.filter(|(known, _)| *known == key);

@@ -54,7 +54,8 @@ impl ProducerRecord {
         now: UnixMillis,
     ) -> Result<&mut OpenTransaction, TransactionError> {
         if self.open.is_none() {
-            // Refusing here means that ending a transaction never has to wait.
+            // Refuse a new transaction while two decided ones await their markers. Ending a
+            // transaction then never has to wait.
             if self.decided.len() > 1 {
                 return Err(TransactionError::Concurrent);
             }

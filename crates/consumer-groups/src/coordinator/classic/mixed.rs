@@ -216,7 +216,8 @@ fn check_fit(
     if !names.any(|name| others().all(|(_, other)| other.supports(name))) {
         return Err(GroupError::InconsistentProtocol);
     }
-    // A member id starts with the client id, which a generation holds too.
+    // Count the member id twice, because it starts with the client id, which a generation also
+    // stores.
     let sizes = others().map(|(id, other)| 2 * id.as_str().len() + other.estimated_bytes());
     let length = sizes.sum::<usize>() + joining.estimated_bytes();
     if length > MAX_ROUND_BYTES {

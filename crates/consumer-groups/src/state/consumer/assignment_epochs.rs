@@ -52,7 +52,8 @@ impl ConsumerGroup {
     pub(super) fn update_epochs(&mut self, group: &GroupId, next: &ConsumerMember) -> Tally {
         let before = self.member(&next.id).zip(self.granted.get(&next.id));
         let granted = |p: &PartitionId| {
-            // A client that has released a partition starts afresh, even if it gets it back at once.
+            // A partition that the client has released gets a new epoch, even if the client gets it
+            // back at once.
             let kept =
                 before.filter(|(old, _)| old.assigned.contains(p) || next.revoking.contains(p));
             let since = kept.and_then(|(_, epochs)| find(epochs, p));

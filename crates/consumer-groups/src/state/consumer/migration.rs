@@ -123,7 +123,8 @@ impl Group {
         }
         self.clear_classic();
         let mut consumer = ConsumerGroup::new(self.epoch, 0, 1);
-        // All assignments come first, so that an outdated claim cannot take an assigned partition.
+        // Claim all assigned partitions before any that are being revoked, so that an outdated
+        // claim cannot take an assigned partition.
         let slots = (1..).zip(&upgrade.members);
         let assigned: Vec<_> = slots.map(|(n, m)| consumer.claim(&m.assigned, n)).collect();
         for (parsed, assigned) in upgrade.members.into_iter().zip(assigned) {

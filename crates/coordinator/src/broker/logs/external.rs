@@ -62,7 +62,7 @@ impl ExternalLogs {
             Ok::<_, LogError>(copies.find(|log| (log.partition, log.since) == (partition, since)))
         };
         if let Err(error) = self.copy_out(partition, time) {
-            // The next attempt makes a copy of its own.
+            // Delete the partial copy. The next attempt makes a new one.
             copy()?.map_or(Ok(()), |partial| kept.delete(&partial))?;
             return Err(error);
         }
@@ -179,7 +179,8 @@ impl LogStore for ExternalLogs {
         let Some(mut remembered) = self.store.remembered()? else {
             return Ok(None);
         };
-        // An older copy of the store has an older list too.
+        // Add the partitions in the node's own checkpoint. If the store is an older copy, its list
+        // of logs is outdated too.
         remembered.extend(self.segments.committed_offsets()?.into_keys());
         Ok(Some(remembered))
     }

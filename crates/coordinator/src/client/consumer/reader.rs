@@ -117,7 +117,8 @@ impl Reader {
     pub(super) fn pop(&mut self) -> Option<Record> {
         let record = self.buffered.pop_front()?;
         if let Some(cursor) = self.cursors.get_mut(&partition_of(&record)) {
-            // The position also passes the markers that follow, so that the lag can reach 0.
+            // After the last buffered record, the position also moves past the transaction markers
+            // that follow, so that the lag can reach 0.
             let is_last = cursor.last_buffered == Some(record.offset);
             let position = if is_last {
                 cursor.next.get()
@@ -337,7 +338,9 @@ impl Reader {
                 let (records, next) = fetch::decode(topic, index, from, bytes, budget)?;
                 cursor.next = next;
                 cursor.last_buffered = records.last().map(|record| record.offset);
-                // Responses are applied only while no record is buffered.
+                // The response held no records for the application, so the position to commit can
+                // advance at once. That is safe because responses are applied only while no record
+                // is buffered.
                 if records.is_empty() && next > from {
                     cursor.uncommitted = Some(next.get());
                 }

@@ -32,12 +32,12 @@ pub(super) struct Deliveries {
     member: Arc<Member>,
     inbox: Arc<Inbox>,
     links: BTreeMap<NodeName, Link>,
-    /// The fetch that has last delivered each unsettled record. A verdict on an earlier delivery
-    /// must not end the lock of a later one.
+    /// The number of the fetch that last delivered each unacknowledged record. An acknowledgement
+    /// of an earlier delivery must not end the lock of a later one.
     held: BTreeMap<(PartitionId, i64), u64>,
     failing_since: BTreeMap<PartitionId, Instant>,
-    /// The leaders whose records went back unused. They are asked first, or the fastest leader would
-    /// be the only one to get its records done.
+    /// The leaders whose records were given back unused. They are asked first next time. Otherwise
+    /// only the fastest leader's records would be processed.
     passed_over: VecDeque<NodeName>,
     last_fetch: u64,
     recheck_at: Option<Instant>,
@@ -116,7 +116,7 @@ impl Deliveries {
         join_all(closes).await;
     }
 
-    /// Starts all that is due, and returns when more is.
+    /// Starts all work that is due, and returns the time at which more will be due.
     fn advance(&mut self) -> Option<Instant> {
         let (overdue, next_overdue) = self.inbox.take_overdue();
         for lease in overdue {

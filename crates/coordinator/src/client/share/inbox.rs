@@ -1,5 +1,5 @@
-//! What a share consumer and its task have in common: the records that wait for the application,
-//! and the application's wish for more.
+//! The state that a share consumer and its task share: the records that wait for the application,
+//! and the application's request for more.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -38,9 +38,9 @@ pub(super) struct Offer {
 /// Why the member leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exit {
-    /// The records that the application has may still be acknowledged.
+    /// The consumer was dropped. The records that the application holds may still be acknowledged.
     Dropped,
-    /// They are released.
+    /// The consumer was closed. The records that the application holds are released.
     Closed,
 }
 
@@ -53,12 +53,12 @@ pub(super) struct Inbox {
 
 #[derive(Default)]
 struct State {
-    /// Each with the time of its arrival, oldest first.
+    /// The records that wait for the application, each with its arrival time, oldest first.
     offers: VecDeque<(Instant, Offer)>,
     /// The first error since the application's last call.
     error: Option<ClientError>,
-    /// How many records the application has asked for. It holds for one round of fetches, so nothing
-    /// has to withdraw it when a call is cancelled.
+    /// How many records the application has asked for. The request lasts for only one round of
+    /// fetches, so a cancelled call need not withdraw it.
     demand: Option<u32>,
     /// When the application first took records after its last demand.
     busy_since: Option<Instant>,
@@ -69,8 +69,10 @@ struct State {
 }
 
 impl State {
-    /// When the oldest offer goes back to the group. The answer to a call that has ended waits
-    /// longer than a surplus, or an application with short and rare polls would never get a record.
+    /// When the oldest waiting record goes back to the group. Records that are left over after a
+    /// call wait only briefly. Records that arrive after their call has ended wait for half their
+    /// lock duration, because an application with short and rare polls would otherwise never get
+    /// one.
     fn next_return(&self) -> Option<Instant> {
         let (arrived, offer) = self.offers.front()?;
         let latest = *arrived + offer.lock_duration / 2;
@@ -137,7 +139,8 @@ impl Inbox {
         is_open.then(|| (demand, state.assignment.clone()))
     }
 
-    /// Removes the offers that have waited too long. Also returns when the next one has.
+    /// Removes the records that have waited too long. Also returns the time at which the next one
+    /// will be overdue.
     pub(super) fn take_overdue(&self) -> (Vec<Lease>, Option<Instant>) {
         let (mut state, now, mut leases) = (lock(&self.state), Instant::now(), Vec::new());
         while (state.next_return()).is_some_and(|at| at <= now || state.exit.is_some()) {

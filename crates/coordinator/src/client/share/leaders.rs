@@ -42,7 +42,8 @@ impl Failure {
     }
 }
 
-/// Calls `leader`, until it leads none of `partitions`. A leader that has crashed never responds.
+/// Calls `leader`, and gives up as soon as it leads none of `partitions`, because a leader that has
+/// crashed never responds.
 async fn call(
     member: &Member,
     (leader, partitions): (&NodeName, &[PartitionId]),
@@ -155,7 +156,8 @@ pub(super) struct Catch {
     /// Whether the leader's answer has arrived.
     pub(super) is_received: bool,
     pub(super) offers: Vec<Offer>,
-    /// What the leader must be told of the acquired offsets that are not offered.
+    /// The acknowledgements to send for the acquired offsets that are not passed to the
+    /// application.
     pub(super) rest: Vec<Item>,
     /// The partitions that have failed, each with the cause.
     pub(super) failed: BTreeMap<PartitionId, String>,
@@ -276,7 +278,8 @@ pub(super) async fn acknowledge(
             Err(Failure::Moved) => break Err(ClientError::Share(ShareError::NotLeader)),
             Err(Failure::Refused(cause)) => cause,
             Err(Failure::Lost(cause)) => {
-                // A repetition could take back a later delivery of the same records.
+                // Do not give records back a second time, which could end a later delivery of the
+                // same records.
                 pending.retain(|(item, _)| item.verdict != Verdict::GiveBack);
                 doubt.insert(cause).clone()
             }

@@ -1,4 +1,4 @@
-//! A member's identity, and the way of its requests to this node or another.
+//! A member's identity, and the routing of its requests to this node or another.
 
 use std::time::Duration;
 

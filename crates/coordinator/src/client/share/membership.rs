@@ -64,7 +64,8 @@ fn pause_after(member: &Member, beat: &Beat) -> Duration {
     let state = member.client.node.cluster_state();
     let mut topics = member.topics.iter().filter_map(|name| state.topic(name));
     let interval = Duration::from_millis(beat.interval_ms.max(1).into());
-    // Every subscriber of a topic gets some of its partitions.
+    // Every subscriber of a topic gets some of its partitions. So if a topic is missing from the
+    // assignment, the coordinator does not know it yet, and the next heartbeat comes sooner.
     if topics.all(|topic| beat.assignment.iter().any(|(id, _)| *id == topic.id)) {
         interval
     } else {

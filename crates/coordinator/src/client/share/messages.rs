@@ -39,7 +39,8 @@ pub(crate) enum Call {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Fetch {
-    /// It rises with each fetch, and ends the member's earlier ones.
+    /// The fetch's number. It increases with each fetch, and a higher number ends the member's
+    /// earlier fetches.
     pub(crate) number: u64,
     /// The last fetch whose answer has arrived. The leader takes back the records of a later one.
     pub(crate) received: u64,
@@ -99,7 +100,8 @@ pub(crate) struct Delivery {
     pub(crate) partition: PartitionId,
     /// The locked offsets in order, each range with its delivery count.
     pub(crate) acquired: Vec<(Range<i64>, i16)>,
-    /// Their batches. If those do not fit into a message, the member reads them with `CLIENT_FETCH`.
+    /// The batches that hold the acquired records. `None` if they do not fit into a message; the
+    /// member then reads them with `CLIENT_FETCH`.
     pub(crate) batches: Option<Bytes>,
 }
 

@@ -98,7 +98,7 @@ impl ShareRecord {
         self.settle(Verdict::Reject)
     }
 
-    /// Starts the lock's time again (KIP-1222), for a job that takes longer than
+    /// Restarts the lock's timer (KIP-1222), for a job that takes longer than
     /// [`Self::lock_duration`].
     pub async fn renew(&self) -> Result<(), ClientError> {
         self.send(Verdict::Renew).await

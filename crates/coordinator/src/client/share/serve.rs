@@ -157,7 +157,8 @@ impl LogReader for NoRecords {
     }
 }
 
-/// Succeeds for each partition whose start offset is stored. For the others, it sets that in motion.
+/// Makes the group store a start offset in each partition that has none. The result is a success
+/// for each partition whose start offset is stored.
 async fn start(
     node: &ClusterCoordinator,
     group: &str,
@@ -271,7 +272,8 @@ impl Session {
         let stored = async {
             let (partition, items) = (item.partition, [(item.offsets, kind)]);
             let mut outcome = self.locks.acknowledge(partition, &items).await;
-            // The window has changed, so an empty acknowledgement waits for the same write.
+            // The acknowledgement has changed the window but is not stored yet. An empty
+            // acknowledgement waits for the same write without applying the item again.
             while outcome == Err(ShareError::Unavailable) {
                 outcome = match self.locks.acknowledge(partition, &[]).await {
                     Err(ShareError::NotAcquired(_)) => Err(ShareError::NotLeader),

@@ -438,14 +438,15 @@ impl Generations {
             record.condition = Condition::Stale;
             record.generation
         };
-        // The contradiction has closed the gate, so registration cannot start from here on.
+        // A peer's report of a later generation has already closed the gate, so registration cannot
+        // start after this check.
         if lock(&self.progress).is_registering {
             self.save().await?;
             return Err(CoordinatorError::StaleDataDir { name, by });
         }
         self.save_condition().await?;
         let mut progress = lock(&self.progress);
-        // The operator knows of a marked restore.
+        // Do not warn after a marked restore, which the operator already knows about.
         if !self.restore.is_restored() {
             tracing::warn!(
                 witness = %by, found = progress.announced.at_start, expected = seen.current,
@@ -598,7 +599,8 @@ impl Generations {
         {
             tracing::debug!(%error, peer = %peer.name, "cannot store a peer's generation");
         }
-        // A restore changes the logs before the cohort, so the cohort is read first.
+        // Read the cohort before the Raft groups, because a restore changes the logs first and the
+        // cohort afterwards.
         let cohort = sent.is_stale.then(|| self.recovery.cohort());
         let mut groups = Vec::new();
         if sent.is_stale {

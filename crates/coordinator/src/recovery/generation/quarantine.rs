@@ -86,8 +86,8 @@ impl Quarantines {
             let status = raft.status();
             let mut other_voters: Vec<_> = status.voters.into_iter().map(|v| v.name).collect();
             if !survivors.is_empty() {
-                // The leader's log replaces the entry that made them the voters, until this node
-                // has caught up.
+                // Use the survivors as the voters. Until this node has caught up, the leader's log
+                // may have replaced the entry that made them the voters.
                 other_voters = survivors.iter().cloned().collect();
             } else if other_voters.is_empty() {
                 // The data directory was copied before this node joined the group, so use the

@@ -191,8 +191,8 @@ fn record_around(
     Ok(forced)
 }
 
-/// The operator has named the survivors, so a restored node waits for no others. Its replicas still
-/// count as having lost records.
+/// Replaces a restored node's pending restore with the operator's recovery. The operator has named
+/// the survivors, so the node waits for no others. Its replicas still count as having lost records.
 fn take_over_restore(vfs: &Arc<dyn Vfs>, data_dir: &Path) -> Result<(), CoordinatorError> {
     let Some(mark) = Mark::load(&**vfs, data_dir)? else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! What a restored node does, given the standings of the members that respond. It does no I/O.
+//! Decides what a restored node does, from what the responding members report about their disks. It
+//! does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,7 @@ pub(super) struct Standing {
     pub(super) learners: Vec<Node>,
     /// The number of the last recovery that it knows.
     pub(super) recoveries: u64,
-    /// The nodes that an operator has given up there.
+    /// The nodes that an operator has declared missing on this node.
     pub(super) missing: BTreeSet<NodeName>,
     pub(super) plan: Option<Plan>,
 }
@@ -64,11 +65,11 @@ impl Standing {
     }
 }
 
-/// A recovery from a lost quorum that the nodes have planned themselves. Each node that has all
-/// standings arrives at the same plan.
+/// A recovery from a lost quorum that the nodes have planned themselves. Each node that has the
+/// `Standing` of every member arrives at the same plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
-    /// Above that of every recovery that a survivor knows.
+    /// The recovery's number, which is above that of every recovery that a survivor knows.
     pub(super) number: u64,
     pub(super) survivors: Vec<Node>,
     pub(super) lost: BTreeSet<RaftNodeId>,
@@ -87,7 +88,7 @@ pub(super) enum Decision {
 #[derive(Debug, Default)]
 pub(super) struct Responses {
     pub(super) standings: BTreeMap<NodeName, Standing>,
-    /// Those of an earlier release, which was not restored by this one.
+    /// The responding members that run an earlier release. They do not count as restored.
     pub(super) earlier_releases: BTreeSet<NodeName>,
     /// Whether one of them leads the metadata group, and a quorum has just confirmed that.
     pub(super) has_leader: bool,
@@ -112,7 +113,8 @@ pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
         Some(standing) => !standing.is_older_copy,
         None => responses.earlier_releases.contains(&voter.name),
     };
-    // Half of the voters include a member of every majority.
+    // If at least half of the voters are intact, every majority includes one of them, so they have
+    // every committed entry.
     if newest.voters.iter().filter(is_intact).count() * 2 >= newest.voters.len() {
         return Decision::CatchUp;
     }
@@ -130,7 +132,8 @@ pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
         lost: lost.iter().map(|member| member.raft_id).collect(),
     };
     plan.survivors.sort_by_key(|survivor| survivor.raft_id);
-    // A node that is no survivor learns from the others that it was removed or excluded.
+    // A node that is not a survivor waits, and learns from the others that it was removed or
+    // excluded.
     match own.is_due_for(&plan) {
         true => Decision::Recover(plan),
         false => Decision::Wait(Vec::new()),

@@ -165,7 +165,8 @@ impl Restore {
     }
 
     fn standing(&self, is_older_copy: bool) -> Standing {
-        // A plan is stored before it raises the terms, so the terms are read first.
+        // Read the terms before the mark, because a plan is stored in the mark before it raises the
+        // terms.
         let terms = self.rafts.iter().map(|raft| times_forced(raft.term()));
         let recoveries = terms.fold(self.recovery.cohort().times_forced, u64::max);
         let (metadata, mark) = (self.rafts.metadata(), self.mark().unwrap_or_default());
@@ -213,7 +214,8 @@ impl Restore {
                 return Err(RpcError::Refused(text));
             }
             self.learn_from(&theirs);
-            // A waiting node finds the plan itself, after it has compared generations.
+            // Accept the plan only if this node is not waiting. A waiting node derives the plan
+            // itself, after it has compared generations.
             if let Some(plan) = theirs.plan.filter(|plan| own.is_due_for(plan))
                 && !self.is_unsettled()
             {
@@ -308,7 +310,7 @@ impl Restore {
                 .add_peer(other.name.clone(), other.address.clone());
         }
         for raft in self.rafts.iter() {
-            // Without a running core, the log would seem empty.
+            // Fail if the Raft core is not running, because the log would then seem empty.
             raft.membership()?;
             // Another survivor replicates a group whose log is empty here.
             match raft.last_log_id() {

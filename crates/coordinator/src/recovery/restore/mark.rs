@@ -63,7 +63,7 @@ impl Mark {
         self.is_waiting || self.plan.as_ref().is_some_and(|plan| plan.is_due(recovery))
     }
 
-    /// The mark of a node whose recovery an operator has planned instead.
+    /// The mark without its plan, for a node whose recovery an operator has planned instead.
     pub(crate) fn without_plan(&self) -> Self {
         Self {
             is_restored: self.is_restored,

@@ -13,7 +13,8 @@ use crate::core::sorted_deque::SortedDeque;
 pub(crate) struct Open {
     pub(crate) producer: Producer,
     pub(crate) first: Offset,
-    /// The log does not hold the number, so only a replica that has asked the coordinator knows it.
+    /// The transaction's number. The log does not hold it, so only a replica that has asked the
+    /// coordinator knows it.
     pub(crate) number: Option<TransactionNumber>,
     /// When this replica first saw the transaction.
     pub(crate) seen: Option<MonoTime>,
@@ -22,8 +23,9 @@ pub(crate) struct Open {
 }
 
 impl Open {
-    /// Whether a batch of `producer` is known to belong to this transaction. In protocol V1 only the
-    /// coordinator can say so, because the log may have lost the marker between the two.
+    /// Whether a batch of `producer` is known to belong to this transaction. In protocol V1 only
+    /// the coordinator can say so, because the log may have lost a marker between the transaction's
+    /// records and that batch.
     pub(crate) fn is_continued_by(&self, producer: Producer, protocol: Protocol) -> bool {
         self.producer == producer && (protocol != Protocol::V1 || self.number.is_some())
     }
@@ -49,8 +51,9 @@ pub(crate) struct Transactions {
     open: SortedDeque<Offset, Open>,
     first_offsets: SortedDeque<ProducerId, Offset>,
     markers: SortedDeque<ProducerId, LastMarker>,
-    /// The first offset and the marker's offset of transactions whose marker may be uncommitted.
-    /// Both ascend: a transaction inside another one cannot decide the last stable offset.
+    /// The transactions whose marker may be uncommitted, each as its first offset and its marker's
+    /// offset. Both offsets ascend, because a transaction that lies inside another one never
+    /// determines the last stable offset and is left out.
     ending: VecDeque<(Offset, Offset)>,
     /// The offset after the last transactional batch or marker.
     pub(crate) end: Offset,

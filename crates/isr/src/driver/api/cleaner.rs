@@ -23,8 +23,8 @@ pub struct CleanerConfig {
     pub bytes_per_second: u64,
     /// The pause between two searches for logs to clean. Default 15 s.
     pub backoff: Duration,
-    /// The codecs for compressed batches. Without them, the default, such a batch stays whole, and
-    /// so do all later tombstones.
+    /// The codecs for compressed batches. The default is `None`. The cleaner then leaves each
+    /// compressed batch unchanged, and keeps all tombstones that follow it.
     pub codecs: Option<Arc<dyn RecordCodecs>>,
 }
 
@@ -58,7 +58,7 @@ impl CleanerConfig {
     }
 }
 
-/// A log that the cleaner fails on or keeps waiting, and a predicate that says which.
+/// A partition whose cleaning fails or is overdue, and the description of the fault.
 pub(crate) type CleanerFault = (PartitionId, String);
 
 /// The settings that the manager shares with its cleaner and its shards.

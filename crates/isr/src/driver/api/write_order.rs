@@ -83,7 +83,8 @@ impl WriteTurn {
         self.was_stopped.load(Ordering::Acquire)
     }
 
-    /// Calls [`Self::refuse`] if `error` is a shortage that may be over for the next write.
+    /// Calls [`Self::refuse`] if `error` is a temporary shortage, which the next write might not
+    /// run into.
     pub(crate) fn failed(&self, error: &ReplicationError) {
         use ReplicationError::{DiskFull, NoDescriptor, Overloaded};
         if matches!(error, Overloaded { .. } | NoDescriptor | DiskFull) {

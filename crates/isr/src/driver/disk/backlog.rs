@@ -19,14 +19,15 @@ const HALVING_BYTES: u64 = 3 << 20;
 const TOP_RATE: u64 = 8;
 /// The longest time between two appends to a log.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// For how long an unused turn stays valid, since appends resume only at a timer's tick.
+/// How long a log's unused turn to append stays valid. Appends resume only at a timer tick, so they
+/// may be late.
 const SLACK: Duration = Duration::from_millis(10);
 
 /// The backlog of all shards.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     bytes: AtomicU64,
-    /// When all appends so far are paid for.
+    /// The time until which the appends so far have used up the allowed rate.
     paid_at: Mutex<MonoTime>,
 }
 

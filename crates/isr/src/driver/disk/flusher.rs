@@ -173,7 +173,8 @@ impl Flusher {
 
     /// Syncs each log's own files.
     async fn flush_each(&self, pool: &Arc<SyncPool>, jobs: Vec<FlushJob>) {
-        // Another reference to the pool is that of a write-back in progress.
+        // Skip the write-back if there are few jobs, or if one is in progress. A running write-back
+        // holds the only other reference to the pool.
         if jobs.len() < WRITE_BACK_JOBS || Arc::strong_count(pool) > 1 {
             return self.submit_all(pool, jobs).await;
         }

@@ -21,7 +21,8 @@ pub(super) struct SyncPool {
     state: Arc<Mutex<State>>,
 }
 
-/// A log has one flush in flight, which bounds the queues.
+/// The pool's queues and threads. The queues are bounded, because each log has at most one flush in
+/// flight.
 #[derive(Default)]
 struct State {
     awaited: VecDeque<Job>,
@@ -122,7 +123,8 @@ impl Drop for SyncPool {
     }
 }
 
-/// Runs a job so that its panic does not take its thread from the pool. The log's flush then never ends.
+/// Runs a job and catches its panic, so that the pool does not lose the thread. After a panic, the
+/// log's flush never ends.
 async fn contain(mut job: Job) {
     std::future::poll_fn(|context| {
         catch_unwind(AssertUnwindSafe(|| job.as_mut().poll(context))).unwrap_or(Poll::Ready(()))

@@ -164,7 +164,8 @@ impl Sessions {
             table: tokio::sync::Mutex::default(),
             oversized: Oversized::default(),
         });
-        // A restarted broker reuses the numbers by which pieces are found.
+        // Drop the broker's sessions from earlier node epochs. A restarted broker reuses the
+        // `session_epoch` numbers that identify the pieces of a response.
         sessions.retain(|(of, fetcher), other| {
             *of != broker || *fetcher == header.fetcher || other.node_epoch >= header.node_epoch
         });
@@ -428,7 +429,8 @@ impl Table {
     }
 }
 
-/// The sessions that watch a log. No `Vec`, because every idle replica has one.
+/// The sessions that watch a log. This is a boxed slice, which is smaller than a `Vec`, because
+/// every idle replica has one.
 pub(crate) type Watchers = Box<[Weak<Session>]>;
 
 /// Notifies every session that watches a log, and removes closed sessions.

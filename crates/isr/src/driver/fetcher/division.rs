@@ -1,9 +1,10 @@
 //! Divides a heavy load from one leader among several fetchers.
 //!
-//! Fetcher 0 starts with all shards, since one fetch for everything is cheapest. While its responses
-//! are large and frequent, it hands shard `s` to fetcher `s % count`. Each fetcher is a task with
-//! its own fetch session and connection. It hands its shards back when the load has ended or a
-//! fetch fails, as it does at a leader that knows only one session per follower.
+//! Fetcher 0 starts with all shards, since one fetch for everything is cheapest. While its
+//! responses are large and frequent, it hands shard `s` to fetcher `s % count`. Each fetcher is a
+//! task with its own fetch session and connection. A further fetcher hands its shards back when the
+//! load has ended or one of its fetches fails. Its fetches fail at a leader that supports only one
+//! session per follower.
 //!
 //! # Invariants
 //! - A shard has one fetcher at a time: only that fetcher hands it over, between two fetches.
@@ -22,7 +23,8 @@ const HEAVY_FETCHES: usize = 2;
 const WINDOW: Duration = Duration::from_secs(1);
 /// Responses below `fetch_max_bytes` divided by this do not count.
 const LARGE_DIVISOR: usize = 16;
-/// The least time between two divisions, and how long one outlasts the heavy load.
+/// The minimum time between two divisions. A division also lasts this long after the heavy load has
+/// ended.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// The notifications to one fetcher.
@@ -71,7 +73,8 @@ impl Signals {
         self.active.load(Ordering::Acquire)
     }
 
-    /// The fetcher that has `shard` while those in `active` have theirs.
+    /// The number of the fetcher that fetches for `shard`. `active` has a bit for each further
+    /// fetcher that has been given its shards, and fetcher 0 has all other shards.
     pub(super) fn owner(&self, active: u8, shard: usize) -> u8 {
         let number = u8::try_from(shard % self.fetchers.len()).unwrap_or(0);
         number * (active >> number & 1)

@@ -32,8 +32,9 @@ struct Cleaner {
 }
 
 impl ReplicationManager {
-    /// A log whose latest cleaning has failed, or else one that has been due for over an hour. The
-    /// text says so, and reads as a sentence after the partition's name.
+    /// Returns a log whose latest cleaning has failed or, if there is none, a log that has been due
+    /// for cleaning for over an hour. The text describes the fault, and forms a sentence when it
+    /// follows the partition's name.
     pub fn cleaner_fault(&self) -> Option<(PartitionId, String)> {
         self.inner.cleanup.fault()
     }

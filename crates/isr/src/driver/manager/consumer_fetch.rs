@@ -100,7 +100,8 @@ async fn read_shards(
     let mut groups = groups.into_iter().peekable();
     while groups.peek().is_some() {
         let mut may_exceed = bytes == 0 && hard_limit.is_none();
-        // Shards are read at once while the response has room for all that the earlier ones may return.
+        // Read several shards concurrently, as long as the response has room for the most that all
+        // of them may return.
         let (mut wave, mut left) = (Vec::new(), max_bytes.saturating_sub(bytes));
         while let Some(shard) = groups.next_if(|shard| wave.is_empty() || most_bytes(shard) <= left)
         {
@@ -113,7 +114,8 @@ async fn read_shards(
             wave.push((shard, limit));
         }
         for (index, mut response) in read_at_once(inner, wave, request, wake).await {
-            // A first batch above its partition's limit has taken the room of others.
+            // Withhold these records if they no longer fit. That happens when a first batch has
+            // exceeded its partition's limit.
             if let Ok(read) = &mut response
                 && !may_exceed
                 && bytes + read.record_bytes() > max_bytes

@@ -205,7 +205,8 @@ async fn read_by_shard(
                 && !response.records.is_empty()
                 && let Some(session) = session
             {
-                // Each shard may exceed its share. These records come first in the next response.
+                // Each shard may exceed its share of the response, so these records may not fit.
+                // They come first in the next response.
                 response.records.clear();
                 session.queue_remainder(response.entry.partition);
             }

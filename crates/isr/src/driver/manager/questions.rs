@@ -100,7 +100,8 @@ impl ReplicationManager {
         Box::pin(async move {
             let result = async { within(CALL_TIMEOUT, call?).await }.await;
             if result == Err(TransactionError::InvalidState) && asked.partitions.len() > 1 {
-                // The producer may have added some of the partitions.
+                // The coordinator has refused the partitions as a whole. Ask again for each one
+                // alone, because the producer may have added only some of them.
                 let alone = |partition: &PartitionId| {
                     let mut one = Enlistment::new(
                         asked.id.clone(),
@@ -228,8 +229,8 @@ impl ReplicationManager {
         Ok(resolution)
     }
 
-    /// Writes a marker that the leader could not match with its producer's open transaction. If that
-    /// is an orphan, this fails until the sweep has aborted it.
+    /// Writes a marker that the leader could not match with its producer's open transaction. If
+    /// that transaction is an orphan, the call fails until the periodic sweep has aborted it.
     pub(super) async fn confirm(
         &self,
         partition: PartitionId,

@@ -48,7 +48,8 @@ pub(super) fn check(
         match copy_step(replicas, partition, (asked.leader_epoch, from)) {
             Ok(Some(is_kept)) => return Verdict::Handle { is_kept },
             Ok(None) | Err(LogError::NoDescriptor(_)) => {}
-            // The election has accepted the loss, and the replica must be able to catch up.
+            // The unclean election has accepted the loss of these records, and the replica must be
+            // able to catch up, so truncate without a copy.
             Err(error) => {
                 tracing::error!(%partition, %error, "cannot keep a copy of truncated records");
                 return Verdict::Handle { is_kept: false };

@@ -11,8 +11,8 @@ use crate::driver::api::events::{ReplicaEvent, TruncationReason};
 use crate::driver::command::Command;
 use crate::driver::fetcher::signal;
 
-/// Creates the logs together that get their first records in this round. In a large cluster, each
-/// leader's response has only one or two of them.
+/// Creates, in one step, all logs that get their first records in this round. The responses are
+/// combined because in a large cluster each has only one or two such logs.
 pub(super) fn prepare_new_logs(replicas: &Replicas, round: &[Command]) {
     let responses = round.iter().filter_map(|command| match command {
         Command::Fetched { leader, replies } => Some(replies.iter().map(move |r| (*leader, r))),
@@ -215,7 +215,8 @@ impl BeforeTruncation {
             new_end,
             is_kept,
             committed_records: match self.reason {
-                // The leader has these records, or the later ones that replace them.
+                // No committed record is lost: the leader has these records, or later ones that
+                // replace them.
                 TruncationReason::MissedTombstones => 0,
                 _ => self.high_watermark.since(new_end.max(self.start)),
             },

@@ -557,7 +557,7 @@ impl Replicas {
                     core.flushed(now, flushed, view, log, out);
                 }
                 if log.durable_end() < log.log_end() && !core.is_offline() {
-                    // This keeps the shutdown from being recorded as clean.
+                    // Taking the replica offline keeps the shutdown from being recorded as clean.
                     core.go_offline("its last flush was incomplete".to_owned(), out);
                 }
                 core.checkpoint(CHECKPOINT_AT_STOP_BYTES, log);

@@ -191,7 +191,8 @@ impl StaticController {
     /// Closes the endpoint and releases the directory. Later changes fail.
     pub async fn shutdown(&self) {
         let this = self.clone();
-        // Closing is not enough: a child process that is being started shares the descriptor.
+        // Unlock the file explicitly. Closing it is not enough, because a child process that is
+        // being started shares the descriptor.
         let release = move || this.writer().lock.take().map(|lock| lock.unlock());
         let _released = tokio::task::spawn_blocking(release).await;
         self.0.network.shutdown().await;

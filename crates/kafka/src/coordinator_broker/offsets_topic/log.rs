@@ -91,7 +91,7 @@ impl Log {
     ) {
         self.clear();
         self.next = self.next.max(base);
-        // The groups keep the offsets of a deleted topic for a while.
+        // Treat the offsets of deleted topics as removed. The groups still keep them for a while.
         let orphans = source.groups.groups().flat_map(|group| {
             let offsets = group
                 .offsets()

@@ -13,8 +13,8 @@ use crate::broker::snapshot::ClusterSnapshot;
 use crate::protocol::reader::within_limit;
 use crate::protocol::writer::Writer;
 
-/// The version of the values of offsets and classic groups: the last without tagged fields, which
-/// the most tools can read.
+/// The version of the values of offsets and classic groups. It is the last one without tagged
+/// fields, and so the one that most tools can read.
 const CLASSIC_VERSION: i16 = 3;
 /// The version of the values of the consumer protocol (KIP-848).
 const CONSUMER_VERSION: i16 = 0;
@@ -149,7 +149,8 @@ fn classic_group(out: &mut Writer, group: &Group, classic: &ClassicGroup) {
         .i32(group.epoch().get());
     out.nullable_string(unless_empty(classic.protocol()).filter(|_| !is_empty));
     out.nullable_string(classic.leader().map(MemberId::as_str));
-    // The state has the time of only this change of phase.
+    // Write the time of the group's last change of phase. The replicated state records only when a
+    // group became empty, so a group with members gets -1 for unknown.
     out.i64(if is_empty { group.empty_since().0 } else { -1 });
     out.count(classic.member_count());
     for member in classic.members() {

@@ -53,7 +53,8 @@ pub(in crate::handlers) async fn start(
         if let Some(protected) = protected_by(resource.kind, &resource.name) {
             rights.require(security::Operation::AlterConfigs, protected)?;
         }
-        // The nodes write there on this client's behalf.
+        // Setting a dead-letter topic needs the right to write to it, because the nodes write there
+        // on this client's behalf.
         if let Some(topic) = dead_letter_topic(resource) {
             rights.require(security::Operation::Write, access::Resource::Topic(topic))?;
         }
@@ -104,7 +105,8 @@ fn invalid(message: impl Into<String>) -> TopicFailure {
     TopicFailure::new(BrokerError::InvalidRequest, message)
 }
 
-/// Checks the configs for which the metadata takes any text, as it must go on doing.
+/// Validates the configs for which the metadata accepts any text. The check is made here because
+/// the metadata's rules must not change.
 fn check_text(key: &str, value: &str) -> Result<(), String> {
     let value = value.trim();
     match key {
@@ -155,7 +157,7 @@ fn read(resource: &AlterResource, replace: bool) -> Result<ConfigChange, TopicFa
             }
             (other, _) => return Err(invalid(format!("unknown operation {other} on {name}"))),
         };
-        // No config has a name so long that it is shortened.
+        // Shortening affects only unknown keys, because no real config has such a long name.
         change = change.with(shorten(key), operation);
     }
     Ok(change)

@@ -94,7 +94,8 @@ pub(in crate::handlers) async fn start(
     let build = move || {
         let mut outcome = Outcome::of_results(&results);
         for (topic, result) in request.topics.iter().zip(&results) {
-            // With enough brokers, a drain or a placement limit is to blame.
+            // If the cluster has enough brokers for the replication factor, the failure is due to a
+            // drain or a placement limit.
             let (wanted, brokers) = (topic.replication_factor, cluster.brokers().count());
             let is_fair =
                 usize::try_from(wanted).map_or(wanted == -1, |n| (1..=brokers).contains(&n));
@@ -162,7 +163,8 @@ async fn create(
             .unwrap_or_else(|| Err(TopicFailure::timed_out()));
         match audited(changes.next(), created) {
             Ok(created) => Ok((created, checked.overrides)),
-            // The name is valid, so it collides with another, which the cluster's message reveals.
+            // The name is valid, so it collides with that of another topic. Replace the cluster's
+            // message, which would reveal that topic to the client.
             Err(failure) if failure.error == BrokerError::InvalidTopic && rights.are_limited() => {
                 let name = &checked.topic.name;
                 let message = format!(

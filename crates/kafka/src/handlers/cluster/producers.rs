@@ -75,7 +75,8 @@ async fn producers(context: &Context, id: PartitionId) -> Result<Vec<ActiveProdu
 fn write_error(out: &mut Writer, error: Option<BrokerError>) {
     let code = match error {
         None => 0,
-        // The only code on which the Java client looks for the leader again.
+        // Use `NOT_LEADER_OR_FOLLOWER`, the only code on which the Java client looks for the leader
+        // again.
         Some(BrokerError::LeaderNotAvailable) => ResponseError::NotLeaderOrFollower.code(),
         Some(error) => error.code(),
     };

@@ -92,7 +92,8 @@ fn page<'a>(
             return (entries, Some((name, 0)));
         }
         let require = || rights.require(Operation::Describe, Resource::Topic(name));
-        // The topics of a complete list are not requested, so none of them counts as denied.
+        // Check the right only for topics that the request names. In a list of all topics, a hidden
+        // topic does not count as a denial.
         if let Some(Err(denied)) = named.contains(name).then(require) {
             entries.push((name, Err(denied.code())));
             continue;

@@ -83,7 +83,8 @@ async fn read_within(context: &Context, request: &ReadRequest, bytes: usize) -> 
     if !is_cut_short {
         return fetched;
     }
-    // Sending the part that did fit could starve a partition with large batches.
+    // Read again with reserved memory. Sending only the part that fitted could starve a partition
+    // with large batches.
     drop(fetched);
     read_reserved(context, request, bytes).await
 }

@@ -78,7 +78,8 @@ fn join_request(
     version: i16,
 ) -> Result<JoinRequest, GroupError> {
     at_most(MAX_PROTOCOLS, request.protocols.len(), "assignors")?;
-    // The older versions of other clients' responses could not hold a longer name.
+    // Limit the names' length. They appear in the responses to other members, whose older protocol
+    // versions could not hold a longer name.
     for name in request
         .protocols
         .iter()

@@ -47,7 +47,8 @@ pub(in crate::handlers) fn heartbeat(
         };
         let assignment = outcome.as_mut().ok().and_then(|r| r.assignment.as_mut());
         if let Some((assignment, context)) = assignment.zip(limited) {
-            // The coordinator has used the current rights, which may have grown during a join.
+            // Filter by the client's current rights. The coordinator has used those, and they may
+            // have grown during a join.
             let cluster = context.broker.latest_cluster();
             *assignment = visible(assignment, &context.rights(call), &cluster);
         }

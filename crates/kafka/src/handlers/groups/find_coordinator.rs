@@ -93,14 +93,16 @@ fn refusal(context: &Context, key_type: i8, version: i16) -> Option<(ResponseErr
     };
     let (error, message) = match (key_type, version) {
         (TRANSACTION, _) if transactions::service(context).is_ok() => return None,
-        // sarama retries every error here, but fails at once on the refusal of InitProducerId.
+        // Version 3 gets no error here. sarama would retry every error of this request, but fails
+        // at once when InitProducerId is refused.
         (GROUP | SHARE, _) | (TRANSACTION, 3) => return None,
         // librdkafka retries every other code until its timeout.
         (TRANSACTION, ..3) => (
             ResponseError::TransactionalIdAuthorizationFailed,
             transactions,
         ),
-        // The Java client would blame an ACL for that code, and drop the message.
+        // Newer versions get another code, because the Java client would blame an ACL for the one
+        // above, and drop the message.
         (TRANSACTION, _) => (ResponseError::UnsupportedVersion, transactions),
         _ => {
             return Some((

@@ -217,7 +217,8 @@ pub(in crate::handlers) fn fetch(
         |(group, _): &(StrBytes, _)| rights.require(Operation::Describe, Resource::Group(group));
     let allowed: Vec<_> = request.groups.iter().map(require).collect();
     let is_all_denied = !allowed.is_empty() && allowed.iter().all(Result::is_err);
-    // librdkafka's admin client keeps asking a former coordinator, whatever that answers.
+    // Let any voter serve the read, because librdkafka's admin client keeps asking a former
+    // coordinator whatever that responds.
     let read = (!is_all_denied).then(|| context.broker.groups().read_on_voter());
     Box::pin(async move {
         let state = match read {

@@ -18,7 +18,8 @@ pub(super) fn settle(
     let Err(refusal) = result else {
         return sequences.stored(sent);
     };
-    // The missing batch may still be on its way back from the former leader.
+    // After a change of leader, a missing earlier batch may have been sent to the former leader,
+    // and the client may still retry it.
     let is_elsewhere = has_moved && sent.place != Place::FirstAgain;
     let earlier = sequences
         .earlier(sent)

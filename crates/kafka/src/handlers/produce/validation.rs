@@ -67,7 +67,7 @@ impl<'a> Validator<'a> {
         let records = partition.records.unwrap_or_default();
         self.check_size(partition.discarded.unwrap_or(records.len()), options)?;
         if partition.discarded.is_some() {
-            // The batch itself is allowed, so the code is one that clients retry.
+            // The batch itself is valid, so use an error code that clients retry.
             return Err(Refusal::new(
                 Kafka::RequestTimedOut,
                 "the broker has no memory for the rest of this request; send smaller requests",
@@ -127,7 +127,7 @@ impl<'a> Validator<'a> {
             "the batch has {bytes} bytes, which its topic allows, but this broker's memory budget \
              for requests is {budget} bytes; give the broker more memory"
         );
-        // Some clients show only the error code.
+        // Log the reason too, because some clients show only the error code.
         if let Some(suppressed) = self.context.admission.too_small.pass() {
             tracing::warn!(suppressed, "refused a batch: {message}");
         }

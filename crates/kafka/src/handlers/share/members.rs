@@ -43,7 +43,7 @@ pub(in crate::handlers) async fn heartbeat(
             .i32(millis(beat.interval)),
         Err(_) => out.nullable_string(None).i32(0).i32(0),
     };
-    // Each response has the assignment, so a lost one needs no repair.
+    // Every response carries the assignment, so a lost response needs no special handling.
     if let Some(beat) = result.ok().filter(|beat| beat.epoch != Heartbeat::LEAVE) {
         out.i8(1).structs(beat.assignment, |out, (topic, indexes)| {
             write_indexes(out.raw(topic.as_bytes()), indexes);

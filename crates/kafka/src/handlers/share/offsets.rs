@@ -108,7 +108,7 @@ pub(in crate::handlers) async fn describe(
 ) -> Handled {
     let state = async { service(&context)?.read().await }.await;
     let (rights, cluster) = (context.rights(call), context.broker.cluster());
-    // All offsets of one group may take megabytes.
+    // Drop repeated requests for all offsets of a group, because each response may take megabytes.
     let mut seen = BTreeSet::new();
     request.retain(|(id, topics)| topics.is_some() || seen.insert(id.to_string()));
     let look_up = |id: &str, topics: Option<Topics<i32>>| -> Result<_, Refused> {

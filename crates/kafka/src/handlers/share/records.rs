@@ -49,7 +49,8 @@ pub(in crate::handlers) fn start(
         match begun {
             Ok(begun) => finish(&context, call, &request, begun, &mut response).await,
             Err(error) => {
-                // Clients repeat this request at once.
+                // Delay this error for the fetch's maximum wait, because clients repeat the request
+                // at once.
                 if error.code == Kafka::ShareSessionLimitReached.code() {
                     let never = std::future::pending::<()>();
                     let _elapsed = tokio::time::timeout(max_wait(&context, &request), never).await;
@@ -206,7 +207,8 @@ async fn finish(
             response.partition(named).acknowledge_error = Some(error.into());
         }
     }
-    // This comes last, so that a client that gives up meanwhile has not used up a delivery.
+    // Deliver the records last, so that a client that gives up before this point has not used up a
+    // delivery.
     if let Some(acquisition) = acquisition {
         let fetched = acquisition.deliver().await;
         if fetched.obstacle.is_none()

@@ -16,7 +16,8 @@ use crate::protocol::writer::Writer;
 #[derive(Default)]
 pub(super) struct Response {
     pub(super) error: Option<Refused>,
-    /// Why a partition has delivered nothing. Clients would stop at its code, so only `status` gets it.
+    /// Why a partition has delivered nothing. It is reported only to `status`, because clients
+    /// would stop on its error code.
     pub(super) obstacle: Option<ShareError>,
     pub(super) throttle_time_ms: i32,
     pub(super) lock_duration: Duration,

@@ -13,7 +13,8 @@ use crate::handlers::authorized::Refused;
 use crate::protocol::api::ApiKey;
 use crate::resources::rates::Quota;
 
-/// With a tracker's own second, an idle client may use 11 seconds' worth at once, as in Kafka.
+/// The burst that is allowed in addition to a tracker's own second. An idle client may thus use 11
+/// seconds' worth of its quota at once, as in Kafka.
 const FURTHER_BURST: Duration = Duration::from_secs(10);
 
 /// Counts the partitions that one request creates or deletes.

@@ -15,8 +15,8 @@ use crate::resources::rates::Quota;
 
 /// As in Kafka, a pause is at most this long, so that a member's heartbeats stay in time.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// Bounds what one request costs and what a client owes, as Kafka's windows do. A stall of the
-/// machine is then soon forgotten.
+/// The upper bound on both the cost of one request and a client's debt, like Kafka's quota windows.
+/// A stall of the machine therefore does not throttle a client for long.
 const MAX_DEBT: Duration = Duration::from_secs(5);
 
 /// Measures one request.
@@ -81,7 +81,8 @@ impl Meter {
                 .charge(quota.tracker, cost, MAX_DEBT)
                 .debt;
             let millis = mute(&context, &quota, call.api, debt.min(MAX_PAUSE));
-            // The leader hints of a failed Produce follow its throttle time.
+            // Leave the response to a failed Produce unchanged. Its leader hints follow the
+            // throttle time, so that field is not at the end.
             let has_hints = call.api == ApiKey::Produce && reply.outcome != Outcome::Ok;
             if let Some(frame) = reply.frame.as_mut().filter(|_| millis > 0 && !has_hints) {
                 frame.raise_throttle_time(call, millis);

@@ -106,7 +106,8 @@ async fn add(
 ) -> Vec<i16> {
     let count = partitions.len();
     if count == 0 {
-        // No partition could carry a denial, so this must not begin a transaction.
+        // A request without partitions must not begin a transaction, because its response has no
+        // place for a denial.
         return Vec::new();
     }
     let asked = ask(context, call, &request.id, |service, id| async move {

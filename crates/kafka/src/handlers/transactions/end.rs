@@ -57,7 +57,8 @@ pub(in crate::handlers) async fn start(
         };
     }
     Ok(Reply {
-        // A client that still uses this connection repeats the request on a new one, and succeeds.
+        // Close the connection after a stale EndTxn. A client that still uses it repeats the
+        // request on a new connection, and succeeds.
         close: is_stale,
         ..Reply::write(out.finish()?, outcome(&context, id, &result))
     })

@@ -78,7 +78,8 @@ async fn abort(
         Ok(outcome) if outcome.is_commit() => {
             Err(BrokerError::Transaction(TransactionError::InvalidState))
         }
-        // Nothing is open after a retry, or after the abort in the request's previous partition.
+        // Having no open transaction counts as success. That happens on a retry, and when the abort
+        // for the request's previous partition has already ended it.
         Ok(_) | Err(ReplicationError::Transaction(TransactionError::InvalidState)) => Ok(()),
         Err(ReplicationError::Transaction(e)) if e.is_retriable() => Err(BrokerError::TimedOut),
         Err(error) => Err(replication_error(

@@ -35,7 +35,7 @@ pub(in crate::handlers) async fn commit(
                 0 => staged.next().unwrap_or(NOT_AVAILABLE),
                 _ => own,
             };
-            // The clients of these versions do not retry that code (KAFKA-7296).
+            // Clients below version 2 do not retry `COORDINATOR_LOAD_IN_PROGRESS` (KAFKA-7296).
             let is_fatal = code == LOADING && call.version < 2;
             out.i32(index)
                 .i16(if is_fatal { NOT_AVAILABLE } else { code });
@@ -62,7 +62,7 @@ async fn stage(
     let mut report = |error: GroupError| {
         let code = match error {
             GroupError::GroupNotFound(_) => Kafka::IllegalGeneration.code(),
-            // As for OffsetCommit.
+            // Use the same code as OffsetCommit does.
             GroupError::StateFull(_) => Kafka::InvalidCommitOffsetSize.code(),
             _ => error.code(),
         };

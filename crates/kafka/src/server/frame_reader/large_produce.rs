@@ -61,7 +61,7 @@ pub(crate) fn decode(frame: &[u8]) -> Option<ProduceRequest> {
     let memory = Account::new(&MemoryPool::new(usize::MAX));
     let mut frames = FrameReader::new(frame, std::sync::Arc::default(), memory);
     let decoding = Decoder::new(&mut frames, frame.len()).request(|_, _| usize::MAX);
-    // Neither the input nor the memory makes it wait.
+    // One poll is enough, because neither reading the input nor reserving memory has to wait.
     match std::pin::pin!(decoding).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(Ok(Some(frame))) => frame.large.map(|(_, request)| request),
         _ => None,

@@ -103,7 +103,8 @@ pub(in crate::cluster) async fn admit(
         if commands.iter().any(|command| switch::Entry::is(command)) {
             return Err(not_understood("only a leader writes a switch".to_owned()));
         }
-        // The question of `peers::decodes`, which any member answers.
+        // A batch that ends with an empty command is the probe of `peers::decodes`. Any member
+        // answers it, not only the leader.
         if commands.last().is_some_and(Bytes::is_empty) {
             let admission = client.handle.context().state.admission;
             let checked = commands.iter().try_for_each(|command| admission(command));
@@ -159,8 +160,9 @@ async fn objector<'a>(
     if let Some(member) = with(Some(false)).pop() {
         return Some(member);
     }
-    // A member that is down may return with its build. The shapes that this directory has recorded
-    // speak for it, or another member that still has that version.
+    // A member that is down may return with its old build. Judge what it can decode by the command
+    // shapes that this directory has recorded for that version, or else ask another member that
+    // still has the version.
     let silent = with(None).pop()?;
     if let Some((_, shapes)) = upgrade.past.commands.as_ref().filter(|it| it.0 == version) {
         let fits = |bytes: &Bytes| {

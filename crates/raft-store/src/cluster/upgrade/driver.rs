@@ -13,9 +13,10 @@ use crate::runtime::{RaftInstant, guard, sleep};
 use crate::schema::record::Record;
 use crate::status::{Member, RaftStatus};
 
-/// The pause after the first round that ends nothing. It doubles with each further one.
+/// The pause after the first round that leaves the state provisional. It doubles with each further
+/// round.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
-/// The longest pause of a leader, for which commands wait.
+/// The longest pause of a leader. Commands wait during it.
 const LEADER_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause of any other member.
 const FOLLOWER_PAUSE: Duration = Duration::from_secs(5);
@@ -136,7 +137,8 @@ async fn catch_up(client: &RaftClient) -> Result<u64, Obstacle> {
 async fn confirm(client: &RaftClient, upgrade: &Arc<Upgrade>, origin: u32) {
     upgrade.lineage.set_origin(origin);
     let mut saved = upgrade.save(client).await;
-    // A snapshot from before says that it is provisional, which a release cannot read.
+    // Take a new snapshot. The existing one is marked as provisional, and an earlier release cannot
+    // read that mark.
     if saved.is_ok() && client.handle.status().snapshot.is_some() {
         saved = client.handle.trigger_snapshot().await;
     }
@@ -171,7 +173,8 @@ async fn follow(
                 client.name
             ));
         }
-        // If the leader's state is final because of a switch, this member has now applied that.
+        // Catch up first. If the leader's state is final because of a switch, this member has then
+        // applied that switch.
         let index = catch_up(client).await?;
         if lineage.facts().is_unconfirmed() {
             confirm(client, upgrade, version).await;
@@ -229,14 +232,16 @@ async fn write_state(client: &RaftClient, upgrade: &Upgrade) -> Result<(), Obsta
     written.map_err(|why| format!("{} cannot write its state into the log: {why}", client.name))
 }
 
-/// Serves a member that has migrated a snapshot which the others take for final. Commands go on
-/// without this switch, so it waits until every member is known to understand it.
+/// Switches the group's state for a member that has migrated a snapshot which the other members
+/// treat as final. Commands do not depend on this switch, so it waits until every member is known
+/// to understand it.
 async fn switch_on_request(client: &RaftClient, upgrade: &Upgrade) -> Result<(), Obstacle> {
     let lineage = &upgrade.lineage;
     if !lineage.facts().is_switch_wanted() {
         return Ok(());
     }
-    // The member asks again for as long as it needs to.
+    // Clear the request even if no switch follows. The member repeats it for as long as it needs
+    // one.
     lineage.set_wanted(None);
     let peers = peers::survey(client).await;
     let understands = |(_, peer): &(Member, Peer)| peer.version() >= Some(lineage.version);

@@ -84,8 +84,8 @@ impl Lineage {
         });
     }
 
-    /// Records that `publish` shows readers another state. No reader takes either state for final
-    /// unless it is.
+    /// Runs `publish`, which shows readers a new state, and records that state's basis. The order
+    /// of the steps ensures that no reader treats a provisional state, old or new, as final.
     pub(crate) fn replace(&self, basis: Basis, switch: Option<LogIndex>, publish: impl FnOnce()) {
         if self.is_provisional_on(basis) {
             self.update(|facts| facts.basis = basis);

@@ -72,7 +72,8 @@ pub(super) async fn ask(client: &RaftClient, member: &Member, wanted_at: Option<
         Ok(Ok(report)) if report.raft_id != member.raft_id => Peer::Silent,
         Ok(Ok(report)) if report.is_provisional => Peer::Provisional(report.version),
         Ok(Ok(report)) => Peer::Final(report.version),
-        // A release also says this when its Raft core has stopped.
+        // An earlier release does not understand the request. It gives the same error when its Raft
+        // core has stopped, so a probe tells the two cases apart.
         Err(RpcError::Malformed(_)) => {
             match decodes(client, &member.name, &[], PROBE_DEADLINE).await {
                 Some(_) => Peer::Released,
@@ -92,9 +93,9 @@ pub(super) async fn survey(client: &RaftClient) -> Vec<(Member, Peer)> {
 
 /// Asks a member whether its build decodes `commands`. `None` if it gives no verdict.
 ///
-/// The request is a proposal that ends with an empty command. Every release checks a batch in order
-/// and refuses it as a whole at the first command that it cannot decode, which is that one at the
-/// latest. So nothing is appended, and the reason tells how far the member got.
+/// The request is a proposal that ends with an empty command. Every release checks a batch in
+/// order, and refuses all of it at the first command that it cannot decode. No release can decode
+/// the empty command. So nothing is appended, and the reason tells how far the member got.
 pub(super) async fn decodes(
     client: &RaftClient,
     member: &NodeName,

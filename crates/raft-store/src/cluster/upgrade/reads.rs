@@ -57,7 +57,8 @@ pub(crate) async fn leaders_state(
     if let Some(leader) = leader.filter(|leader| *leader != client.name) {
         match fetch(client, upgrade, &leader, until.left()).await {
             Ok(record) => return Ok(Some(record)),
-            // A new member is about to learn that its own state will do.
+            // Retry: this new member is about to learn that its own state is final, and will not
+            // need the leader's.
             Err(ProposeError::TooLarge { .. }) if upgrade.lineage.facts().is_unconfirmed() => {}
             Err(ProposeError::TooLarge { length, max }) => {
                 // The leader may have switched since the caller's barrier.

@@ -98,7 +98,8 @@ pub(super) async fn write_state(client: &RaftClient, upgrade: &Upgrade) -> Resul
     upgrade.is_switching.store(true, Ordering::Relaxed);
     let _pause = Pause(&upgrade.is_switching);
     let overtaken = || Err("a command came in between".to_owned());
-    // The first entry stops every earlier build, so it waits until the state is known to decode.
+    // Encode the state and check that it decodes before proposing anything, because the first entry
+    // of a switch stops every earlier build.
     let Captured {
         encode: job,
         is_current,

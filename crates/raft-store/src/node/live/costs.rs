@@ -2,16 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-/// A clone that takes no longer is made for every batch.
+/// If cloning the state takes no longer than this, it is cloned for every batch.
 const CHEAP: Duration = Duration::from_micros(50);
-/// A dearer clone is made if applying has recently taken this many times as long.
+/// A slower clone is still made if applying a batch has recently taken this many times as long as
+/// the clone.
 const SMALL_SHARE: u32 = 10;
-/// A measurement above this counts at once. A lower one may be a preempted thread, and counts
-/// only if the next one is as high.
+/// A measured time above this is believed at once. A lower one may be due to a preempted thread,
+/// and counts only if the next measurement is as high.
 const BEYOND_NOISE: Duration = Duration::from_millis(50);
 /// A clone of up to this cost is measured again from time to time, since the state may shrink.
 const MAX_RETRIED: Duration = Duration::from_millis(5);
-/// The time until then, as a multiple of the cost.
+/// The time until a clone is measured again, as a multiple of its cost.
 const RETRY_AFTER: u32 = 10_000;
 
 pub(in crate::node) struct Costs {
@@ -23,7 +24,8 @@ pub(in crate::node) struct Costs {
 }
 
 impl Costs {
-    /// Guesses a nanosecond per byte for a state that was restored from this many.
+    /// Estimates the cost of a clone as one nanosecond per byte, for a state that was restored from
+    /// `bytes` bytes.
     pub(in crate::node) fn guess(bytes: usize) -> Self {
         let clone = Duration::from_nanos(bytes as u64);
         Self {

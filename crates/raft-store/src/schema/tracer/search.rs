@@ -38,7 +38,8 @@ pub(super) struct Trace {
     pub(super) built: BTreeMap<TypeKey, u32>,
     /// The structs with named fields.
     pub(super) structs: BTreeSet<Path>,
-    /// The fields that are asked for alone, or for which that has failed.
+    /// The fields that a pass requests from their struct without the other fields. The value is
+    /// false once that has failed.
     pub(super) alone: BTreeMap<Path, bool>,
     /// How often each place was given other placeholders.
     attempts: BTreeMap<Path, u32>,

@@ -39,7 +39,8 @@ impl VfsBackend {
     }
 
     pub(crate) fn has_deferred(&self) -> bool {
-        // While another thread holds the lock, it may be writing to the disk.
+        // Do not wait for the lock, because the thread that holds it may be writing to the disk. A
+        // held lock counts as deferred work.
         !self
             .deferred
             .try_lock()

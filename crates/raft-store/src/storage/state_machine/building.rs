@@ -121,7 +121,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let written = machine.files().run(move |()| {
             let began = RaftInstant::after(Duration::ZERO);
             let file = write_verified(&dir, &source, &meta, state)?;
-            // Before the snapshot is recorded, because a start cannot use an older digest.
+            // Save the digest before the snapshot is recorded, because a start cannot use a digest
+            // that is older than the snapshot.
             if let Some(digest) = digest {
                 dir.history_file().save(digest);
             }

@@ -44,7 +44,8 @@ impl Machine {
         self.keep_export(needed_for.ok_or("the member does not respond")?);
         let (store, dir) = (Arc::clone(store), self.dir.clone());
         let (exports, core) = (Arc::clone(&self.exports), Arc::clone(&self.core));
-        // One job, so that an attempt that is cancelled leaves the export to the next.
+        // Write and store the export in one job, so that the next attempt finds it even if this one
+        // is cancelled.
         let exported = self.files().run(move |()| {
             let mut state = guard(&exports);
             let is_usable = |(meta, file): &(SnapshotMeta, SnapshotFile)| {

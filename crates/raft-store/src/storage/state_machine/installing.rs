@@ -73,7 +73,8 @@ impl Machine {
         guard(&self.core).check_open()?;
         let store = Arc::clone(store);
         let replaced = self.run_patiently(move || store.replace(&imported));
-        // The file may have its new name, so the old one must not take further commands.
+        // Stop after an error. The new file may already have the final name, so the old state must
+        // not take further commands.
         let stop = |error: RaftStoreError| guard(&self.core).stop(error.to_string());
         replaced.await?.map_err(stop)?;
         let (dir, meta) = (self.dir.clone(), meta.clone());

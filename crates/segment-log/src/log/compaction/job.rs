@@ -429,8 +429,9 @@ impl Output {
         let by_timestamps = is_implausible(first, now)
             || is_implausible(newest, now)
             || !is_older(first, span_ms, UnixMillis(newest));
-        // A file records only its last arrival. Comparing with that would let each cleaning add
-        // another span, so arrivals have to fall into the same fixed interval.
+        // A file records only when its last batch arrived. Comparing those times would let each
+        // cleaning extend a merged segment by another span, so both arrivals must fall into the
+        // same fixed interval.
         let interval = |time: i64| time.unsigned_abs().checked_div(span_ms).unwrap_or(0);
         let by_arrivals = self.segment.is_dated(now) && input.is_dated
             || interval(self.arrival) == interval(input.arrival.unwrap_or(now.0));

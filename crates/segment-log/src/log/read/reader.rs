@@ -24,8 +24,8 @@ use crate::state_files::epoch_table::EpochTable;
 const MAX_READ_BYTES: usize = 16 << 20;
 /// Fewer bytes are cheaper to copy into the response than to send with a system call of their own.
 const MIN_REGION_BYTES: u64 = 64 << 10;
-/// Each batch of a region costs a read of its header. Batches that are smaller on average than this
-/// are cheaper to copy.
+/// The smallest average batch size for which a region is used. Each batch of a region costs a read
+/// of its header, so smaller batches are cheaper to copy.
 const MIN_MEAN_BATCH_BYTES: u64 = 4 << 10;
 
 /// A view of the parts of a log that a read needs.

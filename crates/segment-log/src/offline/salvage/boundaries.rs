@@ -131,7 +131,8 @@ impl Boundaries<'_> {
     /// it that are not certainly the log's own.
     pub(super) fn search(&mut self, from: Place) -> io::Result<(Option<Place>, u64)> {
         let (mut position, mut doubtful) = (from.position + HEADER_BYTES as u64, 0);
-        // Where the last run of batches that led nowhere continues. It is not followed twice.
+        // The place at which the last run of batches ended without reaching a known place. It is
+        // remembered so that the same run is not followed twice.
         let mut dead_end = None;
         while position < self.reader.length() {
             if let Some((place, header)) = self.candidate(position, from.offset)? {
@@ -182,8 +183,9 @@ impl Boundaries<'_> {
         Ok(true)
     }
 
-    /// Whether `length` precedes `position` as a record encodes the length of a field. The value
-    /// of the last record header ends with its batch, so the log seems to continue after it.
+    /// Whether the bytes before `position` encode `length` as a record encodes a field's length.
+    /// The batch there may then be just the value of a record's last header. Such a value ends
+    /// where its own batch ends, so the log seems to continue after it.
     fn is_field(&mut self, position: u64, length: usize) -> io::Result<bool> {
         let (mut varint, mut rest) = (Vec::new(), length << 1);
         while rest > 0 {

@@ -218,7 +218,8 @@ impl Scan {
         if next.is_none() {
             (next, damage.doubtful_batches) = file.search(at)?;
         }
-        // A guess that is too low would give the offsets of lost records to new ones.
+        // Do not guess where the log ends. A guess that is too low would give the offsets of lost
+        // records to new ones.
         if next.is_none() && file.is_last && (at.offset >= file.end || damage.doubtful_batches > 0)
         {
             return Err(corrupt(at.offset, "the damage hides where the log ends"));
@@ -248,8 +249,8 @@ impl Scan {
         ))
     }
 
-    /// Fails if intact records may have their marker in `lost`. Their producer's next marker would
-    /// decide them.
+    /// Fails if the marker of an intact transaction may be among the `lost` offsets. The producer's
+    /// next marker would then wrongly decide that transaction's records.
     fn lose_markers(&mut self, lost: Range<Offset>) -> Result<(), LogError> {
         if let Some((producer, first)) = self.open.first_key_value() {
             let what = format!(

@@ -1,7 +1,8 @@
 //! Tells the log store how far a replica has caught up, before the leader hears of it.
 //!
-//! The periodic checkpoint of a replica in the ISR lacks only recent records. One that catches up
-//! gains old records, and no checkpoint would reveal a rollback to before that.
+//! The periodic checkpoint is enough for a replica in the ISR, because it misses only recent
+//! records. A replica that catches up gains old records between two checkpoints, and the checkpoint
+//! would not reveal a rollback that loses them.
 
 use rivven_core_types::{BrokerId, LogStore, Offset, ReplicaLog};
 

@@ -15,7 +15,8 @@ pub(super) struct WaitingConsumers(BTreeMap<PartitionId, Waiters>);
 struct Waiters {
     /// In order of arrival.
     polls: Vec<Weak<Notify>>,
-    /// The addresses of `polls`. None is reused while its `Weak` exists.
+    /// The memory addresses of the entries in `polls`. An address is not reused while its `Weak`
+    /// exists.
     known: BTreeSet<usize>,
     /// The number of polls after the last removal of those that have ended.
     alive: usize,
@@ -35,8 +36,8 @@ impl Waiters {
 }
 
 impl WaitingConsumers {
-    /// Registers a long poll. From `prune_at` polls per partition on, those that have ended are
-    /// removed whenever the number has doubled.
+    /// Registers a long poll. Once a partition has `prune_at` polls, the ended ones are removed
+    /// each time the number of polls has doubled.
     pub(super) fn add(&mut self, partition: PartitionId, wake: &Arc<Notify>, prune_at: usize) {
         let waiters = self.0.entry(partition).or_default();
         if waiters.polls.len() >= prune_at.max(2 * waiters.alive) {

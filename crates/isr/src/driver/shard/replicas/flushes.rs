@@ -19,7 +19,7 @@ const ALLOWED_BYTES: u64 = 1 << 20;
 #[derive(Debug, Default)]
 struct Unsynced {
     bytes: u64,
-    /// How many of them the flush in flight covers.
+    /// How many of the unsynced bytes the flush in flight covers.
     flushing: u64,
     /// The log's next turn to append.
     not_before: MonoTime,

@@ -12,14 +12,14 @@ use crate::driver::command::Question;
 use crate::driver::shard::context::ShardContext;
 use crate::metrics::{OLDEST_TRANSACTION_SECONDS, OPEN_TRANSACTION_PARTITIONS};
 
-/// The time between two looks at the open transactions.
+/// The time between two checks of the open transactions.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum questions in flight per shard. The other transactions stay due.
 const MAX_IN_FLIGHT: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Inquiries {
-    /// The partitions that this node has led with an open transaction since the last look.
+    /// The partitions that this node has led with an open transaction since the last check.
     watched: BTreeSet<PartitionId>,
     /// `None` while no partition is watched.
     next_look: Option<MonoTime>,

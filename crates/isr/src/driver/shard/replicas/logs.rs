@@ -171,11 +171,13 @@ impl Logs {
         });
         let hint = checkpoint.remove(&partition).unwrap_or(Offset::ZERO);
         let opened = context.logs.open(partition)?;
-        // The broker has reported what the log lacks, so the evidence of that can go.
+        // Record this log's present end in the store. The broker has already reported what the log
+        // lacks, so the store may drop its evidence of that loss.
         context
             .logs
             .record_catch_up(partition, Offset::ZERO, opened.log.log_end());
-        // An older copy may end with other records than those that were committed.
+        // If the log is an older copy, its last records may differ from those that were committed
+        // at the same offsets.
         let is_older = hint > opened.log.log_end() && opened.cut_bytes == 0;
         let hint = if is_older { Offset::ZERO } else { hint };
         let settings = Arc::clone(&self.settings);

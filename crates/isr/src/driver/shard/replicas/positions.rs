@@ -28,7 +28,8 @@ pub(crate) struct SentPositions {
     is_due: bool,
     /// Whether the leader has yet to respond to a position in the current session.
     is_in_session: bool,
-    /// That position, if a progress report has since replaced it in `last`.
+    /// The position that awaits a response in the session, if a progress report has since replaced
+    /// it in `last`.
     superseded: Option<Box<FetchPosition>>,
 }
 

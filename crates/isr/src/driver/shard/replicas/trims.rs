@@ -16,8 +16,9 @@ use crate::driver::command::Command;
 
 /// Maximum jobs of one shard at a time.
 const MAX_RUNNING: usize = 2;
-/// After this time the shard itself waits for a job, or does its work. Its thread may have failed to
-/// start, or the disk may hang, which the watchdog then notices.
+/// After this time the shard stops relying on a job's thread, and waits for the job or does the
+/// work itself. The thread may have failed to start. If the disk hangs instead, the watchdog then
+/// notices it.
 const MAX_JOB_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -33,7 +34,8 @@ pub(crate) struct Trims {
     turns: VecDeque<PartitionId>,
     running: BTreeMap<PartitionId, Running>,
     last_number: u64,
-    /// When followers may fetch again. A leader responds at once while their log start is behind.
+    /// The time at which each paused follower may fetch again. The pause is needed because a leader
+    /// responds at once while the follower's log start is behind its own.
     resting: BTreeMap<PartitionId, MonoTime>,
 }
 
