@@ -69,7 +69,8 @@ impl SecurityState {
             } => {
                 let listed: Vec<_> = credentials.iter().map(ScramCredential::mechanism).collect();
                 credentials.retain(|credential| !self.is_bootstrapped(&name, credential));
-                // A new password ends the old one, also for the mechanisms that it does not have.
+                // A new password replaces the old one entirely, so also delete the old credentials
+                // of the mechanisms that the new password lacks.
                 let user = self.user(&name).filter(|_| !credentials.is_empty());
                 let old = user.iter().flat_map(|user| &user.credentials);
                 let old = old.map(ScramCredential::mechanism);

@@ -153,7 +153,7 @@ kafka_enum! {
 kafka_enum! {
     /// Whether an ACL allows or denies.
     Permission, "permission" {
-        /// Both. For filters only.
+        /// Matches both `Allow` and `Deny`. For filters only.
         Any = 1, "Any";
         /// Denies the operation, whatever other ACLs allow.
         Deny = 2, "Deny";

@@ -93,7 +93,8 @@ impl FromStr for QuotaKey {
 pub enum QuotaName {
     /// The entity does not distinguish by this part: all values share one quota.
     Absent,
-    /// Each value that has no quota of its own gets this one for itself.
+    /// The default. Each user or client id without a quota of its own gets a separate quota of this
+    /// size.
     Default,
     /// This value.
     Named(Arc<str>),

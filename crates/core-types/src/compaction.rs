@@ -120,14 +120,15 @@ pub struct CleaningRequest {
     /// Tombstones and markers from this offset on stay, because a follower has yet to fetch them.
     pub tombstone_limit: Offset,
     /// The live idempotent producers, each with the offset from which its batches keep their
-    /// headers. `None` stands for its last batch among those that are cleaned.
+    /// headers. With `None`, only the producer's last batch in the cleaned range keeps its header.
     pub producers: BTreeMap<ProducerId, Option<Offset>>,
     /// The offset of each live producer's last marker, if that is below the high watermark. A
     /// producer without an entry keeps its last marker among those that are cleaned.
     pub last_markers: BTreeMap<ProducerId, Offset>,
     /// Maximum size of the key map, in bytes. A key takes about 22.
     pub key_map_bytes: usize,
-    /// Without codecs, compressed batches stay whole, and so do all tombstones after the first.
+    /// The codecs for compressed batches. Without them, a cleaning leaves each compressed batch
+    /// unchanged, and keeps all tombstones that follow the first such batch.
     pub codecs: Option<Arc<dyn RecordCodecs>>,
     /// Whether the disk is so full that writes are refused. Any dirty record then makes a cleaning
     /// due, and the active segment is rolled for it.

@@ -336,7 +336,8 @@ impl Client {
                 Err(ClientError::Unreachable { .. }) => Some(reach::SILENCE),
                 Err(_) => None,
             };
-            // A silent coordinator uses up the time, but may have a successor by then.
+            // Always retry after the first attempt. A silent coordinator uses up the time, but may
+            // have a successor by then.
             if !patience.is_some_and(|patience| is_first || started.elapsed() < patience) {
                 return asked;
             }

@@ -230,7 +230,7 @@ impl Producer {
         }
         let queue = self.queue(index);
         queue.failing_since = None;
-        // The topic has a lower limit.
+        // The topic's size limit is lower than the batch size, so split the batch and try again.
         if code == ResponseError::MessageTooLarge.code() && queue.outbox.split() {
             return Ok(());
         }

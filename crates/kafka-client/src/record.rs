@@ -100,7 +100,8 @@ impl Record {
         const VARINT_BYTES: usize = 5;
         let field = |data: Option<&Data>| VARINT_BYTES + data.map_or(0, |data| data.0.len());
         let header = |header: &Header| field(Some(&header.key)) + field(header.value.as_ref());
-        // The attributes, the length, a timestamp delta of 64 bits, the offset delta, the header count.
+        // Five varints bound the fields besides the attributes byte: the length, the offset delta,
+        // the header count, and two for a timestamp delta of 64 bits.
         let fixed = 1 + 5 * VARINT_BYTES;
         let headers: usize = self.headers.iter().map(header).sum();
         fixed + field(self.key.as_ref()) + field(self.value.as_ref()) + headers

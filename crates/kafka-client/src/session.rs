@@ -308,7 +308,7 @@ async fn show_token(
     };
     let refusal = match response.error_code {
         0 if response.auth_bytes.is_empty() => return Ok((stream, end_of_use(sent, &response))),
-        // Kafka reports the error in a challenge.
+        // Without an error code, the reason is in the challenge that Kafka sends.
         0 => response.auth_bytes.escape_ascii().to_string(),
         code => reason(code, response.error_message.as_ref()),
     };

@@ -44,7 +44,7 @@ pub(crate) fn is_absent(address: &Address) -> Fault {
 
 /// The TLS error among the causes of `error`.
 pub(crate) fn cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Error> {
-    // The source of an I/O error skips the error that it wraps.
+    // Look inside an I/O error explicitly, because its `source` skips the error that it wraps.
     let wrapped = error
         .downcast_ref::<io::Error>()
         .and_then(io::Error::get_ref);

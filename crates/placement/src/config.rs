@@ -94,8 +94,8 @@ pub enum PlacementStrategy {
 impl PlacementStrategy {
     /// Returns the name and algorithm version to store with a topic that this strategy placed.
     ///
-    /// They are the oldest pair that stands for the same results, so that older builds can add
-    /// partitions to the topic whenever they have the algorithm.
+    /// The name and the version are the oldest pair that gives the same placements, so that older
+    /// builds can add partitions to the topic whenever they have the algorithm.
     pub fn to_stored(self) -> (String, u16) {
         match self {
             Self::ConsistentHash => (self.to_string(), ALGORITHM_VERSION),

@@ -186,7 +186,8 @@ impl Protocol {
         }
         self.note_sender(cx, &incoming, &message, introduce);
         self.joiner.on_contact(cx);
-        // A peer would answer a superseded node's profile by asking for it again.
+        // A superseded node does not send its profile on request, because the peer would only ask
+        // for it again.
         let is_wanted = introduce && cx.members.local().superseded_by().is_none();
         if is_wanted || cx.members.has_new_profile() {
             self.introductions.introduce(cx, &incoming, None)?;
@@ -208,11 +209,13 @@ impl Protocol {
                 self.boot_check.on_reply(cx, incoming.sender.id);
             }
             Message::Welcome { .. } => self.boot_check.on_reply(cx, incoming.sender.id),
-            // The reply to a stale boot id. Other gossip is sent unasked, and proves nothing.
+            // Gossip that asks for an introduction is the reply to a stale boot id. Other gossip is
+            // sent unasked, and proves nothing.
             Message::Gossip { .. } if asks_introduction => {
                 self.boot_check.on_reply(cx, incoming.sender.id);
             }
-            // The sender would have introduced itself if it received this node's acks.
+            // Treat the sender as silent: it would have introduced itself if it had received this
+            // node's acks.
             Message::Ping { .. } if cx.table().live() == 0 => {
                 self.boot_check.note_silence(cx, incoming.from.into());
             }

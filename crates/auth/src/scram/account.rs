@@ -60,7 +60,8 @@ impl Account {
         let secret = |key: &[u8], data: &[u8]| mac(ScramMechanism::Sha512, key, data);
         let key = secret(state.decoy_seed(), name.as_bytes());
         let choice = key.first_chunk().map_or(0, |b| u64::from_be_bytes(*b));
-        // Rendezvous hashing: a new or deleted user changes the model of few names.
+        // Choose the user that the decoy imitates by rendezvous hashing, so that adding or deleting
+        // a user changes the decoys of few names.
         let models = state.users().take(MAX_MODELS).filter_map(|user| {
             Some((mix(choice ^ user.id()), first_credential(user, mechanisms)?))
         });

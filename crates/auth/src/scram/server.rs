@@ -73,7 +73,8 @@ impl ServerExchange {
         message: &[u8],
     ) -> Result<(u64, String), &'static str> {
         let last = ClientFinal::decode(message)?;
-        // Kafka ignores this field, so clients may send the usual header whatever theirs was.
+        // Accept the usual header too. Kafka ignores this field, so clients may send the usual
+        // header whatever their own was.
         if last.header != self.header.as_bytes() && last.header != PLAIN_HEADER.as_bytes() {
             return Err("the channel binding is not the GS2 header");
         }

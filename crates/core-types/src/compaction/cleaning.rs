@@ -328,8 +328,9 @@ impl Cleaning {
         state.is_unfinished = self.is_full;
         let earlier = state.undecodable;
         if let Some(at) = earlier.filter(|at| self.undecodable.is_none_or(|first| first > *at)) {
-            // That batch is readable now, or deleted. Earlier cleanings have neither mapped nor
-            // filtered it, and perhaps others after it.
+            // The batch that an earlier cleaning could not decode is now readable or deleted.
+            // Earlier cleanings have neither mapped nor filtered it, nor perhaps later batches, so
+            // mark the log as dirty from there.
             state.make_dirty(at);
             state.is_unfinished = true;
         }

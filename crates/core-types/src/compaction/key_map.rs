@@ -5,7 +5,7 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// What stands for a key.
+/// The hash that represents a key in the map.
 pub(super) type KeyHash = [u32; 4];
 
 /// A [`KeyHash`], and the offset's distance from the map's first offset plus 1. That is 0 in

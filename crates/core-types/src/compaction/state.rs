@@ -13,7 +13,8 @@ const MAX_MARKS: usize = 32;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct CompactionState {
-    /// No record remains that a record below this offset supersedes, except in undecodable batches.
+    /// The end of the cleaned range. Every record that is superseded by one below this offset has
+    /// been removed, unless it is in an undecodable batch.
     pub(super) cleaned_to: Offset,
     /// See [`ReplicaLog::tombstone_horizon`](crate::ReplicaLog::tombstone_horizon).
     horizon: Offset,
@@ -118,7 +119,8 @@ impl CompactionState {
         self.marks.retain(|(offset, _)| *offset > dropped_to);
         self.marks.extend(kept_to.map(|offset| (offset, now.0)));
         if self.marks.len() > MAX_MARKS {
-            // The tombstones of a removed mark wait for the next one, so choose the closest pair.
+            // The tombstones of a removed mark have to wait for the next mark, so merge the two
+            // marks that are closest in time.
             let wait = |i: &usize| self.marks[i + 1].1.saturating_sub(self.marks[*i].1);
             let closest = (0..self.marks.len() - 1).min_by_key(wait);
             let _merged = self.marks.remove(closest.unwrap_or(0));

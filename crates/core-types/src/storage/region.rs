@@ -78,7 +78,8 @@ impl LogRegion {
         let file = self.file.descriptor().ok_or(io::ErrorKind::Unsupported)?;
         let mut at = self.bytes.start;
         match rustix::fs::sendfile(socket, file, Some(&mut at), self.remaining()) {
-            // The file is damaged, or its file system has no `sendfile`. A read tells which.
+            // Either the file is damaged or its file system has no `sendfile`. An ordinary read
+            // shows which.
             Ok(0) | Err(Errno::IO | Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
                 let length = self.remaining().min(COPIED_BYTES);
                 let read = self.file.read_to_vec_at(length, self.bytes.start);

@@ -218,10 +218,11 @@ pub type ReadAheadJob = Box<dyn FnOnce() + Send>;
 /// - `durable_end` decreases only through truncation or reopening.
 ///
 /// # Adding a subject
-/// Every wrapper of a log must forward each method, and a default hides one that it forgets. So this
-/// trait takes no further operations. Give a new subject, such as an index, a small trait of its own.
-/// Reach it through a single accessor that returns `None` by default, so that a caller sees when a
-/// log lacks the subject. [`CleaningJob`] and [`ReplicaLog::begin_cleaning`] are an example.
+/// Add no further operations to this trait. Every wrapper of a log must forward each method, and a
+/// default implementation would hide a method that a wrapper forgets. Give a new subject, such as
+/// an index, a small trait of its own. Reach it through a single accessor that returns `None` by
+/// default, so that a caller sees when a log lacks the subject. [`CleaningJob`] and
+/// [`ReplicaLog::begin_cleaning`] are an example.
 pub trait ReplicaLog: Debug + Send {
     /// The first retained offset (the log start offset).
     fn log_start(&self) -> Offset;
@@ -470,11 +471,11 @@ pub trait ReplicaLog: Debug + Send {
         Offset::ZERO
     }
 
-    /// The offset below which tombstones may be missing, together with the values that they
-    /// deleted, and so may transaction markers. It is durable, and above the log end while the log
-    /// is being copied from a leader with that horizon.
-    /// [`ReplicaLog::truncate_to`] lowers it to the new log end. It is queried for
-    /// every fetch, so it must be cheap.
+    /// The tombstone horizon. Below this offset, the log may lack tombstones together with the
+    /// values that they deleted, and may lack transaction markers. The horizon is durable. It is
+    /// above the log end while the log is being copied from a leader with that horizon.
+    /// [`ReplicaLog::truncate_to`] lowers it to the new log end. It is queried for every fetch, so
+    /// it must be cheap.
     fn tombstone_horizon(&self) -> Offset {
         Offset::ZERO
     }
@@ -489,8 +490,8 @@ pub trait ReplicaLog: Debug + Send {
     /// Completes a change that a [shortage](LogError::is_shortage) has interrupted, if there is one.
     ///
     /// A truncation, a reset or a deletion that fails with a shortage has either changed nothing,
-    /// or is visible but not yet durable. In that case the log accepts no other change until it has
-    /// completed this one, which each of them tries first.
+    /// or is visible but not yet durable. In the second case the log accepts no other change until
+    /// it has completed the interrupted one. Each later change first tries to complete it.
     fn resume(&mut self) -> Result<(), LogError> {
         Ok(())
     }

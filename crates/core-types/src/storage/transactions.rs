@@ -93,7 +93,8 @@ pub fn scan_with_markers(
         // An empty read fails to parse, so the loop cannot stall.
         loop {
             let batch = RecordBatch::split_stored(&mut bytes).map_err(corrupt)?;
-            // The checksum has matched, so this is a control batch of an application's own.
+            // The checksum has matched, so a batch that does not parse as a marker is an
+            // application's own control batch.
             let marker = Marker::from_batch(&batch).ok().flatten();
             if visit(batch.header(), marker).is_break() {
                 return Ok(());

@@ -453,7 +453,7 @@ impl VfsFile for OsFile {
 
     fn is_at(&self, path: &Path) -> io::Result<Option<bool>> {
         use std::os::unix::fs::MetadataExt as _;
-        // The open file keeps its inode number from being used again.
+        // Comparing inode numbers is safe, because the number of an open file cannot be reused.
         let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
         match fs::metadata(path) {
             Ok(found) => Ok(Some(id(found) == id(self.0.metadata()?))),

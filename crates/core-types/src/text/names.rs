@@ -19,7 +19,8 @@ pub fn name_pattern(name: &str) -> String {
     let (mut pattern, mut follows_number) = (String::new(), false);
     for part in name.split_inclusive(|c: char| !c.is_alphanumeric()) {
         let word = part.trim_end_matches(|c: char| !c.is_alphanumeric());
-        // A part of a UUID may have only letters.
+        // A hexadecimal word that follows a number also counts as one, because a part of a UUID may
+        // have only letters.
         follows_number = !word.is_empty()
             && word.chars().all(|c| c.is_ascii_hexdigit())
             && (follows_number || word.contains(|c: char| c.is_ascii_digit()));

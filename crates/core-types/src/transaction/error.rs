@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Why a request to the transaction coordinator failed. Nothing has changed, unless the variant
 /// says otherwise.
 ///
-/// It crosses the network, so new variants go at the end.
+/// This type is sent over the network, so new variants go at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {

@@ -52,7 +52,7 @@ impl Consumer {
 }
 
 struct Reader<'a> {
-    /// Its cursors are the partitions that the member holds.
+    /// The consumer. Its cursors are the partitions that the member holds.
     consumer: &'a mut Consumer,
     member: Member<'a>,
     planned: BTreeMap<Key, Position>,
@@ -194,8 +194,9 @@ impl Reader<'_> {
                 Some(offset) => self.committed.insert(*key, offset),
                 None => self.committed.remove(key),
             };
-            // A slow sink gets the member fenced. Unless another member has committed since, it goes
-            // on where it was, or it would read the same records forever.
+            // A slow sink gets the member fenced. Unless another member has committed since, the
+            // member continues at its own position. It would otherwise read the same records
+            // forever.
             let own = self.lost.remove(key).filter(|_| known == offset);
             at.next = own.or(offset).unwrap_or(at.next);
             self.consumer.cursors.insert(*key, Cursor::new(at));

@@ -20,7 +20,7 @@ const COPY_PACE: Pace = Pace::new(1_000, 32);
 pub(crate) struct Broadcaster {
     broadcasts: Pace,
     copies: Pace,
-    /// When the paces next allow a broadcast, if that is still to come.
+    /// When the rate limits next allow a broadcast, if that time is still in the future.
     refilled_at: Micros,
 }
 

@@ -138,7 +138,8 @@ impl Joiner {
     pub(crate) fn contact_lost(&self, cx: &mut Context<'_>) {
         if let Some(slot) = cx.members.table().random_dead(cx.rng)
             && let Some((dead, _)) = cx.table().get(slot)
-            // A member that has taken the address would count the ping as a forgery.
+            // Skip a dead member whose address another member now has. That member would count the
+            // ping as a forgery.
             && dead.destination != cx.members.local().profile().destination
             && is_vacant(cx, &dead.destination)
         {

@@ -140,7 +140,8 @@ impl Driver {
                 () = stopped(&mut self.shutdown) => break,
                 command = self.commands.recv() => match command {
                     Some(Command::Shutdown) | None => break,
-                    // Commands come first here, so a busy application would keep acks unread.
+                    // Read the socket after each application command. Commands have priority here,
+                    // so a busy application would otherwise keep acks unread.
                     Some(command @ Command::Application { .. }) => {
                         self.command(command, &mut out);
                         self.drain_socket(&mut buffer, &mut out).await;
@@ -177,7 +178,8 @@ impl Driver {
     async fn stop(mut self, left: bool) {
         self.stream_probes.shutdown().await;
         self.resolver.shutdown().await;
-        // A write in progress would race with the next start, and may have held back a raised boot id.
+        // Wait for a write in progress. It would race with the next start, and may have delayed the
+        // saving of a raised boot id.
         self.finish_saving().await;
         self.save(self.clock.now());
         self.finish_saving().await;
@@ -274,7 +276,7 @@ impl Driver {
                 let detector = &mut self.detector;
                 self.application.handle(detector, now, request, done, out);
             }
-            // `run` acts on it.
+            // `run` handles a shutdown itself.
             Command::Shutdown => {}
             // A command takes effect even if the caller has dropped its receiver.
             Command::Install { secret, done } => {

@@ -157,7 +157,8 @@ impl Envelope {
         match &self.ring {
             Some(ring) if binding.encrypted => {
                 if encrypt(ring, binding.key, receiver, &mut out).is_none() {
-                    // The key has expired. Receivers drop the bare prefix, and no cleartext leaves.
+                    // The key has expired, so send only the prefix. Receivers drop it, and no
+                    // cleartext is sent.
                     out.truncate(PREFIX_BYTES);
                 }
             }
@@ -210,7 +211,7 @@ impl Envelope {
             Some(ring) if authenticated && encrypted => {
                 let (signed, tag) = split_tag::<TAG_BYTES>(datagram)?;
                 let (header, body) = signed.split_at(header_length(signed)?);
-                // On the stack, so that a forged datagram allocates nothing.
+                // The buffer is on the stack, so that a forged datagram allocates nothing.
                 let mut buffer = [0; MAX_SWIM_DATAGRAM_BYTES];
                 let buffer = buffer.get_mut(..body.len()).ok_or(DropReason::Malformed)?;
                 buffer.copy_from_slice(body);

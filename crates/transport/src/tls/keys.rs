@@ -39,7 +39,7 @@ pub(super) fn pair(
         let info = info.as_ref()?;
         let signer = loaded.clone().ok();
         let signer = signer.or_else(|| load(with_public_key(key, info)?).ok())?;
-        // A provider need not tell the public key.
+        // Accept a signer whose provider does not expose the public key.
         let fits = signer.public_key().is_none_or(|own| own == info.public_key);
         fits.then_some((index, signer))
     });
@@ -97,7 +97,8 @@ fn with_public_key(
     };
     let scalar = *inside(sec1)?.get(1).filter(|e| e.tag == OCTET_STRING_TAG)?;
     let point = *inside(&certificate.public_key)?.get(1)?;
-    // The bit string has two bytes, then two coordinates. Older writers drop a scalar's leading zeros.
+    // Derive the scalar's width from the public key, whose bit string has two leading bytes and
+    // then two coordinates. Older writers drop a scalar's leading zeros, so they are restored here.
     let width = point.content.len().checked_sub(2)? / 2;
     let zeros = vec![0; width.checked_sub(scalar.content.len())?];
     let scalar = Zeroizing::new([&zeros, scalar.content].concat());

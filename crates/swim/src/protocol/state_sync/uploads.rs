@@ -50,7 +50,8 @@ impl Uploads {
             return;
         };
         let (delta, outgoing) = (upload.delta, cx.reply_to(incoming));
-        // The requested indexes mean nothing in the delta of another version.
+        // If the version differs from the requested one, send only the first chunk. The requested
+        // indexes do not apply to another version's delta.
         let is_expected = delta.stamp.version == fetch.version;
         let indexes = if is_expected { fetch.indexes } else { &[0] };
         for &index in indexes {

@@ -66,7 +66,8 @@ impl Membership {
         let mut can_broadcast = channels.can_broadcast.clone();
         let _turn = timeout_at(deadline, channels.broadcast_turn.acquire()).await;
         loop {
-            // Whatever ends the wait, the driver decides and names the reason.
+            // The outcome of this wait is ignored. The driver decides whether to broadcast, and
+            // gives the reason if it does not.
             let ready = async { can_broadcast.wait_for(|can| *can).await.is_ok() };
             drop(timeout_at(deadline, ready).await);
             match self.request(Request::Broadcast(payload.clone())).await {

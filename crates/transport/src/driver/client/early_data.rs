@@ -48,7 +48,8 @@ pub(crate) async fn call<F: Future<Output = CallResult>>(
     };
     match timeout_at(deadline, &mut exchange.0).await {
         Ok(Ok(Some(result))) => result,
-        // The peer may have run the early request, whatever becomes of its repetition.
+        // The peer may have run the early request, so an error of the repeated request must also
+        // count as "maybe executed".
         Ok(Ok(None) | Err(_)) => on_lane().await.map_err(|error| {
             if error.maybe_executed() {
                 return error;

@@ -1,7 +1,7 @@
 //! The requests of one connection that wait for their turn, in the order of their arrival.
 //!
-//! They wait here and not in the socket, so that the frames behind them are read: cancellations,
-//! pings and the end of the connection.
+//! The requests wait here and not in the socket, so that the frames behind them are read:
+//! cancellations, pings and the end of the connection.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -28,9 +28,9 @@ struct Blocked {
 
 /// What the first waiting request can do now.
 pub(super) enum Turn {
-    /// Its future has the permits to run.
+    /// The request's future has got its permits and can run.
     Start(Deferred, Permits),
-    /// It can be passed to the handler.
+    /// The request can be passed to the handler.
     Handle(Incoming),
     /// Nothing, but requests may have expired.
     Pass,

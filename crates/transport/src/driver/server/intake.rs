@@ -42,7 +42,7 @@ pub(super) struct Intake<'a> {
     bodies: Assembler<(Reservation, Instant)>,
     backlog: Backlog,
     pause: Pause,
-    /// When the peer was last told, unasked, that this node is alive.
+    /// When this node last sent the peer an unsolicited pong to show that it is alive.
     reassured: Instant,
     /// Cached current time: the later of when the current request's last bytes arrived and when the
     /// previous request was dispatched. With it, a request costs one clock read.
@@ -137,7 +137,8 @@ impl<'a> Intake<'a> {
         }
         let frame = &request.frame;
         let length = declared_length(&frame.body, lane_limit(self.lane))? + frame.meta.len();
-        // The request may hold memory already, so it waits only for what other requests will free.
+        // Pause only if other requests are running and will free memory. This request may already
+        // hold some, and must not wait for itself.
         let may_pause = self.is_busy();
         match self.try_reserve(length) {
             Some(reservation) => Box::pin(self.decompress(request, reservation)).await,
@@ -165,7 +166,8 @@ impl<'a> Intake<'a> {
         }
         if length > 0 {
             request.reservation = self.try_reserve(length);
-            // A partly received body would end up behind this request, with the memory it needs.
+            // Do not wait while a body is partly received. That body would queue behind this
+            // request while it holds the memory that this request needs.
             let may_wait = self.bodies.is_empty() && self.backlog.fits_unreserved(length);
             if request.reservation.is_none() && !may_wait {
                 return self.stall(Stalled::Plain(request), length, may_pause);
@@ -255,7 +257,8 @@ impl<'a> Intake<'a> {
     }
 
     async fn resume(&mut self, stalled: Stalled, memory: Reservation) -> Result<(), FrameError> {
-        // The peer's ping may be behind many requests, each of which causes a pause.
+        // Send a pong unasked, because the peer's ping may be behind many requests, each of which
+        // causes a pause.
         if self.now.duration_since(self.reassured) >= self.shared.read_pause() / 2 {
             self.reassured = self.now;
             self.replies.pong();

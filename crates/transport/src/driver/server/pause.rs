@@ -1,8 +1,8 @@
 //! A pause in reading a connection, because a request has arrived for which there is no room.
 //!
-//! Flow control slows the peer down meanwhile. Its cancellations are not read either, and they may
-//! be all that can make room. So a pause is short, and one that ends without room is followed by
-//! as long a time in which such requests are refused at once.
+//! Flow control slows the peer down during a pause. The peer's cancellations are not read either,
+//! although they may be the only thing that can make room. A pause is therefore short. If it ends
+//! without room, such requests are refused at once for an equally long time.
 
 use std::future::pending;
 use std::time::Duration;

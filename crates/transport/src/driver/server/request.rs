@@ -94,7 +94,8 @@ impl Deferred {
             responder,
             memory,
         } = self;
-        // The permit is dropped last, so a connection without tasks has their memory back.
+        // The permit is dropped last, so once a connection has no tasks, all their memory has been
+        // returned.
         let holds = (memory, reservation, permit);
         in_flight.start(responder.correlation, async move {
             responder.respond(response).await;
