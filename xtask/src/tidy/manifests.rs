@@ -58,6 +58,14 @@ fn check_package(package: &Package, toml: &str) -> Vec<Finding> {
             findings.push(Finding::new("manifest", &package.name, text));
         }
     }
+    let is_product = package
+        .directory()
+        .parent()
+        .is_some_and(|parent| parent.ends_with("crates"));
+    if has_line(toml, "package", "publish=false") == is_product {
+        let text = "`publish = false` belongs to exactly the packages outside crates/";
+        findings.push(Finding::new("manifest", &package.name, text));
+    }
     findings
 }
 
@@ -164,6 +172,16 @@ mod tests {
         let without_lints = GOOD.replace("[lints]", "[features]");
         let found = check_package(&package("rivven-swim", "swim"), &without_lints);
         assert_eq!(found[0].rule, "manifest");
+    }
+
+    #[test]
+    fn exactly_the_crates_of_the_product_can_be_published() {
+        let private = GOOD.replace("\n\n[lints]", "\npublish = false\n[lints]");
+        let (product, mut tool) = (package("rivven-swim", "swim"), package("xtask", "xtask"));
+        tool.manifest = "/w/xtask/Cargo.toml".into();
+        let faults = |package, toml| check_package(package, toml).len();
+        assert_eq!([faults(&product, GOOD), faults(&product, &private)], [0, 1]);
+        assert_eq!([faults(&tool, GOOD), faults(&tool, &private)], [1, 0]);
     }
 
     #[test]
