@@ -44,9 +44,11 @@ pub(crate) const COMMAND: Command = Command {
         The bench security needs Python 3.11. It takes --turns (3), --seconds (2) and --dir, and:\n  \
         --loads A,B       bulk, small, half-open, scram, plain (default all)\n  \
         --connections N   Connections of each flood (default 5000)\n\
-        \nThe bench scale needs Python 3.11; docs/operate/scaling.md describes it.\n\
+        \nThe bench scale needs Python 3.11; docs/internals/scalability.md describes it.\n\
         The bench queues needs what kafka needs. It takes --systems, --turns (2), --seconds (5), --warm-up (120) and --dir.\n\
-        For all four, KAFKA_LOAD names another binary of the native client.",
+        The bench install takes --only build|speed, --turns (6), --seconds (2) and --dir. It also compares\n\
+        with the node of `cargo xtask dist`, or with RIVVEN_NODE.\n\
+        For all five, KAFKA_LOAD names another binary of the native client.",
     passes_on: false,
     run,
 };
@@ -87,7 +89,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 14] = [
+const BENCHES: [Bench; 15] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -188,6 +190,13 @@ const BENCHES: [Bench; 14] = [
         about: "a hundred node processes: forming, idle cost, many partitions, and the loss of a rack",
         subject: "rivven-bench",
         target: Target::Module("scale_bench"),
+        peer: Peer::None,
+    },
+    Bench {
+        name: "install",
+        about: "the time of cargo install against the last release, and the speed of the installed node",
+        subject: "rivven-bench",
+        target: Target::Module(kafka::INSTALL),
         peer: Peer::None,
     },
 ];

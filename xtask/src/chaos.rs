@@ -4,7 +4,7 @@ use std::process::Command as Process;
 
 use crate::args::Args;
 use crate::build::test_tool;
-use crate::process::run_lines;
+use crate::process::{linters, run_lines};
 use crate::report::Report;
 use crate::{Command, Failure};
 
@@ -25,7 +25,7 @@ pub(crate) const COMMAND: Command = Command {
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let mut report = Report::new("chaos");
     let mut chaos = Process::new(test_tool("chaos")?);
-    chaos.args(&args.rest);
+    chaos.args(&args.rest).envs(linters());
     let ok = run_lines(&mut chaos, |line| {
         if let Some((name, _)) = line
             .strip_prefix("SKIPPED ")

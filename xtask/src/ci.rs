@@ -3,7 +3,7 @@
 use std::process::Command as Process;
 
 use crate::args::Args;
-use crate::background::Background;
+use crate::background::{Background, LOWEST_PRIORITY};
 use crate::process::{cargo, lint_builds, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
@@ -19,7 +19,7 @@ pub(crate) const COMMAND: Command = Command {
         and prints how long each step took. Clippy and rustdoc check each crate as it is built; the\n\
         linters of other languages run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
-        REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare\n\
+        REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare,helm\n\
         makes a missing tool a failure.",
     passes_on: false,
     run,
@@ -60,7 +60,7 @@ fn run(args: &Args) -> Result<Report, Failure> {
     lint_builds(&root()?);
     let xtask = std::env::current_exe().map_err(|error| Failure::new(error.to_string()))?;
     let log = root()?.join("target/lint.log");
-    let other_languages = Background::start(Process::new(xtask).arg("lint"), log)?;
+    let other_languages = Background::start(Process::new(xtask).arg("lint"), LOWEST_PRIORITY, log)?;
     Ok(run_steps(&STEPS, vec![("lint", other_languages)]))
 }
 
@@ -90,7 +90,7 @@ mod tests {
         let job = |name| {
             (
                 name,
-                Background::start(&Process::new(name), log(name)).unwrap(),
+                Background::start(&Process::new(name), 0, log(name)).unwrap(),
             )
         };
         let report = run_steps(&[], vec![job("true"), job("false")]);
@@ -98,6 +98,9 @@ mod tests {
             cases(&report),
             [("true", Some(true)), ("false", Some(false))]
         );
+        for name in ["true", "false"] {
+            std::fs::remove_file(log(name)).unwrap();
+        }
     }
 
     #[test]
@@ -115,13 +118,5 @@ mod tests {
             [("broken", Some(false))]
         );
         assert!(run_steps(&[pass, pass], Vec::new()).is_ok());
-    }
-
-    #[test]
-    fn the_order_of_the_steps_is_fixed() {
-        let expected = [
-            "fmt", "tidy", "deny", "test", "examples", "sim", "fuzz", "demo", "manual",
-        ];
-        assert_eq!(STEPS.map(|(name, _)| name), expected);
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const COMMAND: Command = Command {
     about: "runs Kafka's clients and tools against Apache Kafka and rivven-node, and compares",
     help: "Usage: cargo xtask compat [CLIENT[/SCENARIO]...] [--list] [--reuse] [--kafka-only] [--json]\n\n\
         Runs the named scenarios, or all, against three Kafka nodes and then against three of ours.\n\
-        Every difference that docs/use/kafka-compatibility.md does not list is a failure.\n\n  \
+        Every difference that docs/internals/kafka-comparison.md does not list is a failure.\n\n  \
         --list        Names the scenarios\n  \
         --reuse       Takes Kafka's results from an earlier run, if the client's scenarios are unchanged\n  \
         --kafka-only  Only records Kafka's results\n\n\

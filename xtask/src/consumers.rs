@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::args::Args;
 use crate::build::Programs;
-use crate::process::cargo;
+use crate::process::plain_cargo;
 use crate::report::Report;
 use crate::workspace::{Package, Workspace};
 use crate::{Command, Failure, files, readme};
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
 
 /// Cargo in a folder outside the checkout, without optimisation or debug information.
 fn outside_cargo(folder: &Path, target: &Path) -> Process {
-    let mut command = cargo(folder);
+    let mut command = plain_cargo(folder);
     command.env("CARGO_TARGET_DIR", target);
     command.env("CARGO_PROFILE_DEV_DEBUG", "0");
     command.env("CARGO_INCREMENTAL", "0");

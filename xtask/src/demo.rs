@@ -30,12 +30,18 @@ fn run(args: &Args) -> Result<Report, Failure> {
 
 /// The gate's step: one run with the build of the tests, which is already there.
 pub(crate) fn once_with_test_build() -> Result<Report, Failure> {
+    Ok(Report::single("demo", run_process(&mut of_test_build()?)?))
+}
+
+/// The command that runs the demo with the build of the tests.
+pub(crate) fn of_test_build() -> Result<Process, Failure> {
     let mut demo = Process::new(test_tool("demo")?);
-    Ok(Report::single("demo", run_process(demo.envs(linters()))?))
+    demo.envs(linters());
+    Ok(demo)
 }
 
 /// Builds the node and the demo, and returns the command that runs the demo.
-pub(crate) fn program() -> Result<Process, Failure> {
+fn program() -> Result<Process, Failure> {
     // One call for both packages: separate calls would resolve different features and compile the
     // shared dependencies twice.
     let mut build = cargo(&root()?);

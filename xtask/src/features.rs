@@ -3,7 +3,7 @@
 use std::process::Command as Process;
 
 use crate::args::Args;
-use crate::process::{cargo, run as run_process};
+use crate::process::{plain_cargo, run as run_process};
 use crate::report::Report;
 use crate::workspace::{Package, Workspace};
 use crate::{Command, Failure};
@@ -46,9 +46,10 @@ pub(crate) fn checks() -> Result<Vec<(String, Process)>, Failure> {
     let mut checks = Vec::new();
     for package in workspace.packages.iter().filter(|p| p.name != "xtask") {
         for (label, flags) in selections(package) {
-            let mut check = cargo(&workspace.root);
+            let mut check = plain_cargo(&workspace.root);
             check.args(["check", "--quiet", "--package", &package.name]);
-            check.args(flags);
+            // Its own folder keeps it from holding the lock that the other parts of the long run need.
+            check.args(["--target-dir", "target/features"]).args(flags);
             checks.push((format!("{} {label}", package.name), check));
         }
     }

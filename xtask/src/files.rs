@@ -1,12 +1,19 @@
 //! File operations whose errors name the path.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::Failure;
 
-fn failure(path: &Path) -> impl Fn(std::io::Error) -> Failure {
+pub(crate) fn failure(path: &Path) -> impl Fn(std::io::Error) -> Failure {
     move |error| Failure::new(format!("{}: {error}", path.display()))
+}
+
+/// The last component of a path.
+pub(crate) fn name(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
 }
 
 pub(crate) fn read(path: &Path) -> Result<String, Failure> {
@@ -24,6 +31,12 @@ pub(crate) fn remove(path: &Path) -> Result<(), Failure> {
 /// Writes a file, and creates its folder if necessary.
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
     write_bytes(path, text.as_bytes())
+}
+
+/// Writes a file that everyone may execute.
+pub(crate) fn write_script(path: &Path, text: &str) -> Result<(), Failure> {
+    write(path, text)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).map_err(failure(path))
 }
 
 pub(crate) fn write_bytes(path: &Path, content: &[u8]) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
     name: "lint",
-    about: "checks the Python, JavaScript, Java and Go files with their linters",
+    about: "checks the Python, JavaScript, Java and Go files and the workflows with their linters",
     help: "Usage: cargo xtask lint [--json]\n\n\
         Checks every Python file with ruff, and with mypy --strict unless it is a test (below\n\
         tests/system, or named test_*.py). Both run in the Python $RIVVEN_PYTHON, default python3.\n\
@@ -20,6 +20,7 @@ pub(crate) const COMMAND: Command = Command {
         tests or xtask. Both come from the PATH; xtask/javascript pins their versions.\n\
         Compiles Java files with -Xlint:all -Werror, against the dependencies of the nearest pom.xml.\n\
         Runs go vet in the module of each Go file.\n\
+        Checks the workflows with actionlint, and the scripts in xtask/dist with shellcheck.\n\
         A missing linter is reported as SKIPPED; REQUIRE=linters makes it a failure.",
     passes_on: false,
     run,
@@ -38,6 +39,8 @@ const EXEMPT: [&str; 9] = [
     "tests/system/clients/static_members.py",
 ];
 
+const WORKFLOWS: &str = ".github/workflows";
+
 /// Halves the CPU time of a JVM that lives for seconds.
 const QUICK_JVM: &str = "-XX:TieredStopAtLevel=1";
 
@@ -50,7 +53,37 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     lint_javascript(&root, &files, &mut report)?;
     lint_java(&root, &files, &mut report)?;
     lint_go(&root, &files, &mut report)?;
+    lint_scripts(&root, &files, &mut report)?;
     Ok(report)
+}
+
+/// Whether one of the linters reads this file.
+pub(crate) fn checks(file: &Path) -> bool {
+    let has = |extension: &&str| file.extension().is_some_and(|found| found == *extension);
+    ["py", "js", "mjs", "java", "go"].iter().any(has)
+        || file.starts_with(WORKFLOWS)
+        || is_script(file)
+}
+
+/// Whether shellcheck reads this file. The other shell scripts are older than this check.
+fn is_script(file: &Path) -> bool {
+    file.starts_with("xtask/dist") && !file.ends_with("control") && !file.ends_with("conffiles")
+}
+
+fn lint_scripts(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(), Failure> {
+    let scripts = files
+        .iter()
+        .filter(|file| is_script(file))
+        .cloned()
+        .collect();
+    let workflows = crate::files::list(&root.join(WORKFLOWS));
+    for (linter, files) in [("shellcheck", scripts), ("actionlint", workflows)] {
+        if is_installed(linter, Process::new(linter).arg("--version"), report) {
+            let ok = run_process(Process::new(linter).current_dir(root).args(files))?;
+            report.check(linter, ok);
+        }
+    }
+    Ok(())
 }
 
 /// The files to check that have this extension.

@@ -12,11 +12,13 @@ mod bench;
 mod build;
 mod certs;
 mod chaos;
+mod check;
 mod ci;
 mod compat;
 mod consumers;
 mod demo;
 mod deny;
+mod dist;
 mod features;
 mod files;
 mod fuzz;
@@ -24,6 +26,7 @@ mod lint;
 mod manual;
 mod mutants;
 mod planted;
+mod platforms;
 mod process;
 mod readme;
 mod regressions;
@@ -82,14 +85,17 @@ pub(crate) struct Command {
 }
 
 /// Every command, in the order in which the help lists them.
-pub(crate) const COMMANDS: [Command; 18] = [
+pub(crate) const COMMANDS: [Command; 21] = [
+    check::COMMAND,
     ci::COMMAND,
     soak::COMMAND,
+    dist::COMMAND,
     tidy::COMMAND,
     lint::COMMAND,
     deny::COMMAND,
     test::COMMAND,
     features::COMMAND,
+    platforms::COMMAND,
     semver::COMMAND,
     consumers::COMMAND,
     sim::COMMAND,

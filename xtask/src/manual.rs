@@ -3,11 +3,11 @@
 pub(crate) mod blocks;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, Stdio};
 
-use crate::args::Args;
+use crate::args::{Args, parser, remaining};
 use crate::build::test_tool;
 use crate::process::run_parallel;
 use crate::report::Report;
@@ -18,11 +18,12 @@ use blocks::Block;
 pub(crate) const COMMAND: Command = Command {
     name: "manual",
     about: "runs the command blocks of the README and the manual",
-    help: "Usage: cargo xtask manual [PAGE...] [--long] [--json]\n\n\
+    help: "Usage: cargo xtask manual [PAGE...] [--long] [--dir DIR] [--json]\n\n\
         Runs the blocks of the pages whose paths contain PAGE, or of all, on real nodes in a private\n\
         network. docs/internals/verification.md explains the marks above the blocks.\n\n  \
-        --long  Also runs the blocks that are marked `long`. Those with Kafka's tools need the jars\n          \
-        that `cargo xtask compat` fetches\n\n\
+        --long     Also runs the blocks that are marked `long`. Those with Kafka's tools need the jars\n             \
+        that `cargo xtask compat` fetches\n  \
+        --dir DIR  For the scripts, their data and their logs (default target/manual)\n\n\
         RIVVEN_NODE names another node binary. A block whose tool is missing is reported as SKIPPED,\n\
         or fails if REQUIRE names the tool.",
     passes_on: false,
@@ -51,9 +52,13 @@ const KAFKA_TOOLS: [(&str, &str); 5] = [
 ];
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
-    let filters: Vec<&String> = args.rest.iter().filter(|word| *word != "--long").collect();
     let (root, mut report) = (root()?, Report::new("manual"));
-    let folder = root.join("target/manual");
+    let mut options = parser(&args.rest);
+    let folder: Option<PathBuf> = options.opt_value_from_str("--dir")?;
+    let folder = folder.unwrap_or_else(|| root.join("target/manual"));
+    let folder = std::path::absolute(&folder).map_err(files::failure(&folder))?;
+    let mut filters = remaining(options);
+    filters.retain(|word| word != "--long");
     let path = install_programs(&root, &folder.join("bin"))?;
     if !succeeds(&format!("{UNSHARE} ip link set lo up"), &path) {
         skip("unshare", "all blocks", &mut report);
@@ -61,7 +66,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     }
     let mut sessions = BTreeMap::<(String, String), Vec<Block>>::new();
     let (mut pages, mut not_run) = (pages(&root), 0);
-    pages.retain(|page| filters.is_empty() || filters.iter().any(|part| page.contains(*part)));
+    pages.retain(|page| filters.is_empty() || filters.iter().any(|part| page.contains(part)));
     if pages.is_empty() {
         return Err(Failure::new(format!("no page matches {filters:?}")));
     }
@@ -158,11 +163,10 @@ fn install_programs(root: &Path, bin: &Path) -> Result<String, Failure> {
     for (name, class) in KAFKA_TOOLS.iter().filter(|_| jars.is_dir()) {
         let (script, jars) = (bin.join(name), jars.display());
         let java = "java -XX:TieredStopAtLevel=1 -Dorg.slf4j.simpleLogger.defaultLogLevel=warn";
-        files::write(
+        files::write_script(
             &script,
             &format!("#!/bin/sh\nexec {java} -cp '{jars}/*' {class} \"$@\"\n"),
         )?;
-        std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o755)).map_err(failed)?;
     }
     let inherited = std::env::var("PATH").unwrap_or_default();
     Ok(format!("{}:{inherited}:/usr/sbin:/sbin", bin.display()))

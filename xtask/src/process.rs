@@ -1,6 +1,7 @@
 //! Running other programs.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,20 +10,26 @@ use std::{iter, thread};
 
 use crate::Failure;
 
-static LINTERS: OnceLock<[(&str, PathBuf); 2]> = OnceLock::new();
+static LINTERS: OnceLock<[(&str, OsString); 4]> = OnceLock::new();
 
 /// From now on every build lints the workspace's crates, and doctests check their documentation.
+/// Commands that call this share the gate's build.
 pub(crate) fn lint_builds(root: &Path) {
     LINTERS.get_or_init(|| {
+        let wrapper = |name: &str| root.join(format!("xtask/{name}-wrapper")).into();
+        let of_user = std::env::var_os("RUSTC_WRAPPER");
         [
-            ("RUSTC_WORKSPACE_WRAPPER", root.join("xtask/clippy-wrapper")),
-            ("RUSTDOC", root.join("xtask/rustdoc-wrapper")),
+            ("RUSTC_WRAPPER", of_user.unwrap_or_else(|| wrapper("rustc"))),
+            ("RUSTC_WORKSPACE_WRAPPER", wrapper("clippy")),
+            ("RUSTDOC", wrapper("rustdoc")),
+            // It would split each crate into many units, which runs slower and fills the disk.
+            ("CARGO_INCREMENTAL", "0".into()),
         ]
     });
 }
 
 /// The variables of [`lint_builds`]. A program that calls cargo needs them too, or it builds anew.
-pub(crate) fn linters() -> impl Iterator<Item = (&'static str, PathBuf)> {
+pub(crate) fn linters() -> impl Iterator<Item = (&'static str, OsString)> {
     LINTERS.get().into_iter().flatten().cloned()
 }
 
@@ -30,9 +37,21 @@ pub(crate) fn linters() -> impl Iterator<Item = (&'static str, PathBuf)> {
 /// package. Build scripts that depend on them (ring) would otherwise rerun, and their dependants
 /// recompile, whenever another program had built last.
 pub(crate) fn cargo(root: &Path) -> Command {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
-    command.current_dir(root).envs(linters());
+    let mut command = plain_cargo(root);
+    command.envs(linters());
+    command
+}
+
+/// Like [`cargo`], for code that the gate's linters must not see, such as an earlier release.
+pub(crate) fn plain_cargo(root: &Path) -> Command {
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    cargo_at(program.into(), root)
+}
+
+/// Like [`plain_cargo`], with the `cargo` of another toolchain.
+pub(crate) fn cargo_at(program: PathBuf, root: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(root);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_MANIFEST_") || text.starts_with("CARGO_PKG_") {
@@ -40,6 +59,12 @@ pub(crate) fn cargo(root: &Path) -> Command {
         }
     }
     command
+}
+
+/// The target that this machine compiles for by default, such as `x86_64-unknown-linux-gnu`.
+pub(crate) fn host_target() -> Result<String, Failure> {
+    let target = output(Command::new("rustc").args(["--print", "host-tuple"]))?;
+    Ok(target.trim().to_owned())
 }
 
 /// The Python that has the Kafka clients and the linters.

@@ -5,7 +5,7 @@ use std::process::Command as Process;
 
 use crate::Failure;
 use crate::build::Programs;
-use crate::process::{cargo, output};
+use crate::process::{output, plain_cargo};
 use crate::workspace::root;
 
 /// The releases whose API must stay, and from which a running cluster must be able to upgrade.
@@ -38,7 +38,7 @@ pub(crate) fn unpack(commit: &str) -> Result<PathBuf, Failure> {
 /// Builds the node of `commit` without optimisation, and returns the binary.
 pub(crate) fn build_node(commit: &str) -> Result<PathBuf, Failure> {
     let tree = unpack(commit)?;
-    let mut build = cargo(&tree);
+    let mut build = plain_cargo(&tree);
     build.args(["build", "--locked", "--package", "rivven-node"]);
     for profile in [
         "dev",

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::args::Args;
 use crate::files;
-use crate::process::{cargo, run as run_process, works};
+use crate::process::{plain_cargo, run as run_process, works};
 use crate::released::{RELEASES, unpack};
 use crate::report::Report;
 use crate::workspace::{self, Package, Workspace};
@@ -73,7 +73,7 @@ fn tool(root: &Path) -> Result<PathBuf, Failure> {
     let prefix = root.join(format!("target/ci-tools/semver-checks-{TOOL_VERSION}"));
     let tool = prefix.join("bin/cargo-semver-checks");
     if !works(std::process::Command::new(&tool).arg("--version")) {
-        let mut install = cargo(root);
+        let mut install = plain_cargo(root);
         install.args(["install", "cargo-semver-checks", "--locked"]);
         install.args(["--version", TOOL_VERSION, "--root"]);
         install.env("CARGO_PROFILE_RELEASE_LTO", "off");
@@ -93,7 +93,7 @@ fn describe_api(workspace: &Workspace, target: &Path, label: &str) -> Result<Pat
     let (build, tree) = (target.join("build"), target.join("tree"));
     files::recreate(&build.join("doc"))?;
     copy_for_rustdoc(&workspace.root, &tree)?;
-    let mut doc = cargo(&tree);
+    let mut doc = plain_cargo(&tree);
     doc.args(["doc", "--locked", "--lib", "--no-deps", "--all-features"]);
     for package in workspace.published() {
         doc.args(["--package", &package.name]);

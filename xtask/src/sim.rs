@@ -63,9 +63,8 @@ impl Simulator {
         run_process(&mut self.command(arguments))
     }
 
-    /// Runs seeds, then runs them in a second process and compares the traces. Returns the output
-    /// of the first run.
-    pub(crate) fn play_twice(
+    /// Runs seeds, records whether they passed, and returns the output.
+    pub(crate) fn play_once(
         &self,
         arguments: &str,
         report: &mut Report,
@@ -75,7 +74,17 @@ impl Simulator {
             output.push(line.to_owned());
         })?;
         report.check(arguments, ok);
-        if ok {
+        Ok(output)
+    }
+
+    /// Like [`Self::play_once`]. Then runs the seeds in a second process and compares the traces.
+    pub(crate) fn play_twice(
+        &self,
+        arguments: &str,
+        report: &mut Report,
+    ) -> Result<Vec<String>, Failure> {
+        let output = self.play_once(arguments, report)?;
+        if report.is_ok() {
             let first = output.iter().filter_map(|line| trace_of(line)).collect();
             compare(report, &first, &self.traces(arguments)?);
         }

@@ -1,24 +1,32 @@
 //! `cargo xtask soak`: the long run. It holds the checks that are too slow or too random for the gate.
 
 mod budget;
+mod lanes;
 mod parts;
+mod seeds;
+mod tests_of_crates;
 
 use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
 
 use crate::args::{Args, parser, remaining};
+use crate::process::lint_builds;
 use crate::report::Report;
 use crate::summary::Summary;
-use crate::{Command, Failure};
+use crate::workspace::root;
+use crate::{Command, Failure, files};
 use parts::{PARTS, Part};
 
 pub(crate) const COMMAND: Command = Command {
     name: "soak",
     about: "runs the long checks: fresh seeds, planted bugs, chaos, fuzzing, upgrades and more",
     help: "Usage: cargo xtask soak [PART...] [--minutes N] [--seed N] [--list] [--json]\n\n\
-        Runs the named parts, or all of them. A failed part does not stop the others.\n\n  \
-        --minutes N  Time budget of each part, without its build. A part starts no further step after\n               \
-        N minutes and reports the steps that it skipped. A part that draws random cases\n               \
-        continues until then. Without this option each part runs its standard amount\n  \
+        Runs all parts within 90 minutes, several at a time. Simulator seeds fill the time that the others\n\
+        leave. A failed part does not stop the others, and the logs are in target/soak.\n\
+        Named parts run their standard amounts without a time limit, unless --minutes gives one.\n\n  \
+        --minutes N  The budget of the whole run, builds included. Each part gets its share, and reports\n               \
+        the steps that it had to skip. A part that has not ended with the budget fails.\n               \
+        A part that is named alone gets all N minutes after its build, and finishes its last step\n  \
         --seed N     First seed of the random parts (default: drawn and printed)\n  \
         --list       Describes the parts\n\n\
         A simulator seed that fails is added to tests/regression-seeds.txt, and a fuzzer input to\n\
@@ -27,6 +35,8 @@ pub(crate) const COMMAND: Command = Command {
     run,
 };
 
+/// The budget of a run of all parts.
+const STANDARD_MINUTES: u64 = 90;
 /// The longest budget: one week.
 const MAX_MINUTES: u64 = 7 * 24 * 60;
 /// The highest first seed, so that counting upwards cannot overflow.
@@ -39,21 +49,51 @@ struct Options {
     seed: u64,
 }
 
+impl Options {
+    /// The steps, beginning with one that the seed chooses. Runs that lack the time for all steps
+    /// then leave out different ones.
+    fn rotated<T>(self, steps: impl IntoIterator<Item = T>) -> Vec<T> {
+        let mut steps: Vec<T> = steps.into_iter().collect();
+        let first = usize::try_from(self.seed).unwrap_or(0) % steps.len().max(1);
+        steps.rotate_left(first);
+        steps
+    }
+}
+
 fn run(args: &Args) -> Result<Report, Failure> {
     if args.has("--list") {
         for part in &PARTS {
-            println!("{:<11} {}", part.name, part.about);
+            println!("{:<12} {}", part.name, part.about);
         }
         return Ok(Report::new("soak"));
     }
     let drawn = RandomState::new().hash_one("soak") >> 24;
     let (parts, options) = parse(&args.rest, drawn)?;
     println!("soak: `--seed {}` repeats this run", options.seed);
-    let mut summary = Summary::default();
-    for part in parts {
+    let budget = options
+        .minutes
+        .map(|minutes| Duration::from_secs(minutes * 60));
+    let deadline = budget.map(|budget| Instant::now() + budget);
+    let root = root()?;
+    lint_builds(&root);
+    if let [part] = parts[..] {
+        let mut summary = Summary::default();
         summary.run(part.name, || (part.run)(options));
+        return Ok(summary.finish("soak"));
     }
-    Ok(summary.finish("soak"))
+    // The parts share this build. It must not run at the priority of the seeds.
+    tests_of_crates::build()?;
+    // Cargo may replace this program's file while the parts start.
+    let xtask = root.join("target/soak-xtask");
+    let this = std::env::current_exe().map_err(files::failure(&xtask))?;
+    files::copy(&this, &xtask)?;
+    let run = lanes::Run {
+        xtask,
+        logs: root.join("target/soak"),
+        options,
+        deadline,
+    };
+    run.all(&parts)
 }
 
 fn parse(words: &[String], seed: u64) -> Result<(Vec<&'static Part>, Options), Failure> {
@@ -66,7 +106,7 @@ fn parse(words: &[String], seed: u64) -> Result<(Vec<&'static Part>, Options), F
             .map(|mut numbers: Vec<u64>| numbers.pop())
             .ok_or_else(|| Failure::new(format!("{flag} takes a number from {min} to {max}")))
     };
-    let options = Options {
+    let mut options = Options {
         minutes: number("--minutes", 1, MAX_MINUTES)?,
         seed: number("--seed", 0, MAX_SEED)?.unwrap_or(seed),
     };
@@ -75,6 +115,7 @@ fn parse(words: &[String], seed: u64) -> Result<(Vec<&'static Part>, Options), F
     let mut parts = parts.collect::<Result<Vec<_>, _>>()?;
     if parts.is_empty() {
         parts.extend(&PARTS);
+        options.minutes.get_or_insert(STANDARD_MINUTES);
     }
     Ok((parts, options))
 }
@@ -100,7 +141,8 @@ mod tests {
     fn parts_budget_and_seed_are_parsed() {
         let (parts, options) = parsed("").unwrap();
         assert_eq!(parts.len(), PARTS.len());
-        assert_eq!((options.minutes, options.seed), (None, 9));
+        assert_eq!((options.minutes, options.seed), (Some(90), 9));
+        assert_eq!(parsed("chaos").unwrap().1.minutes, None);
         let (parts, options) = parsed("fuzz --minutes 3 chaos --seed 0").unwrap();
         assert_eq!(parts, ["fuzz", "chaos"]);
         assert_eq!((options.minutes, options.seed), (Some(3), 0));
@@ -109,7 +151,7 @@ mod tests {
     #[test]
     fn wrong_arguments_are_named() {
         for (line, hint) in [
-            ("fuz", "the parts are seeds,"),
+            ("fuz", "the parts are endurance,"),
             ("--minutes", "--minutes takes a number"),
             ("--minutes 0", "from 1 to"),
             ("--seed x", "--seed takes a number"),

@@ -29,15 +29,25 @@ impl Summary {
     ) -> bool {
         println!("\n==> {name}");
         let start = Instant::now();
-        let report = step().unwrap_or_else(|failure| {
+        let outcome = step();
+        self.add(name, start.elapsed(), outcome)
+    }
+
+    /// Records the result of a step. Returns false if it failed.
+    pub(crate) fn add(
+        &mut self,
+        name: &'static str,
+        took: Duration,
+        outcome: Result<Report, Failure>,
+    ) -> bool {
+        let report = outcome.unwrap_or_else(|failure| {
             eprintln!("{name}: {failure}");
             Report::failed(name)
         });
         let verdict = verdict(&report);
         let cases = report.cases.into_iter();
         self.tests.extend(cases.filter(|case| case.case == "tests"));
-        self.table
-            .push((name, verdict, start.elapsed(), report.skipped));
+        self.table.push((name, verdict, took, report.skipped));
         verdict != Verdict::Failed
     }
 
@@ -71,7 +81,7 @@ fn verdict(report: &Report) -> Verdict {
 type Row = (&'static str, Verdict, Duration, Vec<String>);
 
 fn print_table(table: &[Row]) {
-    println!("\n{:<10} {:>8}  result", "step", "seconds");
+    println!("\n{:<12} {:>8}  result", "step", "seconds");
     for (name, verdict, took, skipped) in table {
         let result = match verdict {
             Verdict::Passed => "passed",
@@ -82,7 +92,7 @@ fn print_table(table: &[Row]) {
             [] => String::new(),
             names => format!(" (skipped: {})", names.join(", ")),
         };
-        println!("{name:<10} {:>8.1}  {result}{without}", took.as_secs_f64());
+        println!("{name:<12} {:>8.1}  {result}{without}", took.as_secs_f64());
     }
     println!("{}", closing_line(table));
 }

@@ -3,11 +3,13 @@
 
 use std::process::Command as Process;
 
-use crate::Failure;
 use crate::build::Programs;
 use crate::compat::python_module;
-use crate::process::cargo;
+use crate::process::{cargo, host_target};
 use crate::workspace::root;
+use crate::{Failure, dist};
+
+pub(super) const INSTALL: &str = "kafka_bench.install";
 
 /// Whether these arguments ask for a run, which prints figures.
 pub(super) fn measures(rest: &[String]) -> bool {
@@ -23,7 +25,9 @@ pub(super) fn command(module: &str, rest: &[String]) -> Result<Process, Failure>
     if needs("KAFKA_LOAD") {
         bench.env("KAFKA_LOAD", super::program("kafka-load", None)?);
     }
-    if needs("RIVVEN_NODE") {
+    if needs("RIVVEN_NODE") && module == INSTALL {
+        bench.env("RIVVEN_NODE", dist::build_node(&host_target()?)?);
+    } else if needs("RIVVEN_NODE") {
         let mut build = cargo(&root()?);
         build.args([
             "build",

@@ -5,7 +5,7 @@ use std::process::Command as Process;
 
 use serde_json::json;
 
-use crate::process::{cargo, output};
+use crate::process::{output, plain_cargo};
 use crate::workspace::{Package, Workspace};
 use crate::{Failure, files};
 
@@ -21,11 +21,12 @@ impl Origin {
     /// Runs `cargo package` and unpacks each `.crate` file into `folder`.
     pub(super) fn packages(workspace: &Workspace, folder: &Path) -> Result<Self, Failure> {
         let target = folder.join("target");
-        let mut package = cargo(&workspace.root);
+        let mut package = plain_cargo(&workspace.root);
         // The outside crates compile every package, so cargo need not.
-        package.args(["package", "--workspace", "--allow-dirty", "--no-verify"]);
-        output(package.arg("--target-dir").arg(&target))?;
+        package.args(["package", "--allow-dirty", "--no-verify"]);
         let packages: Vec<String> = workspace.published().map(|p| p.name.clone()).collect();
+        package.args(packages.iter().map(|name| format!("--package={name}")));
+        output(package.arg("--target-dir").arg(&target))?;
         for name in &packages {
             let archive = format!("package/{name}-{}.crate", env!("CARGO_PKG_VERSION"));
             files::recreate(&folder.join(name))?;

@@ -39,6 +39,8 @@ impl Scratch {
     /// `cargo` in the copy. It also reads the checkout's `.cargo/config.toml`, which lies above it.
     pub(super) fn cargo(&self) -> Process {
         let mut cargo = process::cargo(&self.folder.join("tree"));
+        // The patches are not written for Clippy.
+        cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
         let build = self.folder.join("build");
         cargo.env("CARGO_TARGET_DIR", &build);
         // A user's `build.build-dir` setting would otherwise be shared with the normal build.

@@ -11,7 +11,7 @@ pub(crate) struct Counts {
     /// Tests that left out all or some of their checks for want of a tool. libtest calls them passed.
     pub(crate) skipped: usize,
     /// The tools that they missed.
-    pub(super) missing: BTreeSet<String>,
+    pub(crate) missing: BTreeSet<String>,
     /// The tests of the running binary that have missed a tool and have not failed.
     skipping: BTreeSet<String>,
 }

@@ -1,0 +1,214 @@
+//! `cargo xtask dist`: builds one optimised node, and from it the archive, the Debian package and
+//! the image.
+
+mod contents;
+mod debian;
+mod dependencies;
+mod image;
+mod installed;
+
+use std::path::{Path, PathBuf};
+use std::process::Command as Process;
+
+use crate::args::{Args, parser, remaining};
+use crate::build::Programs;
+use crate::process::{host_target, output, plain_cargo, works};
+use crate::report::Report;
+use crate::workspace::root;
+use crate::{Command, Failure, files};
+
+pub(crate) const COMMAND: Command = Command {
+    name: "dist",
+    about: "builds the archive, the Debian package and the OCI image",
+    help: "Usage: cargo xtask dist [--check] [--target TRIPLE] [--binary PATH] [--json]\n\n\
+        Builds rivven-node with the profile dist, and writes to target/dist: an archive, a Debian package,\n\
+        an OCI image, a bill of materials and SHA256SUMS. It runs on Debian or Ubuntu, and needs dpkg-dev,\n\
+        buildah and syft. `.ci/with-tools cargo xtask dist` installs them.\n\n  \
+        --check          Then installs each artefact in private namespaces and runs the README's quick start\n                   \
+        with it. The checks of the package and the image need root\n  \
+        --target TRIPLE  Another target that this machine can run, such as x86_64-unknown-linux-musl\n  \
+        --binary PATH    Packages this node instead of building one",
+    passes_on: false,
+    run,
+};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The limit for the archive and for the image, which are both compressed.
+const MAX_BYTES: u64 = 15_000_000;
+const TOOLS: [&str; 6] = [
+    "tar",
+    "gzip",
+    "dpkg-deb",
+    "dpkg-shlibdeps",
+    "buildah",
+    "syft",
+];
+
+/// What all artefacts of one run have in common.
+struct Release {
+    root: PathBuf,
+    target: String,
+    /// The time of the last commit in seconds. Every packaged file gets it, so that a run can be repeated.
+    time: String,
+    /// The folder for intermediate files.
+    work: PathBuf,
+    out: PathBuf,
+}
+
+impl Release {
+    fn architecture(&self) -> &str {
+        self.target.split('-').next().unwrap_or_default()
+    }
+
+    /// The name of an artefact without its extension, such as `rivven-node-0.1.5-x86_64-linux`.
+    fn name(&self) -> String {
+        let is_musl = self.target.ends_with("musl");
+        let libc = if is_musl { "-musl" } else { "" };
+        format!("rivven-node-{VERSION}-{}-linux{libc}", self.architecture())
+    }
+
+    fn artefact(&self, extension: &str) -> PathBuf {
+        self.out.join(format!("{}.{extension}", self.name()))
+    }
+
+    /// A `tar` command that runs in `folder` and records neither the user nor the time of the build.
+    fn tar(&self, folder: &Path, archive: &Path) -> Process {
+        let mut tar = Process::new("tar");
+        tar.current_dir(folder).args(["--create", "--sort=name"]);
+        tar.args(["--owner=0", "--group=0", "--numeric-owner"]);
+        tar.arg(format!("--mtime=@{}", self.time));
+        tar.arg("--file").arg(archive);
+        tar
+    }
+}
+
+/// The files that users install.
+struct Artefacts {
+    archive: PathBuf,
+    package: PathBuf,
+    image: PathBuf,
+}
+
+pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+    let mut options = parser(&args.rest);
+    let checks = options.contains("--check");
+    let target: Option<String> = options.opt_value_from_str("--target")?;
+    let binary: Option<PathBuf> = options.opt_value_from_str("--binary")?;
+    Args::of(&remaining(options).join(" ")).expect_none()?;
+    let release = prepare(target)?;
+    let binary = binary.map_or_else(|| build_node(&release.target), Ok)?;
+
+    files::recreate(&release.work)?;
+    files::recreate(&release.out)?;
+    let prefix = contents::collect(&release, &binary)?;
+    let artefacts = Artefacts {
+        archive: archive(&release)?,
+        package: debian::build(&release, &prefix)?,
+        image: image::build(&release, &prefix)?,
+    };
+    write_checksums(&release.out)?;
+    files::recreate(&release.work)?;
+
+    let mut report = Report::new("dist");
+    for path in files::list(&release.out) {
+        let bytes = path.metadata().map_or(u64::MAX, |file| file.len());
+        println!("{bytes:>10} {}", path.display());
+        if path == artefacts.archive || path == artefacts.image {
+            let case = format!("{} has at most {MAX_BYTES} bytes", files::name(&path));
+            if bytes > MAX_BYTES {
+                println!("error: expected that {case}");
+            }
+            report.check(case, bytes <= MAX_BYTES);
+        }
+    }
+    if checks {
+        installed::check(&release, &artefacts, &mut report)?;
+    }
+    Ok(report)
+}
+
+/// Fails before the long build if the run could not finish.
+fn prepare(target: Option<String>) -> Result<Release, Failure> {
+    let host = host_target()?;
+    let target = target.unwrap_or_else(|| host.clone());
+    if !target.contains("-linux-") || target.split('-').next() != host.split('-').next() {
+        return Err(Failure::new(format!(
+            "{target} is no Linux target that runs on {host}; dist runs the node to get its completions"
+        )));
+    }
+    let is_missing = |tool: &&str| !works(Process::new(tool).arg("--version"));
+    if let Some(tool) = TOOLS.into_iter().find(is_missing) {
+        return Err(Failure::new(format!(
+            "{tool} is not installed; `.ci/with-tools cargo xtask dist` installs it"
+        )));
+    }
+    let root = root()?;
+    let mut last_commit = Process::new("git");
+    last_commit.current_dir(&root);
+    last_commit.args(["log", "-1", "--format=%ct"]);
+    let time = std::env::var("SOURCE_DATE_EPOCH").or_else(|_| output(&mut last_commit))?;
+    Ok(Release {
+        target,
+        time: time.trim().to_owned(),
+        work: root.join("target/dist-build/work"),
+        out: root.join("target/dist"),
+        root,
+    })
+}
+
+/// Builds the node that the artefacts contain, and returns its path.
+pub(crate) fn build_node(target: &str) -> Result<PathBuf, Failure> {
+    let root = root()?;
+    let mut build = plain_cargo(&root);
+    build.args(["build", "--locked", "--package", "rivven-node"]);
+    build.args(["--profile", "dist", "--target", target]);
+    // By default, cargo would write this profile's files to target/dist.
+    build.args(["--target-dir", "target/dist-build"]);
+    // Panic messages and logs name source files. They should not name the builder's home.
+    let home = || std::env::home_dir().map(|home| home.join(".cargo"));
+    if let Some(home) = std::env::var_os("CARGO_HOME")
+        .map(PathBuf::from)
+        .or_else(home)
+    {
+        let sources = files::list(&home.join("registry/src"));
+        let remap = |folder: &PathBuf| format!("--remap-path-prefix={}=crates", folder.display());
+        let flags = serde_json::json!(sources.iter().map(remap).collect::<Vec<_>>());
+        build.args(["--config", &format!("build.rustflags={flags}")]);
+    }
+    Programs::build(&mut build)?.path("rivven-node")
+}
+
+fn archive(release: &Release) -> Result<PathBuf, Failure> {
+    let archive = release.artefact("tar.gz");
+    let mut tar = release.tar(&release.work, &archive);
+    tar.arg("--use-compress-program=gzip -9n");
+    output(tar.arg(release.name()))?;
+    Ok(archive)
+}
+
+fn write_checksums(folder: &Path) -> Result<(), Failure> {
+    let mut sums = Process::new("sha256sum");
+    sums.current_dir(folder);
+    sums.args(files::list(folder).iter().map(|path| files::name(path)));
+    files::write(&folder.join("SHA256SUMS"), &output(&mut sums)?)
+}
+
+/// Gives a tree the permissions of installed files, whatever the builder's umask is.
+fn make_readable(folder: &Path) -> Result<(), Failure> {
+    let mut chmod = Process::new("chmod");
+    output(chmod.args(["-R", "u=rwX,go=rX,a-s"]).arg(folder)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_that_cannot_run_here_is_refused_before_the_build() {
+        for target in ["riscv64gc-unknown-linux-gnu", "x86_64-apple-darwin"] {
+            let refusal = run(&Args::of(&format!("--target {target}"))).unwrap_err();
+            assert!(refusal.to_string().contains("no Linux target that runs"));
+        }
+        assert!(run(&Args::of("--chek")).is_err());
+    }
+}

@@ -1,0 +1,45 @@
+//! The files that the artefacts install, laid out as below `/usr`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command as Process;
+
+use super::dependencies::Dependencies;
+use super::{Release, make_readable};
+use crate::process::output;
+use crate::{Failure, files};
+
+pub(super) const NODE: &str = "bin/rivven-node";
+pub(super) const DOCUMENTS: &str = "share/doc/rivven-node";
+/// The files in [`DOCUMENTS`] that must accompany every copy of the node.
+pub(super) const NOTICES: [&str; 3] = [LICENCE, LICENCES_OF_DEPENDENCIES, BILL_OF_MATERIALS];
+pub(super) const LICENCE: &str = "LICENSE";
+const LICENCES_OF_DEPENDENCIES: &str = "THIRD-PARTY-LICENSES.txt";
+const BILL_OF_MATERIALS: &str = "rivven-node.cdx.json";
+
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "share/bash-completion/completions/rivven-node"),
+    ("fish", "share/fish/vendor_completions.d/rivven-node.fish"),
+    ("zsh", "share/zsh/site-functions/_rivven-node"),
+];
+
+/// Collects the files in a folder that has the release's name, and returns it.
+pub(super) fn collect(release: &Release, binary: &Path) -> Result<PathBuf, Failure> {
+    let prefix = release.work.join(release.name());
+    files::copy(binary, &prefix.join(NODE))?;
+    for (shell, path) in COMPLETIONS {
+        let script = output(Process::new(prefix.join(NODE)).args(["completions", shell]))?;
+        files::write(&prefix.join(path), &script)?;
+    }
+    let documents = prefix.join(DOCUMENTS);
+    for name in [LICENCE, "README.md", "SECURITY.md", "docs"] {
+        files::copy_tree(&release.root.join(name), &documents.join(name))?;
+    }
+    let dependencies = Dependencies::of_node(&release.root, &release.target)?;
+    let licences = dependencies.licences()?;
+    files::write(&documents.join(LICENCES_OF_DEPENDENCIES), &licences)?;
+    let bill = dependencies.bill_of_materials(release)?;
+    files::write(&documents.join(BILL_OF_MATERIALS), &bill)?;
+    files::write(&release.artefact("cdx.json"), &bill)?;
+    make_readable(&prefix)?;
+    Ok(prefix)
+}

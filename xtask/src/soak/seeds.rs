@@ -1,0 +1,119 @@
+//! The parts of the long run that run the simulated cluster.
+
+use super::Options;
+use super::budget::Budget;
+use crate::process::run_lines;
+use crate::report::Report;
+use crate::sim::Simulator;
+use crate::workspace::root;
+use crate::{Failure, regressions};
+
+/// Seeds in one step of the simulator.
+const BLOCK: u64 = 10;
+/// The simulator's arguments for the transactional workload.
+const TRANSACTIONS: &str = "--secs 30 --transactions";
+
+/// Runs `count` seeds from `first` and adds those that fail to the gate's regression seeds.
+fn play(
+    sim: &Simulator,
+    (first, count): (u64, u64),
+    options: &str,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    let arguments = format!("--seed {first} --seeds {count} {options}");
+    let mut output = Vec::new();
+    // With `--json` the simulator prints only failed seeds and a summary.
+    let ok = run_lines(sim.command(&arguments).arg("--json"), |line| {
+        output.push(line.to_owned());
+    })?;
+    report.check(arguments, ok);
+    regressions::record(&root()?, options, &output)
+}
+
+pub(super) fn fresh(options: Options) -> Result<Report, Failure> {
+    let sim = Simulator::build()?;
+    Budget::start(options.minutes).repeat(500 / BLOCK, |round, report| {
+        let seeds = (options.seed + round * BLOCK, BLOCK);
+        play(&sim, seeds, "--secs 120 --dense", report)?;
+        let moves = if round % 2 == 0 { "" } else { " --moves" };
+        let mode = format!("--secs 60 --compaction{moves}");
+        play(&sim, seeds, &mode, report)
+    })
+}
+
+pub(super) fn transactions(options: Options) -> Result<Report, Failure> {
+    /// The syncs of one node from its start until some seconds into the workload.
+    const SYNCS: u64 = 1_000;
+    let sim = Simulator::build()?;
+    Budget::start(options.minutes).repeat(300 / BLOCK, |round, report| {
+        let mode = match round % 6 {
+            1 => " --moves",
+            3 => " --members",
+            5 => " --distance",
+            _ => "",
+        };
+        let seeds = (options.seed + round * BLOCK, BLOCK);
+        play(
+            &sim,
+            seeds,
+            &format!("{TRANSACTIONS} --queues{mode}"),
+            report,
+        )?;
+        // The step is odd, so that one node and all nodes take turns.
+        let sync = 1 + (options.seed + round * 33) % SYNCS;
+        play(
+            &sim,
+            (sync, 1),
+            &format!("{TRANSACTIONS} --boundaries"),
+            report,
+        )
+    })
+}
+
+pub(super) fn restores(options: Options) -> Result<Report, Failure> {
+    let sim = Simulator::build()?;
+    Budget::start(options.minutes).repeat(200 / BLOCK, |round, report| {
+        let seeds = (options.seed + round * BLOCK, BLOCK);
+        play(&sim, seeds, "--restores", report)
+    })
+}
+
+pub(super) fn coverage(options: Options) -> Result<Report, Failure> {
+    type Step = fn(&Simulator, &mut Report) -> Result<(), Failure>;
+    let steps: [Step; 4] = [
+        |sim, report| play(sim, (1, 6), "--secs 60 --moves", report),
+        |sim, report| {
+            let output = sim.play_twice(
+                &format!("--seed 1 --seeds 20 {TRANSACTIONS} --marks"),
+                report,
+            )?;
+            regressions::record(&root()?, TRANSACTIONS, &output)
+        },
+        |sim, report| {
+            let mode = "--secs 60 --compaction";
+            let output = sim.play_twice(&format!("--seed 1 --seeds 20 {mode} --marks"), report)?;
+            regressions::record(&root()?, mode, &output)
+        },
+        |sim, report| {
+            let mode = "--secs 120 --dense";
+            let output = sim.play_once(&format!("--seed 1 --seeds 70 {mode} --marks"), report)?;
+            regressions::record(&root()?, mode, &output)
+        },
+    ];
+    let sim = Simulator::build()?;
+    Budget::start(options.minutes).each(options.rotated(steps), |step, report| step(&sim, report))
+}
+
+pub(super) fn boundaries(options: Options) -> Result<Report, Failure> {
+    const BLOCKS: u64 = 500 / BLOCK;
+    let sim = Simulator::build()?;
+    let blocks = options.rotated(0..BLOCKS);
+    Budget::start(options.minutes).each(blocks, |block, report| {
+        play(
+            &sim,
+            (1 + block * BLOCK, BLOCK),
+            "--secs 20 --boundaries",
+            report,
+        )
+    })
+}
