@@ -101,7 +101,7 @@ impl AdminClient {
         Ok(Self::with(addresses, connector))
     }
 
-    const fn with(addresses: Vec<Address>, connector: Connector) -> Self {
+    pub(super) const fn with(addresses: Vec<Address>, connector: Connector) -> Self {
         Self {
             addresses,
             connector,

@@ -269,6 +269,17 @@ impl<'a> Target<'a> {
     }
 }
 
+/// How to connect to an HTTPS server with the bearer token in a file.
+pub(super) fn bearer_connector(ca_file: PathBuf, token: PathBuf) -> Result<Connector, String> {
+    let settings = Settings {
+        tls: Some(true),
+        ca_file: Some(ca_file),
+        token: Some(Token::File(token)),
+        ..Settings::default()
+    };
+    connector(&settings, Port::Admin)
+}
+
 /// How to connect to a port. The admin port gets no login without TLS, because HTTP would show the
 /// password.
 fn connector(settings: &Settings, port: Port) -> Result<Connector, String> {

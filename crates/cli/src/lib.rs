@@ -21,6 +21,7 @@ mod explain;
 mod failure;
 mod group;
 mod kafka_client;
+mod kubernetes_zone;
 pub mod logs;
 mod nodes;
 mod placement;
@@ -29,6 +30,7 @@ mod quota;
 mod raft;
 mod recover;
 mod refusal;
+mod retire;
 mod set_replicas;
 mod setup;
 mod signals;
@@ -63,6 +65,7 @@ Start:
   setup            Write the certificates, admin user and configurations of a secure cluster, or add a node
   config           Print the effective configuration; `config --help` lists every key
   certs            Create a CA, node certificates and the gossip secret
+  kubernetes-zone  Write the zone of a Kubernetes host to a file, as the rack of its pod
   completions      Print a completion script for a shell
 
 Use and watch a running cluster:
@@ -84,6 +87,7 @@ Move replicas and leaders:
   placement        Show or follow what is in progress
   rebalance        Balance replicas and leaders in waves
   drain            Move everything off a node, or replace it if it is dead
+  retire           Drain nodes, and then remove them permanently
   reassign         Move one partition to the given nodes
   set-replicas     Change the replication factor of a topic
   elect-preferred  Elect the preferred replicas that are in sync; see also `topic elect-unclean`

@@ -55,6 +55,8 @@ pub(super) enum Command {
     #[command(flatten)]
     Placement(placement::PlacementArgs),
     SetReplicas(set_replicas::SetReplicasArgs),
+    Retire(crate::retire::RetireArgs),
+    KubernetesZone(crate::kubernetes_zone::ZoneArgs),
     Certs(certs::CertsArgs),
     #[command(arg_required_else_help = false)]
     Backup(backup::BackupArgs),
@@ -100,6 +102,8 @@ impl Cli {
             Command::Quota(args) => quota::run(args, console),
             Command::Placement(args) => placement::execute(args, console),
             Command::SetReplicas(args) => set_replicas::run(&args, console),
+            Command::Retire(args) => crate::retire::run(&args, console),
+            Command::KubernetesZone(args) => crate::kubernetes_zone::run(&args, console),
             Command::Certs(args) => certs::execute(args, console),
             Command::Log(args) => logs::execute(args, console),
             Command::Raft(args) => raft::execute(args, console),

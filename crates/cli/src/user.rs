@@ -109,6 +109,9 @@ struct CredentialsArgs {
     /// The file to write; it must not exist
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
+    /// Let the file exist: keep it if it has this user and password, and otherwise replace it
+    #[arg(long, requires = "new_password_file", conflicts_with = "generate")]
+    update: bool,
     #[command(flatten)]
     password: NewPasswordArgs,
 }
@@ -298,8 +301,18 @@ fn delete(args: &DeleteArgs, console: Console) -> Result<(), Failure> {
 fn credentials(args: &CredentialsArgs, console: Console) -> Result<(), Failure> {
     let (name, out) = (&args.name, &args.out);
     args.password.check()?;
-    new_password::check_is_new(out)?;
+    if !args.update {
+        new_password::check_is_new(out)?;
+    }
     let password = args.password.obtain(name)?;
+    if args.update && admin_user::holds(out, name, password.expose()) {
+        let value = json!({"name": name, "file": out.to_string_lossy()});
+        console.print(&value, || format!("{} is up to date", out.display()));
+        return Ok(());
+    } else if args.update {
+        // Writing the new file reports an old one that is still there.
+        drop(std::fs::remove_file(out));
+    }
     let mechanisms = args.password.mechanisms(ScramMechanism::VARIANTS);
     let salt = |mechanism: &ScramMechanism| {
         let credential = scram::credential(*mechanism, password.expose(), password.iterations);

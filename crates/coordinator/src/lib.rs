@@ -89,6 +89,7 @@ pub use incidents::{Incident, IncidentEvent, IncidentLog, IncidentRecord, Incide
 pub use membership::listing::{ClusterNode, MemberRole};
 pub use node::failures::Failures;
 pub use node::health::{ClusterHealth, HealthState};
+pub use node::stop_turn::StopTurn;
 pub use node::{ClusterCoordinator, CoordinatorState};
 #[doc(hidden)]
 pub use raft::state_watch::StateWatch;

@@ -13,6 +13,7 @@ pub(crate) mod lifecycle;
 mod readiness;
 mod secret_reload;
 mod shutdown;
+pub(crate) mod stop_turn;
 
 pub use readiness::CoordinatorState;
 
@@ -91,6 +92,7 @@ pub(crate) struct Inner {
     pub(crate) extensions: Extensions,
     pub(crate) session: watch::Sender<SessionStatus>,
     pub(crate) announcements: Announcements,
+    pub(crate) stop_intent: std::sync::Mutex<stop_turn::Intent>,
     pub(crate) lifecycle: Lifecycle,
 }
 

@@ -50,9 +50,9 @@ pub use resolve::{Host, Resolved, ResolvedQuic};
 #[doc(hidden)]
 pub use secret_file::{SecretFiles, SecretVariables, Secrets};
 pub use sections::{
-    ClientSettings, CompressionKind, GossipEncryptionKind, GroupSettings, LimitSettings,
-    LogFormatKind, MemberSettings, MetricsSettings, PlacementSettings, Preset, RaftConfig,
-    ReplicationSettings, SecurityKind, SecuritySettings, SessionSettings, SwimSettings,
+    ClientSettings, CompressionKind, GossipEncryptionKind, GroupSettings, LifecycleSettings,
+    LimitSettings, LogFormatKind, MemberSettings, MetricsSettings, PlacementSettings, Preset,
+    RaftConfig, ReplicationSettings, SecurityKind, SecuritySettings, SessionSettings, SwimSettings,
     TopicSettings, TransactionSettings, TransportKind,
 };
 
@@ -193,6 +193,9 @@ declare::cluster_config! {
         /// The metrics of `rivven-node`. An embedded node ignores them.
         #[serde(skip_serializing_if = "is_default")]
         metrics: MetricsSettings;
+        /// How `rivven-node` stops and rejoins. An embedded node ignores it.
+        #[serde(skip_serializing_if = "is_default")]
+        lifecycle: LifecycleSettings;
     }
 }
 

@@ -230,6 +230,7 @@ impl ClusterCoordinator {
             extensions: Extensions::default(),
             session,
             announcements: Announcements::default(),
+            stop_intent: Default::default(),
             lifecycle: Lifecycle::new(&context.ports),
             groups,
             transactions,

@@ -10,6 +10,7 @@ mod connections;
 mod details;
 mod guard;
 mod hosts;
+mod in_sync;
 mod listing;
 mod names;
 mod page;
@@ -58,6 +59,7 @@ pub(crate) struct Admin {
     pub(crate) metrics: Exporter,
     /// Whether the Kafka port is open.
     pub(crate) takes_clients: Arc<AtomicBool>,
+    pub(crate) caught_up: in_sync::CaughtUp,
     pub(crate) monitor: Monitor,
     pub(crate) access: AdminAccess,
     /// The data runtime.

@@ -9,6 +9,7 @@ pub mod admin_user;
 mod effective;
 mod environment;
 mod error;
+mod file_value;
 mod host;
 pub mod keys;
 mod layers;
@@ -147,6 +148,10 @@ impl Loaded {
     pub fn into_effective(mut self) -> Effective {
         self.fit_open_files();
         Effective::new(&self)
+    }
+
+    pub(crate) fn lifecycle(&self) -> settings::LifecycleSettings {
+        self.config.lifecycle.clone()
     }
 
     /// The file with the CAs of the certificates between nodes.

@@ -4,6 +4,7 @@
 mod certificates;
 mod checks;
 mod client_ports;
+mod lifecycle;
 mod reload;
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,7 @@ async fn serve(
     let mut spawn = |task: BoxFuture<'static, ()>| drop(tasks.spawn(task));
     spawn(Box::pin(telemetry::report_suppressed_lines()));
     loaded.fit_open_files();
+    let lifecycle = loaded.lifecycle();
     let (settings, cluster_ca) = (loaded.shared_settings(), loaded.cluster_ca_file());
     spawn(Box::pin(loaded.restart.watch(INCIDENTS.clone())));
     let (mut resolved, access) = (loaded.resolved, loaded.access);
@@ -127,6 +129,7 @@ async fn serve(
             coordinator: coordinator.clone(),
             metrics,
             takes_clients: Arc::clone(&takes_clients),
+            caught_up: Default::default(),
             monitor,
             access: access.admin,
             data: data.clone(),
@@ -154,7 +157,7 @@ async fn serve(
         takes_clients.store(true, Ordering::Relaxed);
         Ok::<(), NodeError>(())
     };
-    let outcome = tokio::select! {
+    let mut outcome = tokio::select! {
         () = stop.recv() => Ok(()),
         error = failure(&coordinator) => Err(error),
         Err(error) = serve_clients => Err(error),
@@ -163,6 +166,7 @@ async fn serve(
         tracing::info!(target: LOG, "stopping");
         tokio::select! {
             () = async {
+                lifecycle::wait_for_turn(&lifecycle, &coordinator).await;
                 // Stop the `ClusterCoordinator` first. It moves the leaderships away while the
                 // Kafka port still responds, so clients need a metadata refresh instead of a
                 // reconnect.
@@ -173,6 +177,8 @@ async fn serve(
             } => {}
             () = stop.recv() => tracing::warn!(target: LOG, "second signal: stopping at once"),
         }
+    } else if lifecycle::rejoins(&lifecycle, &coordinator) {
+        outcome = lifecycle::leave(&coordinator, kafka, stop.recv()).await;
     }
     tasks.abort_all();
     tracing::info!(target: LOG, "stopped");

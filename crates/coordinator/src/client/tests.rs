@@ -10,6 +10,7 @@ mod reporting;
 mod security;
 mod share_failures;
 mod sharing;
+mod stop_turns;
 mod streams;
 mod topic_configs;
 mod transactions;

@@ -69,6 +69,23 @@ section! {
     }
 }
 
+section! {
+    /// The `lifecycle` section, for `rivven-node` under a supervisor such as Kubernetes.
+    #[derive(Default)]
+    LifecycleSettings "lifecycle" {
+        /// How long a node keeps serving after SIGTERM or SIGINT, while a partition needs it for its min
+        /// ISR or the Raft quorum needs its vote: 0 to 86,400. It then stops anyway. Nodes with this key
+        /// take turns, unless all running nodes are stopping. Default: 0.
+        stop_wait_secs: Option<u64>, SECONDS, "Longest wait after a stop signal until the cluster can spare this node",
+            within 0..=86_400;
+        /// Whether a removed node can come back. It then stays idle after its removal. At its next start
+        /// it renames its data directory to `NAME.removed-ID` and exits, and at the start after that it
+        /// joins as a new member. Default: false.
+        rejoin_after_removal: Option<bool>, Switch,
+            "Keeps a removed node idle; once restarted, it renames its data directory to join as a new member";
+    }
+}
+
 /// An entry of `initial_members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

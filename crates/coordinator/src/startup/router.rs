@@ -14,7 +14,7 @@ use crate::groups::GroupService;
 use crate::membership::changes::Members;
 use crate::membership::failure_detector::FailureDetector;
 use crate::membership::probe;
-use crate::node::{ClusterCoordinator, Inner, custody};
+use crate::node::{ClusterCoordinator, Inner, custody, stop_turn};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::recovery::generation::{Direction, Generations};
@@ -124,6 +124,7 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_HISTORY
             | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
             RpcKind::QUORUM_STATUS => self.handle_client(|node| quorum::handle(&node)),
+            RpcKind::STOP_INTENT => self.handle_client(|node| stop_turn::handle(&node)),
             RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
             RpcKind::TRANSACTIONS => {
                 self.handle_client(|node| node.transactions().handle(&request))

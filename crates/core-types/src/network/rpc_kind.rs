@@ -95,6 +95,8 @@ rpc_kinds! {
     CLUSTER_TRANSFER = 0x030C, "cluster_transfer";
     /// A node that was restored from a backup asks which other nodes were.
     RESTORE = 0x030D, "restore";
+    /// A node that is about to stop asks whether a peer is about to stop too.
+    STOP_INTENT = 0x030E, "stop_intent";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

@@ -70,7 +70,10 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         /// - This broker is registered and not fenced.
         /// - The Kafka port is serving.
         /// - No local log has failed, and the node has had no fatal error.
-        get "/readyz" => probes::readiness;
+        ///
+        /// With `in_sync=true`, this node's replicas must also be in their ISRs. That ignores partitions without a leader,
+        /// and replicas that a reassignment is adding. The controller stays ready if it falls behind after it has caught up.
+        get "/readyz" => super::in_sync::readiness;
         /// Summarizes the node and the cluster as JSON.
         ///
         /// | Fields | Meaning |

@@ -5,6 +5,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rivven_cluster::types::text;
+use rivven_kafka::scram;
 use rivven_kafka::security::{ScramCredential, ScramMechanism};
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +54,18 @@ pub fn render(name: &str, credentials: &[(ScramMechanism, ScramCredential)]) -> 
         credentials: credentials.collect(),
     };
     format!("{:#}\n", serde_json::json!(stored))
+}
+
+/// Whether `path` is such a file, for the user `name` with this password.
+pub fn holds(path: &Path, name: &str, password: &str) -> bool {
+    let matches = |stored: &ScramCredential| {
+        let (mechanism, salt, iterations) =
+            (stored.mechanism(), stored.salt(), stored.iterations());
+        let salted = scram::salted_password(mechanism, password, salt, iterations);
+        let derived = scram::from_salted_password(mechanism, &salted, salt, iterations);
+        derived.is_ok_and(|derived| derived.stored_key() == stored.stored_key())
+    };
+    read(path).is_ok_and(|user| user.name == name && user.credentials.iter().all(matches))
 }
 
 /// Reads the file. An error quotes nothing from it, since it may be a password file by mistake.

@@ -59,8 +59,8 @@ impl Environment {
         self.0.remove(name).is_some()
     }
 
-    /// Replaces `${NAME}` and `${NAME:-default}`, once. `$${` stands for `${`, and every other `$`
-    /// for itself.
+    /// Replaces `${NAME}`, `${NAME:-default}` and `${file:/PATH}`, once. `$${` stands for `${`, and
+    /// every other `$` for itself.
     pub(super) fn expand(&self, text: &str) -> Result<String, String> {
         let (mut expanded, mut rest) = (String::new(), text);
         while let Some(start) = rest.find("${") {
@@ -82,6 +82,9 @@ impl Environment {
 
     fn value_of(&self, reference: &str) -> Result<String, String> {
         let inner = &reference[2..reference.len() - 1];
+        if let Some(path) = inner.strip_prefix("file:").filter(|p| p.starts_with('/')) {
+            return super::file_value::read(path);
+        }
         let name = inner.split_once(":-").map_or(inner, |(name, _)| name);
         let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         if name.is_empty() || !is_name || inner.contains("${") {

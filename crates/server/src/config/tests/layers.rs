@@ -31,6 +31,7 @@ fn the_table_has_every_key_of_the_schema() {
     full.preset = Some(Default::default());
     full.log_format = Some(LogFormatKind::Text);
     full.metrics.max_labelled_series = Some(1);
+    full.lifecycle.stop_wait_secs = Some(1);
     full.tls.key_file = Some("key".into());
     full.access.admin_user_file = Some("user".into());
     full.admin.login = Some(true);
