@@ -8,8 +8,16 @@ use std::process::{Command, Stdio};
 pub(crate) fn has_tool(tool: &str) -> bool {
     let probes: &[&str] = match tool {
         "chromium" => &["chromium --version", "chromedriver --version"],
+        "compose" => &["docker-compose version"],
         "curl" => &["curl --version"],
+        "helm" => &["helm version"],
         "kcat" => &["kcat -V"],
+        "kubernetes" => &[
+            "etcd --version",
+            "kube-apiserver --version",
+            "kube-controller-manager --version",
+            "kubectl version --client",
+        ],
         "promtool" => &["promtool --version"],
         "systemd" => &["systemd-analyze --version"],
         "unshare" => &["unshare -rm mount -t tmpfs disk /tmp"],

@@ -1,0 +1,15 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "rivven.metadata" (list . "") | nindent 2 }}
+data:
+  # The next upgrade or rollback learns from this list which nodes it must remove.
+  nodes: {{ include "rivven.nodes" . }}
+  client.yaml: {{ include "rivven.clientConfig" . | quote }}
+  {{- /* The first three pods form the cluster. Later ones join through them. */}}
+  {{- $defaults := dict "log_format" "json" "seeds" (include "rivven.firstPods" (list . 9093) | splitList ",") }}
+  {{- range $index := until (int .Values.replicas) }}
+  {{- $own := include "rivven.nodeConfig" (list $ $index) | fromYaml }}
+  {{ $own.node_id }}.yaml: |
+    {{- dict "cluster" (mergeOverwrite (deepCopy $defaults) (deepCopy $.Values.config) $own) | toYaml | nindent 4 }}
+  {{- end }}

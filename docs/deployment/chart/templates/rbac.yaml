@@ -1,0 +1,28 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "rivven.metadata" (list . "") | nindent 2 }}
+automountServiceAccountToken: false
+{{- if and .Values.racks.enabled (eq .Values.racks.source "hostLabel") }}
+{{- $role := printf "rivven:%s:%s" .Release.Namespace (include "rivven.name" .) }}
+---
+# Lets the init container read the zone of its host. The node's own container gets no token.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $role }}
+  labels:
+    {{- include "rivven.labels" . | nindent 4 }}
+rules:
+  - { apiGroups: [""], resources: [nodes], verbs: [get] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $role }}
+  labels:
+    {{- include "rivven.labels" . | nindent 4 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $role }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ include "rivven.name" . }}, namespace: {{ quote .Release.Namespace }} }
+{{- end }}
