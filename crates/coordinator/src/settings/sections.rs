@@ -74,7 +74,7 @@ section! {
     #[derive(Default)]
     LifecycleSettings "lifecycle" {
         /// How long a node keeps serving after SIGTERM or SIGINT, while a partition needs it for its min
-        /// ISR or the Raft quorum needs its vote: 0 to 86,400. It then stops anyway. Nodes with this key
+        /// ISR or the Raft quorum needs its vote. It then stops anyway. Nodes with this key
         /// take turns, unless all running nodes are stopping. Default: 0.
         stop_wait_secs: Option<u64>, SECONDS, "Longest wait after a stop signal until the cluster can spare this node",
             within 0..=86_400;
