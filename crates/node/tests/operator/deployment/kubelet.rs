@@ -117,7 +117,7 @@ impl Host {
     fn schedule(&self, name: &str) {
         let ordinal = name.strip_prefix("rivven-").and_then(|n| n.parse().ok());
         let host = format!("host-{}", ordinal.unwrap_or(0_u32));
-        let binding = json!({"metadata": {"name": name}, "target": {"name": host}});
+        let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": host}});
         let path = format!("{CORE}/pods/{name}/binding");
         drop(self.api.send("POST", &path, &binding));
     }

@@ -17,7 +17,7 @@ use super::spawn;
 const PODS: [&str; 3] = ["rivven-0", "rivven-1", "rivven-2"];
 /// With these, a restarted node serves for several seconds before it has caught up with the load.
 const SLOW_CATCH_UP: &str = "restarts.minReadySeconds=0 \
-    config.replication.leader_throttled_bytes_per_second=65536 \
+    config.replication.leader_throttled_bytes_per_second=49152 \
     config.replication.fetch_partition_max_bytes=4096";
 const START_DELAY: Duration = Duration::from_secs(4);
 const RECORD_BYTES: usize = 1_000;
