@@ -274,6 +274,7 @@ fn kcat(fixture: &Fixture, arguments: &[&str]) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn kcat_writes_and_reads_also_while_a_leader_is_killed() {
     if !is_installed("kcat", "kcat", works(Command::new("kcat").arg("-V"))) {
         return;
@@ -355,6 +356,7 @@ async fn kcat_writes_and_reads_by_every_codec() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn confluent_kafka_writes_and_reads_also_while_a_leader_is_killed() {
     let found = works(Command::new(python()).args(["-c", "import confluent_kafka"]));
     if !is_installed("confluent", "confluent-kafka", found) {

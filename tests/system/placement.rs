@@ -147,6 +147,7 @@ impl Writing {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_node_is_drained_under_load_and_a_kill_and_filled_again_and_nothing_is_lost() {
     let options = ClusterOptions {
         nodes: 4,
@@ -317,6 +318,7 @@ async fn reassigned(cluster: &ProcessCluster, client: &KafkaClient, target: &[i3
 /// A partition gains and loses replicas until none of the original ones is left, while a client
 /// writes with acks=all. No acknowledged record is lost.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn the_number_of_replicas_changes_under_load_and_nothing_is_lost() {
     let cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT)
         .await
@@ -350,6 +352,7 @@ async fn the_number_of_replicas_changes_under_load_and_nothing_is_lost() {
 /// that has caught up takes over, and the reassignment completes. Then a crashed replica is
 /// removed, and its old copy is ignored when it becomes a replica again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn nodes_die_while_the_number_of_replicas_changes_and_nothing_is_lost() {
     let mut cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT)
         .await

@@ -63,6 +63,7 @@ fn bytes(records: &[InputRecord]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn a_consumer_reads_from_its_rack_and_misses_nothing_when_follower_and_leader_are_killed() {
     if !has_confluent() {
         return;
@@ -94,6 +95,7 @@ async fn a_consumer_reads_from_its_rack_and_misses_nothing_when_follower_and_lea
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn a_consumer_at_a_follower_sees_no_record_before_it_is_committed() {
     if !has_confluent() {
         return;

@@ -59,6 +59,7 @@ async fn consumer_groups_of_both_protocols_process_every_record_while_members_co
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn a_static_member_of_either_protocol_restarts_without_a_rebalance() {
     if !has_confluent() {
         return;
@@ -101,6 +102,7 @@ pub(super) fn writer(fixture: &Fixture, topic: &str) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn consumer_groups_of_kafka_python_process_every_record_while_members_come_and_go() {
     let found = works(Command::new(python()).args(["-c", "import kafka.coordinator.assignors"]));
     if !is_installed("kafka-python", "kafka-python", found) || !has_confluent() {
@@ -181,6 +183,7 @@ async fn line(mut client: Client, limit: Duration) -> (Client, String) {
 const SCENARIO_LIMIT: Duration = Duration::from_secs(200);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn groups_outlive_their_coordinator_and_a_rolling_restart_without_a_rebalance() {
     if !has_confluent() {
         return;
@@ -244,6 +247,7 @@ async fn groups_outlive_their_coordinator_and_a_rolling_restart_without_a_rebala
 
 /// Such a client sends no heartbeats that would reveal the change of coordinator.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn clients_outside_a_group_get_current_offsets_after_the_coordinator_was_paused() {
     if !has_confluent() {
         return;

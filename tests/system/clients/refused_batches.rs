@@ -20,6 +20,7 @@ fn start(fixture: &Fixture, mode: &str) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak clients"]
 async fn an_idempotent_producer_keeps_its_epoch_through_many_leader_changes() {
     if !has_confluent() {
         return;

@@ -6,6 +6,7 @@ use super::LIMIT;
 use super::membership::Load;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn nodes_come_back_on_new_addresses_or_on_each_others() {
     let started = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
     let mut cluster = started.unwrap();

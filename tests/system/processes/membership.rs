@@ -110,6 +110,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_cluster_grows_to_five_voters_shrinks_and_replaces_a_lost_disk_without_loss() {
     let mut options = ClusterOptions::with_long_timeouts();
     options.extra.push_str("    voters: 5\n");

@@ -503,6 +503,7 @@ async fn a_single_node_that_was_paused_does_not_fence_itself() {
 const SWARM_SEEDS: std::ops::Range<u64> = 1..16;
 
 #[test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 fn no_seed_of_the_swarm_breaks_an_invariant() {
     let options = SwarmOptions {
         seconds: 10,

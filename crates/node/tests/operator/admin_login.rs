@@ -33,6 +33,7 @@ async fn responds(cluster: &SecureCluster, options: &str, path: &str, end: &str)
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn the_admin_port_takes_the_clusters_users_and_a_certificate_outlasts_the_quorum() {
     if !has_tool("curl") {
         return;

@@ -30,6 +30,7 @@ fn lines(prefix: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_cluster_is_restored_at_new_addresses_from_a_rolling_backup() {
     let options = ClusterOptions::with_long_timeouts();
     let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
@@ -105,6 +106,7 @@ async fn a_cluster_is_restored_at_new_addresses_from_a_rolling_backup() {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_restore_waits_for_a_node_without_a_backup_until_an_operator_names_it() {
     let options = ClusterOptions::with_long_timeouts();
     let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();

@@ -34,6 +34,7 @@ fn admits_operator(cluster: &SecureCluster) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn certificates_are_renewed_revoked_and_moved_to_a_new_ca_while_the_node_serves() {
     let mut cluster = SecureCluster::write(1);
     cluster.spawn(0, &[]);

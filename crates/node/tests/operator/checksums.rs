@@ -10,6 +10,7 @@ use crate::topics::{LIMIT, Topics};
 use crate::transactions::served;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn records_are_sent_without_a_copy_and_their_corruption_is_repaired_and_reported() {
     let options = ClusterOptions::with_long_timeouts();
     let mut cluster = ProcessCluster::prepare(options).await.unwrap();

@@ -96,6 +96,7 @@ async fn write_orders(cluster: &mut ProcessCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn outages_are_named_by_status_page_and_alerts() {
     let has_small_disk = has_tool("unshare");
     let mut options = ClusterOptions::with_long_timeouts();
@@ -183,6 +184,7 @@ async fn outrun_billing(client: Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn creeping_faults_are_named_by_status_page_and_alerts() {
     let options = ClusterOptions {
         mutual_tls: true,

@@ -26,6 +26,7 @@ const ROWS: &str = "document.querySelectorAll('tbody tr').length";
 const HAS_NO_MARKUP: &str = "document.querySelector('main img, #user img') === null";
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn the_page_is_live_and_works_by_keyboard_on_a_phone_and_in_the_dark() {
     let Some(browser) = Browser::start() else {
         return;

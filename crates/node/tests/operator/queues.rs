@@ -40,6 +40,7 @@ fn produce(cluster: &ProcessCluster, lines: &[u8]) {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_share_group_survives_a_crash_and_is_shown_reset_and_deleted() {
     let mut cluster = standalone_with("").await;
     let client = KafkaClient::new(cluster.bootstrap());
@@ -104,6 +105,7 @@ async fn a_share_group_survives_a_crash_and_is_shown_reset_and_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn records_that_are_given_up_are_reported_kept_across_a_crash_and_sent_back() {
     let (release, reject) = (2, 3);
     let mut cluster = standalone_with("").await;

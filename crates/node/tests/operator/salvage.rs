@@ -106,6 +106,7 @@ async fn a_partition_that_returns_without_its_only_log_gets_a_notice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn the_notices_of_lost_records_outlive_a_restart_of_all_nodes() {
     let options = ClusterOptions::with_long_timeouts();
     let mut cluster = ProcessCluster::start(options, LIMIT).await.unwrap();

@@ -144,6 +144,7 @@ async fn purge_the_logs(cluster: &SecureCluster) -> Result<(), Failure> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_restarted_node_never_serves_with_outdated_users_or_acls() {
     let (from_log, from_snapshot) = (["ann", "bob"], ["cyd", "dan"]);
     let mut cluster = SecureCluster::write(3);

@@ -288,6 +288,7 @@ async fn a_marker_is_neither_lag_nor_a_missed_record() {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn idle_ids_are_deleted_and_status_names_who_fills_a_budget() {
     let cluster = &standalone_with("limits: { max_partitions: 10 }").await;
     create_topic(cluster).await;
@@ -387,6 +388,7 @@ fn an_open_transaction_is_shown(cluster: &ProcessCluster, billing: &Producer) {
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn every_node_names_a_commit_whose_markers_wait_for_the_killed_coordinator() {
     let mut cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT)
         .await
@@ -417,6 +419,7 @@ async fn every_node_names_a_commit_whose_markers_wait_for_the_killed_coordinator
 }
 
 #[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn an_orphan_that_its_leader_has_aborted_is_reported() {
     let mut cluster = standalone_with("").await;
     create_topic(&cluster).await;

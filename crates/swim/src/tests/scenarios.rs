@@ -94,6 +94,7 @@ fn up_to_a_fifth_of_the_datagrams_may_be_lost_without_a_false_death() {
 
 /// CI's share of what `cargo xtask bench swim loss --long` runs: 50 node-hours.
 #[test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 fn nobody_dies_in_fifty_node_hours_at_a_loss_of_one_in_twenty() {
     const NODES: u32 = 128;
     for seed in 0..6 {

@@ -70,6 +70,7 @@ async fn until(cluster: &mut ProcessCluster, what: &str, holds: impl Fn(&str) ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn a_busy_cluster_has_clean_bounded_metrics_json_logs_and_no_alert() {
     let mut cluster = start().await;
     let first = scrape(&cluster).await.remove(0).text.unwrap();
