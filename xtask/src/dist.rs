@@ -35,14 +35,7 @@ pub(crate) const COMMAND: Command = Command {
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The limit for the archive and for the image, which are both compressed.
 const MAX_BYTES: u64 = 15_000_000;
-const TOOLS: [&str; 6] = [
-    "tar",
-    "gzip",
-    "dpkg-deb",
-    "dpkg-shlibdeps",
-    "buildah",
-    "syft",
-];
+const TOOLS: [&str; 6] = ["tar", "xz", "dpkg-deb", "dpkg-shlibdeps", "buildah", "syft"];
 
 /// What all artefacts of one run have in common.
 struct Release {
@@ -179,9 +172,9 @@ pub(crate) fn build_node(target: &str) -> Result<PathBuf, Failure> {
 }
 
 fn archive(release: &Release) -> Result<PathBuf, Failure> {
-    let archive = release.artefact("tar.gz");
+    let archive = release.artefact("tar.xz");
     let mut tar = release.tar(&release.work, &archive);
-    tar.arg("--use-compress-program=gzip -9n");
+    tar.arg("--use-compress-program=xz --threads=1");
     output(tar.arg(release.name()))?;
     Ok(archive)
 }

@@ -2,9 +2,10 @@
 # Does what a container engine does: unpacks the image, mounts it read-only, and starts its entry point as its user.
 . "$(dirname "$0")/common.sh"
 
-mkdir layout
-tar -xf "$1" -C layout
-umoci unpack --image "layout:localhost/rivven-node:$VERSION" bundle
+# Debian's umoci cannot read zstd, so skopeo first converts the layers.
+skopeo --insecure-policy copy --quiet --dest-decompress "oci-archive:$1:localhost/rivven-node:$VERSION" dir:plain
+skopeo --insecure-policy copy --quiet --dest-oci-accept-uncompressed-layers dir:plain oci:layout:image
+umoci unpack --image layout:image bundle
 chmod 755 bundle
 root=$PWD/bundle/rootfs
 has_notices "$root/usr"

@@ -53,7 +53,8 @@ pub(super) fn build(release: &Release, prefix: &Path) -> Result<PathBuf, Failure
     output(build.arg("--file").arg(containerfile).arg(&context))?;
     let mut push = buildah();
     push.args(["push", "--signature-policy=policy.json"]);
-    push.args(["--compression-format=gzip", "--compression-level=9"]);
+    // With gzip, the image would exceed its size limit.
+    push.args(["--compression-format=zstd", "--compression-level=19"]);
     output(push.arg(&name).arg(format!("oci:layout:{name}")))?;
     output(buildah().args(["rmi", "--all"]))?;
 

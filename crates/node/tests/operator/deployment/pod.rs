@@ -131,7 +131,7 @@ impl Pod {
         loop {
             std::thread::park_timeout(TICK);
             if let Some(status) = process.0.try_wait().unwrap() {
-                return terminated.map_or(Ok(status.success()), |_| Err(Ended));
+                return terminated.is_none().then(|| status.success()).ok_or(Ended);
             }
             if self.host.state().is_stopping || terminated.is_some_and(|t| t.elapsed() > grace) {
                 return Err(Ended);
