@@ -31,7 +31,7 @@ mount --rbind /dev "$root/dev"
 
 inside=(env -i "${variables[@]}" RIVVEN_SECRET=a-secret-for-this-check-and-for-nothing-else
   "$(command -v chroot)" "--userspec=$user" "$root" "$entry")
-"${inside[@]}" --node-id node-1 --seeds node.example:9093 --advertised-cluster-addr node.example:9093 \
+"${inside[@]}" --node-id node-1 --mode standalone --advertised-cluster-addr node.example:9093 \
   --advertised-client-addr node.example:9092 2>node.log &
 node=$!
 eventually "${inside[@]}" status

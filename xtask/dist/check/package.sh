@@ -19,7 +19,7 @@ has_all_files /usr
 systemd-analyze verify rivven-node.service
 quick_start /usr/bin/rivven-node
 
-# Starts the unit's command as the unit's user, with the packaged configuration and this host as the only seed.
+# Starts the unit's command as the unit's user, with the packaged configuration changed to a single node.
 start() {
   local unit=/lib/systemd/system/rivven-node.service command
   read -ra command < <(sed -n 's/^ExecStart=//p' "$unit")
@@ -30,7 +30,7 @@ start() {
 }
 hostname localhost
 head -c 32 /dev/urandom | base64 | install -o rivven -m 0400 /dev/stdin /etc/rivven/secret
-sed -i 's/seeds: .*/seeds: ["localhost:9093"]/' /etc/rivven/node.yaml
+sed -i 's/seeds: .*/mode: standalone/' /etc/rivven/node.yaml
 start
 /usr/bin/rivven-node topic create kept --replication-factor 1
 echo record | /usr/bin/rivven-node topic produce kept
