@@ -97,7 +97,8 @@ fn begin_change(context: &Context, resource: &AlterResource, replace: bool) -> C
     });
     let others = replace.then(|| "delete all others".to_owned());
     let detail = changes.chain(others).collect::<Vec<_>>().join(", ");
-    let resource = format_args!("{kind}:{}", resource.name.as_str());
+    let name = resource.name.as_str();
+    let resource = format_args!("{kind}:{name}");
     context.begin_change("alter_configs", resource, detail)
 }
 

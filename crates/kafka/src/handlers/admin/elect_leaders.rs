@@ -97,8 +97,9 @@ pub(in crate::handlers) async fn start(
 fn begin_changes(context: &Context, election: Election, topics: &TopicPartitions) -> Vec<Change> {
     let mut changes = Vec::new();
     for (name, indexes) in topics {
+        let name = name.as_str();
         for index in indexes {
-            let resource = format_args!("Topic:{}", name.as_str());
+            let resource = format_args!("Topic:{name}");
             let detail = format_args!("{election:?} election for partition {index}");
             changes.push(context.begin_change("elect_leader", resource, detail));
         }
