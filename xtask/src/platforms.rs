@@ -123,6 +123,8 @@ impl Platform {
         cargo.args([command, "--locked", "--quiet", "--target", self.target]);
         cargo.args(["--target-dir", "target/platforms"]);
         cargo.env("RUSTC", toolchain.join("bin/rustc"));
+        // The gate's wrapper would run the Clippy of another Rust version.
+        cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
         cargo.envs([("CARGO_PROFILE_DEV_DEBUG", "0"), ("CARGO_INCREMENTAL", "0")]);
         Ok(cargo)
     }
