@@ -50,6 +50,23 @@ struct IntentReply {
     node_epoch: Option<NodeEpoch>,
 }
 
+/// Sets the node's intent when [`StopTurn::wait`] ends or is cancelled.
+struct Farewell<'a>(&'a Mutex<Intent>, Intent);
+
+impl Drop for Farewell<'_> {
+    fn drop(&mut self) {
+        *lock(self.0) = self.1;
+    }
+}
+
+/// The cluster could not spare a node in time. Its peers no longer count on it all the same.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+#[non_exhaustive]
+pub struct StillNeeded {
+    reason: String,
+}
+
 /// Decides when a node can be spared. Call [`Self::wait`] before [`ClusterCoordinator::shutdown`].
 #[derive(Debug)]
 #[non_exhaustive]
@@ -65,11 +82,13 @@ impl<'a> StopTurn<'a> {
     /// keeps its majority. Where that needs every replica or voter, it waits until all others are
     /// there. It returns at once if all running nodes are stopping.
     ///
-    /// The node keeps serving meanwhile. Afterwards its peers no longer count on it, so stop it.
+    /// The node keeps serving meanwhile. Afterwards its peers no longer count on it, so stop it. If
+    /// the call is cancelled, they count on it again.
     ///
     /// # Errors
-    /// The node was still needed after `limit`. The text says for what.
-    pub async fn wait(self, limit: Duration) -> Result<(), String> {
+    /// The node was still needed after `limit`.
+    pub async fn wait(self, limit: Duration) -> Result<(), StillNeeded> {
+        let mut farewell = Farewell(self.intent(), Intent::Stays);
         let mut logged = None;
         let turn = async {
             // Peers never count on a process that has not registered.
@@ -86,8 +105,11 @@ impl<'a> StopTurn<'a> {
             }
         };
         let outcome = tokio::time::timeout(limit, turn).await;
-        self.intend(Intent::Goes);
-        outcome.map_err(|_| logged.unwrap_or_else(|| "its peers have not responded".to_owned()))
+        farewell.1 = Intent::Goes;
+        drop(farewell);
+        outcome.map_err(|_| StillNeeded {
+            reason: logged.unwrap_or_else(|| "its peers have not responded".to_owned()),
+        })
     }
 
     /// The first check keeps a node that cannot go from holding up the others.

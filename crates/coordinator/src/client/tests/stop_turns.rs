@@ -27,7 +27,8 @@ async fn create(cluster: &Cluster, holders: &[usize], min_isr: u32) {
 }
 
 async fn turn(cluster: &Cluster, n: usize) -> Result<(), String> {
-    StopTurn::of(&cluster.nodes[n]).wait(DEADLINE).await
+    let waited = StopTurn::of(&cluster.nodes[n]).wait(DEADLINE).await;
+    waited.map_err(|needed| needed.to_string())
 }
 
 #[tokio::test(start_paused = true)]
