@@ -1,5 +1,6 @@
 //! The values that describe a cluster: identifiers, epochs, nodes and the state of partitions.
 
+pub(crate) mod balancing;
 pub(crate) mod epochs;
 pub(crate) mod ids;
 pub(crate) mod node;

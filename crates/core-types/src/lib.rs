@@ -31,6 +31,7 @@ pub use batch::{
     RecordBatch, RecordIter, partition_for_key, split_batches, split_stored_batches,
 };
 pub use bytes::Bytes;
+pub use cluster::balancing::{Ailment, MoveReason};
 pub use cluster::epochs::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionEpoch, Term};
 pub use cluster::ids::{
     BrokerId, ClusterId, Incarnation, InvalidId, LogDirId, NodeName, PartitionId, PartitionIndex,

@@ -36,6 +36,30 @@ const fn bug(name: &'static str, breaks: &'static str) -> PlantedBug {
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[PlantedBug] = &[
     bug(
+        "balancer.blames-the-accusers",
+        "every node that has a bad link counts as slow, and not the node that the bad links share",
+    ),
+    bug(
+        "balancer.demotes-below-min-isr",
+        "a slow node leaves an ISR that needs it for the min ISR",
+    ),
+    bug(
+        "balancer.ignores-free-space",
+        "a replica is copied to a disk on which it does not fit",
+    ),
+    bug(
+        "balancer.leaders-oscillate",
+        "a leadership moves off a hot node although that makes its target as hot",
+    ),
+    bug(
+        "balancer.racks-undo-relief",
+        "restoring racks refills the disk that was just relieved, so that a replica moves back and forth",
+    ),
+    bug(
+        "balancer.repairs-in-an-outage",
+        "replicas are rebuilt while more than a third of the nodes is down",
+    ),
+    bug(
         "coordinator.lead-groups-with-old-topics",
         "a node that has just started coordinates groups before it knows all topics",
     ),

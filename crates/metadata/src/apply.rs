@@ -1,5 +1,6 @@
 //! Applies one command. Each command is fully validated before it changes the state.
 
+mod balancer;
 mod brokers;
 mod configs;
 mod counters;
@@ -121,6 +122,7 @@ pub(crate) fn apply(
         } => brokers::remove(state, index, (broker, node_epoch), accept_loss),
         Command::AlterTopic { name, change } => topics::alter(state, index, &name, &change, &[]),
         Command::RaiseCounters(to) => Ok(counters::raise(state, index, to)),
+        Command::Balance(command) => balancer::apply(state, index, command),
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
         Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),

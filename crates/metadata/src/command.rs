@@ -1,11 +1,13 @@
 //! The commands that Raft replicates.
 
+pub(crate) mod balancer;
 pub(crate) mod counters;
 pub(crate) mod levels;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::balancer::BalancerCommand;
 use self::counters::Counters;
 use self::levels::LevelCommand;
 use crate::configs::{ConfigChange, ConfigResource, Configs};
@@ -339,6 +341,8 @@ pub enum Command {
     },
     /// Raises the next producer id and the leader epochs, after the metadata has gone back in time.
     RaiseCounters(Counters),
+    /// Repairs or balances the cluster, or routes around a slow broker.
+    Balance(BalancerCommand),
 }
 
 /// Who proposes a command.
@@ -415,6 +419,7 @@ impl Command {
             Self::Security(request) => MetadataLevel::new(request.command().level()),
             Self::ResignLeader { .. } => MetadataLevel::SIXTH,
             Self::RaiseCounters(counters) => counters.level(),
+            Self::Balance(_) => MetadataLevel::ELEVENTH,
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),
         }
@@ -428,6 +433,7 @@ impl Command {
             | Self::FenceBroker { .. }
             | Self::BeginControlledShutdown { .. }
             | Self::RecoverPartition { .. }
+            | Self::Balance(_)
             | Self::Level(LevelCommand::Raise { .. } | LevelCommand::SettleConfigs(_)) => {
                 Origin::Controller
             }

@@ -3,6 +3,7 @@
 //! Only overrides are stored, as text in canonical form. The keys, their rules and their defaults
 //! decide the result of replicated commands, so each key has a metadata level ([`ConfigKey::level`]).
 
+mod balancer;
 mod guarded;
 mod key;
 mod keys;
@@ -15,6 +16,8 @@ use std::fmt;
 use rivven_core_types::{BrokerId, TopicId};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::balancer::PINNED;
+pub use self::balancer::{BalancerMode, BalancerOptions};
 pub(crate) use self::guarded::{Guarded, GuardedSet};
 pub use self::key::{ConfigKey, ConfigType};
 pub use self::store::{ConfigStore, GroupOptions};

@@ -163,6 +163,28 @@ pub(crate) fn prefer(
     bump_epochs(old, new)
 }
 
+/// Takes the leadership from the slow broker `slow`, and takes it out of the ISR if that keeps its
+/// minimum size. Both need an ISR member that is not slow. Returns `None` if nothing changes.
+pub(crate) fn without_slow(
+    old: &PartitionState,
+    slow: BrokerId,
+    is_slow: impl Fn(BrokerId) -> bool,
+) -> Option<PartitionState> {
+    if !old.isr.contains(&slow) {
+        return None;
+    }
+    let fast = (old.isr.iter().copied()).find(|b| *b != slow && !is_slow(*b))?;
+    let mut new = old.clone();
+    if old.leader == Some(slow) {
+        new.leader = Some(fast);
+    }
+    if old.isr.len() > old.effective_min_isr() {
+        new.isr.retain(|broker| *broker != slow);
+        update_elr(old, &mut new);
+    }
+    bump_epochs(old, new)
+}
+
 /// Returns the replicas that `keep` selects, in replica order, so that equal sets are equal lists.
 fn members(state: &PartitionState, keep: impl Fn(&BrokerId) -> bool) -> Vec<BrokerId> {
     state.replicas.iter().copied().filter(keep).collect()

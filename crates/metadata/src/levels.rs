@@ -55,6 +55,10 @@ impl MetadataLevel {
     /// - Raft group 1 records where the transactions after an abort start.
     pub const TENTH: Self = Self(10);
 
+    /// The eleventh level, which adds the balancer: its configs, the reasons of moves, and the
+    /// demotion of slow brokers ([`crate::BalancerCommand`]).
+    pub const ELEVENTH: Self = Self(11);
+
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
         Self(level)
@@ -92,7 +96,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::TENTH,
+        max: MetadataLevel::ELEVENTH,
     };
 
     /// Returns whether the level is in the range.

@@ -19,12 +19,13 @@ mod state;
 mod tests;
 mod topic_options;
 
+pub use command::balancer::BalancerCommand;
 pub use command::counters::Counters;
 pub use command::levels::{LevelCommand, MinIsrReport, Registration, Settlement};
 pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
 pub use configs::{
-    ConfigChange, ConfigKey, ConfigOperation, ConfigResource, ConfigStore, ConfigType, Configs,
-    GroupOptions, TopicConfig,
+    BalancerMode, BalancerOptions, ConfigChange, ConfigKey, ConfigOperation, ConfigResource,
+    ConfigStore, ConfigType, Configs, GroupOptions, TopicConfig,
 };
 pub use levels::{LevelRange, MetadataLevel};
 pub use machine::MetadataStateMachine;
@@ -36,11 +37,11 @@ pub use rejection::Rejection;
 pub use result::{CommandResult, PRODUCER_ID_BLOCK};
 pub use rivven_core_types::wire::WireError;
 pub use rivven_core_types::{
-    Address, AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BrokerId, Bytes,
-    CleanupConfig, ClusterId, CommittedEntry, Durability, FencedState, Incarnation, IsrMember,
-    LeaderEpoch, LogConfig, LogDirId, LogIndex, NodeEpoch, NodeInfo, NodeName, Offset, OsEntropy,
-    PartitionEpoch, PartitionId, PartitionState, ProducerId, RackId, RaftNodeId, RecoveryState,
-    StateMachine, Term, TopicId, TopicName,
+    Address, Ailment, AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BrokerId,
+    Bytes, CleanupConfig, ClusterId, CommittedEntry, Durability, FencedState, Incarnation,
+    IsrMember, LeaderEpoch, LogConfig, LogDirId, LogIndex, MoveReason, NodeEpoch, NodeInfo,
+    NodeName, Offset, OsEntropy, PartitionEpoch, PartitionId, PartitionState, ProducerId, RackId,
+    RaftNodeId, RecoveryState, StateMachine, Term, TopicId, TopicName,
 };
 pub use state::unsettled::keeping_records;
 pub use state::{ClusterState, MAX_PARTITIONS, Publisher};

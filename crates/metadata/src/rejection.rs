@@ -297,6 +297,12 @@ pub enum Rejection {
     /// A change of users, ACLs, quotas or endpoints is invalid, or exceeds a limit.
     #[error(transparent)]
     Security(#[from] SecurityError),
+    /// The balancer's settings or its safety rules forbid the command.
+    #[error("the balancer may not do this: {reason}")]
+    BalancerRefused {
+        /// The rule.
+        reason: String,
+    },
 }
 
 impl Rejection {

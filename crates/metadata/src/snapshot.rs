@@ -17,6 +17,7 @@ use crate::configs::ConfigResource;
 use crate::levels::{LevelRange, MetadataLevel};
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
+use crate::state::balancer::BalancerRecord;
 use crate::state::history::PartitionHistory;
 use crate::state::{ClusterState, PartitionEntry};
 use crate::topic_options::{TopicOption, TopicOptions};
@@ -58,6 +59,7 @@ enum SnapshotRecord {
     DeletedTopic(LogIndex, TopicId),
     MinIsrReport(BrokerId, u32),
     FollowsMinIsr(TopicId),
+    Balancer(BalancerRecord),
 }
 
 /// An immutable snapshot of the metadata.
@@ -142,6 +144,9 @@ impl FrozenState for FrozenMetadata {
         }
         for id in state.configs().min_isr_followers() {
             write_record(sink, &SnapshotRecord::FollowsMinIsr(*id))?;
+        }
+        for record in state.balancer_records() {
+            write_record(sink, &SnapshotRecord::Balancer(record))?;
         }
         let end = SnapshotRecord::End {
             brokers: count(state.broker_count()),
@@ -245,6 +250,7 @@ pub(crate) fn read(
                 }
                 state.set_follows_min_isr(id, true);
             }
+            SnapshotRecord::Balancer(record) => add_balancer(&mut state, record)?,
             SnapshotRecord::Draining(broker) => {
                 if state.broker(broker).is_none() {
                     return Err(malformed(format!("broker {broker} is drained but unknown")));
@@ -362,6 +368,23 @@ fn add_unsettled(state: &mut ClusterState, id: TopicId) -> Result<(), RestoreErr
         )));
     }
     state.mark_unsettled(id);
+    Ok(())
+}
+
+fn add_balancer(state: &mut ClusterState, record: BalancerRecord) -> Result<(), RestoreError> {
+    match record {
+        BalancerRecord::AutoByDefault => state.set_auto_by_default(),
+        BalancerRecord::Slow(broker, ailment) if state.broker(broker).is_some() => {
+            state.set_slow(broker, Some(ailment));
+        }
+        BalancerRecord::Filling(broker) if state.broker(broker).is_some() => {
+            state.set_filling(broker, true);
+        }
+        BalancerRecord::Reason(id, reason) if state.reassignment(&id).is_some() => {
+            state.set_move_reason(id, Some(reason));
+        }
+        _ => return Err(malformed(format!("{record:?} refers to nothing"))),
+    }
     Ok(())
 }
 

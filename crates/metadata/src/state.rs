@@ -1,6 +1,7 @@
 //! The cluster's metadata at one log index: an immutable value that is cheap to clone.
 
 mod assignments;
+pub(crate) mod balancer;
 mod configs;
 pub(crate) mod digest;
 mod feed;
@@ -84,6 +85,7 @@ pub struct ClusterState {
     draining: RedBlackTreeSetSync<BrokerId>,
     /// Whether a rebalance of replicas is requested.
     rebalancing: bool,
+    balancer: balancer::BalancerState,
     /// The active metadata level.
     level: MetadataLevel,
     /// The levels that each broker supports, if they differ from [`LevelRange::FIRST_ONLY`].
@@ -116,6 +118,7 @@ impl Default for ClusterState {
             reassignments: RedBlackTreeMapSync::new_sync(),
             draining: RedBlackTreeSetSync::new_sync(),
             rebalancing: false,
+            balancer: balancer::BalancerState::default(),
             level: MetadataLevel::FIRST,
             levels: RedBlackTreeMapSync::new_sync(),
             security: Arc::default(),
@@ -450,7 +453,9 @@ impl ClusterState {
         self.levels.iter()
     }
 
+    /// Also forgets the reason of the earlier reassignment.
     pub(crate) fn set_reassignment(&mut self, id: PartitionId, new: Option<Reassignment>) {
+        self.set_move_reason(id, None);
         let old = self.reassignments.get(&id).map(|old| (id, old.clone()));
         let new = new.map(|new| (id, new));
         self.rehash(Kind::Reassignment, old.as_ref(), new.as_ref());

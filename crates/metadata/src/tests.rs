@@ -1,5 +1,6 @@
 //! Tests of the whole state machine, command by command.
 
+mod balancer;
 mod brokers;
 mod bytes;
 mod config_keys;

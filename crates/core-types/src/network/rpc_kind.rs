@@ -97,6 +97,11 @@ rpc_kinds! {
     RESTORE = 0x030D, "restore";
     /// A node that is about to stop asks whether a peer is about to stop too.
     STOP_INTENT = 0x030E, "stop_intent";
+    /// A node reports its load to the controller, or asks for the balancer's status or for the
+    /// sizes of logs that it is to copy.
+    BALANCER = 0x030F, "balancer";
+    /// A node measures the round trip to a peer over the connection that carries records.
+    PEER_PING = 0x0310, "peer_ping";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

@@ -162,9 +162,10 @@ fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
         | E::BrokerShuttingDown { .. } => BrokerError::Unavailable,
         E::ProducerIdsExhausted | E::EpochsExhausted => internal(rejection),
         // Kafka sends such errors only from the controller to a broker, never to a client.
-        E::ForeignCluster { .. } | E::RaftIdInUse { .. } | E::BrokerRemoved { .. } => {
-            internal(rejection)
-        }
+        E::ForeignCluster { .. }
+        | E::RaftIdInUse { .. }
+        | E::BrokerRemoved { .. }
+        | E::BalancerRefused { .. } => internal(rejection),
         _ => internal(rejection),
     }
 }

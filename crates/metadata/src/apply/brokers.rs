@@ -215,6 +215,8 @@ pub(super) fn remove(
     state.put_broker(record);
     let count = remove_from_isrs(state, index, broker, |_| true);
     state.set_min_isr_report(broker, None);
+    state.set_slow(broker, None);
+    state.set_filling(broker, false);
     super::min_isr::follow_all(state, index);
     Ok(changed(broker, FencedState::Removed, count))
 }

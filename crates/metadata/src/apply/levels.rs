@@ -54,6 +54,10 @@ fn raise(
         }
     }
     state.set_level(to);
+    // Only a new cluster is at the first level, because every release raises it.
+    if from == MetadataLevel::FIRST && to >= MetadataLevel::ELEVENTH {
+        state.set_auto_by_default();
+    }
     settlement::after_raise(state, index, from);
     Ok(CommandResult::LevelActive { level: to })
 }

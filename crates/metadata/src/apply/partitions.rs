@@ -104,7 +104,8 @@ fn validate(
         let record = state.broker(member.broker);
         record.is_some_and(|b| b.is_active() && b.node_epoch == member.node_epoch)
     });
-    if !eligible {
+    let is_slow_joiner = |m: &IsrMember| state.is_slow(m.broker) && !old.isr.contains(&m.broker);
+    if !eligible || !old.is_under_min_isr() && members.iter().any(is_slow_joiner) {
         return Err(AlterPartitionError::IneligibleReplica);
     }
     Ok(())

@@ -58,7 +58,7 @@ struct Change {
     reassignment: Option<Reassignment>,
 }
 
-fn reassign(
+pub(super) fn reassign(
     state: &mut ClusterState,
     index: LogIndex,
     changes: Vec<ReplicaTarget>,
@@ -209,8 +209,8 @@ fn elect_preferred(
     check_length(partitions.len())?;
     let mut count = 0u32;
     for id in partitions {
-        let old = state.partition(id);
-        if let Some(new) = old.and_then(|old| prefer(old, |b| state.is_active(b))) {
+        let may_lead = |broker| state.is_active(broker) && !state.is_slow(broker);
+        if let Some(new) = state.partition(id).and_then(|old| prefer(old, may_lead)) {
             state.put_partition(new, index);
             count = count.saturating_add(1);
         }

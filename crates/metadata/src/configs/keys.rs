@@ -1,5 +1,5 @@
-//! All configs: those of Apache Kafka 4.3.2, those of dead letters (KIP-1191), `durability`, and the
-//! defaults of share groups.
+//! All configs: those of Apache Kafka 4.3.2, those of dead letters (KIP-1191), `durability`, the
+//! defaults of share groups, and those of the balancer.
 //!
 //! A row never changes what it accepts, and a new row takes a new metadata level.
 //!
@@ -15,6 +15,7 @@ pub(super) const NO_LIMIT: &str = "9223372036854775807";
 
 const L4: MetadataLevel = MetadataLevel::FOURTH;
 const L10: MetadataLevel = MetadataLevel::TENTH;
+const L11: MetadataLevel = MetadataLevel::ELEVENTH;
 
 type Str = &'static str;
 
@@ -82,6 +83,14 @@ impl ConfigKey {
 }
 
 pub(super) const TOPIC: &[ConfigKey] = &[
+    effective(
+        L11,
+        super::PINNED,
+        Boolean,
+        Some("false"),
+        "Whether the balancer leaves the topic's replicas and preferred leaders where they are. It \
+         then does not rebuild a lost replica either.",
+    ),
     effective(
         L4,
         "cleanup.policy",
@@ -348,6 +357,97 @@ const fn share_default(name: Str, values: Values, default: Str) -> ConfigKey {
 }
 
 pub(super) const CLUSTER: &[ConfigKey] = &[
+    effective(
+        L11,
+        "balancer.disk.limit.percent",
+        Int(30, 90),
+        Some("80"),
+        "The use of a disk above which replicas move away, until it is 10 points lower. No move \
+         may fill a disk further, except that replacing a lost replica may go up to 90 %.",
+    ),
+    effective(
+        L11,
+        "balancer.fill.delay.ms",
+        Long(1000),
+        Some("300000"),
+        "How long a node must be up and short of its share before it is filled. Restoring racks \
+         waits as long.",
+    ),
+    effective(
+        L11,
+        "balancer.fill.min.bytes",
+        Long(1),
+        Some("67108864"),
+        "A node that has replicas is filled only if it lacks a quarter of its share, and at least \
+         this many bytes.",
+    ),
+    effective(
+        L11,
+        "balancer.hot.delay.ms",
+        Long(1000),
+        Some("600000"),
+        "How long a node's traffic must stay 25 % above its share before leaders move away.",
+    ),
+    effective(
+        L11,
+        "balancer.hot.min.rate",
+        Long(1),
+        Some("262144"),
+        "A node is hot only if its traffic exceeds its share by this many bytes per second.",
+    ),
+    effective(
+        L11,
+        "balancer.mode",
+        OneOf(&["off", "advise", "auto"]),
+        None,
+        "Whether the balancer does nothing, says what it would do, or acts. Default: auto, but advise \
+         in a cluster that was upgraded from a version before 0.1.6.",
+    ),
+    effective(
+        L11,
+        "balancer.paused",
+        Boolean,
+        Some("false"),
+        "Whether the balancer starts nothing, and its running copies stand still.",
+    ),
+    effective(
+        L11,
+        "balancer.repair.delay.ms",
+        Long(1000),
+        Some("900000"),
+        "How long a node must be down before its replicas are rebuilt on other nodes.",
+    ),
+    effective(
+        L11,
+        "balancer.rest.ms",
+        Long(0),
+        Some("3600000"),
+        "How long the balancer leaves a partition alone after a move, unless it needs a repair or \
+         its disk is full.",
+    ),
+    effective(
+        L11,
+        "balancer.slow.latency.ms",
+        Long(10),
+        Some("250"),
+        "The time of a sync from which a node can count as slow. Half of it applies to round trips \
+         and to waits for a CPU, but at least raft.election_timeout_min_ms.",
+    ),
+    effective(
+        L11,
+        "balancer.slow.recovery.ms",
+        Long(1000),
+        Some("15000"),
+        "How long a slow node must be fast again before it returns. The time doubles with each \
+         relapse, up to 64 times this value.",
+    ),
+    effective(
+        L11,
+        "balancer.throttled.rate",
+        Long(1024),
+        Some("52428800"),
+        "Bytes per second at which a node copies the old records of automatic moves.",
+    ),
     effective(
         L10,
         "errors.deadletterqueue.auto.create.topics.enable",

@@ -26,6 +26,7 @@ pub(crate) enum Kind {
     DeletedTopic = 17,
     MinIsrReport = 18,
     FollowsMinIsr = 19,
+    Balancer = 20,
 }
 
 /// Returns the hash of one record.

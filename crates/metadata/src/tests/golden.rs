@@ -16,8 +16,8 @@ use crate::command::Origin;
 use crate::placement::{PlacementCommand, ReplicaTarget};
 use crate::security::SecurityCommand;
 use crate::{
-    Command, CommandResult, ConfigChange, ConfigOperation, ConfigResource, Counters, LevelCommand,
-    ReplicaClaim, TopicAction, TopicChange, TopicOption,
+    BalancerCommand, Command, CommandResult, ConfigChange, ConfigOperation, ConfigResource,
+    Counters, LevelCommand, ReplicaClaim, TopicAction, TopicChange, TopicOption,
 };
 use rivven_core_types::{ClusterId, Durability, LeaderEpoch, Offset};
 
@@ -41,6 +41,11 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::ElectLongest { .. } => "ElectLongest",
         Command::ResignLeader { .. } => "ResignLeader",
         Command::RaiseCounters(_) => "RaiseCounters",
+        Command::Balance(BalancerCommand::Move { .. }) => "Balance.Move",
+        Command::Balance(BalancerCommand::Undo { .. }) => "Balance.Undo",
+        Command::Balance(BalancerCommand::Demote { .. }) => "Balance.Demote",
+        Command::Balance(BalancerCommand::Restore { .. }) => "Balance.Restore",
+        Command::Balance(BalancerCommand::SetFilling { .. }) => "Balance.SetFilling",
         Command::RemoveBroker { .. } => "RemoveBroker",
         Command::AlterTopic { .. } => "AlterTopic",
         Command::Place(PlacementCommand::Reassign { .. }) => "Place.Reassign",
@@ -79,11 +84,11 @@ pub(super) const fn name(command: &Command) -> &'static str {
     }
 }
 
-pub(super) const COMMANDS: usize = 37;
+pub(super) const COMMANDS: usize = 42;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 7);
+    let mut c = unformed(1, 11);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -301,12 +306,36 @@ fn recovered(c: &mut Cluster) {
     c.ok(&Counters::after_recovery(c.state().next_producer_id(), 1).into());
 }
 
+/// A running automatic move, a broker to fill and a slow broker.
+fn balancing(c: &mut Cluster) {
+    use super::balancer::{demote, repair};
+    (2..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 11))));
+    c.ok(&raise(7, 11));
+    (2..=5).for_each(|broker| c.unfence(broker));
+    let id = c.topic(111, &[2, 3, 4], 2);
+    c.refused(&demote(2));
+    c.ok(&set(ConfigResource::Cluster, "balancer.mode", "auto"));
+    c.ok(&repair(c, id, &[2, 3, 5]));
+    let (broker, filling) = (b(4), true);
+    c.ok(&Command::Balance(BalancerCommand::SetFilling {
+        broker,
+        filling,
+    }));
+    c.ok(&demote(2));
+}
+
+fn balanced(c: &mut Cluster) {
+    let id = rivven_core_types::PartitionId::new(topic_id(111), 0);
+    c.ok(&super::balancer::undo(c, id));
+    c.ok(&Command::Balance(BalancerCommand::Restore { broker: b(2) }));
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 13] = [
+    let more: [fn(&mut Cluster); 15] = [
         |_| (),
         later,
         raised,
@@ -320,6 +349,8 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         remembered,
         seventh,
         recovered,
+        balancing,
+        balanced,
     ];
     for more in more {
         more(&mut c);
@@ -362,7 +393,8 @@ fn each_command_keeps_its_proposers() {
     });
     assert_eq!(
         controller,
-        "BeginControlledShutdown FenceBroker FormCluster Level.Raise Level.SettleConfigs \
+        "Balance.Demote Balance.Move Balance.Restore Balance.SetFilling Balance.Undo \
+         BeginControlledShutdown FenceBroker FormCluster Level.Raise Level.SettleConfigs \
          RecoverPartition UnfenceBroker"
     );
     assert_eq!(
@@ -380,7 +412,7 @@ fn each_command_keeps_its_proposers() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 7);
+    let mut c = unformed(1, 11);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

@@ -16,8 +16,8 @@ use super::support::{Cluster, b, registration, topic_id, topic_name};
 use super::topic_options::{configure, spec};
 use crate::placement::{PlacementCommand, ReplicaTarget};
 use crate::{
-    Command, CommandResult, ConfigResource, Counters, ReplicaClaim, TopicAction, TopicChange,
-    TopicOption, TopicSpec,
+    BalancerCommand, Command, CommandResult, ConfigResource, Counters, ReplicaClaim, TopicAction,
+    TopicChange, TopicOption, TopicSpec,
 };
 
 const BROKERS: u64 = 5;
@@ -77,11 +77,37 @@ impl Draw<'_> {
     }
 
     fn command(&mut self) -> Command {
+        if self.cluster.state().balancer_options().may_act() && self.chance(25) {
+            return self.of_the_balancer();
+        }
         match self.rng.below(20) {
             0..=6 => self.of_a_broker(),
             7..=11 => self.of_a_topic(),
             12..=15 => self.of_a_partition(),
             _ => Command::Place(self.of_places()),
+        }
+    }
+
+    fn of_the_balancer(&mut self) -> Command {
+        let (broker, id) = (self.broker(), self.partition());
+        let known = self.cluster.state().partition(&id);
+        let Some(factor) = known.map(|p| self.cluster.state().settled_replicas(p).len()) else {
+            return Command::Balance(BalancerCommand::Restore { broker });
+        };
+        match self.rng.below(6) {
+            0 => super::balancer::demote(broker.get()),
+            1 => Command::Balance(BalancerCommand::Restore { broker }),
+            2 => {
+                let filling = self.chance(50);
+                Command::Balance(BalancerCommand::SetFilling { broker, filling })
+            }
+            3 => super::balancer::undo(self.cluster, id),
+            _ => {
+                let mut target: Vec<i32> = (1..=5).collect();
+                self.rng.shuffle(&mut target);
+                target.truncate(factor);
+                super::balancer::repair(self.cluster, id, &target)
+            }
         }
     }
 
@@ -320,6 +346,18 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
                 cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 6));
             }
             cluster.run(&raise(4, 6));
+        }
+        // Others reach the balancer's level.
+        if step == draws.len() / 4 && draws[0] % 16 == 4 {
+            let brokers: Vec<_> = cluster.state().brokers().cloned().collect();
+            for broker in brokers {
+                let incarnation_no = broker.incarnation.as_bytes()[0];
+                cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 11));
+                let (broker, node_epoch) = (broker.id, cluster.epoch(broker.id.get()));
+                cluster.run(&Command::UnfenceBroker { broker, node_epoch });
+            }
+            cluster.run(&raise(cluster.state().level().get(), 11));
+            cluster.run(&set(ConfigResource::Cluster, "balancer.mode", "auto"));
         }
         let settlement = cluster.state().settlement_due(2);
         if let Some(command) = settlement.filter(|_| seed.is_multiple_of(5)) {
