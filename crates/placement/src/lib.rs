@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 #![deny(clippy::print_stdout)]
 
+pub mod balancer;
 mod config;
 mod error;
 mod hash;

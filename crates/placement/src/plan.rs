@@ -21,7 +21,7 @@ mod model;
 mod shares;
 mod stats;
 mod types;
-mod waves;
+pub(crate) mod waves;
 
 #[cfg(test)]
 mod tests;

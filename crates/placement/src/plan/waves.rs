@@ -57,7 +57,7 @@ const fn fits(in_flight: u64, more: u64, most: u64) -> bool {
 }
 
 /// The moves in flight in the cluster.
-struct Under<'a> {
+pub(crate) struct Under<'a> {
     limits: &'a Limits,
     partitions: BTreeSet<rivven_core_types::PartitionId>,
     per_node: BTreeMap<BrokerId, Busy>,
@@ -67,7 +67,7 @@ struct Under<'a> {
 }
 
 impl<'a> Under<'a> {
-    fn new(limits: &'a Limits, total_replicas: u64) -> Self {
+    pub(crate) fn new(limits: &'a Limits, total_replicas: u64) -> Self {
         let misplaced =
             total_replicas.saturating_mul(u64::from(limits.max_misplaced_percent)) / 100;
         let misplaced = usize::try_from(misplaced).unwrap_or(usize::MAX).max(1);
@@ -91,7 +91,7 @@ impl<'a> Under<'a> {
         self.per_node.get(&node).copied().unwrap_or_default()
     }
 
-    fn admits(&self, step: &Move) -> bool {
+    pub(crate) fn admits(&self, step: &Move) -> bool {
         let limits = self.limits;
         let has_place = |busy: Busy| busy.moves < limits.max_moves_per_node.max(1);
         let taker = self.busy(step.to);
@@ -109,7 +109,7 @@ impl<'a> Under<'a> {
             && (self.count == 0 || fits(self.bytes, step.bytes, limits.max_bytes_in_flight))
     }
 
-    fn add(&mut self, step: &Move) {
+    pub(crate) fn add(&mut self, step: &Move) {
         self.partitions.insert(step.partition);
         if let Some(source) = Self::source(step) {
             let source = self.per_node.entry(source).or_default();

@@ -1,0 +1,118 @@
+//! Moves leaders off the nodes that serve much more than their share of the clients' traffic.
+
+use std::cmp::Reverse;
+
+use rivven_core_types::MoveReason;
+
+use super::Obstacle;
+use super::model::{Freedom, Model, traffic_of};
+use super::timers::Timers;
+
+/// A node is hot if it exceeds its share by that share divided by this.
+const HOT_DIVISOR: u64 = 4;
+
+/// A hot node gives leaders away until it exceeds its share by at most that share divided by this.
+const COOL_DIVISOR: u64 = 10;
+
+/// A move must lower the higher traffic of its two nodes by the share divided by this.
+const GAIN_DIVISOR: u64 = 50;
+
+pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers) {
+    let total = model.total(|load| load.traffic);
+    let hot_above = |model: &Model<'_>, node| {
+        let share = model.share(node, total);
+        share.saturating_add((share / HOT_DIVISOR).max(model.settings.hot_min_rate))
+    };
+    let is_hot =
+        |model: &Model<'_>, node: usize| model.nodes[node].traffic > hot_above(model, node);
+    let mut hot: Vec<usize> = model.takers().filter(|node| is_hot(model, *node)).collect();
+    (timers.hot).update(model.now, hot.iter().map(|node| model.nodes[*node].node.id));
+    hot.sort_by_key(|node| Reverse(model.weighted(*node, model.nodes[*node].traffic)));
+    for node in hot {
+        let id = model.nodes[node].node.id;
+        if !timers
+            .hot
+            .has_passed(id, model.now, model.settings.hot_delay)
+        {
+            continue;
+        }
+        let partitions = &model.cluster.partitions;
+        let held = model.nodes[node].held.iter().copied();
+        let mut led: Vec<usize> = held
+            .filter(|partition| model.replicas[*partition][0] == node)
+            .collect();
+        led.sort_by_key(|partition| Reverse(traffic_of(&partitions[*partition])));
+        let before = model.proposal.leaders.len();
+        shed(model, node, &led, total, move_leader);
+        if model.proposal.leaders.len() > before {
+            continue;
+        }
+        match led.first().map(|busiest| &partitions[*busiest]) {
+            Some(busiest) if traffic_of(busiest) > hot_above(model, node) => {
+                let (partition, node) = (busiest.id, id);
+                (model.proposal.obstacles).push(Obstacle::HotPartition { partition, node });
+            }
+            // A leadership that has just moved may help again after its rest, and costs no copy.
+            _ if led
+                .iter()
+                .any(|partition| model.freedom[*partition] == Freedom::Resting) => {}
+            _ => shed(model, node, &led, total, move_replica),
+        }
+    }
+}
+
+/// Offers the partitions in `led` to other nodes until `node` is cool.
+fn shed(
+    model: &mut Model<'_>,
+    node: usize,
+    led: &[usize],
+    total: u64,
+    give: fn(&mut Model<'_>, usize, usize, u64),
+) {
+    let share = model.share(node, total);
+    let gain = (share / GAIN_DIVISOR).max(1);
+    for partition in led.iter().copied() {
+        let is_cool = model.nodes[node].traffic <= share.saturating_add(share / COOL_DIVISOR);
+        // Many quiet partitions can be hot together, so each needs to carry only a little.
+        if is_cool || traffic_of(&model.cluster.partitions[partition]) <= gain / 100 {
+            break;
+        }
+        if model.freedom[partition] == Freedom::Free {
+            give(model, partition, node, gain);
+        }
+    }
+}
+
+/// The coolest of `candidates`, if it would stay cooler than `from` is now.
+fn coolest(
+    model: &Model<'_>,
+    partition: usize,
+    (from, gain): (usize, u64),
+    candidates: impl Iterator<Item = usize>,
+) -> Option<usize> {
+    let more = traffic_of(&model.cluster.partitions[partition]);
+    let after = |to: usize| model.weighted(to, model.nodes[to].traffic.saturating_add(more));
+    let to = candidates.min_by_key(|to| after(*to))?;
+    let before = model.weighted(from, model.nodes[from].traffic.saturating_sub(gain));
+    (after(to) < before).then_some(to)
+}
+
+fn move_leader(model: &mut Model<'_>, partition: usize, from: usize, gain: u64) {
+    let followers = model.replicas[partition][1..].iter().copied();
+    let candidates = followers.filter(|to| model.nodes[*to].takes());
+    if let Some(to) = coolest(model, partition, (from, gain), candidates) {
+        model.lead(partition, to, MoveReason::Traffic);
+    }
+}
+
+fn move_replica(model: &mut Model<'_>, partition: usize, from: usize, gain: u64) {
+    if !model.search() {
+        return;
+    }
+    let candidates = model
+        .takers()
+        .filter(|to| model.may_balance(partition, from, *to));
+    if let Some(to) = coolest(model, partition, (from, gain), candidates) {
+        model.copy(partition, from, to, MoveReason::Traffic);
+    }
+}
