@@ -26,6 +26,7 @@ mod tests;
 pub use api::cleaner::CleanerConfig;
 pub use api::defaults::TokioExecutor;
 pub use api::events::{ReplicaEvent, ReplicaEventStream, ReplicaEvents, TruncationReason};
+pub use api::load::{PartitionTraffic, Waits};
 pub use api::read_budget::ReadBudget;
 pub use api::setup_error::SetupError;
 pub use api::throttle::ReplicaThrottle;

@@ -40,10 +40,11 @@ pub use driver::fuzzing;
 #[cfg(feature = "tokio")]
 pub use driver::{
     CleanerConfig, CommittedRecord, ControllerError, Fetched, FollowerFetcher, LocalBroker,
-    LocalLog, MetadataUpdate, OpenTransactions, PartitionController, PartitionReplication, Produce,
-    ProduceOptions, Produced, ReadBudget, ReplicaEvent, ReplicaEventStream, ReplicaEvents,
-    ReplicaThrottle, ReplicationManager, ReplicationManagerBuilder, ReplicationPorts, SetupError,
-    StaticController, TokioExecutor, TruncationReason, WriteOrder, WriteTurn,
+    LocalLog, MetadataUpdate, OpenTransactions, PartitionController, PartitionReplication,
+    PartitionTraffic, Produce, ProduceOptions, Produced, ReadBudget, ReplicaEvent,
+    ReplicaEventStream, ReplicaEvents, ReplicaThrottle, ReplicationManager,
+    ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController, TokioExecutor,
+    TruncationReason, Waits, WriteOrder, WriteTurn,
 };
 pub use error::ReplicationError;
 pub use mem_log::{MemLog, MemLogStore};

@@ -39,6 +39,8 @@ declare_metrics! {
         "Bytes that the cleaner has read and written";
     CLEANER_FREED_BYTES: Counter = "rivven_isr_cleaner_freed_bytes_total", [],
         "Bytes by which cleanings have shrunk logs";
+    SYNC_SECONDS: Histogram = "rivven_isr_sync_seconds", [],
+        "Time until appended records are synced, for a sample of the syncs that durability requires";
     GROUP_COMMITS: Counter = "rivven_isr_group_commits_total", [],
         "Syncs of the journal that the logs share";
     FETCH_FAILURES: Counter = "rivven_isr_fetch_failures_total", [], "Follower fetches that failed";

@@ -113,6 +113,14 @@ impl PartitionReplica {
             && !self.maximal_isr().contains(&broker)
     }
 
+    /// Whether `broker` is kept out of the ISR, because it is slow and the min ISR holds without it.
+    pub(crate) fn avoids(&self, broker: BrokerId) -> bool {
+        self.slow
+            .as_ref()
+            .is_some_and(|slow| slow.contains(&broker))
+            && !self.is_under_min_isr()
+    }
+
     /// Proposes `broker` for the ISR if it has every committed record. All conditions are evaluated
     /// on one snapshot of one fetch (KAFKA-15221).
     pub(crate) fn try_expand(
@@ -129,6 +137,7 @@ impl PartitionReplica {
         if leader.pending.is_some()
             || now < leader.expand_not_before
             || self.state.isr.contains(&broker)
+            || self.avoids(broker)
             || self.awaits_confirmation(leader, view)
         {
             return;

@@ -285,6 +285,7 @@ impl PartitionReplica {
                 .is_some_and(|p| view.is_eligible(broker, p.node_epoch));
             if let Some(end) = remote.counted_end(self.state.durability)
                 && eligible
+                && !self.avoids(broker)
                 && self.is_caught_up(remote, now, log)
             {
                 candidate = candidate.min(end);

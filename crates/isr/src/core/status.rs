@@ -126,6 +126,11 @@ impl CompactStatus {
         self.high_watermark
     }
 
+    #[cfg(feature = "tokio")]
+    pub(crate) const fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
     /// The log's size in bytes, if this node leads.
     pub fn led_bytes(&self) -> Option<u64> {
         matches!(self.role, CompactRole::Leader { .. }).then_some(self.size_bytes)

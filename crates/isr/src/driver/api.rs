@@ -18,6 +18,7 @@ use crate::core::{Acks, UncleanElections};
 pub(super) mod cleaner;
 pub(super) mod defaults;
 pub(super) mod events;
+pub(super) mod load;
 pub(super) mod read_budget;
 pub(super) mod setup_error;
 pub(super) mod throttle;

@@ -27,6 +27,7 @@ use inner::Inner;
 use network::Network;
 
 mod alter_partition;
+mod balancing;
 mod cleaner;
 mod consumer_fetch;
 mod events;

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::sync_pool::SyncPool;
 use super::watchdog::FlushGuard;
+use crate::driver::api::load::SyncTimer;
 use crate::driver::command::{Command, FlushDone};
 
 /// Maximum jobs taken from the queue at once.
@@ -33,6 +34,7 @@ pub(crate) struct FlushJob {
     /// Whether its result waits for [`LogStore::sync_catch_ups`].
     pub(crate) is_catch_up: bool,
     pub(crate) _in_flight: FlushGuard,
+    pub(crate) _timer: Option<SyncTimer>,
 }
 
 impl FlushJob {

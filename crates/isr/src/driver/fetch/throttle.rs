@@ -3,6 +3,7 @@
 //!
 //! Each side has a quota for the replicas of listed partitions, and a general one for all others.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, RwLock};
 
@@ -26,6 +27,8 @@ pub(crate) struct Throttle {
 pub(crate) struct Throttles {
     pub(crate) leader: Side,
     pub(crate) follower: Side,
+    /// The partitions whose new replicas on this node fetch nothing for now.
+    pub(crate) held: RwLock<BTreeSet<PartitionId>>,
 }
 
 /// The quotas of a node as a leader, or as a follower.
@@ -33,7 +36,14 @@ pub(crate) struct Throttles {
 pub(crate) struct Side {
     pub(crate) general: Throttle,
     pub(crate) listed: Throttle,
-    list: RwLock<Option<ReplicaThrottle>>,
+    lists: RwLock<[Option<ReplicaThrottle>; 2]>,
+}
+
+/// Who has listed partitions. They share one quota, and the rate of the first that has a list.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum List {
+    Operator,
+    Balancer,
 }
 
 /// One value for each quota of a side.
@@ -63,14 +73,14 @@ impl Side {
         Self {
             general: throttle(rate),
             listed: throttle(None),
-            list: RwLock::default(),
+            lists: RwLock::default(),
         }
     }
 
     pub(crate) fn is_listed(&self, partition: PartitionId) -> bool {
         self.listed.is_set() && {
-            let list = self.list.read().unpoisoned();
-            list.as_ref().is_some_and(|list| list.contains(partition))
+            let lists = self.lists.read().unpoisoned();
+            lists.iter().flatten().any(|list| list.contains(partition))
         }
     }
 
@@ -85,13 +95,18 @@ impl Side {
 
     /// Replaces the list and its rate, and returns whether they have changed. A change cancels any
     /// deficit, so that a partition that has left the list does not wait for it.
-    pub(crate) fn set_list(&self, new: Option<ReplicaThrottle>) -> bool {
-        let mut list = self.list.write().unpoisoned();
-        if *list == new {
+    pub(crate) fn set_list(&self, of: List, new: Option<ReplicaThrottle>) -> bool {
+        let mut lists = self.lists.write().unpoisoned();
+        if lists[of as usize] == new {
             return false;
         }
-        self.listed.reset(new.as_ref().map(ReplicaThrottle::rate));
-        *list = new;
+        lists[of as usize] = new;
+        let rate = lists.iter().flatten().next().map(ReplicaThrottle::rate);
+        match of {
+            List::Operator => self.listed.reset(rate),
+            // This list changes with every move, so cancelling the deficit would lift the limit.
+            List::Balancer => self.listed.adjust(rate),
+        }
         true
     }
 }
@@ -101,6 +116,7 @@ impl Throttles {
         Self {
             leader: Side::new("leader", config.leader_throttled_bytes_per_second),
             follower: Side::new("follower", config.follower_throttled_bytes_per_second),
+            held: RwLock::default(),
         }
     }
 }
@@ -117,6 +133,16 @@ impl Throttle {
             self.reset(rate);
         }
         has_changed
+    }
+
+    /// Sets or removes the rate, and keeps the deficit.
+    fn adjust(&self, rate: Option<u64>) {
+        let rate = rate.map_or(0, |rate| rate.max(1));
+        let mut bucket = self.bucket.lock().unpoisoned();
+        self.rate.store(rate, Ordering::Relaxed);
+        if rate > 0 {
+            bucket.set_rate(rate);
+        }
     }
 
     fn reset(&self, rate: Option<u64>) {

@@ -29,6 +29,11 @@ impl TokenBucket {
         }
     }
 
+    /// Changes the rate, which must not be zero, and keeps the balance.
+    pub(crate) const fn set_rate(&mut self, bytes_per_second: u64) {
+        self.bytes_per_second = bytes_per_second;
+    }
+
     fn earn(&mut self, now: MonoTime) {
         let rate = i128::from(self.bytes_per_second);
         let elapsed = i128::try_from(now.since(self.at).as_nanos()).unwrap_or(i128::MAX);

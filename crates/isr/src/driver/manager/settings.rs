@@ -5,6 +5,7 @@ use rivven_core_types::{CleanupConfig, TopicId, Unpoisoned};
 use super::ReplicationManager;
 use crate::driver::api::cleaner::CleanerConfig;
 use crate::driver::api::throttle::ReplicaThrottle;
+use crate::driver::fetch::throttle::List;
 use crate::error::ReplicationError;
 
 impl ReplicationManager {
@@ -49,14 +50,14 @@ impl ReplicationManager {
         follower: Option<ReplicaThrottle>,
     ) {
         let throttles = &self.inner.throttles;
-        let _changed = throttles.leader.set_list(leader);
-        if throttles.follower.set_list(follower) {
+        let _changed = throttles.leader.set_list(List::Operator, leader);
+        if throttles.follower.set_list(List::Operator, follower) {
             self.restart_fetches();
         }
     }
 
     /// Wakes the fetch loops, which may be waiting for a quota that has changed.
-    fn restart_fetches(&self) {
+    pub(super) fn restart_fetches(&self) {
         let signals = self.inner.signals.read();
         for signals in signals.unpoisoned().values() {
             signals.notify_change();

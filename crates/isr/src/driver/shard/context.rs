@@ -15,6 +15,7 @@ use crate::config::ReplicationConfig;
 use crate::driver::api::PartitionController;
 use crate::driver::api::cleaner::Cleanup;
 use crate::driver::api::events::EventQueue;
+use crate::driver::api::load::Meter;
 use crate::driver::command::{Command, Question, shard_of};
 use crate::driver::disk::flusher::FlushWork;
 use crate::driver::disk::watchdog::{Flushes, Progress};
@@ -39,6 +40,9 @@ pub(crate) struct Mailbox {
     pub(crate) reads: ReadPermits,
     /// Whether the manager is connected to a transaction coordinator.
     pub(crate) has_authority: AtomicBool,
+    /// The brokers that the controller has demoted as slow, if there are any.
+    pub(crate) slow: Mutex<Option<Arc<[BrokerId]>>>,
+    pub(crate) meter: Arc<Meter>,
 }
 
 /// Maximum consumer reads in a shard's queue. One commit may wake more long polls than the queue

@@ -17,6 +17,8 @@ pub(crate) type StatusTable = Arc<RwLock<Published>>;
 #[derive(Debug, Default)]
 pub(crate) struct Published {
     statuses: PartitionMap<CompactStatus>,
+    /// The size of all logs.
+    pub(crate) bytes: u64,
     /// The failed logs, each with whether corruption is the cause.
     failed: BTreeMap<PartitionId, bool>,
     /// The latest node epoch in which an open log was found corrupt.
@@ -36,10 +38,12 @@ impl Published {
             None => self.failed.remove(&partition),
         };
         let high_watermark = status.as_ref().map(CompactStatus::high_watermark);
+        self.bytes += status.as_ref().map_or(0, CompactStatus::size_bytes);
         let before = match status {
             Some(status) => self.statuses.insert(partition, status),
             None => self.statuses.remove(&partition),
         };
+        self.bytes -= before.as_ref().map_or(0, CompactStatus::size_bytes);
         *self.has_changed.get_mut() |=
             before.as_ref().map(CompactStatus::high_watermark) != high_watermark;
     }

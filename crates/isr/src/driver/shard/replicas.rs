@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use rivven_core_types::{
-    BrokerId, LeaderEpoch, MonoTime, NewLog, NodeEpoch, Offset, PartitionId, ReplicaLog,
+    BrokerId, LeaderEpoch, MonoTime, NewLog, NodeEpoch, Offset, PartitionId, ReplicaLog, Unpoisoned,
 };
 use tokio::sync::Notify;
 
@@ -59,6 +59,7 @@ pub(crate) struct Replicas {
     context: ShardContext,
     logs: Logs,
     view: Arc<ClusterView>,
+    slow: Option<Arc<[BrokerId]>>,
     /// A reused buffer for the outputs of the state machines, empty between calls of `drive`.
     outputs: Vec<Output>,
     acks: PendingAcks,
@@ -80,6 +81,7 @@ impl Replicas {
             pacer: Pacer::new(context.config.replica_lag_max_time),
             context,
             view: Arc::default(),
+            slow: None,
             outputs: Vec::new(),
             acks: PendingAcks::default(),
             tails: Tails::default(),
@@ -150,6 +152,9 @@ impl Replicas {
         let Replica { core, log, .. } = replica;
         let before = catch_up::Offsets::of(core, &**log);
         core.has_authority = self.context.mailbox.has_authority.load(Ordering::Acquire);
+        if core.slow != self.slow {
+            core.slow.clone_from(&self.slow);
+        }
         let mut outputs = std::mem::take(&mut self.outputs);
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
         catch_up::record(&*self.context.logs, self.context.me, replica, before);
@@ -168,7 +173,9 @@ impl Replicas {
             watchers,
             ..
         } = replica;
-        self.pacer.observe(now, core);
+        if let Some(wait) = self.pacer.observe(now, core) {
+            self.context.mailbox.meter.waited_for_follower(wait);
+        }
         for output in outputs.drain(..) {
             match output {
                 Output::Ack { id, result } => self.acks.complete(id, result),
@@ -229,9 +236,11 @@ impl Replicas {
         self.view.node_epochs.get(&self.context.me).copied()
     }
 
-    /// Replaces the view of the cluster, and returns whether it has changed.
+    /// Replaces the view of the cluster and the slow brokers, and returns whether either has changed.
     pub(crate) fn set_view(&mut self, view: &Arc<ClusterView>) -> bool {
-        std::mem::replace(&mut self.view, Arc::clone(view)) != *view
+        let slow = self.context.mailbox.slow.lock().unpoisoned().clone();
+        let has_other_slow = std::mem::replace(&mut self.slow, slow) != self.slow;
+        std::mem::replace(&mut self.view, Arc::clone(view)) != *view || has_other_slow
     }
 
     /// Adds a follower that fetches by direct calls to the cluster view. It never registers with a
@@ -397,6 +406,7 @@ impl Replicas {
         {
             let end = replica.log.log_end();
             self.pacer.appended(now, &replica.core, end, bytes);
+            self.context.mailbox.meter.count(partition, bytes, 0);
             self.count_unsynced(partition, bytes);
         }
     }

@@ -42,6 +42,10 @@ pub(crate) fn fetch(replicas: &mut Replicas, fetch: ConsumerFetch) {
                     left = 0;
                 }
             }
+            if fetched.record_bytes() > 0 {
+                let meter = &replicas.context().mailbox.meter;
+                meter.count(partition, 0, fetched.record_bytes() as u64);
+            }
             left = left.saturating_sub(fetched.record_bytes());
             may_exceed &= fetched.record_bytes() == 0;
             if !fetch.options.rack_brokers.is_empty() {

@@ -126,8 +126,9 @@ impl FlushQueue {
                 log.flushing = log.bytes;
             }
             let core = &replica.core;
-            let is_awaited =
-                core.needs_sync(&*replica.log) && core.record().isr.contains(&context.me);
+            let is_required = core.needs_sync(&*replica.log);
+            let is_awaited = is_required && core.record().isr.contains(&context.me);
+            let time = || context.mailbox.meter.time_sync(&context.clock);
             self.unsent.push_back(FlushJob {
                 shard: context.index,
                 partition,
@@ -136,6 +137,7 @@ impl FlushQueue {
                 is_awaited,
                 is_catch_up: std::mem::take(&mut replica.has_unsynced_catch_up),
                 _in_flight: context.flushes.begin(is_awaited),
+                _timer: is_required.then(time).flatten(),
             });
         }
         while let Some(job) = self.unsent.pop_front() {

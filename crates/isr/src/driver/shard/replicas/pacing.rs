@@ -186,12 +186,14 @@ impl Pacer {
 
     /// Removes the appends that a partition's followers have confirmed. Also drops those of
     /// followers that left the ISR, and those of an ended leadership. Reports to `core` which
-    /// followers keep up.
-    pub(crate) fn observe(&mut self, now: MonoTime, core: &mut PartitionReplica) {
+    /// followers keep up. Returns the longest time that a confirmation has taken.
+    pub(crate) fn observe(
+        &mut self,
+        now: MonoTime,
+        core: &mut PartitionReplica,
+    ) -> Option<Duration> {
         let partition = core.record().id;
-        let Some(followers) = self.unconfirmed.get_mut(&partition) else {
-            return;
-        };
+        let followers = self.unconfirmed.get_mut(&partition)?;
         let mut progressed = Vec::new();
         followers.retain_mut(|(broker, appends)| {
             let Some(flow) = self.flows.get_mut(broker) else {
@@ -213,11 +215,13 @@ impl Pacer {
         if followers.is_empty() {
             let _settled = self.unconfirmed.remove(&partition);
         }
+        let longest = progressed.iter().map(|(_, at)| now.since(*at)).max();
         for (broker, appended_at) in progressed {
             let flow = self.flows.get(&broker);
             let is_slow = flow.is_some_and(|flow| self.is_slow(now, flow, core));
             core.follower_kept_up(broker, if is_slow { appended_at } else { now });
         }
+        longest
     }
 
     /// When [`Self::expire`] may next forget a follower.

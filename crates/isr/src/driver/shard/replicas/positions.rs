@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, MonoTime, PartitionId, PartitionMap};
+use rivven_core_types::{BrokerId, MonoTime, Offset, PartitionId, PartitionMap, Unpoisoned};
 
 use super::logs::Logs;
 use super::replica::Replica;
@@ -156,6 +156,7 @@ impl FetchPositions {
             }
             &mut changed.for_session
         };
+        let held = context.throttles.held.read().unpoisoned();
         let mut positions = Positions::default();
         for partition in std::mem::take(unsent).keys() {
             let replica = logs.get_mut(partition);
@@ -165,6 +166,12 @@ impl FetchPositions {
             else {
                 continue;
             };
+            let is_new =
+                || log.log_end() == Offset::ZERO && !core.record().isr.contains(&context.me);
+            if held.contains(&partition) && (is_new() || core.catches_up(&**log)) {
+                unsent.insert(partition, ());
+                continue;
+            }
             if !is_report {
                 let is_listed = quotas.is_listed(partition);
                 let _was = changed.throttled.of(!is_listed).remove(&partition);
