@@ -2,8 +2,11 @@
 //! whose session expires. The state machine elects new partition leaders as part of the fencing
 //! command.
 
+pub(crate) mod actions;
 pub(crate) mod layout;
 pub(crate) mod log_sizes;
+pub(crate) mod names;
+mod planner;
 pub(crate) mod rebalancer;
 mod sessions;
 

@@ -3,6 +3,7 @@
 #![deny(clippy::print_stdout)]
 
 mod admin;
+mod balancer;
 mod broker;
 mod client;
 #[cfg(any(test, feature = "record-codecs"))]
@@ -20,6 +21,7 @@ mod formation;
 pub mod fuzzing;
 mod groups;
 mod incidents;
+mod load;
 mod membership;
 mod messages;
 mod metrics;
@@ -69,6 +71,7 @@ pub use admin::placement::PlacementStatus;
 pub use admin::queries::{PartitionInfo, TopicState};
 pub use admin::quorum::{QuorumMember, QuorumStatus};
 pub use admin::reassignments::ReassignTo;
+pub use balancer::{BalancerMove, BalancerStatus, BalancerWait, Balancing, SlowNode};
 pub use broker::session::SessionStatus;
 pub use client::{
     Client, ClientError, Consumer, FetchedRecords, MemberDescription, NewRecord, PartitionOffsets,
@@ -89,7 +92,7 @@ pub use incidents::{Incident, IncidentEvent, IncidentLog, IncidentRecord, Incide
 pub use membership::listing::{ClusterNode, MemberRole};
 pub use node::failures::Failures;
 pub use node::health::{ClusterHealth, HealthState};
-pub use node::stop_turn::StopTurn;
+pub use node::stop_turn::{StillNeeded, StopTurn};
 pub use node::{ClusterCoordinator, CoordinatorState};
 #[doc(hidden)]
 pub use raft::state_watch::StateWatch;

@@ -29,6 +29,21 @@ declare_metrics! {
         "Waiting replica moves, on the controller";
     PLACEMENT_PARTITIONS_CHANGED: Counter = "rivven_placement_partitions_changed_total", [],
         "Partitions changed by the controller's placement commands";
+    BALANCER_MOVES: Counter = "rivven_balancer_moves_total",
+        [Label::of("reason", "repair relieve rack fill traffic drain rebalance")],
+        "Copies of replicas that this node has started as the controller";
+    BALANCER_DEMOTIONS: Counter = "rivven_balancer_demotions_total",
+        [Label::of("ailment", "disk cpu network link flapping")],
+        "Slow nodes that this node has demoted as the controller";
+    BALANCER_BYTES_LEFT: Gauge = "rivven_balancer_bytes_left", [],
+        "Bytes that the running and the planned moves have yet to copy, on the controller";
+    DISK_USED_RATIO: Gauge = "rivven_disk_used_ratio", [],
+        "The use of the disk as the balancer counts it, from 0 to 1";
+    PEER_ROUND_TRIP_SECONDS: Histogram = "rivven_peer_round_trip_seconds", [Label::open("peer")],
+        "Round trips to up to 8 peers over the connection that carries records; a lost ping counts as \
+         1 s or more";
+    CPU_WAIT_SECONDS: Histogram = "rivven_cpu_wait_seconds", [],
+        "How late a timer fires on the threads that serve records";
     RAFT_MEMBERSHIP_CHANGES: Counter = "rivven_raft_membership_changes_total", [],
         "Membership changes that this node made as leader";
     ISR_SHRINKS: Counter = "rivven_isr_shrinks_total", [ISR_REASON],

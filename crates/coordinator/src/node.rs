@@ -80,6 +80,7 @@ pub(crate) struct Inner {
     pub(crate) transactions: TransactionService,
     pub(crate) share_groups: ShareService,
     pub(crate) log_sizes: Arc<LogSizes>,
+    pub(crate) balancer: Arc<crate::load::Shared>,
     pub(crate) bootstrapper: Arc<Bootstrapper>,
     pub(crate) generations: Arc<Generations>,
     pub(crate) members: Arc<Members>,

@@ -88,6 +88,11 @@ declare::cluster_config! {
         /// The failure domain of this node, for rack-aware placement and follower reads. Range: 1 to 128
         /// letters, digits, `.`, `_` or `-`.
         rack: Option<String>, Text, "The rack, for placement and follower reads";
+        /// The capacity of this node relative to the others. A node of weight 200 gets twice the
+        /// replicas, bytes and traffic of a node of weight 100. A node of weight 0 gets no new replicas.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        weight: Option<u32>, Count, "The node's capacity relative to the others",
+            within 0..=10_000, sets coordinator.node.weight;
         /// The one directory for metadata and records, for one process at a time. Join several disks with
         /// RAID or LVM. Default: `/var/lib/rivven`.
         #[serde(default, deserialize_with = "lenient::one_directory")]

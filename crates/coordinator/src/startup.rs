@@ -19,6 +19,7 @@ use rivven_core_types::{BoxFuture, PeerRpc, RaftGroupId, StateMachine, watch};
 use rivven_raft_store::{RaftState, RuntimeHooks};
 
 use self::router::Router;
+use crate::balancer;
 use crate::broker::inventory;
 use crate::broker::logs::{ApplicationStore, NodeLogs};
 use crate::broker::producer_ids::ProducerIds;
@@ -219,6 +220,7 @@ impl ClusterCoordinator {
             raft_stores,
             held,
             log_sizes: Arc::default(),
+            balancer: Arc::default(),
             bootstrapper: Arc::new(Bootstrapper::new(&context, identity)),
             generations: Arc::new(generations),
             members: Arc::new(Members::new(&context)),
@@ -275,8 +277,8 @@ impl ClusterCoordinator {
             );
             recovery.run(|| raft.is_leader()).await;
         });
-        let rebalancer = Rebalancer::new(context, Arc::clone(&inner.log_sizes));
-        tasks.spawn_control(Arc::new(rebalancer).run());
+        let (sizes, shared) = (Arc::clone(&inner.log_sizes), Arc::clone(&inner.balancer));
+        tasks.spawn_control(Arc::new(Rebalancer::new(context, sizes, shared)).run());
         let this = self.clone();
         tasks.spawn_control(async move {
             if let Err(error) = this.run(controller, logs, boot_id).await {
@@ -371,9 +373,17 @@ impl ClusterCoordinator {
         );
         let local = registration::register(inner, &session, &inventory, &logs).await?;
         let authority = Arc::new(inner.transactions.clone());
+        let copies = Arc::clone(&inner.balancer.copies);
         let (replication, feed) =
-            (inner.replicas).start(context, &session, local.id, logs, authority);
+            (inner.replicas).start(context, &session, local.id, logs, authority, copies);
         tasks.spawn_data(feed);
+        tasks.spawn_data(balancer::vitals::measure(self.clone()));
+        if self.config().mode == ClusterMode::Cluster {
+            tasks.spawn_data(balancer::copies::run(self.clone(), replication.clone()));
+            tasks.spawn_control(balancer::reporter::run(self.clone()));
+            tasks.spawn_control(balancer::triage::run(self.clone()));
+            tasks.spawn_control(balancer::triage::shun_leadership(self.clone()));
+        }
         counters::check(self, local.id, &replication).await;
         if inner.generations.recovery().accepts_loss() {
             tasks.spawn_control(after_lost_quorum::elect_accepting_loss(self.clone()));

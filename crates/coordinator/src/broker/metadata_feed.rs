@@ -20,6 +20,7 @@ use super::dynamic_configs::DynamicConfigs;
 use super::partition_events::Topic;
 use crate::error::CoordinatorError;
 use crate::incidents::{Incident, IncidentLog};
+use crate::load::admission::Copies;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
 
@@ -131,6 +132,7 @@ pub(super) async fn feed(
     fed: FedState,
     progress: watch::Sender<FeedProgress>,
     incidents: IncidentLog,
+    copies: Arc<Copies>,
 ) {
     let mut states = state.subscribe();
     let mut applied: Option<(LocalBroker, Arc<ClusterState>)> = None;
@@ -159,6 +161,9 @@ pub(super) async fn feed(
             let given: Vec<PartitionId> = update.changed.iter().map(|record| record.id).collect();
             let configs = DynamicConfigs::of(&update, &current, earlier);
             configs.before_update(&replication);
+            copies.enforce(&state, &replication);
+            let slow: Vec<BrokerId> = current.slow_brokers().map(|(id, _)| id).collect();
+            replication.set_slow_brokers(&slow);
             let started = tokio::time::Instant::now();
             let mut fed = fed.lock().await;
             match replication.apply(update).await {

@@ -18,6 +18,7 @@ use super::metadata_feed::{self, AlterPartitions, FedState, FeedProgress};
 use super::reconciler::{Leftovers, Reconciler};
 use super::session::BrokerSession;
 use crate::context::NodeContext;
+use crate::load::admission::Copies;
 use crate::sync::lock;
 
 /// The replicas on this node. They are served once the broker has registered.
@@ -60,6 +61,7 @@ impl Replicas {
         broker: BrokerId,
         logs: NodeLogs,
         authority: Arc<dyn TransactionAuthority>,
+        copies: Arc<Copies>,
     ) -> (ReplicationManager, impl Future<Output = ()> + use<>) {
         // The manager's fetchers, timers and shards (the tasks that serve partitions) run on the
         // data runtime, like its callers.
@@ -110,6 +112,7 @@ impl Replicas {
             Arc::clone(&reconciler.fed),
             self.feed_progress.clone(),
             context.incidents.clone(),
+            copies,
         );
         (manager, join(feed, reconciler.run()).map(drop))
     }

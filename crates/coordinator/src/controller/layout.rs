@@ -12,11 +12,12 @@ use rivven_placement::{
 };
 
 /// The brokers as placement nodes. A fenced broker keeps its replicas, since it may return, but
-/// receives no new ones. The same holds for a broker with a full disk. A broker that is both fenced
+/// receives no new ones. The same holds for a broker that is slow or has a full disk. A broker that is both fenced
 /// and draining cannot hand over its replicas, so they count as lost.
 fn view(state: &ClusterState, low_disks: &BTreeSet<BrokerId>) -> ClusterView {
     let node = |broker: &BrokerRecord| {
-        let takes_replicas = broker.is_active() && !low_disks.contains(&broker.id);
+        let takes_replicas =
+            broker.is_active() && !low_disks.contains(&broker.id) && !state.is_slow(broker.id);
         ViewNode {
             id: broker.id,
             rack: broker.info.rack.clone(),
@@ -241,6 +242,7 @@ pub(crate) fn led_by_another(state: &ClusterState) -> impl Iterator<Item = &Part
                 && partition.isr.contains(first)
                 && state.is_active(*first)
                 && !state.is_draining(*first)
+                && !state.is_slow(*first)
         })
     })
 }
@@ -251,4 +253,19 @@ pub(crate) fn still_draining(state: &ClusterState) -> BTreeSet<BrokerId> {
     draining
         .filter(|broker| state.partitions_of(*broker).next().is_some())
         .collect()
+}
+
+/// Maximum number of leaderships that a broker gains each time leaders are balanced or restored, so
+/// that its clients do not all arrive at once.
+const MAX_LEADERS_PER_BROKER: usize = 100;
+
+/// Returns a filter that accepts each broker at most `MAX_LEADERS_PER_BROKER` times, to limit the
+/// leaderships that it gains at once.
+pub(crate) fn paced() -> impl FnMut(BrokerId) -> bool {
+    let mut given: BTreeMap<BrokerId, usize> = BTreeMap::new();
+    move |broker| {
+        let count = given.entry(broker).or_default();
+        *count += 1;
+        *count <= MAX_LEADERS_PER_BROKER
+    }
 }

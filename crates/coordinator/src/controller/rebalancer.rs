@@ -1,37 +1,36 @@
-//! The controller's background moves. It drains brokers, rebalances on request, restores preferred
-//! leaders, and moves leaderships away from full disks.
+//! The controller's background moves. It runs the balancer's policy, drains brokers, rebalances on
+//! request, restores preferred leaders, and moves leaderships away from full disks.
 //!
 //! The goals are stored in the metadata, so a new controller continues where the previous one
 //! stopped. Each round plans from the current metadata and starts as many moves as the limits
-//! allow. No other state is kept between rounds. Planning a large cluster is slow, so it runs on an
+//! allow. Only the policy keeps timers between rounds. Planning a large cluster is slow, so it runs on an
 //! I/O thread and never delays Raft or broker sessions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::{
-    BrokerId, FencedState, MonoTime, PartitionId, Proposer, RaftGroupId, SharedIoExecutor, TopicId,
-    limits,
+    BrokerId, FencedState, MonoTime, PartitionId, SharedIoExecutor, TopicId, limits,
 };
-use rivven_metadata::{
-    BrokerRecord, ClusterState, Command, CommandResult, PlacementCommand, ReplicaTarget,
-    TopicRecord,
-};
+use rivven_metadata::{BrokerRecord, ClusterState, PlacementCommand, ReplicaTarget, TopicRecord};
 use rivven_placement::{
     Goals, LeaderMove, Limits, Move, Phase, PlacementConfig, PlacementStrategy, Plan,
 };
 use rivven_raft_store::{RaftHandle, RaftState};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use super::actions::{self, Action};
+use super::planner::Planner;
 use crate::context::NodeContext;
 use crate::controller::layout::{
-    Sizes, in_flight, led_by_another, plan_for, still_draining, waits_for_absent,
+    Sizes, in_flight, led_by_another, paced, plan_for, still_draining, waits_for_absent,
 };
 use crate::controller::log_sizes::{LogSizes, unknown_size};
 use crate::environment::blocking;
-use crate::raft::proposals;
+use crate::load::Shared;
 use crate::raft::state_watch::StateWatch;
+use crate::sync::lock;
 use rivven_core_types::Clock;
 
 /// How often the metadata is checked for work.
@@ -39,9 +38,6 @@ const ROUND: Duration = Duration::from_secs(1);
 /// How often preferred leaders are restored. The interval is long, so that a flapping broker does
 /// not keep taking leaderships.
 const LEADER_ROUND: Duration = Duration::from_secs(30);
-/// Maximum number of leaderships that a broker gains each time leaders are balanced or restored, so
-/// that its clients do not all arrive at once.
-const MAX_LEADERS_PER_BROKER: usize = 100;
 /// Maximum number of concurrent proposals.
 const MAX_PROPOSALS: usize = 500;
 /// Timeout of one command.
@@ -55,10 +51,15 @@ pub(crate) struct Rebalancer {
     config: PlacementConfig,
     limits: Limits,
     log_sizes: Arc<LogSizes>,
+    planner: Mutex<Planner>,
 }
 
 impl Rebalancer {
-    pub(crate) fn new(context: &NodeContext, log_sizes: Arc<LogSizes>) -> Self {
+    pub(crate) fn new(
+        context: &NodeContext,
+        log_sizes: Arc<LogSizes>,
+        shared: Arc<Shared>,
+    ) -> Self {
         Self {
             raft: context.rafts.metadata().clone(),
             state: context.state.clone(),
@@ -67,12 +68,13 @@ impl Rebalancer {
             config: context.config.placement.clone(),
             limits: context.config.move_limits.clone(),
             log_sizes,
+            planner: Mutex::new(Planner::new(shared, context.config.clone())),
         }
     }
 
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut leaders_due: Option<MonoTime> = None;
+        let (mut leaders_due, mut term) = (None::<MonoTime>, None);
         let mut status = self.raft.watch_status();
         while status
             .wait_for(|now| now.state == RaftState::Leader)
@@ -84,13 +86,10 @@ impl Rebalancer {
                 leaders_due = None;
                 continue;
             }
-            if let Some(goals) = goals(&self.state.current(), &self.config) {
-                self.carry_out(move |this, state| {
-                    let sizes = this.log_sizes.snapshot(state, unknown_size(&this.limits));
-                    next_steps(state, &goals, &this.limits, &sizes)
-                })
-                .await;
+            if term.replace(self.raft.term()) != term {
+                lock(&self.planner).reset();
             }
+            self.move_replicas().await;
             let low = self.log_sizes.low_disks(&self.state.current());
             if !low.is_empty() {
                 self.carry_out(move |_, state| leave_low_disks(state, &low))
@@ -104,62 +103,61 @@ impl Rebalancer {
             let due = *leaders_due.get_or_insert(now + LEADER_ROUND);
             if now >= due {
                 leaders_due = Some(now + LEADER_ROUND);
-                self.carry_out(|this, state| even_leaders(state, &this.config))
-                    .await;
-                self.carry_out(|_, state| bring_leaders_back(state).into_iter().collect())
+                self.carry_out(|this, state| {
+                    let mut changes = even_leaders(state, &this.config);
+                    lock(&this.planner).keep_cool(state, &mut changes);
+                    changes
+                })
+                .await;
+                self.carry_out(|_, state| Vec::from_iter(bring_leaders_back(state)))
                     .await;
             }
         }
+    }
+
+    /// Runs the balancer's policy, and then an operator's drain or rebalance. They take turns, so that
+    /// each counts the other's moves against the limits and the free space.
+    async fn move_replicas(self: &Arc<Self>) {
+        if lock(&self.planner).is_due(self.clock.now(), &self.state.current()) {
+            self.carry_out(|this, state| {
+                let sizes = this.log_sizes.snapshot(state, 0);
+                lock(&this.planner).round(this.clock.now(), state, &sizes)
+            })
+            .await;
+        }
+        let Some(goals) = goals(&self.state.current(), &self.config) else {
+            return lock(&self.planner).forget_requests();
+        };
+        self.carry_out(move |this, state| {
+            let sizes = this.log_sizes.snapshot(state, unknown_size(&this.limits));
+            let fit =
+                |moves: &mut _| lock(&this.planner).fit(this.clock.now(), state, &sizes, moves);
+            let steps = next_steps(state, &goals, &this.limits, &sizes, fit).into_iter();
+            steps.map(|step| Action::requested(state, step)).collect()
+        })
+        .await;
     }
 
     /// Runs `find` on an I/O thread with the current metadata, and commits the commands that it
     /// returns.
-    async fn carry_out(
+    async fn carry_out<T: Into<Action> + Send + 'static>(
         self: &Arc<Self>,
-        find: impl FnOnce(&Self, &ClusterState) -> Vec<PlacementCommand> + Send + 'static,
+        find: impl FnOnce(&Self, &ClusterState) -> Vec<T> + Send + 'static,
     ) {
         let this = Arc::clone(self);
         let found = blocking::run(&self.io, "rivven-plan", move || {
-            find(&this, &this.state.current())
+            let commands = find(&this, &this.state.current());
+            commands.into_iter().map(Into::into).collect()
         });
         match found.await {
-            Ok(commands) => {
-                let commit = |command| self.commit(command);
-                stream::iter(commands)
-                    .for_each_concurrent(MAX_PROPOSALS, commit)
-                    .await;
-            }
+            Ok(actions) => self.commit(actions).await,
             Err(error) => tracing::error!(%error, "cannot plan"),
         }
     }
 
-    async fn commit(&self, command: PlacementCommand) {
-        let command = Command::Place(command);
-        let bytes = match proposals::encode(&command, &self.state.current()) {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                tracing::error!(%error, "a placement command cannot be proposed");
-                return;
-            }
-        };
-        let proposal = self
-            .raft
-            .propose(RaftGroupId::METADATA, bytes, COMMAND_DEADLINE);
-        match proposal
-            .await
-            .map(|proposed| CommandResult::decode(&proposed.result))
-        {
-            Ok(Ok(CommandResult::Placed { partitions_changed })) => {
-                crate::metrics::PLACEMENT_PARTITIONS_CHANGED
-                    .get()
-                    .increment(u64::from(partitions_changed));
-                tracing::info!(partitions_changed, "placement changed");
-            }
-            // The metadata changed in the meantime. The next round plans from the new state.
-            Ok(Ok(result)) => tracing::debug!(?result, "the placement command came too late"),
-            Ok(Err(error)) => tracing::error!(%error, "unreadable result"),
-            Err(error) => tracing::debug!(%error, "cannot commit a placement command"),
-        }
+    async fn commit(&self, actions: Vec<Action>) {
+        let commit = |action| actions::commit(&self.raft, &self.state, action, COMMAND_DEADLINE);
+        (stream::iter(actions).for_each_concurrent(MAX_PROPOSALS, commit)).await;
     }
 }
 
@@ -175,12 +173,13 @@ fn goals(state: &ClusterState, config: &PlacementConfig) -> Option<Goals> {
     })
 }
 
-/// The commands to propose in this round.
+/// The commands to propose in this round. `fit` drops the moves that do not fit on their targets.
 fn next_steps(
     state: &ClusterState,
     goals: &Goals,
     limits: &Limits,
     sizes: &Sizes,
+    fit: impl FnOnce(&mut Vec<Move>),
 ) -> Vec<PlacementCommand> {
     let mut plan = plan_for(state, goals, sizes);
     let planned = plan.moves.len();
@@ -194,6 +193,8 @@ fn next_steps(
         awaited |= !free && !waits_for_absent(state, &step.partition);
         free
     });
+    awaited |= !plan.moves.is_empty();
+    fit(&mut plan.moves);
     let under_min_isr = state.partitions().any(|p| p.is_under_min_isr());
     let in_flight = in_flight(state, sizes);
     crate::metrics::PLACEMENT_MOVES_IN_FLIGHT
@@ -209,7 +210,7 @@ fn next_steps(
     }
     // Leaders are not balanced while a disk is full, because that would move some back to its
     // broker.
-    let idle = plan.moves.is_empty() && in_flight.is_empty() && sizes.low_disks.is_empty();
+    let idle = in_flight.is_empty() && sizes.low_disks.is_empty();
     if goals.balance && idle && !awaited {
         return finish(state, &plan);
     }
@@ -254,17 +255,6 @@ fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
     commands
 }
 
-/// Returns a filter that accepts each broker at most `MAX_LEADERS_PER_BROKER` times, to limit the
-/// leaderships that it gains at once.
-fn paced() -> impl FnMut(BrokerId) -> bool {
-    let mut given: BTreeMap<BrokerId, usize> = BTreeMap::new();
-    move |broker| {
-        let count = given.entry(broker).or_default();
-        *count += 1;
-        *count <= MAX_LEADERS_PER_BROKER
-    }
-}
-
 fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
     let mut admits = paced();
     let due = led_by_another(state).filter(|p| p.replicas.first().is_some_and(|b| admits(*b)));
@@ -278,8 +268,9 @@ fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
 /// Moves leaderships from brokers with full disks to in-sync replicas that have free space. Such a
 /// replica is first made the preferred leader, and the next call elects it.
 fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<PlacementCommand> {
-    let has_free_space =
-        |b: &BrokerId| state.is_active(*b) && !state.is_draining(*b) && !low.contains(b);
+    let has_free_space = |b: &BrokerId| {
+        state.is_active(*b) && !state.is_draining(*b) && !state.is_slow(*b) && !low.contains(b)
+    };
     let (mut commands, mut preferred) = (Vec::new(), Vec::new());
     let stuck = state.partitions().filter(|partition| {
         let is_low = partition.leader.is_some_and(|leader| low.contains(&leader));
@@ -326,6 +317,7 @@ fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<Placement
     let idle = !state.is_rebalancing()
         && still_draining(state).is_empty()
         && state.reassignments().next().is_none()
+        && state.slow_brokers().next().is_none()
         && state.brokers().all(present);
     if topics.is_empty() || !idle {
         return Vec::new();
@@ -337,7 +329,7 @@ fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<Placement
         ..Goals::of(config)
     };
     let plan = plan_for(state, &goals, &Sizes::default());
-    // Lost replicas are replaced only when an operator requests it.
+    // Lost replicas are not replaced here.
     if !plan.moves.is_empty() {
         return Vec::new();
     }

@@ -125,6 +125,10 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
             RpcKind::QUORUM_STATUS => self.handle_client(|node| quorum::handle(&node)),
             RpcKind::STOP_INTENT => self.handle_client(|node| stop_turn::handle(&node)),
+            RpcKind::BALANCER => {
+                self.handle_client(|node| crate::balancer::handle(&node, &peer.name, &request.meta))
+            }
+            RpcKind::PEER_PING => Reply::Now(crate::messages::response(&())),
             RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
             RpcKind::TRANSACTIONS => {
                 self.handle_client(|node| node.transactions().handle(&request))

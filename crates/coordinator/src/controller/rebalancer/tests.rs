@@ -7,7 +7,7 @@ use rivven_core_types::{
     AlterPartitionProposal, BrokerId, ClusterId, CommittedEntry, Durability, IsrMember, LogConfig,
     LogIndex, StateMachine, Term, TopicId, TopicName,
 };
-use rivven_metadata::{MetadataStateMachine, Rejection};
+use rivven_metadata::{Command, CommandResult, MetadataStateMachine, Rejection};
 
 use super::*;
 use crate::tests::builds::{creation, registration};
@@ -126,7 +126,7 @@ impl World {
     fn steps(&self, limits: &Limits) -> Vec<PlacementCommand> {
         let goals = goals(self.state(), &PlacementConfig::default());
         goals.map_or_else(Vec::new, |goals| {
-            next_steps(self.state(), &goals, limits, &self.sizes)
+            next_steps(self.state(), &goals, limits, &self.sizes, |_| ())
         })
     }
 

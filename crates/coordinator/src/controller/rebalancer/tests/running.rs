@@ -2,6 +2,7 @@
 
 use rivven_core_types::test_util::ManualClock;
 use rivven_core_types::{BoxFuture, IoExecutor};
+use rivven_metadata::Command;
 use tokio::sync::mpsc;
 
 use super::super::*;
@@ -23,6 +24,10 @@ async fn an_io_thread_makes_the_plans() {
     let node = LoneNode::controller().await;
     let rebalance = PlacementCommand::SetRebalancing { rebalancing: true };
     node.apply(&Command::Place(rebalance)).await;
+    let mut config = crate::ClusterConfig::default();
+    (config.node_id, config.mode) = ("node-1".into(), crate::ClusterMode::Standalone);
+    let host = crate::settings::Host::Embedded { secret: None };
+    let config = config.resolve(host, None).unwrap().coordinator;
     let (tasks, mut seen) = mpsc::unbounded_channel();
     let rebalancer = Rebalancer {
         raft: node.raft.handle(),
@@ -32,6 +37,7 @@ async fn an_io_thread_makes_the_plans() {
         config: PlacementConfig::default(),
         limits: Limits::default(),
         log_sizes: Arc::default(),
+        planner: Mutex::new(Planner::new(Arc::default(), config)),
     };
     let running = tokio::spawn(Arc::new(rebalancer).run());
     assert_eq!(seen.recv().await.as_deref(), Some("rivven-plan"));

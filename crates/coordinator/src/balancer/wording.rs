@@ -1,0 +1,169 @@
+//! The balancer's decisions and obstacles in words.
+
+use std::time::Duration;
+
+use rivven_core_types::{BrokerId, MoveReason, PartitionId};
+use rivven_placement::balancer::Obstacle;
+
+use super::BalancerWait;
+use crate::controller::names::{Names, purpose};
+
+/// Maximum number of nodes that a wait names.
+const MAX_NODES: usize = 10;
+
+/// Rounds up, so that freeing what a message names is enough.
+pub(super) fn size(bytes: u64) -> String {
+    match bytes {
+        0..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        0x10_0000..0x2_8000_0000 => format!("{} MiB", bytes.div_ceil(1 << 20)),
+        _ => format!("{} GiB", bytes.div_ceil(1 << 30)),
+    }
+}
+
+fn time(time: Duration) -> String {
+    match time.as_secs().max(1) {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds.div_ceil(60)),
+    }
+}
+
+fn replicas(count: u64) -> String {
+    format!("{count} replica{}", if count == 1 { "" } else { "s" })
+}
+
+/// A copy that its target holds back.
+pub(super) fn held(
+    names: Names<'_>,
+    node: BrokerId,
+    example: &PartitionId,
+    count: u64,
+    missing: u64,
+) -> BalancerWait {
+    let (name, example) = (names.node(node), names.partition(example));
+    let message = format!(
+        "{name} has no space for {} that it is to copy: it lacks {} for {example}.",
+        replicas(count),
+        size(missing)
+    );
+    BalancerWait::new("no_space", vec![name], message, true, Some(missing))
+}
+
+pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
+    let wait = |code, node: Option<BrokerId>, is_stuck, message| {
+        BalancerWait::new(
+            code,
+            node.into_iter().map(|id| names.node(id)).collect(),
+            message,
+            is_stuck,
+            None,
+        )
+    };
+    let only_repairs = |code, node, why: &str| {
+        wait(
+            code,
+            node,
+            false,
+            format!("Only repairs run, because {why}."),
+        )
+    };
+    match *obstacle {
+        Obstacle::Delay { reason, node, left } => {
+            let (name, left) = (names.node(node), time(left));
+            wait(
+                "delay",
+                Some(node),
+                false,
+                match reason {
+                    MoveReason::Repair => {
+                        format!("{name} is down. Its replicas are due to be rebuilt in {left}.")
+                    }
+                    _ => format!(
+                        "{name} holds less than its share. It is due to be filled in {left}."
+                    ),
+                },
+            )
+        }
+        Obstacle::Outage { ref down } => {
+            let nodes: Vec<String> = down
+                .iter()
+                .take(MAX_NODES)
+                .map(|id| names.node(*id))
+                .collect();
+            let message = format!(
+                "Nothing is repaired, because more than a third of the nodes or a whole rack is down ({}). \
+                 The network is the likely cause.",
+                nodes.join(", ")
+            );
+            BalancerWait::new("outage", nodes, message, false, None)
+        }
+        Obstacle::NoSpace {
+            reason,
+            replicas: count,
+            bytes,
+            example,
+            node,
+            missing,
+        } => {
+            let (name, example) = (names.node(node), names.partition(&example));
+            let message = format!(
+                "No disk has space for {} ({}) that should move {}: {name} lacks {} for {example}.",
+                replicas(count),
+                size(bytes),
+                purpose(reason),
+                size(missing)
+            );
+            BalancerWait::new(
+                "no_space",
+                vec![name],
+                message,
+                reason != MoveReason::Relieve,
+                Some(missing),
+            )
+        }
+        Obstacle::NoNode {
+            reason,
+            replicas: count,
+            example,
+        } => {
+            let (count, example) = (replicas(count), names.partition(&example));
+            let message = format!(
+                "No node can take {count} that should move {}, such as that of {example}.",
+                purpose(reason)
+            );
+            wait("no_node", None, reason == MoveReason::Repair, message)
+        }
+        Obstacle::Pinned { example } => {
+            let example = names.partition(&example);
+            let message = format!(
+                "{example} is not repaired, because it is pinned or an operator is moving it."
+            );
+            wait("pinned", None, true, message)
+        }
+        Obstacle::HotPartition { partition, node } => {
+            let (name, partition) = (names.node(node), names.partition(&partition));
+            wait(
+                "hot_partition",
+                Some(node),
+                false,
+                format!("{partition} alone makes {name} hot, so no move helps."),
+            )
+        }
+        Obstacle::UnderMinIsr { example } => only_repairs(
+            "under_min_isr",
+            None,
+            &format!("{} is under min ISR", names.partition(&example)),
+        ),
+        Obstacle::Restarting { node } => only_repairs(
+            "restarting",
+            Some(node),
+            &format!("{} is down, or was seen up only briefly", names.node(node)),
+        ),
+        Obstacle::Upgrading => only_repairs("upgrading", None, "the nodes run different versions"),
+        _ => wait(
+            "operator",
+            None,
+            false,
+            "Balancing waits until the drain or the rebalance has ended.".to_owned(),
+        ),
+    }
+}

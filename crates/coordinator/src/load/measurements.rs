@@ -1,0 +1,97 @@
+//! What this node has measured lately.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use rivven_core_types::{BrokerId, MonoTime, NodeEpoch, PartitionId};
+
+/// How many samples of each kind are kept, and for how long at most.
+const SAMPLES: usize = 12;
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// How many samples must reach a time for it to count. One long sync spans several samples, so syncs
+/// need more than pings and waits for a CPU do.
+const SYNC_SAMPLES: usize = 6;
+const OTHER_SAMPLES: usize = 4;
+
+/// The latest samples of one time.
+#[derive(Debug, Default)]
+pub(crate) struct Recent(VecDeque<(MonoTime, Duration)>);
+
+impl Recent {
+    pub(crate) fn add(&mut self, now: MonoTime, sample: Option<Duration>) {
+        self.0.extend(sample.map(|sample| (now, sample)));
+        while self.0.len() > SAMPLES
+            || self
+                .0
+                .front()
+                .is_some_and(|(at, _)| now.since(*at) > MAX_AGE)
+        {
+            self.0.pop_front();
+        }
+    }
+
+    /// The longest time that `count` samples have reached.
+    fn reached_by(&self, count: usize) -> Option<Duration> {
+        let mut times: Vec<Duration> = self.0.iter().map(|(_, time)| *time).collect();
+        times.sort_unstable();
+        times.get(times.len().checked_sub(count)?).copied()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Measurements {
+    pub(crate) syncs: Recent,
+    pub(crate) cpu_waits: Recent,
+    /// By peer and registration, so that a new process starts without samples.
+    pub(crate) pings: BTreeMap<(BrokerId, NodeEpoch), Recent>,
+    /// The latest longest wait for an in-sync follower.
+    pub(crate) follower_wait: Duration,
+    /// The bytes per second that clients write to the led partitions that have traffic.
+    pub(crate) rates_in: BTreeMap<PartitionId, u64>,
+}
+
+impl Measurements {
+    pub(crate) fn sync(&self) -> Option<Duration> {
+        self.syncs.reached_by(SYNC_SAMPLES)
+    }
+
+    pub(crate) fn cpu_wait(&self) -> Option<Duration> {
+        self.cpu_waits.reached_by(OTHER_SAMPLES)
+    }
+
+    pub(crate) fn round_trips(&self) -> Vec<(BrokerId, Duration)> {
+        let times = self.pings.iter();
+        let times = times
+            .filter_map(|((peer, _), recent)| Some((*peer, recent.reached_by(OTHER_SAMPLES)?)));
+        times.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_counts_once_enough_recent_samples_have_reached_it() {
+        let (mut recent, at) = (Recent::default(), |secs| {
+            MonoTime::from_origin(Duration::from_secs(secs))
+        });
+        let mut add = |secs, millis: &[u64]| {
+            recent.add(at(secs), None);
+            millis
+                .iter()
+                .for_each(|ms| recent.add(at(secs), Some(Duration::from_millis(*ms))));
+            recent.reached_by(SYNC_SAMPLES).map(|time| time.as_millis())
+        };
+        assert_eq!(add(0, &[1; 12]), Some(1));
+        assert_eq!(
+            add(1, &[500, 1_000, 1_500, 2_000]),
+            Some(1),
+            "one long sync"
+        );
+        assert_eq!(add(2, &[500, 1_000]), Some(500));
+        assert_eq!(add(3, &[1; 7]), Some(1));
+        assert_eq!(add(64, &[]), None);
+    }
+}
