@@ -69,6 +69,10 @@ tests:
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="gossip_failing",node="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="node_slow",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="balancer_advice",node="c"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="move_stuck",node="c"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="offset_out_of_range",group="c"}'
@@ -143,6 +147,8 @@ tests:
           - { labels: '{alertname="RivvenJobFailing", cause="job_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenRestartWouldFail", cause="restart_would_fail", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenNodeSlow", cause="node_slow", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenBalancerAdvice", cause="balancer_advice", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenMoveStuck", cause="move_stuck", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenOffsetOutOfRange", cause="offset_out_of_range", group="c"}', value: 1 }
           - { labels: '{alertname="RivvenInternalTopicHidden", cause="internal_topic_hidden"}', value: 1 }

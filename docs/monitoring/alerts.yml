@@ -322,10 +322,20 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "A drain or move on node {{ $labels.node }} makes no progress"
+          summary: "A repair, drain or move on node {{ $labels.node }} makes no progress"
           description: "`rivven-node status` says why."
           explain: rivven-node explain move_stuck
           runbook: docs/reference/findings.md#move_stuck
+
+      - alert: RivvenNodeSlow
+        expr: max by (job, cause, node) (rivven_health_finding{cause="node_slow"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.node }} is much slower than the others"
+          description: "`rivven-node status` names its disk, its CPU or its network."
+          explain: rivven-node explain node_slow
+          runbook: docs/reference/findings.md#node_slow
 
       - alert: RivvenOffsetOutOfRange
         expr: max by (job, cause, group) (rivven_health_finding{cause="offset_out_of_range"})
@@ -440,6 +450,16 @@ groups:
           description: "Clients reach it. That is normal behind NAT."
           explain: rivven-node explain address_unreachable
           runbook: docs/reference/findings.md#address_unreachable
+
+      - alert: RivvenBalancerAdvice
+        expr: max by (job, cause, node) (rivven_health_notice{cause="balancer_advice"})
+        for: 1h
+        labels: { severity: info }
+        annotations:
+          summary: "The load of node {{ $labels.node }} is out of balance, and stays so"
+          description: "`rivven-node balancer` says what would move, or why nothing helps."
+          explain: rivven-node explain balancer_advice
+          runbook: docs/reference/findings.md#balancer_advice
 
       - alert: RivvenClientErrors
         expr: max by (job, cause, node) (rivven_health_notice{cause="client_errors"})

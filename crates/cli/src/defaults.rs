@@ -15,7 +15,7 @@ use super::spelling::closest;
 /// Maximum number of topics whose configs one request asks for.
 const TOPICS_AT_ONCE: usize = 500;
 
-/// List and change the defaults of topics and share groups for the whole cluster
+/// List and change the cluster's defaults of topics and share groups, and the balancer's settings
 ///
 /// A default applies at once to every topic or group that does not set the config itself.
 #[derive(Debug, clap::Args)]

@@ -5,6 +5,7 @@ mod acl;
 mod admin_client;
 mod arguments;
 mod backup;
+mod balancer;
 pub mod certs;
 mod cluster;
 mod codecs;
@@ -83,6 +84,7 @@ Control access:
   quota            Limit what clients may use of each node, such as bytes per second and request time
 
 Move replicas and leaders:
+  balancer         Show what the cluster moves by itself and why; set its mode, or pause it
   plan             Show what a rebalance would move, and how even the cluster is
   placement        Show or follow what is in progress
   rebalance        Balance replicas and leaders in waves

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use rivven_health::model::Staleness;
+use rivven_health::model::{BalancerStatus, Staleness};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
@@ -80,6 +80,9 @@ struct Move {
 struct Plan {
     moves: Vec<IgnoredAny>,
     shortages: Vec<String>,
+    /// What the controller says about disks without space.
+    #[serde(skip)]
+    lacks_space: Vec<String>,
 }
 
 /// One line of output.
@@ -149,7 +152,7 @@ impl Work {
                 to => format!("{partition} is being copied to {to}"),
             }
         });
-        let mut reasons: Vec<String> = named.collect();
+        let mut reasons: Vec<String> = plan.lacks_space.iter().cloned().chain(named).collect();
         if !matches!(self, Self::Reassign(_) | Self::Replicas(_)) {
             if now.under_min_isr > 0 {
                 reasons.push(format!(
@@ -204,6 +207,15 @@ fn poll(
         let is_planned = (now.rebalancing || is_stalled) && asked >= plan_due;
         if is_planned {
             plan = get(client, "/placement/plan?format=json").map_err(lost)?;
+            // An older node has no such route.
+            let status: BalancerStatus = get(client, "/balancer").unwrap_or_default();
+            let lacking = status
+                .waits
+                .iter()
+                .filter(|wait| wait.is_stuck && wait.code == "no_space");
+            plan.lacks_space = lacking
+                .map(|wait| wait.message.trim_end_matches('.').to_owned())
+                .collect();
             plan_due = Instant::now() + PLAN_INTERVAL.max(asked.elapsed() * PLAN_PAUSE_FACTOR);
         }
         let left = work.left(&now, &plan)?;

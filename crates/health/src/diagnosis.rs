@@ -2,6 +2,7 @@
 //! does no I/O.
 
 mod access;
+pub(super) mod balancer;
 mod cluster;
 mod faults;
 mod listeners;
@@ -24,7 +25,8 @@ use rivven_cluster::types::{FencedState, NodeName, TopicName};
 use super::contact::Contact;
 use super::incidents::age::Age;
 use super::model::{
-    Activity, Cause, Finding, Group, PartitionHealth, Severity, Transaction, Verdict,
+    Activity, BalancerStatus, Cause, Finding, Group, PartitionHealth, Severity, Transaction,
+    Verdict,
 };
 use super::moves::Stuck;
 use super::natural_order;
@@ -54,6 +56,7 @@ pub(super) struct Facts<'a> {
     pub(super) groups: &'a [Group],
     pub(super) strays: &'a [Stray],
     pub(super) stuck: &'a [Stuck],
+    pub(super) balancer: Option<&'a BalancerStatus>,
     pub(super) transactions: &'a [Transaction],
     /// Whether an ordinary topic is named `__consumer_offsets`.
     pub(super) hides_offsets_topic: bool,
@@ -126,6 +129,10 @@ pub(super) fn diagnose(facts: &Facts<'_>) -> Vec<Finding> {
     let absent = nodes().filter_map(|node| Some((node, nodes::availability(facts, node)?)));
     let mut roots = outages::join(facts, absent.collect());
     roots.extend(nodes().filter_map(|n| Some((logs::conflict(n)?, vec![n.name.as_str()]))));
+    // A slow node that is down as well has the more urgent finding already.
+    let is_new = |(_, slow): &Root<'_>| roots.iter().all(|(_, names)| !names.contains(&slow[0]));
+    let slow: Vec<_> = balancer::slow_nodes(facts).filter(is_new).collect();
+    roots.extend(slow);
     let mut findings = match facts.standing {
         Standing::Current => with_effects(facts, roots),
         _ => roots.into_iter().map(|(finding, _)| finding).collect(),
@@ -203,6 +210,7 @@ pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(listeners::notices(facts))
         .chain(queues::archived(facts, Age::Notice))
         .chain(faults::notices(facts))
+        .chain(balancer::notices(facts))
         .collect()
 }
 
@@ -307,6 +315,7 @@ fn with_effects(facts: &Facts<'_>, found: Vec<Root<'_>>) -> Vec<Finding> {
             None => findings.push(progress::stuck(stuck)),
         }
     }
+    findings.extend(balancer::stuck(facts));
     findings.extend(lag(facts.groups));
     findings.extend(
         facts

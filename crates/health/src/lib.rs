@@ -29,7 +29,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rivven_cluster::coordinator::reports::{
     ClientPortReport, Evidence, FaultReport, ReportCollector,
 };
-use rivven_cluster::coordinator::{ClusterCoordinator, IncidentLog};
+use rivven_cluster::coordinator::{Balancing, ClusterCoordinator, IncidentLog};
 use tokio::sync::{Notify, watch};
 
 pub use address::{ClientPort, Reach};
@@ -216,13 +216,17 @@ impl Monitor {
                 }
             }
             let asked = Instant::now();
-            let report = collector.collect(REPORT_DEADLINE).await;
+            let balancing = Balancing::of(&self.coordinator);
+            let (report, balancer) = tokio::join!(
+                collector.collect(REPORT_DEADLINE),
+                balancing.status(REPORT_DEADLINE)
+            );
             let peers = contacts.update(&report.nodes, asked).await;
             let rounds = u32::try_from(peers.len().div_ceil(NODES_PER_INTERVAL));
             let interval = INTERVAL * rounds.unwrap_or(1).max(1);
             let observed = tokio::task::spawn_blocking(move || {
                 let started = Instant::now();
-                let snapshot = observer.observe(report, peers, now_ms());
+                let snapshot = observer.observe(report, peers, balancer.ok(), now_ms());
                 (observer, snapshot, started.elapsed())
             });
             // If this fails, the last snapshot expires.

@@ -12,6 +12,7 @@ mod groups;
 pub use causes::Cause;
 pub use explanation::Explanation;
 pub use groups::{Activity, Group, PartitionLag, QueueCounts, TopicLag};
+pub use rivven_cluster::coordinator::{BalancerMove, BalancerStatus, BalancerWait, SlowNode};
 use serde::{Deserialize, Serialize};
 
 /// The largest integer that JavaScript represents exactly. No number in the model is larger.
@@ -45,6 +46,8 @@ pub struct Overview {
     /// Sorted by name. Removed nodes are left out.
     pub nodes: Vec<Node>,
     pub moves: Moves,
+    /// What moves and why. `None` if the controller has not responded, or runs an older version.
+    pub balancer: Option<BalancerStatus>,
     /// The transaction that has been in progress for longest.
     pub oldest_transaction: Option<Transaction>,
 }

@@ -125,7 +125,13 @@ impl Progress {
     ) -> Option<FaultReport> {
         let (state, replication) = (&*sources.state, node.replication()?);
         let own = awaited(state).filter(|(_, broker)| *broker == replication.node_id());
-        let own: BTreeSet<_> = own.map(|(id, _)| *id).collect();
+        let is_paused = |id: &PartitionId| {
+            state
+                .move_reason(id)
+                .is_some_and(|reason| reason.is_automatic())
+                && state.balancer_options().is_paused
+        };
+        let own: BTreeSet<_> = own.map(|(id, _)| *id).filter(|id| !is_paused(id)).collect();
         let behind = own.iter().filter_map(|id| {
             let end = sources.logs.get(id)?.log_end;
             Some(end.since(replication.status(*id)?.log_end))

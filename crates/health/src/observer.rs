@@ -21,9 +21,10 @@ use super::incidents::fault;
 use super::lag::LagTrend;
 use super::lasting::Lasting;
 use super::model::{
-    Cause, Group, MAX_NUMBER, Node, Overview, QueueCounts, Severity, Staleness, Topic, Totals,
+    BalancerStatus, Cause, Group, MAX_NUMBER, Node, Overview, QueueCounts, Severity, Staleness,
+    Topic, Totals,
 };
-use super::moves::Progress;
+use super::moves::{Progress, Stuck};
 use super::offsets::{Stray, Strays};
 use super::snapshot::{Snapshot, Sources};
 use super::tables::{self, sum};
@@ -77,6 +78,7 @@ impl Observer {
         &mut self,
         report: ClusterReport,
         peers: Vec<Peer>,
+        balancer: Option<BalancerStatus>,
         time_ms: u64,
     ) -> Snapshot {
         self.update_tables(&report, &peers, time_ms);
@@ -99,10 +101,18 @@ impl Observer {
         let state = &self.sources.state;
         let nodes: Vec<_> = peers.into_iter().map(|p| facts(p, state, &raft)).collect();
         let now = self.origin.elapsed();
-        let stuck = self.progress.stuck(now, &self.coordinator, state);
-        let copying = self
+        let balancer = balancer.filter(|_| stale.is_none());
+        let mut stuck = self.progress.stuck(now, &self.coordinator, state);
+        let mut copying = self
             .progress
             .own_fault(now, &self.coordinator, &self.sources);
+        if balancer
+            .as_ref()
+            .is_some_and(diagnosis::balancer::explains_standstill)
+        {
+            stuck.retain(|stuck| !matches!(stuck, Stuck::Drain { .. }));
+            copying = None;
+        }
         let rows: Vec<_> = nodes.iter().map(|node| self.row(node, &raft)).collect();
         let has_swim = self.coordinator.membership().is_some() && stale.is_none();
         let gossip = gossip_fault(&mut self.unseen, now, if has_swim { &rows } else { &[] });
@@ -123,6 +133,7 @@ impl Observer {
             groups: &self.groups,
             strays: &self.strays,
             stuck: &stuck,
+            balancer: balancer.as_ref(),
             transactions: &transactions,
             hides_offsets_topic: state.topic(&offsets_topic::NAME).is_some(),
         };
@@ -145,6 +156,7 @@ impl Observer {
             totals,
             nodes: rows,
             moves: tables::moves(&self.sources),
+            balancer,
             oldest_transaction: transactions.first().cloned(),
         };
         Snapshot {

@@ -5,6 +5,7 @@
 
 mod access;
 mod api;
+mod balancer;
 mod cluster;
 mod connections;
 mod details;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use rivven_cluster::types::text::quoted;
-use rivven_health::model::{Finding, Node, Overview, Severity, Verdict};
+use rivven_health::model::{BalancerWait, Finding, Node, Overview, Severity, Verdict};
 
 use super::{OlderStatus, Probe};
 use crate::console::table;
@@ -259,7 +259,26 @@ fn totals(overview: &Overview) -> String {
             humantime::format_duration(Duration::from_secs(oldest.age_ms / 1_000))
         );
     }
-    if overview.moves.count > 0 || overview.moves.rebalancing {
+    let balancer = overview.balancer.as_ref();
+    // The other waits are findings or notices already.
+    let is_remark = |wait: &&BalancerWait| {
+        !matches!(
+            wait.code.as_str(),
+            "no_space" | "no_node" | "pinned" | "hot_partition"
+        )
+    };
+    let acts = balancer.filter(|status| status.mode == "auto" && !status.is_paused);
+    for wait in acts
+        .iter()
+        .flat_map(|status| &status.waits)
+        .filter(is_remark)
+        .take(2)
+    {
+        text += &format!("Balancer: {}\n", wait.message);
+    }
+    if let Some(summary) = balancer.and_then(crate::balancer::summary) {
+        text += &format!("Moving: {summary}; see `rivven-node balancer`\n");
+    } else if overview.moves.count > 0 || overview.moves.rebalancing {
         let moving = counted(overview.moves.count, "partition");
         text += &format!("Moving {moving}; see `rivven-node placement`\n");
     }

@@ -18,6 +18,7 @@ struct Scene {
     groups: Vec<Group>,
     strays: Vec<Stray>,
     stuck: Vec<Stuck>,
+    balancer: BalancerStatus,
     transactions: Vec<Transaction>,
 }
 
@@ -44,6 +45,7 @@ impl Scene {
             groups: Vec::new(),
             strays: Vec::new(),
             stuck: Vec::new(),
+            balancer: BalancerStatus::default(),
             transactions: Vec::new(),
         }
     }
@@ -85,6 +87,7 @@ impl Scene {
             groups: &self.groups,
             strays: &self.strays,
             stuck: &self.stuck,
+            balancer: Some(&self.balancer),
             transactions: &self.transactions,
             hides_offsets_topic: false,
         }

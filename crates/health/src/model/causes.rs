@@ -128,7 +128,7 @@ causes! {
     /// A replica that a reassignment is still copying does not count.
     UnderReplicated = "under_replicated", [
         "After a restart, wait for the replica to catch up. If it does not, check its node's disk and network.",
-        "If the replica was on a node that has been removed, run `rivven-node rebalance` to replace it.",
+        "If the replica was on a node that has been removed, run `rivven-node rebalance` to replace it now.",
     ];
     /// The lag of a consumer group has grown for at least 30 s.
     ///
@@ -254,10 +254,11 @@ causes! {
     SettingsDiffer = "settings_differ", [
         "Correct the node that the finding names and restart it, or finish the rolling change.",
     ], see "operate/configuration.md#keys-that-must-be-equal";
-    /// A drain or a reassignment makes no progress.
+    /// A repair, a drain or a reassignment makes no progress.
     ///
     /// The finding says why.
     MoveStuck = "move_stuck", [
+        "If a disk lacks space, add a node, enlarge the disk or delete records. The move then goes on by itself.",
         "If too few nodes or racks can take the replicas, add a node or lower the replication factor. To give up a \
          drain, run `rivven-node drain NODE --stop`.",
         "If the new replica's node is not active or was removed, start it, or cancel the move with `rivven-node \
@@ -379,4 +380,24 @@ causes! {
         "If an application keeps taking new transactional ids, its idle ids expire early. The notice then needs no \
          action.",
     ], see "operate/limits.md";
+    /// A node runs, but its disk, its CPU or its network is much slower than those of the others.
+    ///
+    /// With the balancer's mode `auto`, the node is demoted. It hands over its leaderships, and leaves the ISRs that keep
+    /// their min ISR without it. It returns by itself once it has been fast for `balancer.slow.recovery.ms`, which
+    /// doubles with each relapse. In the mode `advise`, every write with `acks=all` to its partitions waits for it.
+    NodeSlow = "node_slow", [
+        "Check what the finding names: the node's disk, the load and the CPU limit of its host, or its network.",
+        "If the node cannot be mended, replace it with `rivven-node retire NODE`.",
+        "If the node is meant to be slower than the others, raise the limit with `rivven-node defaults set \
+         balancer.slow.latency.ms=1s`.",
+    ], see "operate/balancing.md#slow-nodes";
+    /// A notice: the cluster is out of balance, and the balancer does not correct that.
+    ///
+    /// Its mode is `advise`, it is paused, or no move would help.
+    BalancerAdvice = "balancer_advice", [
+        "Run `rivven-node balancer` to see the moves. `rivven-node balancer auto` lets it carry them out, and \
+         `rivven-node balancer resume` ends a pause.",
+        "If a full disk cannot be relieved, add a node, enlarge the disks or shorten the retention.",
+        "If one partition makes a node hot, add partitions to its topic or spread its keys more evenly.",
+    ], see "operate/balancing.md";
 }

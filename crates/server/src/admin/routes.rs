@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use super::reply::{Reply, render};
 use super::{
-    Admin, api, cluster, details, guard, page, placement, plan, probes, records,
+    Admin, api, balancer, cluster, details, guard, page, placement, plan, probes, records,
     replication_factor, security,
 };
 
@@ -123,10 +123,22 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         /// `topic_id`, `replicas`, `warnings`, `changes` and `nodes`. A change has `partition`, and the broker ids in
         /// `from` and `to`. `nodes` maps each id to its name.
         get "/placement/replicas" => replication_factor::show;
+        /// Returns what `rivven-node balancer` shows, as JSON. Any node asks the controller, and responds with 503 if
+        /// that fails. Each list has at most 20 entries.
+        ///
+        /// | Fields | Meaning |
+        /// |:--|:--|
+        /// | `mode`, `is_paused` | `off`, `advise` or `auto`, and whether the balancer is paused |
+        /// | `running`, `planned` | Moves, each with `partition`, `from`, `to`, `reason`, `is_leadership`, `bytes` and `copied_bytes` |
+        /// | `running_count`, `planned_count` | The numbers of all such moves |
+        /// | `bytes_left`, `seconds_left` | What they have yet to copy, and an estimate of the time that it takes |
+        /// | `slow` | Slow nodes, each with `node`, `ailment`, `symptom` and `is_demoted` |
+        /// | `waits` | Why something does not move, each with `code`, `nodes`, `message`, `is_stuck` and `missing_bytes` |
+        get "/balancer" => balancer::show;
         /// Returns the caller's `principal`, which is `null` without a login, and whether it `may_change` the cluster.
         get "/api/whoami" => guard::whoami;
         /// Returns what `rivven-node status` shows: `verdict`, `stale`, `findings`, `notices`, `totals`, `nodes`,
-        /// `moves` and `oldest_transaction`.
+        /// `moves`, `balancer` and `oldest_transaction`.
         get "/api/overview" => api::overview;
         /// Returns `samples` of the throughput and the lag in the last 10 minutes.
         get "/api/history" => api::history;
@@ -257,6 +269,10 @@ pub(super) fn changes() -> Vec<Route> {
         /// Takes `topic=T&replicas=N`, and changes the topic's replication factor. Add `topic_id=ID` to leave the topic
         /// alone if it has been deleted and created again.
         post "/placement/set-replicas" => replication_factor::set;
+        /// Takes `mode=off`, `mode=advise` or `mode=auto`, and sets the balancer's mode.
+        post "/balancer/mode" => balancer::set_mode;
+        /// Takes `paused=true`, and pauses the balancer. `paused=false` ends the pause.
+        post "/balancer/pause" => balancer::pause;
     }
 }
 

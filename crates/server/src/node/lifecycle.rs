@@ -22,7 +22,7 @@ pub(super) async fn wait_for_turn(settings: &LifecycleSettings, node: &ClusterCo
         _ = failure(node) => Ok(()),
     };
     if let Err(reason) = outcome {
-        tracing::warn!(target: LOG, reason, "this node is still needed, but it has waited for lifecycle.stop_wait_secs");
+        tracing::warn!(target: LOG, %reason, "this node is still needed, but it has waited for lifecycle.stop_wait_secs");
     }
 }
 

@@ -157,3 +157,20 @@ fn only_a_node_with_a_fault_has_to_be_brought_back() {
         assert!(action.contains("elect-unclean"), "{action}");
     }
 }
+
+#[test]
+fn a_slow_node_explains_the_replicas_that_it_lacks_unless_it_is_down_too() {
+    let (mut scene, mut slow) = (Scene::healthy(), crate::model::SlowNode::default());
+    (slow.node, slow.is_demoted) = ("node-2".to_owned(), true);
+    scene.balancer.slow.push(slow);
+    scene.trouble("t", 2, PartitionHealth::UnderReplicated, "node-2");
+    assert_eq!(
+        scene.summary(),
+        "degraded: node_slow node-2 > under_replicated t-0"
+    );
+    scene.node(2).contact = Contact::Closed;
+    assert_eq!(
+        scene.summary(),
+        "degraded: node_down node-2 > under_replicated t-0"
+    );
+}

@@ -14,6 +14,7 @@
  * @property {Totals} totals
  * @property {ClusterNode[]} nodes
  * @property {{rebalancing: boolean, count: number, running: Move[]}} moves
+ * @property {Balancer | null} [balancer]
  */
 
 /**
@@ -148,3 +149,10 @@ export async function get(path, timeoutMs = TIMEOUT_MS) {
   if ([401, 403, 429].includes(status) || headers.get("rivven-error") === "not-loaded") throw new Denial(status, text);
   throw status < 500 ? new Refusal(status, text) : new Error(text);
 }
+
+/**
+ * @typedef {{partition: string, from: string | null, to: string, reason: string, is_leadership: boolean,
+ *   bytes: number | null, copied_bytes: number}} BalancerMove
+ * @typedef {{mode: string, is_paused: boolean, running: BalancerMove[], running_count: number, planned: BalancerMove[],
+ *   planned_count: number, bytes_left: number, seconds_left: number | null, waits: {message: string}[]}} Balancer
+ */

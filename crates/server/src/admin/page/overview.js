@@ -2,14 +2,14 @@
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
-import { bytes, compact, count, counted, UNKNOWN } from "./format.js";
+import { bytes, compact, count, counted, duration, UNKNOWN } from "./format.js";
 import { GROUPS, noGroups, noTopics, partitionLink, TOPICS } from "./lists.js";
 import { nameLink, natural, nodeName, nodeNames } from "./parts.js";
 import { figure } from "./plot.js";
 import { href } from "./route.js";
 import { empty, table } from "./table.js";
 
-/** @import { ClusterNode, Finding, Group, Move, Overview, Page, Sample, Topic } from "./api.js" */
+/** @import { Balancer, BalancerMove, ClusterNode, Finding, Group, Move, Overview, Page, Sample, Topic } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { View } from "./main.js" */
 /** @import { Plot } from "./plot.js" */
@@ -87,6 +87,26 @@ const movesLayout = (overview) => ({
     { title: "Adding", cell: (move) => nodeNames(overview, move.adding) },
     { title: "Removing", cell: (move) => nodeNames(overview, move.removing) },
     { title: "Size", isNumber: true, cell: (move) => bytes(move.size_bytes) },
+  ],
+});
+
+/** @type {(overview: Overview, status: Balancer) => Layout<BalancerMove>} */
+const balancerLayout = (overview, { running, mode }) => ({
+  label: "Balancer",
+  key: (move) => `${move.partition} ${move.to}`,
+  columns: [
+    { title: "Partition", cell: (move) => h("bdi", {}, move.partition) },
+    { title: "From", cell: (move) => nodeNames(overview, move.from ? [move.from] : []) },
+    { title: "To", cell: (move) => nodeNames(overview, [move.to]) },
+    { title: "Why", cell: (move) => move.reason },
+    {
+      title: "Progress",
+      isNumber: true,
+      cell(move) {
+        if (running.includes(move)) return `${bytes(move.copied_bytes)} of ${bytes(move.bytes)}`;
+        return `${move.is_leadership ? "leader" : bytes(move.bytes)}, ${mode === "advise" ? "advised" : "planned"}`;
+      },
+    },
   ],
 });
 
@@ -191,6 +211,29 @@ function moves(overview) {
 }
 
 /**
+ * What moves and why. Nothing is shown while the balancer has nothing to say.
+ * @param {Overview} overview
+ */
+function balancer(overview) {
+  const status = overview.balancer;
+  if (!status || status.running_count + status.planned_count + status.waits.length === 0) return false;
+  const notes = [
+    status.is_paused ? `${status.mode}, paused` : status.mode,
+    status.running_count + status.planned_count > 0 &&
+      `${count(status.running_count)} running, ${count(status.planned_count)} planned, ${bytes(status.bytes_left)} left`,
+    status.seconds_left !== null && `about ${duration(status.seconds_left * 1000)}`,
+  ];
+  const rows = [...status.running, ...status.planned];
+  const content = h(
+    "div",
+    {},
+    status.waits.map((wait) => empty(wait.message)),
+    rows.length > 0 && table(balancerLayout(overview, status), rows),
+  );
+  return card("Balancer", h("span", {}, notes.filter(Boolean).join(" · ")), content);
+}
+
+/**
  * @template T
  * @param {Layout<T>} layout
  * @param {Page<T>} page
@@ -215,6 +258,7 @@ export async function overview() {
     noticeCard(overview),
     totals(overview),
     nodeCard(overview),
+    balancer(overview),
     overview.moves.count > 0 && moves(overview),
     h("div", { class: "plots" }, PLOTS.map((plot) => figure(plot, samples))),
     top(TOPICS, topics, "topics", noTopics),
