@@ -31,14 +31,15 @@
 //! 4. **Fill** gives a node its share of bytes, replicas and leaders. It applies to a node without
 //!    replicas, to one that was repaired and has returned, and to one that lacks a quarter of its bytes.
 //! 5. **Traffic** moves leaders off a node that stays 25 % above its share. Replicas move only if
-//!    leaders cannot help.
+//!    leaders cannot help, and never if the node would then have to be filled.
 //!
 //! A node's *share* is the cluster's total, divided among the nodes that are up by their weights.
 //!
 //! # Safety rules
 //!
 //! - A copy must fit on its target, together with the other copies to that node and their growth. A
-//!   repair may fill a disk to 90 %, and relief to the limit. The other goals stay 15 points below it.
+//!   repair may fill a disk to 90 %, and relief to 5 points below the limit. The other goals stay 15
+//!   points below it.
 //! - Nothing is repaired while more than a third of the nodes is down, or a whole rack of several nodes.
 //! - Only repairs run while a partition lacks its minimum of copies, or a node restarts.
 //! - Running copies count as done, and a partition of unknown size never moves.
@@ -145,7 +146,7 @@ impl Balancer {
                 &mut self.filling,
                 hindrance.is_none(),
             );
-            traffic::plan(model, &mut self.timers);
+            traffic::plan(model, &mut self.timers, &self.filling);
         }
         let proposal = &mut model.proposal;
         let has_steps = proposal.copies.len() > repairs || !proposal.leaders.is_empty();

@@ -21,6 +21,13 @@ struct Totals {
     replicas: u64,
 }
 
+/// Whether `node` would have to be filled if it gave `bytes` away, of the `total` on all nodes.
+pub(super) fn is_short_without(model: &Model<'_>, node: usize, bytes: u64, total: u64) -> bool {
+    let share = model.share(node, total);
+    let lacks = share.saturating_sub(model.nodes[node].bytes.saturating_sub(bytes));
+    lacks > share / SHORT_DIVISOR && lacks >= model.settings.fill_min_bytes
+}
+
 /// `may_end` is false while nothing may move, which says nothing about whether a node is full.
 pub(super) fn plan(
     model: &mut Model<'_>,
@@ -37,11 +44,7 @@ pub(super) fn plan(
     let is_empty = |model: &Model<'_>, node: usize| {
         model.nodes[node].replicas == 0 && model.share(node, totals.replicas) >= 2
     };
-    let is_short = |model: &Model<'_>, node: usize| {
-        let share = model.share(node, totals.bytes);
-        let lacks = share.saturating_sub(model.nodes[node].bytes);
-        lacks > share / SHORT_DIVISOR && lacks >= model.settings.fill_min_bytes
-    };
+    let is_short = |model: &Model<'_>, node: usize| is_short_without(model, node, 0, totals.bytes);
     let empty = model.takers().filter(|node| is_empty(model, *node));
     filling.extend(empty.map(|node| id_of(model, node)));
     let short = model.takers().filter(|node| is_short(model, *node));
@@ -148,7 +151,12 @@ fn take_bytes(model: &mut Model<'_>, to: usize, totals: Totals) {
         let exact = surplus.min(lacks).saturating_add(share / SLACK_DIVISOR);
         let within = held[..end].partition_point(|partition| model.bytes_of(*partition) <= exact);
         let first = held[..within].partition_point(|partition| model.bytes_of(*partition) < ideal);
-        let least = (share / 10_000).max(1);
+        // A donor that gave one tiny replica after the other would keep its bytes and lose its replicas.
+        let least = match model.nodes[from].replicas > model.share(from, totals.replicas) {
+            true => share / 10_000,
+            false => ideal / 4,
+        };
+        let least = least.max(1);
         let smaller = held[..first]
             .iter()
             .rev()

@@ -39,6 +39,8 @@ pub(super) struct Load<'a> {
     /// The bytes that leave its disk when their copies are complete.
     pub(super) outgoing: u64,
     pub(super) is_receiving: bool,
+    /// The use of its disk up to which any further copy may fill it, in percent.
+    pub(super) ceiling: u64,
 }
 
 impl Load<'_> {
@@ -103,6 +105,7 @@ impl<'a> Model<'a> {
                 incoming: 0,
                 outgoing: 0,
                 is_receiving: false,
+                ceiling: 100,
             }
         };
         let mut nodes: Vec<Load<'a>> = cluster.nodes.iter().map(load).collect();
@@ -261,7 +264,10 @@ impl<'a> Model<'a> {
             .bytes_of(partition)
             .saturating_add(self.growth(partition));
         (load.node.disk).map_or(0, |disk| {
-            disk.excess(load.incoming.saturating_add(more), percent)
+            disk.excess(
+                load.incoming.saturating_add(more),
+                percent.min(load.ceiling),
+            )
         })
     }
 

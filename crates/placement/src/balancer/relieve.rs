@@ -15,6 +15,7 @@ const DELETION_TIME: Duration = Duration::from_secs(5);
 
 pub(super) fn plan(model: &mut Model<'_>, timers: &Timers, relieving: &mut BTreeSet<BrokerId>) {
     let limit = model.settings.disk_limit_percent;
+    let (goal, mut due) = (limit.saturating_sub(RELIEF_POINTS), Vec::new());
     for node in 0..model.nodes.len() {
         let load = &model.nodes[node];
         let id = load.node.id;
@@ -23,7 +24,7 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &Timers, relieving: &mut BTree
             continue;
         };
         let above = |percent| disk.excess(0, percent).saturating_sub(load.outgoing);
-        let excess = above(limit.saturating_sub(RELIEF_POINTS));
+        let excess = above(goal);
         if above(limit) > 0 {
             relieving.insert(id);
         } else if excess == 0 {
@@ -31,9 +32,14 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &Timers, relieving: &mut BTree
         }
         let gave = timers.gave.get(&id);
         let is_deleting = gave.is_some_and(|at| model.now.saturating_sub(*at) < DELETION_TIME);
-        if relieving.contains(&id) && !is_deleting {
-            relieve(model, node, excess);
+        if relieving.contains(&id) {
+            // Two such disks would otherwise pass a replica back and forth.
+            model.nodes[node].ceiling = goal;
+            due.extend((!is_deleting).then_some((node, excess)));
         }
+    }
+    for (node, excess) in due {
+        relieve(model, node, excess);
     }
 }
 

@@ -1,10 +1,12 @@
 //! Moves leaders off the nodes that serve much more than their share of the clients' traffic.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
-use rivven_core_types::MoveReason;
+use rivven_core_types::{BrokerId, MoveReason};
 
 use super::Obstacle;
+use super::fill::is_short_without;
 use super::model::{Freedom, Model, traffic_of};
 use super::timers::Timers;
 
@@ -17,7 +19,7 @@ const COOL_DIVISOR: u64 = 10;
 /// A move must lower the higher traffic of its two nodes by the share divided by this.
 const GAIN_DIVISOR: u64 = 50;
 
-pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers) {
+pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &BTreeSet<BrokerId>) {
     let total = model.total(|load| load.traffic);
     let hot_above = |model: &Model<'_>, node| {
         let share = model.share(node, total);
@@ -56,6 +58,7 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers) {
             _ if led
                 .iter()
                 .any(|partition| model.freedom[*partition] == Freedom::Resting) => {}
+            _ if filling.contains(&id) => {}
             _ => shed(model, node, &led, total, move_replica),
         }
     }
@@ -107,6 +110,11 @@ fn move_leader(model: &mut Model<'_>, partition: usize, from: usize, gain: u64) 
 
 fn move_replica(model: &mut Model<'_>, partition: usize, from: usize, gain: u64) {
     if !model.search() {
+        return;
+    }
+    // Filling would bring a replica back.
+    let total = model.total(|load| load.bytes);
+    if is_short_without(model, from, model.bytes_of(partition), total) {
         return;
     }
     let candidates = model

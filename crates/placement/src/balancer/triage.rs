@@ -124,7 +124,8 @@ impl Triage {
             }
             let flaps = (patient.falls.len() >= FLAPS).then_some(Ailment::Flapping);
             let symptom = suspects.get(&node.id).copied().or(flaps);
-            if patient.suspect(now, symptom) && 2 * (slow + 1) < up.len() {
+            // A node that flaps may never be up for long enough to be watched.
+            if (patient.suspect(now, symptom) || flaps.is_some()) && 2 * (slow + 1) < up.len() {
                 patient.admit(now, symptom);
                 slow += 1;
             }

@@ -1,9 +1,11 @@
 //! Random clusters come to rest, and no move breaks a rule on the way.
 
-use proptest::prelude::*;
 use rivven_core_types::Rng;
 
 use super::*;
+
+/// Seeds in which two goals have undone each other.
+const ONCE_OSCILLATED: [u64; 3] = [491, 659, 8_919_061_197_047_565_530];
 
 fn random(seed: u64) -> World {
     let mut rng = Rng::new(seed);
@@ -37,24 +39,31 @@ fn random(seed: u64) -> World {
     w
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-    #[test]
-    fn every_cluster_comes_to_rest_without_filling_a_disk(seed in any::<u64>()) {
-        let mut w = random(seed);
-        for _ in 0..400 {
-            let before = w.copied.len();
-            w.run(Duration::ZERO);
-            w.now += 10 * SECOND;
-            let steps = w.copied[before..].to_vec();
-            for step in &steps {
-                let (used, capacity) = (w.bytes(step.to.get()), w.node(step.to.get()).disk.unwrap().capacity);
-                prop_assert!(used * 100 <= capacity * 90, "{step:?}");
-            }
+fn comes_to_rest(seed: u64) {
+    println!("seed {seed}");
+    let mut w = random(seed);
+    for _ in 0..400 {
+        let before = w.copied.len();
+        w.run(Duration::ZERO);
+        w.now += 10 * SECOND;
+        let steps = w.copied[before..].to_vec();
+        for step in &steps {
+            let used = w.bytes(step.to.get());
+            let capacity = w.node(step.to.get()).disk.unwrap().capacity;
+            assert!(used * 100 <= capacity * 90, "{step:?}");
         }
-        for partition in &w.cluster.partitions {
-            prop_assert_eq!(BTreeSet::from_iter(&partition.replicas).len(), 3);
-        }
-        w.assert_at_rest(20 * MINUTE);
     }
+    for partition in &w.cluster.partitions {
+        assert_eq!(BTreeSet::from_iter(&partition.replicas).len(), 3);
+    }
+    w.assert_at_rest(20 * MINUTE);
+}
+
+/// `BALANCER_SEEDS` runs more seeds.
+#[test]
+fn every_cluster_comes_to_rest_without_filling_a_disk() {
+    let count = std::env::var("BALANCER_SEEDS").map_or(200, |count| count.parse().unwrap());
+    let fails = |seed: &u64| std::panic::catch_unwind(|| comes_to_rest(*seed)).is_err();
+    let seeds = ONCE_OSCILLATED.into_iter().chain(0..count);
+    assert_eq!(Vec::from_iter(seeds.filter(fails)), []);
 }

@@ -130,3 +130,20 @@ fn a_process_that_keeps_losing_its_session_flaps_but_one_that_restarts_does_not(
         assert_eq!(ward.after(20), []);
     }
 }
+
+#[test]
+fn a_process_that_is_up_only_for_moments_flaps() {
+    let mut ward = Ward::new(3);
+    let mut slow = Vec::new();
+    for _ in 0..4 {
+        ward.vitals[0].is_up = true;
+        ward.now += SECOND;
+        slow = Vec::from_iter(
+            ward.triage
+                .judge(ward.now, &ward.vitals, &Settings::default()),
+        );
+        ward.vitals[0].is_up = false;
+        ward.after(2);
+    }
+    assert_eq!(slow, [(b(1), Ailment::Flapping)]);
+}
