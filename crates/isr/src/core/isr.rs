@@ -115,10 +115,16 @@ impl PartitionReplica {
 
     /// Whether `broker` is kept out of the ISR, because it is slow and the min ISR holds without it.
     pub(crate) fn avoids(&self, broker: BrokerId) -> bool {
-        self.slow
-            .as_ref()
-            .is_some_and(|slow| slow.contains(&broker))
+        matches!(&self.role, Role::Leader(leader) if leader.remotes.is_slow(broker))
             && !self.is_under_min_isr()
+    }
+
+    /// Tells a leader which brokers are slow. A new leader epoch forgets them.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn set_slow(&mut self, slow: &[BrokerId]) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.remotes.set_slow(slow);
+        }
     }
 
     /// Proposes `broker` for the ISR if it has every committed record. All conditions are evaluated

@@ -170,8 +170,6 @@ pub struct PartitionReplica {
     /// Whether a transaction coordinator ends this log's transactions. Without a coordinator,
     /// transactional and control batches are written and deleted like any other batch.
     pub(crate) has_authority: bool,
-    /// The brokers that the controller has demoted as slow, if there are any.
-    pub(crate) slow: Option<Arc<[BrokerId]>>,
     pub(crate) delay: Delay,
     /// Whether the last flush failed for lack of a file descriptor. The next flush then starts only
     /// after a pause.
@@ -229,7 +227,6 @@ impl PartitionReplica {
             standalone: false,
             is_compacted: false,
             has_authority: false,
-            slow: None,
             delay: Delay::None,
             is_flush_delayed: false,
         }

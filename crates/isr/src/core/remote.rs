@@ -121,14 +121,17 @@ impl Remote {
 }
 
 /// The followers of one partition, sorted by id. This is a slice because a leader keeps one per
-/// partition, and a map would be mostly unused capacity.
+/// partition, and a map would be mostly unused capacity. The flag says whether the controller has
+/// demoted the broker as slow; here it takes no space.
 #[derive(Debug, Clone)]
-pub(crate) struct Remotes(Box<[(BrokerId, Remote)]>);
+pub(crate) struct Remotes(Box<[(BrokerId, bool, Remote)]>);
 
 impl Remotes {
     pub(crate) fn new(remotes: impl Iterator<Item = (BrokerId, Remote)>) -> Self {
-        let mut remotes: Vec<_> = remotes.collect();
-        remotes.sort_unstable_by_key(|(broker, _)| *broker);
+        let mut remotes: Vec<_> = remotes
+            .map(|(broker, remote)| (broker, false, remote))
+            .collect();
+        remotes.sort_unstable_by_key(|(broker, ..)| *broker);
         Self(remotes.into_boxed_slice())
     }
 
@@ -140,12 +143,27 @@ impl Remotes {
         self.iter_mut().find(|(b, _)| *b == broker).map(|(_, r)| r)
     }
 
+    #[cfg(feature = "tokio")]
+    pub(crate) fn set_slow(&mut self, slow: &[BrokerId]) {
+        for (broker, is_slow, _) in &mut self.0 {
+            *is_slow = slow.contains(broker);
+        }
+    }
+
+    pub(crate) fn is_slow(&self, broker: BrokerId) -> bool {
+        self.0
+            .iter()
+            .any(|(b, is_slow, _)| *b == broker && *is_slow)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (BrokerId, &Remote)> {
-        self.0.iter().map(|(broker, remote)| (*broker, remote))
+        self.0.iter().map(|(broker, _, remote)| (*broker, remote))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (BrokerId, &mut Remote)> {
-        self.0.iter_mut().map(|(broker, remote)| (*broker, remote))
+        self.0
+            .iter_mut()
+            .map(|(broker, _, remote)| (*broker, remote))
     }
 }
 

@@ -152,9 +152,7 @@ impl Replicas {
         let Replica { core, log, .. } = replica;
         let before = catch_up::Offsets::of(core, &**log);
         core.has_authority = self.context.mailbox.has_authority.load(Ordering::Acquire);
-        if core.slow != self.slow {
-            core.slow.clone_from(&self.slow);
-        }
+        core.set_slow(self.slow.as_deref().unwrap_or_default());
         let mut outputs = std::mem::take(&mut self.outputs);
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
         catch_up::record(&*self.context.logs, self.context.me, replica, before);

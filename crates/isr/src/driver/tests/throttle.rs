@@ -301,3 +301,65 @@ async fn kip_73_a_throttle_with_a_list_slows_only_the_listed_partitions() {
         assert!(joined.is_ok(), "broker {id}, {general:?}");
     }
 }
+
+/// Lets broker 3 reach the others for longer than it needs to catch up.
+async fn reconnect(cluster: &Cluster) {
+    let _was = cluster.net.0.lock().unwrap().isolated.remove(&broker(3));
+    // sleep-ok: on paused time, to show that nothing happens.
+    tokio::time::sleep(5 * SOON).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_held_copy_fetches_nothing_and_then_keeps_the_rate_of_copies() {
+    let (cluster, in_sync) = one_behind(&config(), BATCHES).await;
+    let (third, copy) = (cluster.node(3), cluster.partition);
+    third.set_copies([copy].into(), None);
+    reconnect(&cluster).await;
+    assert_eq!(third.status(copy).unwrap().log_end, at(0));
+    assert!(write(&cluster, in_sync, 1).await < SOON);
+
+    let mut throttle = ReplicaThrottle::new(RATE);
+    throttle.add_partition(copy);
+    third.set_copies([].into(), Some(throttle));
+    let (took, slowest) = catch_up(&cluster, in_sync).await;
+    // A quota delays the fetches after the one that overdraws it.
+    let throttled = BATCHES * BATCH_BYTES - config().fetch_partition_max_bytes;
+    let due = Duration::from_secs_f64(throttled as f64 / RATE as f64);
+    assert!(took.abs_diff(due) <= due / 10, "{took:?} for {due:?}");
+    assert!(slowest < SOON, "{slowest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_broker_catches_up_but_joins_only_once_it_is_restored() {
+    let (cluster, in_sync) = one_behind(&config(), FEW).await;
+    let leader = cluster.node(1);
+    leader.set_slow_brokers(&[broker(3)]);
+    cluster.apply(broker(1)).await;
+    reconnect(&cluster).await;
+    let [led, copied] = [1, 3].map(|id| cluster.node(id).status(cluster.partition).unwrap());
+    assert_eq!((led.isr.len(), copied.log_end), (2, led.log_end));
+
+    leader.set_slow_brokers(&[]);
+    cluster.apply(broker(1)).await;
+    assert!(catch_up(&cluster, in_sync).await.0 < SOON);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_traffic_of_clients_is_counted() {
+    let cluster = Cluster::start(Durability::Replicated, 2).await;
+    let [leader, follower] = [1, 2].map(|id| cluster.node(id));
+    assert_eq!(
+        (leader.take_traffic(), follower.take_traffic()),
+        (vec![], vec![])
+    );
+    write(&cluster, cluster.partition, BATCH_BYTES).await;
+    let [(id, traffic)] = leader.take_traffic()[..] else {
+        panic!("one partition has had traffic");
+    };
+    let size = leader.status(id).unwrap().size_bytes;
+    assert_eq!((traffic.bytes_in, traffic.bytes_out), (size, 0));
+    assert_eq!(
+        (leader.take_traffic(), follower.take_traffic()),
+        (vec![], vec![])
+    );
+}
