@@ -156,7 +156,7 @@ impl ConfigKey {
                 return found.or_else(topic_default).ok_or_else(|| {
                     format!(
                         "{} is unknown, or cannot be changed at run time; only the replication \
-                         throttles and the defaults of topics and share groups can",
+                         throttles, the balancer's settings and the defaults of topics and share groups can",
                         quoted(name)
                     )
                 });

@@ -77,7 +77,8 @@ fn configs_need_level_4() {
 #[test]
 fn every_default_can_be_set_and_changes_no_value() {
     let mut c = cluster(4);
-    let defaults = ConfigKey::TOPIC.iter();
+    let level = c.state().level();
+    let defaults = ConfigKey::TOPIC.iter().filter(|key| key.level() <= level);
     let defaults: Vec<_> = defaults
         .filter_map(|key| Some((key.name(), key.default_value()?)))
         .collect();

@@ -320,7 +320,7 @@ fn resignation(cluster: &Cluster) -> Option<Command> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::formed(1, 7);
+    let mut cluster = super::levels::formed(1, 11);
     for broker in 1..=4 {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
