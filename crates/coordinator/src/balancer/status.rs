@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rivven_core_types::{Ailment, BrokerId, MonoTime, MoveReason, PartitionId};
-use rivven_metadata::ClusterState;
+use rivven_metadata::{ClusterState, MetadataLevel};
 use serde::{Deserialize, Serialize};
 
 use super::wording;
@@ -181,20 +181,28 @@ pub(super) fn of(node: &ClusterCoordinator) -> BalancerStatus {
     crate::metrics::BALANCER_BYTES_LEFT
         .get()
         .set(status.bytes_left as f64);
-    let seconds = |(to, left): (BrokerId, u64)| {
+    let rate = |to: &BrokerId| {
         let report = state
-            .broker(to)
+            .broker(*to)
             .and_then(|broker| loads.of_node(now, broker));
         let measured = report
             .map(|report| report.copy_rate)
             .filter(|rate| *rate > 0);
-        left.div_ceil(measured.unwrap_or(options.throttled_rate).max(1))
+        measured.unwrap_or(options.throttled_rate).max(1)
     };
-    status.seconds_left = flowing.into_iter().map(seconds).max();
+    let slowest = flowing
+        .iter()
+        .map(|(to, left)| left.div_ceil(rate(to)))
+        .max();
+    // The limits on concurrent moves may let only some of the targets copy at a time.
+    let at_once = flowing.keys().take(status.running_count.max(1)).map(rate);
+    let in_turn = (flowing.values().sum::<u64>()).div_ceil(at_once.fold(1, u64::saturating_add));
+    status.seconds_left = slowest.map(|slowest| slowest.max(in_turn));
 
     let slow = loads
         .slow
         .iter()
+        .filter(|(broker, _)| state.is_active(**broker))
         .take(MAX_LISTED)
         .map(|(broker, ailment)| SlowNode {
             node: names.node(*broker),
@@ -209,6 +217,16 @@ pub(super) fn of(node: &ClusterCoordinator) -> BalancerStatus {
     status.waits = held
         .chain(obstacles.map(|obstacle| wording::obstacle(names, obstacle)))
         .collect();
+    if state.level() < MetadataLevel::ELEVENTH {
+        let message = "The balancer is off until all nodes are upgraded.".to_owned();
+        (status.waits).push(BalancerWait::new(
+            "upgrading",
+            Vec::new(),
+            message,
+            false,
+            None,
+        ));
+    }
     status.waits.sort_by_key(|wait| !wait.is_stuck);
     status.waits.truncate(MAX_LISTED);
     status
@@ -280,7 +298,7 @@ pub(super) fn symptom(
         ),
         _ => ("it keeps losing its session".to_owned(), None),
     };
-    match time {
+    match time.filter(|time| *time >= state.balancer_options().slow_latency / 4) {
         Some(time) => format!("{what} (lately {} ms)", time.as_millis()),
         None => what,
     }

@@ -88,7 +88,8 @@ fn neighbors(state: &ClusterState, own: BrokerId) -> Vec<&BrokerRecord> {
 async fn ping(node: &ClusterCoordinator, peer: &BrokerRecord, deadline: Duration) -> Duration {
     let request = RpcRequest {
         kind: RpcKind::PEER_PING,
-        lane: Lane::Bulk,
+        // Behind records, a ping would make a healthy node look slow whenever its link is busy.
+        lane: Lane::Rpc,
         meta: Bytes::new(),
         body: Bytes::new(),
         deadline,

@@ -91,7 +91,7 @@ pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
                 .collect();
             let message = format!(
                 "Nothing is repaired, because more than a third of the nodes or a whole rack is down ({}). \
-                 The network is the likely cause.",
+                 The network is the likely cause. If the nodes are lost for good, drain them.",
                 nodes.join(", ")
             );
             BalancerWait::new("outage", nodes, message, false, None)
@@ -135,7 +135,7 @@ pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
         Obstacle::Pinned { example } => {
             let example = names.partition(&example);
             let message = format!(
-                "{example} is not repaired, because it is pinned or an operator is moving it."
+                "Pinned partitions and those that an operator is moving are not repaired, such as {example}."
             );
             wait("pinned", None, true, message)
         }

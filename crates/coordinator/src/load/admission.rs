@@ -13,8 +13,9 @@ use super::messages::{Progress, Usage};
 use crate::raft::state_watch::StateWatch;
 use crate::sync::lock;
 
-/// The time over which the rate of the copies is smoothed.
-const SMOOTHING: Duration = Duration::from_secs(5);
+/// The rate of the copies is their mean over at most this time, and is unknown for a tenth of it. A
+/// throttled copy gains in steps.
+const RATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// A copy that has started goes on until the disk is headed above this, in percent. The node stops
 /// taking records at 95 % at the earliest.
@@ -57,8 +58,8 @@ pub(crate) struct Decided {
     pub(crate) halvings: u32,
     /// When the copies were last checked, and the bytes that each had left.
     left: Option<(MonoTime, BTreeMap<PartitionId, u64>)>,
-    /// The smoothed bytes per second by which they gain.
-    rate: u64,
+    /// The bytes by which copies have lately gained on their leaders, and in which time.
+    gained: (u64, Duration),
 }
 
 impl Copies {
@@ -95,10 +96,15 @@ impl Copies {
         replication.set_copies(held, automatic().next().map(|_| throttle));
     }
 
-    /// How far the copies are, and by how many bytes per second they gain.
+    /// How far the copies are, and by how many bytes per second they gain; 0 if that is unknown.
     pub(crate) fn progress(&self) -> (Vec<Progress>, u64) {
         let decided = lock(&self.0);
-        (decided.progress.clone(), decided.rate)
+        let (bytes, time) = decided.gained;
+        let rate = u128::from(bytes) * 1_000 / time.as_millis().max(1);
+        let rate = u64::try_from(rate)
+            .ok()
+            .filter(|_| time >= RATE_WINDOW / 10);
+        (decided.progress.clone(), rate.unwrap_or(0))
     }
 }
 
@@ -155,11 +161,13 @@ impl Decided {
                 was.saturating_sub(left.get(id).copied().unwrap_or(0))
             };
             let gained = before.iter().map(gain).fold(0, u64::saturating_add);
-            let millis = u64::try_from(now.since(*at).as_millis())
-                .unwrap_or(u64::MAX)
-                .max(1);
-            let latest = gained.saturating_mul(1_000) / millis;
-            self.rate = super::reports::smoothed(self.rate, latest, now.since(*at), SMOOTHING);
+            self.gained = (
+                self.gained.0.saturating_add(gained),
+                self.gained.1 + now.since(*at),
+            );
+            if self.gained.1 > RATE_WINDOW {
+                self.gained = (self.gained.0 / 2, self.gained.1 / 2);
+            }
         }
         self.left = Some((now, left));
     }

@@ -49,7 +49,7 @@ pub(crate) struct Loads {
 }
 
 /// Moves `old` towards `new`, by the share that `elapsed` has of `elapsed` and `period` together.
-pub(crate) fn smoothed(old: u64, new: u64, elapsed: Duration, period: Duration) -> u64 {
+fn smoothed(old: u64, new: u64, elapsed: Duration, period: Duration) -> u64 {
     let (elapsed, period) = (elapsed.as_millis(), period.as_millis().max(1));
     let mixed = (u128::from(old) * period + u128::from(new) * elapsed) / (period + elapsed);
     u64::try_from(mixed).unwrap_or(u64::MAX)
