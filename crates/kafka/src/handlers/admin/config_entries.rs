@@ -1,7 +1,9 @@
 //! The configs of each kind of resource as clients see them, with the source of each value.
 
 use kafka_protocol::protocol::StrBytes;
-use rivven_coordinator::metadata::{ConfigKey, ConfigResource, ConfigStore, ConfigType, Configs};
+use rivven_coordinator::metadata::{
+    ConfigKey, ConfigResource, ConfigStore, ConfigType, Configs, MetadataLevel,
+};
 use rivven_core_types::BrokerId;
 use tracing::level_filters::LevelFilter;
 
@@ -118,7 +120,12 @@ pub(super) fn of_topic(
             ],
         )
     };
-    ConfigKey::TOPIC.iter().filter_map(describe).collect()
+    // Tools write back all that they have read, and a cluster refuses a later key during an upgrade.
+    let is_listed = |key: &&ConfigKey| {
+        key.level() <= MetadataLevel::FOURTH || overrides.get(key.name()).is_some()
+    };
+    let keys = ConfigKey::TOPIC.iter().filter(is_listed);
+    keys.filter_map(describe).collect()
 }
 
 /// The cluster defaults that are set.
