@@ -72,6 +72,7 @@ pub(super) enum Command {
     RecoverQuorum(recover::RecoverArgs),
     /// Print a completion script for a shell
     #[command(after_help = "Examples:
+  mkdir -p ~/.local/share/bash-completion/completions ~/.config/fish/completions
   rivven-node completions bash > ~/.local/share/bash-completion/completions/rivven-node
   rivven-node completions fish > ~/.config/fish/completions/rivven-node.fish")]
     Completions {
@@ -122,7 +123,11 @@ fn completions(shell: Shell, console: Console) {
     // The generator panics if it cannot write, so it gets a buffer and not a pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), NAME, &mut script);
-    let script = String::from_utf8_lossy(&script);
+    let mut script = String::from_utf8_lossy(&script).into_owned();
+    if shell == Shell::Bash {
+        // The generator spells a hyphen in a name in two ways, so that its cases would never match.
+        script = script.replace("__subcmd__", "__");
+    }
     let value = serde_json::json!({"shell": shell.to_string(), "script": script});
-    console.print(&value, || script.to_string());
+    console.print(&value, || script.clone());
 }

@@ -100,7 +100,19 @@ fn bad_input_to_an_offline_command_has_status_2_and_leaves_nothing_behind() {
     assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     let made = run("certs --out d --cluster c --node a --json").json();
     assert_eq!(made["written"].as_array().unwrap().len(), 5);
-    assert!(run("completions bash").out.contains("--accept-loss"));
+    std::fs::write(dir.path().join("script"), run("completions bash").out).unwrap();
+    for (words, completed) in [
+        ("topic cre", "create"),
+        ("cluster remove-node --acc", "--accept-loss"),
+    ] {
+        let press_tab = format!(
+            "source ./script; COMP_WORDS=(rivven-node {words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); \
+             _rivven__node rivven-node ${{COMP_WORDS[-1]}} ${{COMP_WORDS[-2]}}; echo -n ${{COMPREPLY[@]}}"
+        );
+        let mut bash = Command::new("bash");
+        let output = bash.current_dir(&dir).args(["-c", &press_tab]).output();
+        assert_eq!(output.unwrap().stdout, completed.as_bytes());
+    }
 }
 
 #[test]
