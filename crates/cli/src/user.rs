@@ -309,10 +309,11 @@ fn credentials(args: &CredentialsArgs, console: Console) -> Result<(), Failure> 
         let value = json!({"name": name, "file": out.to_string_lossy()});
         console.print(&value, || format!("{} is up to date", out.display()));
         return Ok(());
-    } else if args.update {
-        // Writing the new file reports an old one that is still there.
-        drop(std::fs::remove_file(out));
     }
+    let write = match args.update {
+        true => new_password::replace_private,
+        false => new_password::write_private,
+    };
     let mechanisms = args.password.mechanisms(ScramMechanism::VARIANTS);
     let salt = |mechanism: &ScramMechanism| {
         let credential = scram::credential(*mechanism, password.expose(), password.iterations);
@@ -323,7 +324,7 @@ fn credentials(args: &CredentialsArgs, console: Console) -> Result<(), Failure> 
     };
     let salted: Result<Vec<_>, Failure> = mechanisms.iter().map(salt).collect();
     salted
-        .and_then(|salted| new_password::write_private(out, &admin_user::render(name, &salted)))
+        .and_then(|salted| write(out, &admin_user::render(name, &salted)))
         .inspect_err(|_| password.discard())?;
     let done = format!("Wrote the credentials of {name} to {}", out.display());
     password.print(

@@ -162,6 +162,18 @@ pub(super) fn check_is_new(path: &Path) -> Result<(), Failure> {
     }
 }
 
+/// Like [`write_private`], but the file may exist. It stays as it is if the write fails.
+pub(super) fn replace_private(path: &Path, text: &str) -> Result<(), Failure> {
+    let new = path.with_extension("rivven-new");
+    // An interrupted run may have left it.
+    drop(std::fs::remove_file(&new));
+    write_private(&new, text)?;
+    std::fs::rename(&new, path).map_err(|error| {
+        drop(std::fs::remove_file(&new));
+        Failure::Failed(format!("cannot replace {}: {error}", path.display()))
+    })
+}
+
 /// Writes a new file that only its owner can read.
 pub(super) fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
     check_is_new(path)?;
