@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use hyper::StatusCode;
 use rivven_health::model::{BalancerMove, BalancerStatus};
 use serde_json::json;
 
-use super::admin_client::AdminArgs;
+use super::admin_client::{AdminArgs, AdminError};
 use super::console::{Console, counted, table};
 use super::failure::Failure;
 
@@ -48,7 +49,7 @@ pub(super) fn run(args: &BalancerArgs, console: Console) -> Result<(), Failure> 
     let client = args.admin.client()?;
     let target = match args.action {
         Action::Status => {
-            let status: BalancerStatus = client.get_json("/balancer")?;
+            let status: BalancerStatus = client.get_json("/balancer").map_err(explain)?;
             console.print(&status, || text(&status));
             return Ok(());
         }
@@ -58,9 +59,21 @@ pub(super) fn run(args: &BalancerArgs, console: Console) -> Result<(), Failure> 
         Action::Pause => "pause?paused=true",
         Action::Resume => "pause?paused=false",
     };
-    let text = client.post(&format!("/balancer/{target}"))?;
+    let text = client
+        .post(&format!("/balancer/{target}"))
+        .map_err(explain)?;
     console.print(&json!({"message": text.trim_end()}), || text.clone());
     Ok(())
+}
+
+fn explain(error: AdminError) -> Failure {
+    match error {
+        AdminError::Refused {
+            status: StatusCode::NOT_FOUND,
+            ..
+        } => Failure::Failed("that node runs a version that has no balancer".to_owned()),
+        error => error.into(),
+    }
 }
 
 /// One line about all moves, if there are any.

@@ -12,6 +12,9 @@ use super::failure::Failure;
 use super::kafka_client::{Client, KafkaArgs, all_topics};
 use super::spelling::closest;
 
+/// Its default depends on whether the cluster was upgraded.
+const BALANCER_MODE: &str = "balancer.mode";
+
 /// Maximum number of topics whose configs one request asks for.
 const TOPICS_AT_ONCE: usize = 500;
 
@@ -160,6 +163,7 @@ fn list(client: &mut Client, console: Console) -> Result<(), Failure> {
             let source = match (value, key.built_in) {
                 (Some(_), _) => "cluster",
                 (None, Some(_)) => "built-in",
+                (None, None) if key.name == BALANCER_MODE => "see `rivven-node balancer`",
                 (None, None) => "node",
             };
             let value = readable(key.name, value.or(key.built_in));
@@ -261,6 +265,9 @@ impl Change<'_> {
     fn lines(&self) -> String {
         let shown = |value: Option<&str>| match value {
             Some(_) => readable(self.name, value),
+            None if self.name == BALANCER_MODE => {
+                "the default; see `rivven-node balancer`".to_owned()
+            }
             None => "the nodes' own setting".to_owned(),
         };
         let mut text = format!(

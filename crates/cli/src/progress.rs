@@ -363,6 +363,7 @@ mod tests {
         let plan = Plan {
             moves: vec![IgnoredAny; 9],
             shortages: Vec::new(),
+            lacks_space: Vec::new(),
         };
         for (work, rebalancing, left) in [
             (Work::Drain("a".into()), true, 7),

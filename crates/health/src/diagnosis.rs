@@ -101,7 +101,7 @@ pub(super) struct NodeFacts {
     pub(super) is_voter: bool,
     /// The state of the broker; `None` until it has registered.
     pub(super) broker: Option<FencedState>,
-    /// Whether a drain has moved all replicas away.
+    /// Whether a drain or a repair has moved all replicas away.
     pub(super) is_drained: bool,
     pub(super) client_address: Option<String>,
     pub(super) rack: Option<String>,

@@ -367,8 +367,10 @@ fn facts(peer: Peer, state: &ClusterState, raft: &RaftStatus) -> NodeFacts {
         address: peer.address.to_string(),
         contact: peer.contact,
         broker: broker.map(|broker| broker.state),
-        is_drained: broker
-            .is_some_and(|b| state.is_draining(b.id) && state.replica_count(b.id) == 0),
+        is_drained: broker.is_some_and(|b| {
+            let has_lost_all = state.is_draining(b.id) || state.filling().any(|id| id == b.id);
+            has_lost_all && state.replica_count(b.id) == 0
+        }),
         client_address: broker.map(|broker| broker.info.client_addr.to_string()),
         rack: broker.and_then(|b| b.info.rack.as_ref().map(ToString::to_string)),
     }

@@ -277,7 +277,7 @@ fn totals(overview: &Overview) -> String {
         text += &format!("Balancer: {}\n", wait.message);
     }
     if let Some(summary) = balancer.and_then(crate::balancer::summary) {
-        text += &format!("Moving: {summary}; see `rivven-node balancer`\n");
+        text += &format!("Balancer: {summary}; see `rivven-node balancer`\n");
     } else if overview.moves.count > 0 || overview.moves.rebalancing {
         let moving = counted(overview.moves.count, "partition");
         text += &format!("Moving {moving}; see `rivven-node placement`\n");

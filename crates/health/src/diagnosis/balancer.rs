@@ -12,7 +12,7 @@ pub(super) fn slow_nodes<'a>(facts: &Facts<'a>) -> impl Iterator<Item = Root<'a>
         let part = match slow.ailment.as_str() {
             "disk" => "disk",
             "cpu" => "CPU load and limits",
-            _ => "network",
+            _ => "network and the CPU load",
         };
         let (effect, advice) = match slow.is_demoted {
             true => (

@@ -60,7 +60,7 @@ pub(super) fn availability(facts: &Facts<'_>, node: &NodeFacts) -> Option<Findin
     };
     let action = match cause {
         Cause::NodeDown if node.is_drained => format!(
-            "{name} is drained. Remove it with `rivven-node cluster remove-node {name}`, or start it again."
+            "{name} has no replicas left. Remove it with `rivven-node cluster remove-node {name}`, or start it again."
         ),
         _ => action,
     };

@@ -341,6 +341,7 @@ causes! {
     /// All of the last in-sync replicas have returned with shortened or missing logs. The longest log wins even if it
     /// is empty, so committed records may be lost. The notice lasts for a day.
     UncleanRecovery = "unclean_recovery", [
+        "After a restore of all nodes the notice is expected, and each partition has what its backups held.",
         "Check the partition against the producers' data.",
         "To find the other partitions, search the controller's log for `recovered from the longest log left`. Each \
          such line has the topic, the new leader, and the partition as `<topic uuid>-<index>`. \

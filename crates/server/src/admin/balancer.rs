@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
-use rivven_cluster::coordinator::Balancing;
+use rivven_cluster::coordinator::{Balancing, CoordinatorError};
 use rivven_cluster::metadata::{ConfigChange, ConfigResource, MetadataLevel};
+use rivven_cluster::types::RpcError;
 
 use super::Admin;
 use super::names::Names;
@@ -19,7 +20,13 @@ const DEADLINE: Duration = Duration::from_secs(4);
 pub(super) async fn show(State(admin): State<Admin>) -> Reply {
     let status = Balancing::of(&admin.coordinator).status(DEADLINE).await;
     json(&status.map_err(|error| {
-        let text = format!("the controller has not told the balancer's status: {error}");
+        let text = match error {
+            CoordinatorError::Rpc(RpcError::UnknownKind { .. }) => {
+                "the controller runs a version that has no balancer; finish the upgrade".to_owned()
+            }
+            CoordinatorError::NotYet => "this node knows no controller; try again".to_owned(),
+            error => format!("the controller has not responded: {error}"),
+        };
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?)
 }

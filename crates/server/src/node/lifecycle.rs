@@ -53,7 +53,8 @@ pub(super) async fn leave(
     let (name, dir) = (&node.config().node.name, &node.config().data_dir);
     let outcome = match set_aside(dir, &node.incarnation().to_string()) {
         Ok(new) => format!(
-            "Its data directory is now {}. Start it again, and it joins as a new member",
+            "Its data directory is now {}, which you may delete unless you need its records. \
+             Start the node again, and it joins as a new member",
             new.display()
         ),
         Err(error) => format!("It cannot rename {} to rejoin: {error}", dir.display()),
