@@ -44,17 +44,24 @@ impl<'a> Balancing<'a> {
     /// nothing, so it may be cancelled.
     ///
     /// # Errors
-    /// [`CoordinatorError::NotYet`] if no controller is known. [`CoordinatorError::Rpc`] if it does
+    /// [`CoordinatorError::NotYet`] if no controller has a quorum. [`CoordinatorError::Rpc`] if it does
     /// not respond within `deadline`, or runs a version before 0.1.6.
     pub async fn status(&self, deadline: Duration) -> Result<BalancerStatus, CoordinatorError> {
         let context = self.0.context();
         let (controller, _) =
             (context.rafts.metadata().leader()).ok_or(CoordinatorError::NotYet)?;
         if controller == *context.name() {
-            return Ok(status::of(self.0));
+            let status = is_in_charge(self.0).then(|| status::of(self.0));
+            return status.ok_or(CoordinatorError::NotYet);
         }
         Ok(call(self.0, &controller, &Request::Status, deadline).await?)
     }
+}
+
+/// A controller that is cut off from its voters knows nothing of what its successor does.
+fn is_in_charge(node: &ClusterCoordinator) -> bool {
+    let raft = node.context().rafts.metadata();
+    raft.is_followed(node.config().session.timeout)
 }
 
 async fn call<T: serde::de::DeserializeOwned>(
@@ -79,6 +86,7 @@ pub(crate) fn handle(
     let response = match crate::messages::decode(meta)? {
         Request::Sizes(partitions) => crate::messages::response(&copies::sizes(node, &partitions)),
         _ if !is_controller => Err(RpcError::Refused("not the controller".to_owned())),
+        Request::Status if !is_in_charge(node) => Err(RpcError::Refused("no quorum".to_owned())),
         Request::Status => crate::messages::response(&status::of(node)),
         Request::Report(report) => {
             lock(&node.inner.balancer.loads).record(
