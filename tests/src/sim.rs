@@ -7,7 +7,7 @@
 //!
 //! [`SimCluster`] is the cluster for a test with its own scenario. [`run_swarm`] runs one seed:
 //! clients, faults drawn from the seed, recovery, and a check of every invariant. [`run_restores`]
-//! runs one seed of backups and restores.
+//! runs one seed of backups and restores, and [`run_healing`] one of the balancer.
 //!
 //! Each folder imports only from those above it:
 //!
@@ -19,10 +19,12 @@
 //! | `clients` | producers, consumers, group members, transactions, an administrator and an operator |
 //! | `faults` | the fault schedule and each kind of fault |
 //! | `restores` | the scenario of backups and restores, with its own clients and checks |
+//! | `healing` | the scenarios in which the cluster repairs and balances itself |
 
 mod checks;
 mod clients;
 mod faults;
+mod healing;
 mod restores;
 mod shrink;
 mod state;
@@ -32,6 +34,7 @@ mod world;
 pub use checks::isolation::CommittedRead;
 pub use faults::conditions::fault_names;
 pub use faults::operational::timestamps::Timestamps;
+pub use healing::run_healing;
 pub use restores::run_restores;
 pub use shrink::{Shrunk, shrink};
 pub use state::context::Violation;

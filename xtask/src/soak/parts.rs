@@ -47,7 +47,7 @@ pub(super) struct Part {
 }
 
 /// In each lane, the parts that cannot be shortened come first.
-pub(super) const PARTS: [Part; 23] = [
+pub(super) const PARTS: [Part; 24] = [
     Part {
         name: "endurance",
         about: "45 minutes of ordinary operation on real processes; fails on loss and on leaks",
@@ -201,6 +201,13 @@ pub(super) const PARTS: [Part; 23] = [
         lane: Lane::Seeds,
         minutes: 0,
         run: seeds::restores,
+    },
+    Part {
+        name: "healing",
+        about: "200 fresh seeds of the simulated cluster that repairs and balances itself",
+        lane: Lane::Seeds,
+        minutes: 0,
+        run: seeds::healing,
     },
     Part {
         name: "boundaries",

@@ -78,6 +78,14 @@ pub(super) fn restores(options: Options) -> Result<Report, Failure> {
     })
 }
 
+pub(super) fn healing(options: Options) -> Result<Report, Failure> {
+    let sim = Simulator::build()?;
+    Budget::start(options.minutes).repeat(200 / BLOCK, |round, report| {
+        let seeds = (options.seed + round * BLOCK, BLOCK);
+        play(&sim, seeds, "--healing", report)
+    })
+}
+
 pub(super) fn coverage(options: Options) -> Result<Report, Failure> {
     type Step = fn(&Simulator, &mut Report) -> Result<(), Failure>;
     let steps: [Step; 4] = [

@@ -1,6 +1,8 @@
 //! The command line.
 
-use rivven_tests::sim::{SwarmOptions, SwarmReport, fault_names, run_restores, run_swarm};
+use rivven_tests::sim::{
+    SwarmOptions, SwarmReport, fault_names, run_healing, run_restores, run_swarm,
+};
 
 /// Runs seeds of a simulated cluster of three whole nodes
 ///
@@ -74,6 +76,13 @@ pub(crate) struct Arguments {
         "queues", "distance", "faults", "calm", "boundaries",
     ])]
     pub(crate) restores: bool,
+    /// Five nodes repair and balance themselves. The seeds take turns among 14 scenarios, and
+    /// ignore --secs
+    #[arg(long, conflicts_with_all = [
+        "only", "dense", "marks", "planted", "members", "moves", "compaction", "transactions",
+        "queues", "distance", "faults", "calm", "boundaries", "restores",
+    ])]
+    pub(crate) healing: bool,
     /// Injects these kinds of faults instead of those that a seed draws
     #[arg(long, value_name = "A,B", value_delimiter = ',', action = clap::ArgAction::Set)]
     #[arg(value_parser = clap::builder::PossibleValuesParser::new(fault_names()))]
@@ -109,6 +118,9 @@ impl Arguments {
         if self.restores {
             return run_restores(seed, options.story);
         }
+        if self.healing {
+            return run_healing(seed, options.story);
+        }
         if !self.boundaries {
             return run_swarm(seed, options);
         }
@@ -122,10 +134,18 @@ impl Arguments {
         })
     }
 
+    /// Whether the seeds have their own workload and faults.
+    pub(crate) const fn has_scenario(&self) -> bool {
+        self.restores || self.healing
+    }
+
     /// The arguments, other than the seed, that repeat a run.
     pub(crate) fn for_replay(&self) -> String {
         if self.restores {
             return "--restores".to_owned();
+        }
+        if self.healing {
+            return "--healing".to_owned();
         }
         let modes = [
             (self.boundaries, " --boundaries"),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rivven_core_types::test_util::median;
 use rivven_core_types::{PLANTED_BUGS, PlantedBug, plant};
-use rivven_tests::sim::run_swarm;
+use rivven_tests::sim::{run_healing, run_swarm};
 
 use crate::arguments::Arguments;
 use crate::suites::suite_of;
@@ -159,6 +159,10 @@ fn play(bug: PlantedBug, seed: u64, arguments: &Arguments) -> Result<Option<Stri
     // for in a simulation of detectors only.
     if is_swim(bug) {
         return Ok(rivven_swim::sim::swarm(seed).broken);
+    }
+    if bug.name.starts_with("balancer.") {
+        let report = run_healing(seed, false).map_err(|e| e.to_string())?;
+        return Ok(report.violation.map(|v| v.invariant.to_owned()));
     }
     let mut options = arguments.options.clone();
     options.queues = bug.name.starts_with("share-groups.");

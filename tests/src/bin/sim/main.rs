@@ -136,7 +136,7 @@ fn replay(arguments: &Arguments) -> Result<bool, String> {
         println!("{n:>8} {what}");
     }
     print_report(&report, started.elapsed().as_millis());
-    if report.violation.is_none() || arguments.boundaries || arguments.restores {
+    if report.violation.is_none() || arguments.boundaries || arguments.has_scenario() {
         return Ok(report.violation.is_none());
     }
     let shrunk = shrink(&report, &arguments.options).map_err(|e| e.to_string())?;

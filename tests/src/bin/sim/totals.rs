@@ -32,7 +32,7 @@ pub(crate) struct Totals {
 impl Totals {
     pub(crate) fn add(&mut self, arguments: &Arguments, report: &SwarmReport, wall: Duration) {
         self.seeds += 1;
-        if !arguments.restores && !report.is_dense() {
+        if !arguments.has_scenario() && !report.is_dense() {
             self.thin.push(report.seed);
         }
         self.simulated_millis += report.simulated_millis;

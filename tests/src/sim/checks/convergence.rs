@@ -44,8 +44,18 @@ pub(crate) fn check(ctx: &RunContext) -> Result<(), Broken> {
         let of =
             |invariant| move |detail| (invariant, format!("node {}: {detail}", node.number + 1));
         check_serving(node, &disk).map_err(of("no node is fenced or waiting"))?;
-        check_placement(node).map_err(of("no reassignment or drain is left"))?;
         check_swim(node, &running).map_err(of("SWIM sees every member alive"))?;
+    }
+    check_leftovers(ctx)
+}
+
+/// The part of [`check`] that also holds while a lost node is still a member.
+pub(crate) fn check_leftovers(ctx: &RunContext) -> Result<(), Broken> {
+    for node in &ctx.running() {
+        let disk = ctx.cluster().nodes[node.number].disk.clone();
+        let of =
+            |invariant| move |detail| (invariant, format!("node {}: {detail}", node.number + 1));
+        check_placement(node).map_err(of("no reassignment or drain is left"))?;
         check_directories(node, &disk).map_err(of("a disk holds only its own logs"))?;
         check_files(node, &disk).map_err(of("deleted data leaves the disk"))?;
     }

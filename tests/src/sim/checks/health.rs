@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use rivven_core_types::{Durability, Offset, PartitionId};
 use rivven_isr::ReplicaRole;
@@ -24,6 +25,21 @@ pub(crate) fn is_healthy(ctx: &RunContext) -> bool {
     });
     let first = states.next();
     all && active && states.all(|state| Some(state) == first)
+}
+
+/// How long a node stays demoted after it has been slow for the fifth time in a row.
+pub(crate) const LONGEST_DEMOTION: Duration = Duration::from_secs(15 << 4);
+
+/// Whether no node knows of a demoted one.
+pub(crate) fn has_no_slow_node(ctx: &RunContext) -> bool {
+    let mut running = ctx.running().into_iter();
+    running.all(|node| {
+        node.coordinator
+            .cluster_state()
+            .slow_brokers()
+            .next()
+            .is_none()
+    })
 }
 
 /// Whether every partition has a leader and all of its replicas in the ISR.

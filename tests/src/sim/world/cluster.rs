@@ -60,6 +60,7 @@ pub struct SimNode {
     pub lost_power_in_change: bool,
     /// Whether it is a member of the cluster, or is joining.
     pub in_service: bool,
+    pub(crate) rack: Option<&'static str>,
     /// The size of its disk, whichever copy of the data is on it.
     disk_bytes: Option<u64>,
     starting: bool,
@@ -79,6 +80,7 @@ impl SimNode {
             instance: 0,
             lost_power_in_change: false,
             in_service: false,
+            rack: None,
             disk_bytes: None,
             starting: false,
             threads: Arc::new(DiskThreads::new(Arc::clone(&pace), scope.clone())),
@@ -495,6 +497,7 @@ impl SimCluster {
             placement: rivven_coordinator::placement::PlacementConfig::default(),
             move_limits: rivven_coordinator::placement::Limits::default(),
         };
+        config.node.rack = self.nodes[n].rack.map(str::parse).transpose()?;
         if let Some(distance) = &self.network.distance {
             distance.configure(&mut config);
         }
