@@ -5,6 +5,7 @@
 //! Each partition has one idempotent producer, and a record's content follows from its offset. The
 //! checks therefore need no history, and their memory does not grow with the run.
 
+mod balancer;
 mod growth;
 mod ledger;
 mod librdkafka;

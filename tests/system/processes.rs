@@ -1,6 +1,7 @@
 //! What the real binary does with bad input: each is a clear error and an exit status, none a panic.
 
 mod addresses;
+mod balancer;
 mod cloned;
 mod data_dir;
 mod dead_broker;

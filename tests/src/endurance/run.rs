@@ -103,6 +103,8 @@ impl Run {
             wait::pause(SETTLE.max(ROUND.saturating_sub(began.elapsed()))).await;
             rounds.check().map_err(during)?;
             rounds.cluster.check_no_panic().map_err(during)?;
+            let is_still = super::balancer::check_is_still(rounds.cluster.nodes());
+            is_still.await.map_err(during)?;
             let sample = Sample::take(self.started.elapsed(), rounds.cluster.nodes(), witness)?;
             let (records, usage) = (rounds.verified(), sample.describe());
             let progress = format!("round {round}: {played}; {records} records; {usage}");

@@ -159,6 +159,15 @@ async fn write_keys(client: &KafkaClient) -> Result<CompactedLog, Failure> {
 /// The level rises by itself. The old topic is then compacted, and keeps each key's latest record.
 async fn compacts_after_the_raise(cluster: &mut ProcessCluster, mut log: CompactedLog) {
     reaches_level(cluster, LevelRange::SUPPORTED.max).await;
+    let advises = wait::until("the balancer only advises", LIMIT, async || {
+        let status = http::get(cluster.node(0).ports.admin, "/balancer")
+            .await?
+            .body;
+        let mode = serde_json::from_str(&status).map(|s: serde_json::Value| s["mode"].clone());
+        let is_advise = mode.is_ok_and(|mode| mode == "advise");
+        is_advise.then_some(()).ok_or_else(|| Failure::new(status))
+    });
+    pass(cluster, advises.await);
     let client = KafkaClient::new(cluster.bootstrap());
     let created = client.create_topic_with("compacted", 1, 3, &[COMPACT], LIMIT);
     pass(cluster, created.await);
