@@ -46,9 +46,11 @@ pub(crate) const COMMAND: Command = Command {
         --connections N   Connections of each flood (default 5000)\n\
         \nThe bench scale needs Python 3.11; docs/internals/scalability.md describes it.\n\
         The bench queues needs what kafka needs. It takes --systems, --turns (2), --seconds (5), --warm-up (120) and --dir.\n\
+        The bench healing needs what kafka needs, and a C compiler. It takes --parts (moves, slow-disk),\n\
+        --systems (rivven, kafka-fsync, kafka), --seconds (20), --throttle (10MiB) and --dir.\n\
         The bench install takes --only build|speed, --turns (6), --seconds (2) and --dir. It also compares\n\
         with the node of `cargo xtask dist`, or with RIVVEN_NODE.\n\
-        For all five, KAFKA_LOAD names another binary of the native client.",
+        For all six, KAFKA_LOAD names another binary of the native client.",
     passes_on: false,
     run,
 };
@@ -89,7 +91,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 15] = [
+const BENCHES: [Bench; 16] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -190,6 +192,13 @@ const BENCHES: [Bench; 15] = [
         about: "a hundred node processes: forming, idle cost, many partitions, and the loss of a rack",
         subject: "rivven-bench",
         target: Target::Module("scale_bench"),
+        peer: Peer::None,
+    },
+    Bench {
+        name: "healing",
+        about: "real nodes under a load lose one, gain one, and have a slow disk, the last beside Kafka",
+        subject: "rivven-bench",
+        target: Target::Module("healing_bench"),
         peer: Peer::None,
     },
     Bench {

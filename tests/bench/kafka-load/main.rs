@@ -44,6 +44,7 @@ Commands and their keys:
             depth=1  A closed loop with this many batches in flight per partition
             rate     Records per second, instead of the closed loop
             producers=1  Each has its own connections, and the whole depth or rate
+            leaders_move=false  Retries the writes that a former leader refuses
             retained_records  A topic with more is written beyond `seconds`, until its start moves
   tail      groups=3  As produce with a rate, while that many groups read and commit every record
   first     As produce, but writes one batch to each partition of a new topic
@@ -63,7 +64,8 @@ Commands and their keys:
 Every command takes ca_file for TLS, and user and password_file for SCRAM-SHA-512.
 ";
 const TOPIC_CONFIGS: [&str; 3] = ["durability", "retention.bytes", "segment.bytes"];
-const KEYS: [&str; 21] = [
+const KEYS: [&str; 22] = [
+    "leaders_move",
     "members",
     "strict",
     "partitions",
@@ -179,6 +181,7 @@ impl<'a> Settings<'a> {
             time: self.time(3.0)?,
             max_records: self.get("max_records")?.unwrap_or(u64::MAX),
             failover: false,
+            leaders_move: self.get("leaders_move")?.unwrap_or(false),
         })
     }
 

@@ -59,6 +59,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) max_records: u64,
     /// Expects the only leader to fail, and ends when another broker has acknowledged a write.
     pub(crate) failover: bool,
+    /// Retries the writes that a former leader refuses.
+    pub(crate) leaders_move: bool,
 }
 
 /// Writes until the plan ends or `stop` is set, and checks the result against the end offsets.
@@ -424,7 +426,8 @@ impl<'a> Producer<'a> {
                 if code == 0 {
                     self.acknowledgers.insert(broker);
                     self.acknowledge(partition, &writes, offset, now)?;
-                } else if RETRIABLE.contains(&code) && self.may_retry() {
+                } else if RETRIABLE.contains(&code) && (self.plan.leaders_move || self.may_retry())
+                {
                     self.retry(partition, writes);
                 } else {
                     let topic = self.plan.topic;

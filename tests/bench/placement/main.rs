@@ -10,6 +10,8 @@
     reason = "a bench prints, and stops at the first thing that is wrong"
 )]
 
+mod balancer;
+
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::hint::black_box;
@@ -443,8 +445,8 @@ fn movement(count: usize, partitions: u32) {
 #[derive(clap::Parser)]
 #[command(args_override_self = true)]
 struct Options {
-    /// Only this part [default: assign and plan]
-    #[arg(value_parser = ["assign", "plan", "time"])]
+    /// Only this part [default: all but time]
+    #[arg(value_parser = ["assign", "plan", "balancer", "time"])]
     part: Option<String>,
     /// Has no effect: this benchmark always runs its baselines, if it has any
     #[arg(long)]
@@ -478,5 +480,8 @@ fn main() {
     }
     if wanted("plan") {
         growth();
+    }
+    if wanted("balancer") {
+        balancer::run();
     }
 }

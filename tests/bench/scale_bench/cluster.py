@@ -27,6 +27,8 @@ def rack(node: int) -> int:
 
 
 class Nodes(RivvenBrokers):
+    HAS_RACKS = True
+
     def __init__(self, folder: Path, program: Path, count: int, preset: str = "lan") -> None:
         super().__init__(folder, program)
         self.nodes = tuple(range(1, count + 1))
@@ -42,9 +44,9 @@ class Nodes(RivvenBrokers):
         (self.folder / "secret").write_text(secrets.token_hex(32))
         seeds = json.dumps([f"{HOST}:{self._peer_ports[node]}" for node in NODES])
         for node in self.nodes:
+            place = f"\n  rack: rack-{rack(node)}" if self.HAS_RACKS else ""
             self._file(node).write_text(f"""cluster:
-  node_id: node-{node}
-  rack: rack-{rack(node)}
+  node_id: node-{node}{place}
   preset: {self._preset}
   data_dir: data-{node}
   client_addr: {self.address(node)}
@@ -78,13 +80,16 @@ class Nodes(RivvenBrokers):
         for node in nodes:
             self.kill(node)
 
-    def admin(self, node: int, path: str) -> Any:
+    def admin_text(self, node: int, path: str) -> str:
         connection = HTTPConnection(HOST, self._admin_ports[node], timeout=30)
         try:
             connection.request("GET", path)
-            return json.load(connection.getresponse())
+            return connection.getresponse().read().decode()
         finally:
             connection.close()
+
+    def admin(self, node: int, path: str) -> Any:
+        return json.loads(self.admin_text(node, path))
 
     def status(self) -> Any:
         return self.admin(min(self._running), "/status")
