@@ -1,4 +1,4 @@
-# docs/operate/deployment.md explains the tasks. values.schema.json refuses unknown keys.
+# docs/operate/deployment.md explains the tasks. values.schema.json refuses unknown keys, except below `config`.
 
 image:
   # Required: the name under which you pushed the image, without a tag.
@@ -40,6 +40,7 @@ persistence:
   storageClass: ""
 
 # A node sizes its buffers by the memory limit. A CPU limit would delay its heartbeats.
+# If you lower the limit, lower the request too.
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
