@@ -100,7 +100,7 @@ rpc_kinds! {
     /// A node reports its load to the controller, or asks for the balancer's status or for the
     /// sizes of logs that it is to copy.
     BALANCER = 0x030F, "balancer";
-    /// A node measures the round trip to a peer over the connection that carries records.
+    /// A node measures the round trip to a peer.
     PEER_PING = 0x0310, "peer_ping";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
