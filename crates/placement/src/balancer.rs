@@ -111,7 +111,7 @@ impl Balancer {
         self.relieving.retain(is_known);
 
         repair::cancel(&mut model, &self.timers);
-        repair::plan(&mut model, &self.timers, &mut self.filling);
+        repair::plan(&mut model, &mut self.timers, &mut self.filling);
         if cluster
             .partitions
             .iter()

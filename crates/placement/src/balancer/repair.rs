@@ -10,7 +10,8 @@ use super::model::{Freedom, HARD_LIMIT_PERCENT, Model};
 use super::timers::Timers;
 use super::{Cancellation, Condition, Obstacle};
 
-/// How long a copy waits for a target that is down, unless the repair delay is shorter.
+/// How long a copy waits for a target that is down, and a repair after an outage, unless the repair
+/// delay is shorter.
 const TARGET_PATIENCE: Duration = Duration::from_secs(60);
 
 /// How far a target may be headed above the hard limit before its copies are cancelled, in points.
@@ -57,7 +58,7 @@ pub(super) fn cancel(model: &mut Model<'_>, timers: &Timers) {
 }
 
 /// Plans the repairs. A node that loses replicas this way is added to `filling`, since it may return.
-pub(super) fn plan(model: &mut Model<'_>, timers: &Timers, filling: &mut BTreeSet<BrokerId>) {
+pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &mut BTreeSet<BrokerId>) {
     let is_down = |node: &usize| {
         let load = &model.nodes[*node];
         load.node.condition == Condition::Down && !load.held.is_empty()
@@ -66,14 +67,21 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &Timers, filling: &mut BTreeSe
     if is_outage(model, down.len()) {
         let down = down.iter().map(|node| model.nodes[*node].node.id).collect();
         model.proposal.obstacles.push(Obstacle::Outage { down });
+        timers.outage = Some(model.now);
         return;
     }
+    // After an outage the nodes return one by one, and the last one is not lost.
+    let patience = TARGET_PATIENCE.min(model.settings.repair_delay);
+    let grace = (timers.outage).map_or(Duration::ZERO, |at| {
+        (at + patience).saturating_sub(model.now)
+    });
     let mut lost = Vec::new();
     for node in down {
         let load = &model.nodes[node];
         match timers
             .down
             .left(load.node.id, model.now, model.settings.repair_delay)
+            .map(|left| left.max(grace))
         {
             Some(Duration::ZERO) => {
                 lost.extend(load.held.iter().map(|partition| (*partition, node)))

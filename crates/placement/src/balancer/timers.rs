@@ -40,6 +40,8 @@ pub(super) struct Timers {
     /// The nodes that lack much of their share.
     pub(super) short: Since,
     pub(super) hot: Since,
+    /// When an outage was last seen.
+    pub(super) outage: Option<Duration>,
     /// When each node was last seen to give a replica away.
     pub(super) gave: BTreeMap<BrokerId, Duration>,
     /// When each resting partition was last seen to move.

@@ -171,3 +171,15 @@ fn a_drain_takes_another_target_or_waits() {
         (1, vec![])
     );
 }
+
+#[test]
+fn the_last_node_to_return_from_an_outage_gets_a_minute() {
+    let mut w = World::new(5, 5, [MIB; 10]);
+    w.set_up(1, false);
+    w.set_up(3, false);
+    w.assert_at_rest(60 * MINUTE);
+    w.set_up(1, true);
+    w.assert_at_rest(50 * SECOND);
+    w.run(MINUTE);
+    assert!(!w.copied.is_empty());
+}
