@@ -7,6 +7,7 @@
 
 use rivven_core_types::MonoTime;
 
+use super::api::load::Meter;
 use super::command::Command;
 use context::ShardContext;
 use maintenance::{Retention, ScrubCursor};
@@ -55,6 +56,10 @@ impl Shard {
 
     fn now(&self) -> MonoTime {
         self.replicas.context().now()
+    }
+
+    fn meter(&self) -> &Meter {
+        &self.replicas.context().mailbox.meter
     }
 
     /// Executes one batch of commands from the queue. Returns `false` once the shard has shut down.

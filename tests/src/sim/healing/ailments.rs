@@ -13,9 +13,8 @@ use super::run::{NODES, Run, SPARE, any_of, shuffled, up_to};
 use super::watch::nothing_has_moved;
 use crate::sim::state::context::RunContext;
 
-/// How soon a node with a slow disk must be out of the way. Here appends take as long as syncs, so the
-/// node times a sync only half of the time. `cargo xtask bench healing` has the 10 s for slow syncs.
-const DISK_LIMIT: Duration = Duration::from_secs(20);
+/// How soon a node with a slow disk must be out of the way.
+const DISK_LIMIT: Duration = Duration::from_secs(10);
 /// The same for bad links. A lost message shows only after its timeout.
 const LINK_LIMIT: Duration = Duration::from_secs(30);
 /// The longest write once a slow node is out of the way. A link takes up to 20 ms each way.

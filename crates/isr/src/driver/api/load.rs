@@ -12,6 +12,8 @@ pub struct Waits {
     /// For a sync that a topic's durability requires, including one that has not ended. `None` if
     /// there was none. The syncs are sampled, one at a time.
     pub sync: Option<Duration>,
+    /// For other work on the disk that holds up appends, including such work that has not ended.
+    pub append: Duration,
     /// For an in-sync follower to confirm an append.
     pub follower: Duration,
 }
@@ -37,6 +39,8 @@ struct Measured {
     waits: Waits,
     /// When the sync began that is being timed.
     sync_began: Option<MonoTime>,
+    /// When the shard began a round that may block.
+    round_began: Option<MonoTime>,
 }
 
 impl Meter {
@@ -80,10 +84,21 @@ impl Meter {
         Some(SyncTimer(Arc::clone(self), Arc::clone(clock)))
     }
 
+    pub(crate) fn begin_round(&self, now: MonoTime) {
+        self.0.lock().unpoisoned().round_began = Some(now);
+    }
+
+    pub(crate) fn end_round(&self, now: MonoTime) {
+        let mut measured = self.0.lock().unpoisoned();
+        let took = now.since(measured.round_began.take().unwrap_or(now));
+        measured.waits.append = measured.waits.append.max(took);
+    }
+
     pub(crate) fn take_waits(&self, now: MonoTime) -> Waits {
         let mut measured = self.0.lock().unpoisoned();
         let mut waits = std::mem::take(&mut measured.waits);
         waits.sync = waits.sync.max(measured.sync_began.map(|at| now.since(at)));
+        waits.append = (waits.append).max(now.since(measured.round_began.unwrap_or(now)));
         waits
     }
 }

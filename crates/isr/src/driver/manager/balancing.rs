@@ -34,6 +34,7 @@ impl ReplicationManager {
         let each = self.inner.mailboxes.iter().map(|m| m.meter.take_waits(now));
         each.fold(Waits::default(), |longest, waits| Waits {
             sync: longest.sync.max(waits.sync),
+            append: longest.append.max(waits.append),
             follower: longest.follower.max(waits.follower),
         })
     }

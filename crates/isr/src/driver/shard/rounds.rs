@@ -82,6 +82,11 @@ async fn run_rounds(
     let mut was_slow = false;
     while queue.recv_many(&mut round, MAX_ROUND).await > 0 {
         let (continues, took) = if was_slow || shard.may_block(&round) {
+            // Opening or removing many logs takes long even on a fast disk.
+            let is_metered = !round.iter().any(opens_or_removes_logs);
+            if is_metered {
+                shard.meter().begin_round(shard.now());
+            }
             let (back, finished) = oneshot::channel();
             let blocking = BlockingRound { shard, round, back };
             // If the thread is unavailable, run the round here.
@@ -92,6 +97,9 @@ async fn run_rounds(
                 return;
             };
             (shard, round) = (finished.shard, finished.round);
+            if is_metered {
+                shard.meter().end_round(shard.now());
+            }
             (finished.continues, finished.took)
         } else {
             run_timed(&mut shard, &mut round)
@@ -101,6 +109,13 @@ async fn run_rounds(
         }
         was_slow = took > SLOW_ROUND;
     }
+}
+
+const fn opens_or_removes_logs(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Apply { .. } | Command::OpenLogs { .. } | Command::Remove { .. }
+    )
 }
 
 /// Runs a round. Returns whether the shard continues, and how long the round took.
