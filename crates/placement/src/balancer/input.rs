@@ -100,8 +100,10 @@ impl Disk {
 
     /// The bytes that would be above `percent` of the capacity with `more` bytes in use.
     pub fn excess(self, more: u64, percent: u64) -> u64 {
-        let limit = u128::from(self.capacity) * u128::from(percent) / 100;
-        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+        // Dividing 128 bits would be most of the time of a plan for full disks.
+        let (hundreds, rest) = (self.capacity / 100, self.capacity % 100);
+        let limit =
+            (hundreds.saturating_mul(percent)).saturating_add(rest.saturating_mul(percent) / 100);
         self.used.saturating_add(more).saturating_sub(limit)
     }
 }

@@ -48,6 +48,15 @@ impl Load<'_> {
     pub(super) fn takes(&self) -> bool {
         self.node.condition == Condition::Up && self.node.weight > 0
     }
+
+    /// The bytes that it lacks to take `more` and stay within `percent` of its disk.
+    fn missing(&self, more: u64, percent: u64) -> u64 {
+        let (more, percent) = (
+            self.incoming.saturating_add(more),
+            percent.min(self.ceiling),
+        );
+        (self.node.disk).map_or(0, |disk| disk.excess(more, percent))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -259,16 +268,12 @@ impl<'a> Model<'a> {
 
     /// The bytes that `node` lacks to take a partition and stay within `percent` of its disk.
     pub(super) fn missing(&self, partition: usize, node: usize, percent: u64) -> u64 {
-        let load = &self.nodes[node];
-        let more = self
-            .bytes_of(partition)
-            .saturating_add(self.growth(partition));
-        (load.node.disk).map_or(0, |disk| {
-            disk.excess(
-                load.incoming.saturating_add(more),
-                percent.min(load.ceiling),
-            )
-        })
+        self.nodes[node].missing(self.needed(partition), percent)
+    }
+
+    /// The bytes that a partition has when its copy ends.
+    fn needed(&self, partition: usize) -> u64 {
+        (self.bytes_of(partition)).saturating_add(self.growth(partition))
     }
 
     /// The number of racks of a partition's replicas.
@@ -330,7 +335,7 @@ impl<'a> Model<'a> {
     ) -> Option<usize> {
         // A large replica goes by the nodes' bytes, and a small one by their counts.
         let size = self.bytes_of(partition) as f64;
-        let unit = self.mean_bytes.max(1) as f64;
+        let (unit, needed) = (self.mean_bytes.max(1) as f64, self.needed(partition));
         let mut best: Option<(bool, bool, f64, usize)> = None;
         for (to, load) in self
             .nodes
@@ -341,12 +346,16 @@ impl<'a> Model<'a> {
             let by_bytes = (load.bytes as f64 + size / 2.0) * size / (unit * unit);
             let cost = (by_bytes + load.replicas as f64 + 0.5) / f64::from(load.node.weight);
             let cannot_win = best.is_some_and(|best| (false, false, cost, to) >= best);
-            if cannot_win || !self.may_take(partition, from, to) || !is_wanted(to) {
+            if cannot_win
+                || load.missing(needed, percent) > 0
+                || !self.may_take(partition, from, to)
+                || !is_wanted(to)
+            {
                 continue;
             }
-            let is_tight = self.missing(partition, to, self.settings.disk_limit_percent) > 0;
+            let is_tight = load.missing(needed, self.settings.disk_limit_percent) > 0;
             let rank = (is_tight, self.shares_rack(partition, from, to), cost, to);
-            if best.is_none_or(|best| rank < best) && self.missing(partition, to, percent) == 0 {
+            if best.is_none_or(|best| rank < best) {
                 best = Some(rank);
             }
         }
@@ -366,11 +375,12 @@ impl<'a> Model<'a> {
         }
         let found = self.best_target(partition, from, percent, |_| true);
         if found.is_none() {
+            let needed = self.needed(partition);
             let allowed = self
                 .takers()
                 .filter(|to| self.may_take(partition, from, *to));
             match allowed
-                .map(|to| (self.missing(partition, to, percent), to))
+                .map(|to| (self.nodes[to].missing(needed, percent), to))
                 .min()
             {
                 Some((missing, to)) => self.wait_for_space(partition, reason, to, missing),
