@@ -157,6 +157,6 @@ pub(super) fn sizes(node: &ClusterCoordinator, ids: &[PartitionId]) -> Sizes {
     };
     Sizes {
         usages: ids.iter().take(MAX_COPIES).map(usage).collect(),
-        followers_lag: measured.follower_wait >= slow,
+        followers_lag: measured.followers_lag(slow),
     }
 }

@@ -36,10 +36,15 @@ async fn sample(node: &ClusterCoordinator) {
             .replicas()
             .manager()
             .map(|manager| manager.take_waits());
+        let (waits, state) = (waits.unwrap_or_default(), node.cluster_state());
+        // A fast round is no sample, or an idle node would set the standard for those that sync.
+        let append =
+            Some(waits.append).filter(|wait| *wait >= state.balancer_options().slow_latency);
         let mut measured = lock(&node.inner.balancer.measurements);
         measured.cpu_waits.add(now, Some(cpu_wait));
-        measured.syncs.add(now, waits.and_then(|waits| waits.sync));
-        measured.follower_wait = waits.unwrap_or_default().follower;
+        measured.syncs.add(now, waits.sync.max(append));
+        let is_copying = state.reassignments().next().is_some();
+        measured.waited_for_follower(now, waits.follower, is_copying);
     }
 }
 

@@ -168,6 +168,22 @@ impl Event {
     }
 }
 
+/// Records that a copy which is no longer running has joined its ISR, if it has.
+pub(crate) fn note_end(state: &ClusterState, copy: &Transfer) {
+    let partition = state.partition(&copy.partition);
+    let has_joined = partition.is_some_and(|partition| partition.isr.contains(&copy.to));
+    if let (Some(reason), true) = (copy.reason, has_joined) {
+        let names = Names(state);
+        let event = Event {
+            operation: "finish_move",
+            cause: reason.name(),
+            resource: format!("Partition:{}", names.partition(&copy.partition)),
+            detail: format!("to {}, {}", names.node(copy.to), purpose(reason)),
+        };
+        event.emit();
+    }
+}
+
 /// Proposes the action as the controller. After a failure, the next round plans from the new state.
 pub(crate) async fn commit(
     raft: &RaftHandle,

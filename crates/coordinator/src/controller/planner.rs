@@ -2,7 +2,7 @@
 
 mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use rivven_metadata::{
 use rivven_placement::balancer::{self, Balancer, Cancellation, Cluster, Proposal, Step, Transfer};
 use rivven_placement::{Move, Phase};
 
-use super::actions::Action;
+use super::actions::{self, Action};
 use super::layout::Sizes;
 use super::layout::paced;
 use crate::config::CoordinatorConfig;
@@ -48,6 +48,8 @@ pub(crate) struct Planner {
     balancer: Option<Balancer>,
     /// The last plan, if it found nothing to do, and until when it holds.
     idle: Option<(Occasion, MonoTime)>,
+    /// The copies that ran or were proposed in the last round.
+    copies: Vec<Transfer>,
 }
 
 impl Planner {
@@ -57,18 +59,20 @@ impl Planner {
             config,
             balancer: None,
             idle: None,
+            copies: Vec::new(),
         }
     }
 
     /// Forgets the timers, because another controller may have seen what this one has not.
     pub(crate) fn reset(&mut self) {
         (self.balancer, self.idle) = (None, None);
+        self.copies.clear();
     }
 
     /// Whether [`Self::round`] has anything to look at.
     pub(crate) fn is_due(&mut self, now: MonoTime, state: &ClusterState) -> bool {
         // Even with the mode `off`, a hopeless copy of a drain is cancelled.
-        if state.reassignments().next().is_some() {
+        if state.reassignments().next().is_some() || !self.copies.is_empty() {
             return true;
         }
         if state.balancer_options().mode == BalancerMode::Off || state.broker_count() < 2 {
@@ -85,6 +89,16 @@ impl Planner {
         view::cluster(state, &reports, sizes, now)
     }
 
+    fn note_ends(&mut self, state: &ClusterState, running: &[Transfer]) {
+        let key = |copy: &Transfer| (copy.partition, copy.to);
+        let keys: BTreeSet<_> = running.iter().map(key).collect();
+        for copy in std::mem::replace(&mut self.copies, running.to_vec()) {
+            if !keys.contains(&key(&copy)) {
+                actions::note_end(state, &copy);
+            }
+        }
+    }
+
     /// Plans, and returns what to commit. That takes time in a large cluster.
     pub(crate) fn round(
         &mut self,
@@ -93,6 +107,7 @@ impl Planner {
         sizes: &Sizes,
     ) -> Vec<Action> {
         let (options, cluster) = (state.balancer_options(), self.view(now, state, sizes));
+        self.note_ends(state, &cluster.transfers);
         let balancer = (self.balancer).get_or_insert_with(|| Balancer::resuming(state.filling()));
         let mut proposal =
             balancer.plan(now.since_origin(), &cluster, &settings(&self.config, state));
@@ -104,6 +119,9 @@ impl Planner {
                 balancer.note_started(now.since_origin(), step);
                 actions.extend(start(state, step));
             }
+            let copy =
+                |s: &Step| Transfer::new(s.partition, Some(s.from), s.to, Some(s.reason), s.bytes);
+            self.copies.extend(proposal.start.iter().map(copy));
             actions.extend(marks(state, balancer));
         } else if options.mode == BalancerMode::Off {
             proposal = Proposal::default();

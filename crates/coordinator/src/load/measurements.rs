@@ -13,6 +13,8 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 /// need more than pings and waits for a CPU do.
 const SYNC_SAMPLES: usize = 6;
 const OTHER_SAMPLES: usize = 4;
+/// A shorter wait for a follower is not worth a slower repair.
+const MIN_LAG: Duration = Duration::from_millis(20);
 
 /// The latest samples of one time.
 #[derive(Debug, Default)]
@@ -46,7 +48,9 @@ pub(crate) struct Measurements {
     /// By peer and registration, so that a new process starts without samples.
     pub(crate) pings: BTreeMap<(BrokerId, NodeEpoch), Recent>,
     /// The latest longest wait for an in-sync follower.
-    pub(crate) follower_wait: Duration,
+    follower_wait: Duration,
+    /// Those waits from the last time in which no replica moved.
+    normal_follower_waits: Recent,
     /// The bytes per second that clients write to the led partitions that have traffic.
     pub(crate) rates_in: BTreeMap<PartitionId, u64>,
 }
@@ -58,6 +62,20 @@ impl Measurements {
 
     pub(crate) fn cpu_wait(&self) -> Option<Duration> {
         self.cpu_waits.reached_by(OTHER_SAMPLES)
+    }
+
+    pub(crate) fn waited_for_follower(&mut self, now: MonoTime, wait: Duration, is_copying: bool) {
+        self.follower_wait = wait;
+        if !is_copying {
+            let sample = Some(wait).filter(|wait| !wait.is_zero());
+            self.normal_follower_waits.add(now, sample);
+        }
+    }
+
+    /// Whether in-sync followers take twice as long as they do without copies, or `limit`.
+    pub(crate) fn followers_lag(&self, limit: Duration) -> bool {
+        let normal = self.normal_follower_waits.reached_by(SAMPLES / 2);
+        self.follower_wait >= normal.map_or(limit, |normal| (2 * normal).max(MIN_LAG).min(limit))
     }
 
     pub(crate) fn round_trips(&self) -> Vec<(BrokerId, Duration)> {
@@ -93,5 +111,26 @@ mod tests {
         assert_eq!(add(2, &[500, 1_000]), Some(500));
         assert_eq!(add(3, &[1; 7]), Some(1));
         assert_eq!(add(64, &[]), None);
+    }
+
+    #[test]
+    fn followers_lag_at_twice_their_wait_without_copies() {
+        let lags = |normal: u64, during: u64| {
+            let (mut measured, now) = (Measurements::default(), MonoTime::default());
+            for (millis, is_copying) in [(normal, false), (during, true)] {
+                for _ in 0..SAMPLES {
+                    measured.waited_for_follower(now, Duration::from_millis(millis), is_copying);
+                }
+            }
+            measured.followers_lag(Duration::from_millis(150))
+        };
+        assert_eq!([lags(30, 59), lags(30, 60)], [false, true]);
+        assert_eq!([lags(1, 19), lags(1, 20)], [false, true]);
+        assert_eq!([lags(100, 149), lags(100, 150)], [false, true]);
+        assert_eq!(
+            [lags(0, 149), lags(0, 150)],
+            [false, true],
+            "no writes before"
+        );
     }
 }
