@@ -2,6 +2,7 @@
 //! the controller plans from it.
 
 pub(crate) mod admission;
+mod backoff;
 pub(crate) mod measurements;
 pub(crate) mod messages;
 pub(crate) mod reports;

@@ -100,7 +100,13 @@ def measure(
         native = Native(client, cluster.bootstrap)
         fill(cluster, native, throttle)
         steady.write(native, steady.WARM_UP_SECONDS)
-        normal_ms = steady.p99_ms(steady.write(native, seconds))
+        # The client restarts and the status is polled as during the moves.
+        end = time.monotonic() + seconds
+        normal_ms = steady.p99_ms(
+            steady.write_until(
+                native, "the time is up", lambda: cluster.is_moving() or time.monotonic() > end
+            )
+        )
         yield figure("5 nodes", "p99", normal_ms, "ms")
         yield figure("5 nodes", "moved", cluster.copied_bytes() / 2**20, "MiB", 0)
 

@@ -27,9 +27,6 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// The throttle halves at most this often while in-sync followers lag.
-const MAX_HALVINGS: u32 = 4;
-
 /// The partitions that `own` is to copy, with the use of its disk up to which each may start.
 fn incoming(state: &ClusterState, own: BrokerId) -> impl Iterator<Item = (PartitionId, u64)> {
     let limit = move |from: Option<BrokerId>| match from.is_some_and(|from| !state.is_active(from))
@@ -108,10 +105,8 @@ async fn decide(
     let disk = room.map(|room| reporter::usable(room, replication.log_bytes(), reserve));
 
     let mut decided = lock(&node.inner.balancer.copies.0);
-    decided.halvings = match replies.iter().flatten().any(|sizes| sizes.followers_lag) {
-        true => MAX_HALVINGS.min(decided.halvings + 1),
-        false => decided.halvings.saturating_sub(1),
-    };
+    let lags = replies.iter().flatten().any(|sizes| sizes.followers_lag);
+    decided.backoff.adjust(node.now(), lags);
     for (ids, sizes) in by_leader.values().zip(replies) {
         let usages = ids
             .iter()

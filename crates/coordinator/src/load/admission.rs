@@ -9,6 +9,7 @@ use rivven_isr::{ReplicaThrottle, ReplicationManager};
 use rivven_metadata::ClusterState;
 use rivven_placement::balancer::Disk;
 
+use super::backoff::Backoff;
 use super::messages::{Progress, Usage};
 use crate::raft::state_watch::StateWatch;
 use crate::sync::lock;
@@ -55,7 +56,7 @@ pub(crate) struct Decided {
     progress: Vec<Progress>,
     /// What the leaders have said last.
     pub(crate) usages: BTreeMap<PartitionId, Usage>,
-    pub(crate) halvings: u32,
+    pub(crate) backoff: Backoff,
     /// When the copies were last checked, and the bytes that each had left.
     left: Option<(MonoTime, BTreeMap<PartitionId, u64>)>,
     /// The bytes by which copies have lately gained on their leaders, and in which time.
@@ -75,7 +76,7 @@ impl Copies {
             .retain(|copy| held.contains(&copy.partition));
         decided.usages.retain(|id, _| held.contains(id));
         if held.is_empty() {
-            (decided.left, decided.halvings) = (None, 0);
+            decided.left = None;
             return replication.set_copies(held, None);
         }
         let options = state.balancer_options();
@@ -88,7 +89,7 @@ impl Copies {
             .filter_map(|id| decided.usages.get(id))
             .map(|usage| usage.rate_in);
         let rate = written.fold(
-            options.throttled_rate >> decided.halvings,
+            decided.backoff.apply(options.throttled_rate),
             u64::saturating_add,
         );
         let mut throttle = ReplicaThrottle::new(rate);

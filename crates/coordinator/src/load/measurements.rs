@@ -47,8 +47,9 @@ pub(crate) struct Measurements {
     pub(crate) cpu_waits: Recent,
     /// By peer and registration, so that a new process starts without samples.
     pub(crate) pings: BTreeMap<(BrokerId, NodeEpoch), Recent>,
-    /// The latest longest wait for an in-sync follower.
-    follower_wait: Duration,
+    /// The longest wait for an in-sync follower in each of the latest samples. Single long waits are
+    /// normal.
+    follower_waits: [Duration; 3],
     /// Those waits from the last time in which no replica moved.
     normal_follower_waits: Recent,
     /// The bytes per second that clients write to the led partitions that have traffic.
@@ -65,17 +66,19 @@ impl Measurements {
     }
 
     pub(crate) fn waited_for_follower(&mut self, now: MonoTime, wait: Duration, is_copying: bool) {
-        self.follower_wait = wait;
+        self.follower_waits.rotate_right(1);
+        self.follower_waits[0] = wait;
         if !is_copying {
             let sample = Some(wait).filter(|wait| !wait.is_zero());
             self.normal_follower_waits.add(now, sample);
         }
     }
 
-    /// Whether in-sync followers take twice as long as they do without copies, or `limit`.
+    /// Whether in-sync followers keep taking twice as long as they do without copies, or `limit`.
     pub(crate) fn followers_lag(&self, limit: Duration) -> bool {
         let normal = self.normal_follower_waits.reached_by(SAMPLES / 2);
-        self.follower_wait >= normal.map_or(limit, |normal| (2 * normal).max(MIN_LAG).min(limit))
+        let limit = normal.map_or(limit, |normal| (2 * normal).max(MIN_LAG).min(limit));
+        self.follower_waits.iter().all(|wait| *wait >= limit)
     }
 
     pub(crate) fn round_trips(&self) -> Vec<(BrokerId, Duration)> {
@@ -132,5 +135,15 @@ mod tests {
             [false, true],
             "no writes before"
         );
+    }
+
+    #[test]
+    fn a_single_long_wait_is_no_lag() {
+        let (mut measured, now) = (Measurements::default(), MonoTime::default());
+        let lags = [900, 1, 900, 900, 900].map(|millis| {
+            measured.waited_for_follower(now, Duration::from_millis(millis), true);
+            measured.followers_lag(Duration::from_millis(150))
+        });
+        assert_eq!(lags, [false, false, false, false, true]);
     }
 }
