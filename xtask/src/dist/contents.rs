@@ -6,7 +6,7 @@ use std::process::Command as Process;
 use super::dependencies::Dependencies;
 use super::{Release, make_readable};
 use crate::process::output;
-use crate::{Failure, files};
+use crate::{Failure, files, workspace};
 
 pub(super) const NODE: &str = "bin/rivven-node";
 pub(super) const DOCUMENTS: &str = "share/doc/rivven-node";
@@ -22,6 +22,15 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/site-functions/_rivven-node"),
 ];
 
+/// Whether a file of the checkout belongs to the manual, or is a page or an example that it links to.
+fn is_document(path: &Path) -> bool {
+    let is_example = path
+        .parent()
+        .is_some_and(|folder| folder.ends_with("examples"));
+    let is_page = path.extension().is_some_and(|extension| extension == "md");
+    is_page || is_example || path.starts_with("docs") || path == Path::new(LICENCE)
+}
+
 /// Collects the files in a folder that has the release's name, and returns it.
 pub(super) fn collect(release: &Release, binary: &Path) -> Result<PathBuf, Failure> {
     let prefix = release.work.join(release.name());
@@ -31,8 +40,11 @@ pub(super) fn collect(release: &Release, binary: &Path) -> Result<PathBuf, Failu
         files::write(&prefix.join(path), &script)?;
     }
     let documents = prefix.join(DOCUMENTS);
-    for name in [LICENCE, "README.md", "SECURITY.md", "docs"] {
-        files::copy_tree(&release.root.join(name), &documents.join(name))?;
+    for path in workspace::files(&release.root)?
+        .iter()
+        .filter(|path| is_document(path))
+    {
+        files::copy(&release.root.join(path), &documents.join(path))?;
     }
     let dependencies = Dependencies::of_node(&release.root, &release.target)?;
     let licences = dependencies.licences()?;
