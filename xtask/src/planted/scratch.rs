@@ -20,12 +20,13 @@ impl Scratch {
     /// Brings the copy up to date with the checkout and the catalogue.
     pub(super) fn update() -> Result<Self, Failure> {
         let workspace = Workspace::load()?;
-        let patched = catalogue::load(&workspace.root)?;
+        let mut patched = catalogue::load(&workspace.root)?;
         if let Some((place, text)) = patched.problems.first() {
             return Err(Failure::new(format!(
                 "{place}: {text}\n`cargo xtask tidy` lists every fault of the catalogue"
             )));
         }
+        leave_out_other_tests(&workspace.root, &mut patched.files)?;
         let folder = workspace.root.join("target/planted");
         mirror(&workspace.root, &folder.join("tree"), &patched.files)?;
         let (normal, build) = (workspace.root.join("target"), folder.join("build"));
@@ -56,6 +57,33 @@ impl Scratch {
     pub(super) fn trigger_log(&self) -> PathBuf {
         self.folder.join("triggered.txt")
     }
+}
+
+/// Empties the test build of each library that has no test named `planted`. Selecting packages instead
+/// would change the features of their dependencies, and compile everything twice.
+fn leave_out_other_tests(
+    root: &Path,
+    patched: &mut BTreeMap<String, String>,
+) -> Result<(), Failure> {
+    let mut sources = workspace::files(root)?;
+    sources.retain(|path| {
+        path.extension().is_some_and(|e| e == "rs") && !path.starts_with("tests/src/bin")
+    });
+    let names_planted =
+        |line: &str| line.contains("planted") && (line.contains("fn ") || line.contains("mod "));
+    for library in sources.iter().filter(|path| path.ends_with("src/lib.rs")) {
+        let folder = library.parent().unwrap_or(library);
+        let mut is_needed = false;
+        for source in sources.iter().filter(|path| path.starts_with(folder)) {
+            is_needed |= files::read(&root.join(source))?.lines().any(names_planted);
+        }
+        if !is_needed {
+            let text = patched.entry(library.to_string_lossy().into_owned());
+            let text = text.or_insert(files::read(&root.join(library))?);
+            text.insert_str(0, "#![cfg(not(test))]\n");
+        }
+    }
+    Ok(())
 }
 
 /// Makes `copy` equal to `root`, except for the `patched` files. Writes only the files that differ,
