@@ -25,7 +25,8 @@ pub(crate) const COMMAND: Command = Command {
         leave. A failed part does not stop the others, and the logs are in target/soak.\n\
         Named parts run their standard amounts without a time limit, unless --minutes gives one.\n\n  \
         --minutes N  The budget of the whole run, builds included. Each part gets its share, and reports\n               \
-        the steps that it had to skip. A part that has not ended with the budget fails.\n               \
+        the steps that it had to skip. A part that has not ended with the budget fails,\n               \
+        except that dist, platforms, semver and consumers are then skipped.\n               \
         A part that is named alone gets all N minutes after its build, and finishes its last step\n  \
         --seed N     First seed of the random parts (default: drawn and printed)\n  \
         --list       Describes the parts\n\n\

@@ -66,12 +66,12 @@ impl Summary {
     }
 }
 
-/// A step that skipped some of its checks passes on the others. Without cargo-deny, `deny` counts as
-/// skipped.
+/// A step that skipped some of its checks passes on the others, if there are any. Without cargo-deny,
+/// `deny` counts as skipped.
 fn verdict(report: &Report) -> Verdict {
     if !report.is_ok() {
         Verdict::Failed
-    } else if report.skipped.iter().any(|s| s == "cargo-deny") {
+    } else if (report.skipped.iter()).any(|s| s == "cargo-deny" || report.cases.is_empty()) {
         Verdict::Skipped
     } else {
         Verdict::Passed
@@ -139,6 +139,8 @@ mod tests {
     fn a_skipped_part_is_no_pass_of_a_step_that_did_not_run() {
         let mut report = Report::new("deny");
         report.skipped.push("advisories".to_owned());
+        assert_eq!(verdict(&report), Verdict::Skipped);
+        report.check("licences", true);
         assert_eq!(verdict(&report), Verdict::Passed);
         report.skipped.push("cargo-deny".to_owned());
         assert_eq!(verdict(&report), Verdict::Skipped);

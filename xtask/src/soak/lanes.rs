@@ -30,7 +30,10 @@ impl Run {
     pub(super) fn all(&self, parts: &[&'static Part]) -> Result<Report, Failure> {
         files::recreate(&self.logs)?;
         println!("soak: the logs are in {}", self.logs.display());
-        let lanes = lanes(parts);
+        let mut lanes = lanes(parts);
+        for lane in lanes.iter_mut().filter(|l| l[0].lane == Lane::Packaging) {
+            *lane = self.options.rotated(lane.iter().copied());
+        }
         let outcomes: Result<Vec<Vec<Outcome>>, _> = thread::scope(|scope| {
             let mut running = Vec::new();
             for lane in &lanes {
@@ -61,7 +64,7 @@ impl Run {
 
     fn part(&self, part: &Part, minutes: Option<u64>) -> Result<Report, Failure> {
         if self.deadline.is_some_and(|end| end <= Instant::now()) {
-            return Err(Failure::new("the budget ended before this part began"));
+            return cut_off(part, "began");
         }
         let mut command = Process::new(&self.xtask);
         let seed = self.options.seed.to_string();
@@ -73,10 +76,10 @@ impl Run {
         let has_passed = job.wait_until(self.deadline)?;
         let text = String::from_utf8_lossy(&files::read_bytes(&log)?).into_owned();
         let report = judge(part, has_passed, &text);
-        if report.as_ref().is_ok_and(Report::is_ok) {
-            println!("soak: {} passed", part.name);
-        } else {
-            show_end(&log, &text);
+        match &report {
+            Ok(report) if report.cases.is_empty() => println!("soak: {} is cut off", part.name),
+            Ok(report) if report.is_ok() => println!("soak: {} passed", part.name),
+            _ => show_end(&log, &text),
         }
         report
     }
@@ -107,13 +110,25 @@ fn share(parts: &[&Part], total: u64, left: u64) -> u64 {
     planned.min(possible).max(1)
 }
 
+/// The result of a part for which the budget ended before it `began` or `did`.
+fn cut_off(part: &Part, verb: &str) -> Result<Report, Failure> {
+    if part.lane != Lane::Packaging {
+        return Err(Failure::new(format!(
+            "the budget ended before this part {verb}"
+        )));
+    }
+    let mut report = Report::new("soak");
+    (report.skipped).push(format!("no time; run cargo xtask soak {}", part.name));
+    Ok(report)
+}
+
 /// The report of a part. `has_passed` is `None` if the end of the budget has stopped it.
 fn judge(part: &Part, has_passed: Option<bool>, log: &str) -> Result<Report, Failure> {
     let fills_time = part.lane == Lane::Seeds;
     let mut report = match has_passed {
         Some(ok) => Report::single(part.name, ok),
         None if fills_time => Report::single(part.name, !log.contains("VIOLATION")),
-        None => return Err(Failure::new("the budget ended before this part did")),
+        None => return cut_off(part, "did"),
     };
     let json = |line: &str| serde_json::from_str::<serde_json::Value>(line).ok();
     let mut seeds = 0;
@@ -159,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_late_lane_shortens_its_parts_and_an_early_one_leaves_the_rest_to_the_seeds() {
-        let lane = parts("planted planted");
+        let lane = parts("properties properties");
         let planned = lane[0].minutes;
         assert_eq!(share(&lane, 90, 90), planned);
         assert_eq!(share(&lane, 180, 180), 2 * planned);
@@ -170,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn only_seeds_may_be_stopped_by_the_end_of_the_budget() {
+    fn only_seeds_and_packaging_may_be_stopped_by_the_end_of_the_budget() {
         let folder = std::env::temp_dir().join(format!("xtask-lanes-{}", std::process::id()));
         let xtask = folder.join("xtask");
         let script = r#"#!/bin/sh
@@ -196,9 +211,10 @@ mod tests {
         let passed = report.cases.iter().filter(|case| case.ok == Some(true));
         let passed: Vec<&str> = passed.map(|case| case.case.as_str()).collect();
         assert_eq!(passed, ["seeds", "advisories"]);
+        assert_eq!(report.cases.len(), 6);
         assert_eq!(
-            (report.cases.len(), report.skipped),
-            (7, vec!["yanked".to_owned()])
+            report.skipped,
+            ["yanked", "no time; run cargo xtask soak semver"]
         );
         std::fs::remove_dir_all(folder).unwrap();
     }

@@ -21,8 +21,13 @@ pub(super) enum Lane {
     Endurance,
     /// Real processes, which wait much and must not be starved.
     Processes,
+    /// The same for the parts that need Kafka's jars.
+    Kafka,
     /// Compilers, and checks that only compute.
     Builds,
+    /// Builds from nothing, for which two cores lack the time. The seed chooses the first part, and
+    /// those that the end of the budget cuts off are reported as skipped.
+    Packaging,
     /// Runs with the CPU time that the other lanes leave, until the budget ends.
     Seeds,
 }
@@ -30,8 +35,9 @@ pub(super) enum Lane {
 impl Lane {
     pub(super) const fn niceness(self) -> u8 {
         match self {
-            Self::Endurance | Self::Processes => 0,
-            Self::Builds => 5,
+            Self::Endurance | Self::Processes | Self::Kafka => 0,
+            Self::Builds => 3,
+            Self::Packaging => 12,
             Self::Seeds => LOWEST_PRIORITY,
         }
     }
@@ -59,35 +65,35 @@ pub(super) const PARTS: [Part; 24] = [
         name: "end-to-end",
         about: "the slow tests that the gate leaves out, among them the Helm chart on a real API server",
         lane: Lane::Processes,
-        minutes: 15,
+        minutes: 25,
         run: tests_of_crates::end_to_end,
     },
     Part {
         name: "clients",
         about: "the slow tests with real clients",
         lane: Lane::Processes,
-        minutes: 8,
+        minutes: 15,
         run: tests_of_crates::clients,
     },
     Part {
         name: "compat",
         about: "Kafka's clients, tools and frameworks, compared with a running Apache Kafka",
-        lane: Lane::Processes,
-        minutes: 35,
+        lane: Lane::Kafka,
+        minutes: 60,
         run: |_| compat::run(&Args::of("--reuse")),
     },
     Part {
         name: "manual",
         about: "every command block of the manual, the long ones included",
-        lane: Lane::Processes,
-        minutes: 7,
+        lane: Lane::Kafka,
+        minutes: 15,
         run: |_| manual::run(&Args::of("--long")),
     },
     Part {
         name: "upgrade",
         about: "builds each released commit and upgrades a cluster from it under load",
         lane: Lane::Processes,
-        minutes: 16,
+        minutes: 10,
         run: tests_of_crates::upgrade,
     },
     Part {
@@ -112,74 +118,74 @@ pub(super) const PARTS: [Part; 24] = [
         run: |_| deny::check(deny::Scope::All),
     },
     Part {
-        name: "dist",
-        about: "builds the archive, the Debian package and the image, and tests each as installed",
-        lane: Lane::Builds,
-        minutes: 14,
-        run: |_| dist::run(&Args::of("--check")),
-    },
-    Part {
-        name: "platforms",
-        about: "aarch64, musl and macOS with the minimum Rust version",
-        lane: Lane::Builds,
-        minutes: 10,
-        run: |_| platforms::run(&Args::default()),
-    },
-    Part {
-        name: "semver",
-        about: "cargo-semver-checks against each released commit",
-        lane: Lane::Builds,
-        minutes: 7,
-        run: |_| semver::run(&Args::default()),
-    },
-    Part {
-        name: "consumers",
-        about: "the examples and the node, built outside the checkout from packages and from git",
-        lane: Lane::Builds,
-        minutes: 12,
-        run: |_| consumers::run(&Args::default()),
-    },
-    Part {
         name: "planted",
         about: "patches each known bug into a copy of the tree; the simulator or a test must find it",
         lane: Lane::Builds,
-        minutes: 16,
+        minutes: 45,
         run: planted,
     },
     Part {
         name: "features",
         about: "every crate with each feature, none and all",
         lane: Lane::Builds,
-        minutes: 6,
+        minutes: 3,
         run: features,
     },
     Part {
         name: "coverage",
         about: "70 fixed seeds, which must reach every mark; 6 with reassignments, 20 with compaction, 20 with transactions",
         lane: Lane::Builds,
-        minutes: 10,
+        minutes: 6,
         run: seeds::coverage,
     },
     Part {
         name: "histories",
         about: "20,000 histories of the replication core, the metadata, the segment log and SWIM; more for groups and Raft",
         lane: Lane::Builds,
-        minutes: 5,
+        minutes: 4,
         run: tests_of_crates::histories,
     },
     Part {
         name: "properties",
         about: "the unit tests, with a fresh seed for the property tests",
         lane: Lane::Builds,
-        minutes: 4,
+        minutes: 12,
         run: tests_of_crates::properties,
     },
     Part {
         name: "fuzz",
         about: "6 seconds of fresh inputs for each decoder",
         lane: Lane::Builds,
-        minutes: 2,
+        minutes: 1,
         run: fuzz,
+    },
+    Part {
+        name: "dist",
+        about: "builds the archive, the Debian package and the image, and tests each as installed",
+        lane: Lane::Packaging,
+        minutes: 35,
+        run: |_| dist::run(&Args::of("--check")),
+    },
+    Part {
+        name: "platforms",
+        about: "aarch64, musl and macOS with the minimum Rust version",
+        lane: Lane::Packaging,
+        minutes: 15,
+        run: |_| platforms::run(&Args::default()),
+    },
+    Part {
+        name: "semver",
+        about: "cargo-semver-checks against each released commit",
+        lane: Lane::Packaging,
+        minutes: 20,
+        run: |_| semver::run(&Args::default()),
+    },
+    Part {
+        name: "consumers",
+        about: "the examples and the node, built outside the checkout from packages and from git",
+        lane: Lane::Packaging,
+        minutes: 15,
+        run: |_| consumers::run(&Args::default()),
     },
     Part {
         name: "seeds",
@@ -219,9 +225,8 @@ pub(super) const PARTS: [Part; 24] = [
 ];
 
 fn planted(options: Options) -> Result<Report, Failure> {
-    let limit = options
-        .minutes
-        .map(|minutes| format!("--minutes {minutes}"));
+    // The builds and the tests take most of the share.
+    let limit = (options.minutes).map(|minutes| format!("--minutes {}", minutes.div_ceil(5)));
     let arguments = format!("{HUNT} {}", limit.unwrap_or_default());
     let mut report = Report::new("soak");
     PatchedBuild::new()?.find_all(&arguments, &mut report)?;
