@@ -16,6 +16,21 @@ const WATCHED: &str =
     r#"exec 3<&0; (read -r _ <&3; kill 0) & exec nice -n "$0" "$@" </dev/null 3<&-"#;
 const POLL: Duration = Duration::from_millis(100);
 
+/// A shell that leads a new process group.
+///
+/// Linux shares the CPU by session first, and applies niceness only within one. Kafka's brokers and
+/// clients each have a session, so a command of normal priority needs its own too.
+fn shell(niceness: u8) -> Command {
+    if niceness == 0 && cfg!(target_os = "linux") {
+        let mut session = Command::new("setsid");
+        session.arg("sh");
+        return session;
+    }
+    let mut shell = Command::new("sh");
+    shell.process_group(0);
+    shell
+}
+
 /// A running command whose output goes to a file. Dropping it ends the command and its children.
 pub(crate) struct Background {
     child: Child,
@@ -24,7 +39,7 @@ pub(crate) struct Background {
 
 impl Background {
     pub(crate) fn start(command: &Command, niceness: u8, log: PathBuf) -> Result<Self, Failure> {
-        let mut shell = Command::new("sh");
+        let mut shell = shell(niceness);
         shell.args(["-c", WATCHED, &niceness.to_string()]);
         shell.arg(command.get_program()).args(command.get_args());
         for (name, value) in command.get_envs() {
@@ -39,7 +54,7 @@ impl Background {
         let mut spawn = || {
             log.parent().map_or(Ok(()), fs::create_dir_all)?;
             let file = File::create(&log)?;
-            shell.process_group(0).stdin(Stdio::piped());
+            shell.stdin(Stdio::piped());
             shell.stdout(file.try_clone()?).stderr(file).spawn()
         };
         let child =

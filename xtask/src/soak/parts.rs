@@ -140,7 +140,7 @@ pub(super) const PARTS: [Part; 24] = [
     },
     Part {
         name: "histories",
-        about: "20,000 histories of the replication core, the metadata, the segment log and SWIM; more for groups and Raft",
+        about: "20,000 histories of the replication core, the metadata, the segment log and SWIM; more for groups, mirroring and Raft",
         lane: Lane::Builds,
         minutes: 4,
         run: tests_of_crates::histories,
@@ -227,7 +227,11 @@ pub(super) const PARTS: [Part; 24] = [
 fn planted(options: Options) -> Result<Report, Failure> {
     // The builds and the tests take most of the share.
     let limit = (options.minutes).map(|minutes| format!("--minutes {}", minutes.div_ceil(5)));
-    let arguments = format!("{HUNT} {}", limit.unwrap_or_default());
+    let arguments = format!(
+        "{HUNT} --first-bug {} {}",
+        options.seed,
+        limit.unwrap_or_default()
+    );
     let mut report = Report::new("soak");
     PatchedBuild::new()?.find_all(&arguments, &mut report)?;
     Ok(report)

@@ -8,10 +8,15 @@ use crate::sim::Simulator;
 use crate::workspace::root;
 use crate::{Failure, regressions};
 
-/// Seeds in one step of the simulator.
-const BLOCK: u64 = 10;
 /// The simulator's arguments for the transactional workload.
 const TRANSACTIONS: &str = "--secs 30 --transactions";
+
+/// The number of seeds in one step of the simulator. The end of a budget discards the step that is
+/// running, so a step then has only one seed per core.
+fn block(options: Options) -> u64 {
+    let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    options.minutes.map_or(10, |_| cores())
+}
 
 /// Runs `count` seeds from `first` and adds those that fail to the gate's regression seeds.
 fn play(
@@ -32,8 +37,9 @@ fn play(
 
 pub(super) fn fresh(options: Options) -> Result<Report, Failure> {
     let sim = Simulator::build()?;
-    Budget::start(options.minutes).repeat(500 / BLOCK, |round, report| {
-        let seeds = (options.seed + round * BLOCK, BLOCK);
+    let block = block(options);
+    Budget::start(options.minutes).repeat(500 / block, |round, report| {
+        let seeds = (options.seed + round * block, block);
         play(&sim, seeds, "--secs 120 --dense", report)?;
         let moves = if round % 2 == 0 { "" } else { " --moves" };
         let mode = format!("--secs 60 --compaction{moves}");
@@ -45,14 +51,15 @@ pub(super) fn transactions(options: Options) -> Result<Report, Failure> {
     /// The syncs of one node from its start until some seconds into the workload.
     const SYNCS: u64 = 1_000;
     let sim = Simulator::build()?;
-    Budget::start(options.minutes).repeat(300 / BLOCK, |round, report| {
+    let block = block(options);
+    Budget::start(options.minutes).repeat(300 / block, |round, report| {
         let mode = match round % 6 {
             1 => " --moves",
             3 => " --members",
             5 => " --distance",
             _ => "",
         };
-        let seeds = (options.seed + round * BLOCK, BLOCK);
+        let seeds = (options.seed + round * block, block);
         play(
             &sim,
             seeds,
@@ -72,16 +79,18 @@ pub(super) fn transactions(options: Options) -> Result<Report, Failure> {
 
 pub(super) fn restores(options: Options) -> Result<Report, Failure> {
     let sim = Simulator::build()?;
-    Budget::start(options.minutes).repeat(200 / BLOCK, |round, report| {
-        let seeds = (options.seed + round * BLOCK, BLOCK);
+    let block = block(options);
+    Budget::start(options.minutes).repeat(200 / block, |round, report| {
+        let seeds = (options.seed + round * block, block);
         play(&sim, seeds, "--restores", report)
     })
 }
 
 pub(super) fn healing(options: Options) -> Result<Report, Failure> {
     let sim = Simulator::build()?;
-    Budget::start(options.minutes).repeat(200 / BLOCK, |round, report| {
-        let seeds = (options.seed + round * BLOCK, BLOCK);
+    let block = block(options);
+    Budget::start(options.minutes).repeat(200 / block, |round, report| {
+        let seeds = (options.seed + round * block, block);
         play(&sim, seeds, "--healing", report)
     })
 }
@@ -113,13 +122,13 @@ pub(super) fn coverage(options: Options) -> Result<Report, Failure> {
 }
 
 pub(super) fn boundaries(options: Options) -> Result<Report, Failure> {
-    const BLOCKS: u64 = 500 / BLOCK;
     let sim = Simulator::build()?;
-    let blocks = options.rotated(0..BLOCKS);
-    Budget::start(options.minutes).each(blocks, |block, report| {
+    let block = block(options);
+    let blocks = options.rotated(0..500_u64.div_ceil(block));
+    Budget::start(options.minutes).each(blocks, |round, report| {
         play(
             &sim,
-            (1 + block * BLOCK, BLOCK),
+            (1 + round * block, block),
             "--secs 20 --boundaries",
             report,
         )

@@ -51,6 +51,10 @@ pub(crate) struct Arguments {
     /// With --planted: only this bug. With --replay: replays with this bug
     #[arg(long, value_name = "NAME")]
     pub(crate) bug: Option<String>,
+    /// With --planted: begins with the N-th bug, counting in a circle, so that runs with --minutes
+    /// can leave out different ones
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) first_bug: usize,
     /// In a third of the seeds, nodes join the cluster and leave it permanently
     #[arg(long)]
     members: bool,

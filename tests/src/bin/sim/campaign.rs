@@ -9,8 +9,9 @@ use rivven_core_types::Unpoisoned;
 use rivven_tests::sim::SwarmReport;
 
 use crate::arguments::Arguments;
+use crate::stopwatch::Stopwatch;
 
-/// A run that takes more wall time than this is stuck in a task that never yields.
+/// A run that takes longer than this is stuck in a task that never yields.
 const STUCK: Duration = Duration::from_secs(600);
 /// The interval between checks for stuck runs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,7 +29,7 @@ pub(crate) fn each_seed(
         seed - arguments.first < arguments.count
             || until.is_some_and(|until| Instant::now() < until)
     };
-    let running: Mutex<BTreeMap<u64, Instant>> = Mutex::default();
+    let running: Mutex<BTreeMap<u64, Stopwatch>> = Mutex::default();
     let (sender, results) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs {
@@ -42,7 +43,7 @@ pub(crate) fn each_seed(
                         return;
                     }
                     let started = Instant::now();
-                    running().insert(seed, started);
+                    running().insert(seed, Stopwatch::start());
                     let report = arguments.run(seed, &arguments.options);
                     running().remove(&seed);
                     if sender.send(report.map(|r| (r, started.elapsed()))).is_err() {

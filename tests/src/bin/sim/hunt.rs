@@ -17,6 +17,17 @@ const SWIM_SEEDS: u64 = 300;
 /// The bugs that take effect only in compacted topics.
 const COMPACTION_BUGS: [&str; 1] = ["isr.absent-replica-keeps-its-log"];
 
+/// The healing seeds take turns among their scenarios. The search for each of these bugs skips so
+/// many seeds, and thus begins with a scenario in which the bug takes effect.
+const SKIPPED_HEALING_SEEDS: [(&str, u64); 6] = [
+    ("balancer.blames-the-accusers", 9),
+    ("balancer.demotes-below-min-isr", 8),
+    ("balancer.ignores-free-space", 1),
+    ("balancer.leaders-oscillate", 7),
+    ("balancer.racks-undo-relief", 5),
+    ("balancer.repairs-in-an-outage", 3),
+];
+
 fn is_swim(bug: PlantedBug) -> bool {
     bug.name.starts_with("swim.")
 }
@@ -41,9 +52,11 @@ pub(crate) fn hunt(arguments: &Arguments) -> Result<bool, String> {
     if bugs.is_empty() {
         return Err("no bug of this name is listed".to_owned());
     }
-    let (elsewhere, bugs): (Vec<_>, Vec<_>) = bugs
+    let (elsewhere, mut bugs): (Vec<_>, Vec<_>) = bugs
         .into_iter()
         .partition(|bug| named.is_none() && suite_of(bug.name).is_some());
+    let first = arguments.first_bug % bugs.len().max(1);
+    bugs.rotate_left(first);
     for bug in &elsewhere {
         let suite = suite_of(bug.name).unwrap_or_default();
         println!("planted {}: left to the tests of {suite}", bug.name);
@@ -141,7 +154,9 @@ fn seek(bug: PlantedBug, arguments: &Arguments) -> Result<Found, String> {
     } else {
         arguments.count
     };
-    for seed in arguments.first..arguments.first.saturating_add(count) {
+    let skipped = SKIPPED_HEALING_SEEDS.iter().find(|row| row.0 == bug.name);
+    let first = (arguments.first).saturating_add(skipped.map_or(0, |row| row.1));
+    for seed in first..first.saturating_add(count) {
         found.seeds += 1;
         if let Some(invariant) = play(bug, seed, arguments)? {
             found.invariant = Some(invariant);

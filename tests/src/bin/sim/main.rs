@@ -9,6 +9,7 @@ mod arguments;
 mod campaign;
 #[cfg(feature = "planted")]
 mod hunt;
+mod stopwatch;
 #[cfg(any(test, feature = "planted"))]
 mod suites;
 mod totals;
