@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use super::checks::observer::{observe, watch_in_sync_sets};
 use super::checks::panics::Collector;
 use super::swarm::{SwarmReport, add_panics, finish, paused_runtime};
+use super::world::cluster::CLEANUP;
 use run::Run;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +86,8 @@ async fn play(seed: u64, story: bool) -> SwarmReport {
     let recovery_millis = exercise(&run, scenario).await;
     watchers.abort_all();
     let mut report = finish(&run.ctx, seed, recovery_millis.unwrap_or(0));
+    // The killed nodes free their logs in tasks, which must run before the runtime ends.
+    tokio::time::sleep(CLEANUP).await;
     if let Some(violation) = &mut report.violation {
         violation.detail = format!("{scenario:?}: {}", violation.detail);
     }

@@ -38,7 +38,7 @@ pub(crate) const LOG_JOURNAL_BYTES: usize = 64 << 10;
 /// The interval for polling a condition, in simulated time.
 const POLL: Duration = Duration::from_millis(5);
 /// How long the tasks of a crashed node may take to end.
-const CLEANUP: Duration = Duration::from_secs(30);
+pub(crate) const CLEANUP: Duration = Duration::from_secs(30);
 
 /// The port of the first node; all later addresses count up from it.
 const FIRST_PORT: u16 = 9000;
