@@ -27,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
 const INSTALL: &str = "cargo install cargo-deny --locked --version 0.19.0";
 
 /// The crates that promise to need no C compiler, without default features and with them.
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "rivven-core-types",
     "rivven-auth",
     "rivven-swim",
@@ -37,6 +37,7 @@ const PURE: [&str; 11] = [
     "rivven-consumer-groups",
     "rivven-share-groups",
     "rivven-transactions",
+    "rivven-mirror",
     "rivven-metadata",
     "rivven-segment-log",
 ];

@@ -184,6 +184,26 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "KIP-497: an ISR change for an older partition epoch is accepted",
     ),
     bug(
+        "mirror.ignores-a-rewritten-log",
+        "KIP-101: a copy continues although the source has rewritten its last offsets",
+    ),
+    bug(
+        "mirror.misses-tombstones",
+        "a copy continues across compacted offsets after delete.retention.ms has passed",
+    ),
+    bug(
+        "mirror.offsets-before-records",
+        "KAFKA-12468: a group's offsets are published before the records that precede them",
+    ),
+    bug(
+        "mirror.promotes-behind-the-source",
+        "a promotion does not wait for the last records",
+    ),
+    bug(
+        "mirror.records-before-their-epoch",
+        "records are appended although the source's epoch for them was not stored",
+    ),
+    bug(
         "raft-store.answers-before-the-sync",
         "Raft section 5: entries and votes are acknowledged before they are on stable storage",
     ),

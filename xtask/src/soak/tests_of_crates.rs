@@ -34,7 +34,7 @@ fn check_tests(name: &str, tests: &mut Process, report: &mut Report) -> Result<(
 }
 
 /// The variable that sets the number of histories, that number, and the test that runs them.
-const HISTORIES: [(&str, &str, &str); 6] = [
+const HISTORIES: [(&str, &str, &str); 7] = [
     (
         "RIVVEN_ISR_SEEDS",
         "9000",
@@ -59,6 +59,11 @@ const HISTORIES: [(&str, &str, &str); 6] = [
         "RIVVEN_GROUPS_MODEL_STEPS",
         "2000000",
         "no_disturbance_breaks_an_invariant_and_all_ends_settled",
+    ),
+    (
+        "RIVVEN_MIRROR_SEEDS",
+        "2000",
+        "a_promotion_after_any_faults_gives_equal_clusters",
     ),
     ("RIVVEN_RAFT_SEEDS", "24", "tests::determinism::"),
 ];

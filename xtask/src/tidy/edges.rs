@@ -13,7 +13,7 @@ const CORE: &str = "rivven-core-types";
 const AUTH: &str = "rivven-auth";
 /// The Prometheus recorder, which joins the metrics of the libraries.
 const METRICS: &str = "rivven-metrics";
-const SIBLINGS: [&str; 10] = [
+const SIBLINGS: [&str; 11] = [
     "rivven-transport",
     "rivven-swim",
     "rivven-raft-store",
@@ -22,6 +22,7 @@ const SIBLINGS: [&str; 10] = [
     "rivven-consumer-groups",
     "rivven-share-groups",
     "rivven-transactions",
+    "rivven-mirror",
     "rivven-metadata",
     "rivven-segment-log",
 ];

@@ -40,6 +40,27 @@ impl RecordBatch {
         Self::split(bytes, MAX_LARGE_BATCH_BYTES, true)
     }
 
+    /// A gap that begins at `base` and has no leader epoch. It ends at `end`, or after 2^31 offsets
+    /// if that is earlier. Returns `None` if `end` is not above `base`.
+    pub fn gap(base: Offset, end: Offset) -> Option<Self> {
+        let delta = end.since(base).checked_sub(1)?;
+        let header = BatchHeader {
+            base_offset: base.get(),
+            total_bytes: HEADER_BYTES,
+            leader_epoch: -1,
+            crc: 0,
+            attributes: 0,
+            last_offset_delta: i32::try_from(delta).unwrap_or(i32::MAX),
+            base_timestamp: -1,
+            max_timestamp: -1,
+            producer_id: -1,
+            producer_epoch: -1,
+            base_sequence: -1,
+            record_count: 0,
+        };
+        Some(Self::assemble(header, &[]))
+    }
+
     /// If this is a gap that contains `offset`, returns its part from there on.
     pub fn gap_from(&self, offset: Offset) -> Option<Self> {
         let (base, end) = (self.header.base()?, self.header.end_offset()?);

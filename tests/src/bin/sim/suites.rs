@@ -3,7 +3,7 @@
 //! loses power at every write.
 
 /// The name of the bug, and the package whose tests named `planted` find it.
-pub(crate) const SUITES: [(&str, &str); 23] = [
+pub(crate) const SUITES: [(&str, &str); 28] = [
     (
         "coordinator.lead-groups-with-old-topics",
         "rivven-coordinator",
@@ -17,6 +17,11 @@ pub(crate) const SUITES: [(&str, &str); 23] = [
     ("metadata.recovers-by-length-alone", "rivven-metadata"),
     ("metadata.recovers-without-everybody", "rivven-metadata"),
     ("metadata.takes-an-old-in-sync-set", "rivven-metadata"),
+    ("mirror.ignores-a-rewritten-log", "rivven-mirror"),
+    ("mirror.misses-tombstones", "rivven-mirror"),
+    ("mirror.offsets-before-records", "rivven-mirror"),
+    ("mirror.promotes-behind-the-source", "rivven-mirror"),
+    ("mirror.records-before-their-epoch", "rivven-mirror"),
     ("raft-store.committed-beyond-the-log", "rivven-raft-store"),
     ("raft-store.core-death-not-noticed", "rivven-raft-store"),
     ("raft-store.dead-core-acknowledges", "rivven-raft-store"),

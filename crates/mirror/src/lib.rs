@@ -1,0 +1,31 @@
+#![cfg_attr(feature = "sim", doc = include_str!("../README.md"))]
+#![cfg_attr(
+    not(feature = "sim"),
+    doc = "Copies a cluster with every offset unchanged: see [`Link`] and [`Copier`]."
+)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![deny(clippy::print_stdout)]
+
+mod copier;
+mod link;
+mod notice;
+mod partition;
+mod ports;
+#[cfg(feature = "sim")]
+pub mod sim;
+mod survey;
+#[cfg(test)]
+#[cfg(feature = "sim")]
+mod tests;
+
+pub use copier::{Copier, CopierConfig, Progress};
+pub use link::{Link, LinkConfig, Report};
+pub use notice::{Notice, Refusal};
+pub use ports::sink::{Append, LocalLog, Mirrors, Sink};
+pub use ports::source::{Bounds, Catalog, EpochQuery, Fetch, Fetched, Source};
+pub use ports::values::{Group, GroupKind, Rule, RuleKind, Topic};
+pub use ports::{Answers, MirrorError, Offsets, Ports};
+pub use rivven_core_types::{
+    BatchBuilder, BoxFuture, Bytes, Clock, EpochEnd, LeaderEpoch, Offset, PartitionId, RecordBatch,
+    TopicId, TopicName, UnixMillis,
+};

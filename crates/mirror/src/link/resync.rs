@@ -1,0 +1,57 @@
+//! Lets a copy that has stopped follow the source again.
+
+use rivven_core_types::{Offset, PartitionId};
+
+use crate::partition::checkpoint::{Checkpoint, Halt};
+use crate::ports::values::Group;
+use crate::ports::{MirrorError, Ports, answer};
+
+/// The halt is cleared last, so an attempt that is interrupted can be repeated.
+pub(super) async fn resync(
+    ports: &Ports,
+    topic: &str,
+    partition: u32,
+) -> Result<Option<Offset>, MirrorError> {
+    let (sink, name) = (&ports.sink, topic);
+    let topics = sink.mirrors().await?.topics;
+    let topic = topics
+        .iter()
+        .find(|topic| topic.name.as_str() == name && partition < topic.partitions);
+    let topic =
+        topic.ok_or_else(|| MirrorError::new(format!("{name}-{partition} is no mirror")))?;
+    let id = PartitionId::new(topic.id, partition);
+    let log = answer(&mut sink.logs(vec![id]).await, id)?;
+    let (end, checkpoint) = match Checkpoint::of(&log) {
+        Ok(Checkpoint { halt: None, .. }) => return Ok(None),
+        // In a compacted log, the removed records may have displaced older ones.
+        Ok(
+            old @ Checkpoint {
+                halt: Some(Halt::Diverged(agreed)),
+                ..
+            },
+        ) if !topic.is_compacted() && log.start.max(old.floor) < agreed && agreed <= log.end => {
+            (agreed, old.truncated(agreed))
+        }
+        Ok(_) | Err(_) => (Offset::ZERO, Checkpoint::default()),
+    };
+    let mut rewound = Vec::new();
+    for group in sink.groups().await? {
+        if group.offsets.get(&id).is_some_and(|offset| end < *offset) {
+            if group.has_members {
+                let reason = format!(
+                    "the group {} reads this partition here; stop it",
+                    group.name
+                );
+                return Err(MirrorError::new(reason));
+            }
+            rewound.push(Group::new(group.name, group.kind, [(id, end)].into()));
+        }
+    }
+    sink.commit(rewound).await?;
+    sink.truncate(id, end).await?;
+    answer(
+        &mut sink.save([(id, checkpoint.encode()?)].into()).await,
+        id,
+    )?;
+    Ok(Some(end))
+}

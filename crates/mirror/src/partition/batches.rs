@@ -1,0 +1,75 @@
+//! Turns the bytes of a fetch into batches, and makes the gaps that keep a log contiguous.
+
+use rivven_core_types::{BatchError, Bytes, LeaderEpoch, Offset, RecordBatch};
+
+use crate::ports::MirrorError;
+
+/// The position of the magic byte, which is the same in all message formats.
+const MAGIC_AT: usize = 16;
+/// The most offsets that one hole may have. That takes 65,536 gaps, or 4 MB.
+const MAX_HOLE: u64 = 1 << 47;
+
+/// A batch whose offsets and epoch are valid.
+#[derive(Debug)]
+pub(super) struct Located {
+    pub(super) base: Offset,
+    pub(super) end: Offset,
+    pub(super) epoch: LeaderEpoch,
+    pub(super) batch: RecordBatch,
+}
+
+/// The whole batches that end above `offset`. A bad batch is an error only if it is the first, so that
+/// a copy stops exactly in front of it.
+pub(super) fn split(mut bytes: Bytes, offset: Offset) -> Result<Vec<Located>, MirrorError> {
+    let mut batches = Vec::new();
+    loop {
+        match next(&mut bytes, offset) {
+            Ok(batch) if batch.end <= offset => {}
+            Ok(batch) => batches.push(batch),
+            Err(BatchError::Truncated { .. }) => return Ok(batches),
+            Err(_) if !batches.is_empty() => return Ok(batches),
+            Err(error) => {
+                let reason = format!("the source's batch at offset {offset} is unusable: {error}");
+                return Err(MirrorError::new(reason));
+            }
+        }
+    }
+}
+
+fn next(bytes: &mut Bytes, offset: Offset) -> Result<Located, BatchError> {
+    // A message of an older format may be shorter than a header, and would pass for one cut short.
+    if let Some(magic) = bytes.get(MAGIC_AT).filter(|magic| **magic != 2) {
+        return Err(BatchError::Magic(magic.cast_signed()));
+    }
+    let batch = RecordBatch::split_stored(bytes)?;
+    let batch = batch.gap_from(offset).unwrap_or(batch);
+    let header = batch.header();
+    match (header.base(), header.end_offset(), header.epoch()) {
+        (Some(base), Some(end), Some(epoch)) => Ok(Located {
+            base,
+            end,
+            epoch,
+            batch,
+        }),
+        _ => Err(BatchError::Inconsistent(
+            "its offset or its leader epoch is negative",
+        )),
+    }
+}
+
+/// Adds gaps for the offsets from `base` up to `end`.
+pub(super) fn fill(
+    batches: &mut Vec<RecordBatch>,
+    mut base: Offset,
+    end: Offset,
+) -> Result<(), MirrorError> {
+    if end.since(base) > MAX_HOLE {
+        let reason = format!("the source's offsets jump from {base} to {end}, which is too far");
+        return Err(MirrorError::new(reason));
+    }
+    while let Some(gap) = RecordBatch::gap(base, end) {
+        base = gap.header().end_offset().unwrap_or(end);
+        batches.push(gap);
+    }
+    Ok(())
+}

@@ -1,0 +1,130 @@
+//! The facts that are stored beside a mirrored log. The position is not among them: it is the log end.
+
+use std::ops::Range;
+
+use rivven_core_types::{Bytes, LeaderEpoch, Offset, UnixMillis, wire};
+use serde::{Deserialize, Serialize};
+
+use crate::ports::MirrorError;
+use crate::ports::sink::LocalLog;
+
+const VERSION: u8 = 1;
+const MAX_BYTES: usize = 256;
+pub(crate) const MAX_EPOCHS: usize = 8;
+
+/// The first offset that was copied in a leader epoch of the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EpochStart {
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) start: Offset,
+}
+
+/// All that the source had committed at the time `at` lies below `end`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) at: UnixMillis,
+    pub(crate) end: Offset,
+}
+
+/// Why a copy has stopped until an operator acts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Halt {
+    /// The two logs are known to be equal only below this offset.
+    Diverged(Offset),
+    Stale,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    /// The source's latest epochs, in order. Each is stored before its records.
+    pub(crate) epochs: Vec<EpochStart>,
+    /// The copy last began at this offset, because the source had nothing below it.
+    pub(crate) floor: Offset,
+    /// A log that reaches this end lacks no tombstone that the source could drop before this time
+    /// plus its `delete.retention.ms`.
+    pub(crate) fresh: Option<Sighting>,
+    pub(crate) overtaken: Option<Range<Offset>>,
+    pub(crate) halt: Option<Halt>,
+}
+
+impl Checkpoint {
+    pub(crate) fn of(log: &LocalLog) -> Result<Self, MirrorError> {
+        if log.checkpoint.is_empty() {
+            return Ok(Self::default());
+        }
+        wire::decode(VERSION, &log.checkpoint, MAX_BYTES)
+            .map_err(|error| MirrorError::new(format!("its checkpoint is unreadable: {error}")))
+    }
+
+    pub(crate) fn encode(&self) -> Result<Bytes, MirrorError> {
+        wire::encode(VERSION, self, MAX_BYTES).map_err(MirrorError::new)
+    }
+
+    /// The next offset to copy. The floor is stored first, so a log may not have reached it yet.
+    pub(crate) fn position(&self, log_end: Offset) -> Offset {
+        log_end.max(self.floor)
+    }
+
+    /// The checkpoint of a running copy that was truncated to `end`.
+    pub(crate) fn truncated(mut self, end: Offset) -> Self {
+        self.epochs.retain(|entry| entry.start < end);
+        if let Some(fresh) = &mut self.fresh {
+            fresh.end = fresh.end.min(end);
+        }
+        Self { halt: None, ..self }
+    }
+
+    /// Notes that the offsets from `start` on have `epoch`. Returns whether the epoch is new.
+    pub(crate) fn note_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
+        // Entries from here on were stored for records that the log does not have.
+        self.epochs.retain(|entry| entry.start < start);
+        let is_new = self.epochs.last().is_none_or(|last| last.epoch < epoch);
+        if is_new {
+            self.epochs.push(EpochStart { epoch, start });
+            self.epochs
+                .drain(..self.epochs.len().saturating_sub(MAX_EPOCHS));
+        }
+        is_new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decode(bytes: Bytes) -> Result<Checkpoint, MirrorError> {
+        Checkpoint::of(&LocalLog::new(
+            Offset::ZERO,
+            Offset::ZERO,
+            Offset::ZERO,
+            bytes,
+        ))
+    }
+
+    fn filled(epochs: usize, epoch: i32, numbers: [i64; 7]) -> Checkpoint {
+        let [start, floor, at, end, from, to, agreed] = numbers.map(|n| Offset::new(n).unwrap());
+        let (epoch, at) = (LeaderEpoch::new(epoch), UnixMillis(at.get()));
+        Checkpoint {
+            epochs: vec![EpochStart { epoch, start }; epochs],
+            floor,
+            fresh: Some(Sighting { at, end }),
+            overtaken: Some(from..to),
+            halt: Some(Halt::Diverged(agreed)),
+        }
+    }
+
+    #[test]
+    fn the_stored_bytes_do_not_change() {
+        let checkpoint = filled(1, 9, [1, 2, 3, 4, 5, 6, 7]);
+        let bytes = Bytes::from_static(&[1, 1, 18, 2, 4, 1, 6, 8, 1, 10, 12, 1, 0, 14]);
+        assert_eq!(checkpoint.encode(), Ok(bytes.clone()));
+        assert_eq!(decode(bytes.clone()), Ok(checkpoint));
+        assert!(decode(bytes.slice(..5)).is_err());
+    }
+
+    #[test]
+    fn the_largest_checkpoint_fits() {
+        let largest = filled(MAX_EPOCHS, i32::MAX, [i64::MAX; 7]);
+        assert_eq!(decode(largest.encode().unwrap()), Ok(largest));
+    }
+}

@@ -1,0 +1,120 @@
+//! The cluster that is written.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_core_types::{BoxFuture, Bytes, Offset, PartitionId, RecordBatch, TopicName};
+
+use super::values::{Group, Rule, Topic};
+use super::{Answers, MirrorError, Offsets};
+
+/// Stores everything of one link. Topics and partitions are named by their ids at the source.
+///
+/// Each call must end within a deadline of its own. A change is durable when its call succeeds. If a
+/// call fails or is dropped, its change must take effect before the next call for the same data, or
+/// never. After [`Sink::promote`], every change must fail.
+///
+/// Until then, nothing else may append to a mirror topic or end its transactions.
+pub trait Sink: Send + Sync {
+    /// Returns the link's topics and state.
+    fn mirrors(&self) -> BoxFuture<'_, Result<Mirrors, MirrorError>>;
+
+    /// Says why the sink cannot take a topic config. That config is then reported and left out.
+    fn check_config(&self, key: &str, value: &str) -> Result<(), MirrorError>;
+
+    /// Creates a mirror topic, or gives it these partitions and configs. It also stores the source's
+    /// `cluster_id`. It must fail if another topic has the name.
+    fn put_topic(&self, cluster_id: String, topic: Topic)
+    -> BoxFuture<'_, Result<(), MirrorError>>;
+
+    /// Returns the state of logs. A new log has all offsets at 0, and an empty checkpoint.
+    fn logs(&self, partitions: Vec<PartitionId>) -> BoxFuture<'_, Answers<LocalLog>>;
+
+    /// Replaces the checkpoints of logs. Each has at most 256 bytes, and rarely changes.
+    fn save(&self, checkpoints: BTreeMap<PartitionId, Bytes>) -> BoxFuture<'_, Answers<()>>;
+
+    /// Appends to logs. An append must fail unless its first batch begins at the log end. One that
+    /// fails may leave its first batches in the log.
+    fn append(&self, appends: BTreeMap<PartitionId, Append>) -> BoxFuture<'_, Answers<()>>;
+
+    /// Makes a log end at `end`, which is 0 or the end of one of its batches or lies in a gap. With 0,
+    /// its start becomes 0 too. It must keep the removed records for the operator.
+    fn truncate(
+        &self,
+        partition: PartitionId,
+        end: Offset,
+    ) -> BoxFuture<'_, Result<(), MirrorError>>;
+
+    /// Lists all groups, each with its offsets in this link's topics.
+    fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>>;
+
+    /// Stores these offsets without a leader epoch, and keeps the groups' other offsets. It must fail
+    /// instead of changing a group that has members.
+    fn commit(&self, groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>>;
+
+    /// Lists all ACLs and quotas.
+    fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>>;
+
+    /// Creates or replaces a rule, together with [`Rule::is_mirrored`].
+    fn put_rule(&self, rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>>;
+
+    /// Removes a rule.
+    fn remove_rule(&self, rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>>;
+
+    /// Ends the link in one step, and stores and returns the end of every log. It must fail if a log
+    /// that `expected` lists ends elsewhere.
+    ///
+    /// Before a log takes other writes, it must abort its open transactions and forget its producers.
+    /// The two clusters give out the same producer ids.
+    fn promote(&self, expected: Offsets) -> BoxFuture<'_, Result<Offsets, MirrorError>>;
+}
+
+/// The topics and the state of a link in the sink.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mirrors {
+    /// The source's cluster id, once [`Sink::put_topic`] has stored it.
+    pub cluster_id: Option<String>,
+    /// The mirror topics, as they were last put.
+    pub topics: Vec<Topic>,
+    /// The names of all other topics of the sink.
+    pub other_topics: BTreeSet<TopicName>,
+    /// The offsets that [`Sink::promote`] has stored.
+    pub cut_over: Option<Offsets>,
+}
+
+/// The state of a log in the sink.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LocalLog {
+    /// The log start offset.
+    pub start: Offset,
+    /// The last stable offset. The records below it are durable, and their transactions have ended.
+    pub stable: Offset,
+    /// The log end offset.
+    pub end: Offset,
+    /// The bytes that [`Sink::save`] has stored last.
+    pub checkpoint: Bytes,
+}
+
+impl LocalLog {
+    /// Creates the state.
+    pub const fn new(start: Offset, stable: Offset, end: Offset, checkpoint: Bytes) -> Self {
+        Self {
+            start,
+            stable,
+            end,
+            checkpoint,
+        }
+    }
+}
+
+/// A change to one log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Append {
+    /// Each batch begins where the one before it ends, and empty batches stand for removed offsets.
+    /// The sink may stamp its own leader epoch on them, and must change nothing else.
+    pub batches: Vec<RecordBatch>,
+    /// After the append, the log start offset rises to this one. It may lie inside a batch.
+    pub start: Offset,
+}

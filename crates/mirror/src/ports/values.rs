@@ -1,0 +1,129 @@
+//! The topics, groups and rules that pass from a source to a sink.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rivven_core_types::{PartitionId, TopicId, TopicName};
+
+use super::Offsets;
+
+/// Kafka's default of `delete.retention.ms`.
+const TOMBSTONE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A topic of the source, or its mirror.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Topic {
+    /// The topic's id at the source.
+    pub id: TopicId,
+    /// The name, which is the same on both sides.
+    pub name: TopicName,
+    /// The number of partitions.
+    pub partitions: u32,
+    /// The effective configs. They include defaults, because those of the two clusters may differ.
+    pub configs: BTreeMap<String, String>,
+}
+
+impl Topic {
+    /// Creates a topic without configs.
+    pub const fn new(id: TopicId, name: TopicName, partitions: u32) -> Self {
+        Self {
+            id,
+            name,
+            partitions,
+            configs: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn partition_ids(&self) -> impl Iterator<Item = PartitionId> {
+        (0..self.partitions).map(|index| PartitionId::new(self.id, index))
+    }
+
+    pub(crate) fn is_compacted(&self) -> bool {
+        let policy = self.configs.get("cleanup.policy");
+        policy.is_some_and(|policy| policy.contains("compact"))
+    }
+
+    /// How long the source keeps a tombstone. A value that cannot be read promises no time at all.
+    pub(crate) fn tombstone_retention(&self) -> Duration {
+        let parse = |millis: &String| Duration::from_millis(millis.parse().unwrap_or(0));
+        (self.configs.get("delete.retention.ms")).map_or(TOMBSTONE_RETENTION, parse)
+    }
+}
+
+/// How the members of a group read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GroupKind {
+    /// A consumer group. Its offsets are the committed ones.
+    Consumer,
+    /// A share group. Its offsets are the start offsets of its queues.
+    Share,
+}
+
+/// A group with its offsets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Group {
+    /// The group id.
+    pub name: String,
+    /// How its members read.
+    pub kind: GroupKind,
+    /// Whether it has members now.
+    pub has_members: bool,
+    /// The topics that its members read. A new group has no offsets that would show them.
+    pub subscribed: BTreeSet<TopicId>,
+    /// The next offset to read in each partition.
+    pub offsets: Offsets,
+}
+
+impl Group {
+    /// Creates a group without members.
+    pub fn new(name: impl Into<String>, kind: GroupKind, offsets: Offsets) -> Self {
+        Self {
+            name: name.into(),
+            kind,
+            has_members: false,
+            subscribed: BTreeSet::new(),
+            offsets,
+        }
+    }
+}
+
+/// What a rule does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum RuleKind {
+    /// An ACL that denies.
+    Deny,
+    /// An ACL that allows.
+    Allow,
+    /// A client quota.
+    Quota,
+}
+
+/// An ACL or a quota. The source and the sink agree on its texts, which this crate only compares.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Rule {
+    /// What it does.
+    pub kind: RuleKind,
+    /// Identifies it among the rules of its kind: a whole ACL, or a quota's entity and name.
+    pub key: String,
+    /// A quota's limit. It is empty for an ACL.
+    pub value: String,
+    /// Whether this link has created it in the sink. The link changes no other rule.
+    pub is_mirrored: bool,
+}
+
+impl Rule {
+    /// Creates a rule that is not mirrored.
+    pub fn new(kind: RuleKind, key: impl Into<String>, value: impl Into<String>) -> Self {
+        Self {
+            kind,
+            key: key.into(),
+            value: value.into(),
+            is_mirrored: false,
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! A sink that keeps the contract of the trait, and no more.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::transaction::{Marker, Outcome, TransactionNumber};
+use rivven_core_types::{
+    BoxFuture, Bytes, LeaderEpoch, Offset, PartitionId, RecordBatch, TopicName, UnixMillis,
+};
+
+use super::faults::{Faulty, require};
+use super::log::{Log, base_of};
+use crate::ports::sink::{Append, LocalLog, Mirrors, Sink};
+use crate::ports::values::{Group, Rule, RuleKind, Topic};
+use crate::ports::{Answers, MirrorError, Offsets};
+
+const LOCAL_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
+
+#[derive(Debug, Default)]
+struct Partition {
+    log: Log,
+    checkpoint: Bytes,
+    set_aside: Vec<RecordBatch>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    mirrors: Mirrors,
+    partitions: BTreeMap<PartitionId, Partition>,
+    groups: BTreeMap<String, Group>,
+    rules: BTreeMap<(RuleKind, String), Rule>,
+}
+
+impl State {
+    fn linked(&mut self) -> Result<&mut Self, MirrorError> {
+        require(self.mirrors.cut_over.is_none(), "the link has ended").map(|()| self)
+    }
+
+    fn partition(&mut self, id: PartitionId) -> Result<&mut Partition, MirrorError> {
+        (self.partitions.get_mut(&id))
+            .ok_or_else(|| MirrorError::new("the sink has no such partition"))
+    }
+}
+
+/// A sink in memory. It refuses the configs that begin with `confluent.`.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct MemorySink(Faulty<State>);
+
+impl MemorySink {
+    /// From now on, loses this percentage of the requests and of the responses of [`Sink`]. An append
+    /// may also fail after any of its batches.
+    pub fn fail(&self, percent: u8, seed: u64) {
+        self.0.fail(percent, seed);
+    }
+
+    /// Creates a topic that is no mirror.
+    pub fn create_local_topic(&self, name: TopicName) {
+        self.0.state().mirrors.other_topics.insert(name);
+    }
+
+    /// Creates or replaces a group, as local consumers would.
+    pub fn put_group(&self, group: Group) {
+        self.0.state().groups.insert(group.name.clone(), group);
+    }
+
+    /// Returns a group's offset.
+    pub fn committed(&self, group: &str, id: PartitionId) -> Option<Offset> {
+        self.0.state().groups.get(group)?.offsets.get(&id).copied()
+    }
+
+    /// Returns the batches of a log, with its gaps. All have the leader epoch 0.
+    pub fn batches(&self, id: PartitionId) -> Result<Vec<RecordBatch>, MirrorError> {
+        Ok(self.0.state().partition(id)?.log.batches.clone())
+    }
+
+    /// Returns the batches that resyncs have removed from a log.
+    pub fn set_aside(&self, id: PartitionId) -> Result<Vec<RecordBatch>, MirrorError> {
+        Ok(self.0.state().partition(id)?.set_aside.clone())
+    }
+}
+
+impl Sink for MemorySink {
+    fn mirrors(&self) -> BoxFuture<'_, Result<Mirrors, MirrorError>> {
+        self.0.call(|state| Ok(state.mirrors.clone()))
+    }
+
+    fn check_config(&self, key: &str, _: &str) -> Result<(), MirrorError> {
+        require(!key.starts_with("confluent."), "the key is unknown")
+    }
+
+    fn put_topic(
+        &self,
+        cluster_id: String,
+        topic: Topic,
+    ) -> BoxFuture<'_, Result<(), MirrorError>> {
+        self.0.call(|state| {
+            let State {
+                mirrors,
+                partitions,
+                ..
+            } = state.linked()?;
+            let has_name = |other: &Topic| other.name == topic.name && other.id != topic.id;
+            let is_taken =
+                mirrors.other_topics.contains(&topic.name) || mirrors.topics.iter().any(has_name);
+            require(!is_taken, "another topic has this name")?;
+            for id in topic.partition_ids() {
+                partitions.entry(id).or_default();
+            }
+            mirrors.cluster_id = Some(cluster_id);
+            mirrors.topics.retain(|other| other.id != topic.id);
+            mirrors.topics.push(topic);
+            Ok(())
+        })
+    }
+
+    fn logs(&self, partitions: Vec<PartitionId>) -> BoxFuture<'_, Answers<LocalLog>> {
+        let requests = partitions.into_iter().map(|id| (id, ()));
+        self.0.each(requests, |state, id, ()| {
+            let Partition {
+                log, checkpoint, ..
+            } = state.partition(id)?;
+            Ok(LocalLog::new(
+                log.start,
+                log.stable(),
+                log.end,
+                checkpoint.clone(),
+            ))
+        })
+    }
+
+    fn save(&self, checkpoints: BTreeMap<PartitionId, Bytes>) -> BoxFuture<'_, Answers<()>> {
+        self.0.each(checkpoints, |state, id, checkpoint| {
+            state.linked()?.partition(id)?.checkpoint = checkpoint;
+            Ok(())
+        })
+    }
+
+    fn append(&self, appends: BTreeMap<PartitionId, Append>) -> BoxFuture<'_, Answers<()>> {
+        self.0.each(appends, |state, id, append| {
+            let log = &mut state.linked()?.partition(id)?.log;
+            for batch in append.batches {
+                require(
+                    base_of(&batch) == log.end,
+                    "the batch does not begin at the log end",
+                )?;
+                log.push(batch.restamped(log.end, LOCAL_EPOCH));
+                self.0.chance()?;
+            }
+            require(append.start <= log.end, "the start lies beyond the log end")?;
+            log.trim(append.start);
+            Ok(())
+        })
+    }
+
+    fn truncate(&self, id: PartitionId, end: Offset) -> BoxFuture<'_, Result<(), MirrorError>> {
+        self.0.call(move |state| {
+            let Partition { log, set_aside, .. } = state.linked()?.partition(id)?;
+            set_aside.extend(log.truncate(end));
+            if let Some(gap) = RecordBatch::gap(log.end, end) {
+                log.push(gap.restamped(log.end, LOCAL_EPOCH));
+            }
+            Ok(())
+        })
+    }
+
+    fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>> {
+        self.0
+            .call(|state| Ok(state.groups.values().cloned().collect()))
+    }
+
+    fn commit(&self, groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>> {
+        self.0.call(|state| {
+            for group in groups {
+                let here = state.linked()?.groups.entry(group.name.clone());
+                let here = here.or_insert_with(|| group.clone());
+                require(!here.has_members, "the group has members")?;
+                here.offsets.extend(group.offsets);
+            }
+            Ok(())
+        })
+    }
+
+    fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>> {
+        self.0
+            .call(|state| Ok(state.rules.values().cloned().collect()))
+    }
+
+    fn put_rule(&self, rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>> {
+        self.0.call(|state| {
+            state
+                .linked()?
+                .rules
+                .insert((rule.kind, rule.key.clone()), rule);
+            Ok(())
+        })
+    }
+
+    fn remove_rule(&self, rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>> {
+        self.0.call(move |state| {
+            state.linked()?.rules.remove(&(rule.kind, rule.key));
+            Ok(())
+        })
+    }
+
+    fn promote(&self, expected: Offsets) -> BoxFuture<'_, Result<Offsets, MirrorError>> {
+        self.0.call(move |state| {
+            let partitions = &mut state.linked()?.partitions;
+            let ends: Offsets = partitions.iter().map(|(id, p)| (*id, p.log.end)).collect();
+            require(
+                expected.iter().all(|(id, end)| ends.get(id) == Some(end)),
+                "a log has changed",
+            )?;
+            for Partition { log, .. } in partitions.values_mut() {
+                for (producer, _) in log.open_transactions().into_values() {
+                    let abort = Marker::new(producer, TransactionNumber::new(0), Outcome::Abort);
+                    let abort = abort.to_batch(UnixMillis(0)).map_err(MirrorError::new)?;
+                    log.push(abort.restamped(log.end, LOCAL_EPOCH));
+                }
+            }
+            Ok(state.mirrors.cut_over.insert(ends).clone())
+        })
+    }
+}

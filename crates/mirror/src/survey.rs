@@ -1,0 +1,77 @@
+//! Reads the state of partitions on both sides, and compares their histories.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::PartitionId;
+
+use crate::partition::agreement::Agreement;
+use crate::partition::checkpoint::{Checkpoint, Halt};
+use crate::ports::sink::LocalLog;
+use crate::ports::source::{Bounds, EpochQuery};
+use crate::ports::{Answers, Ports, answer};
+
+/// One partition on both sides.
+#[derive(Debug)]
+pub(crate) struct Standing {
+    pub(crate) log: LocalLog,
+    pub(crate) checkpoint: Checkpoint,
+    pub(crate) source: Bounds,
+    agreement: Agreement,
+}
+
+impl Standing {
+    /// Why the copy must not go on, whether or not that is stored yet.
+    pub(crate) fn halt(&self) -> Option<Halt> {
+        self.checkpoint.halt.or_else(|| self.agreement.verdict())
+    }
+
+    fn query(&self, partition: PartitionId) -> Option<EpochQuery> {
+        let (leader_epoch, epoch) = (self.source.leader_epoch, self.agreement.question()?);
+        (self.checkpoint.halt.is_none()).then_some(EpochQuery {
+            partition,
+            leader_epoch,
+            epoch,
+        })
+    }
+}
+
+/// Returns an answer for each partition. It changes nothing.
+pub(crate) async fn survey(ports: &Ports, partitions: Vec<PartitionId>) -> Answers<Standing> {
+    if partitions.is_empty() {
+        return BTreeMap::new();
+    }
+    let mut logs = ports.sink.logs(partitions.clone()).await;
+    let mut bounds = ports.source.bounds(partitions.clone()).await;
+    let mut standing = |id| {
+        let (log, source) = (answer(&mut logs, id)?, answer(&mut bounds, id)?);
+        let checkpoint = Checkpoint::of(&log)?;
+        let agreement = Agreement::new(&checkpoint, log.end);
+        Ok(Standing {
+            log,
+            checkpoint,
+            source,
+            agreement,
+        })
+    };
+    let mut all: Answers<Standing> = partitions.iter().map(|id| (*id, standing(*id))).collect();
+    loop {
+        let queries: Vec<EpochQuery> = all
+            .iter()
+            .filter_map(|(id, standing)| standing.as_ref().ok()?.query(*id))
+            .collect();
+        if queries.is_empty() {
+            return all;
+        }
+        let mut ends = ports.source.epoch_ends(queries).await;
+        for (id, entry) in &mut all {
+            if let Ok(standing) = entry
+                && standing.query(*id).is_some()
+            {
+                match answer(&mut ends, *id) {
+                    Ok(end) => standing.agreement.take(end),
+                    Err(error) => *entry = Err(error),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The copy of group offsets.
+
+use super::*;
+
+#[test]
+fn offsets_wait_for_the_output_and_its_marker() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    w.write(OUTPUT, transactional("result"));
+    w.source.put_group(group("job", INPUT, 50));
+    let mut link = w.start();
+    assert_eq!(link.copy(|id| id != OUTPUT).offsets_wait_for, Some(OUTPUT));
+    assert_eq!(link.copy(|_| true).offsets_wait_for, Some(OUTPUT));
+    assert_eq!(w.sink.committed("job", INPUT), None);
+    w.commit_transaction(OUTPUT);
+    assert_eq!(link.copy(|_| true).offsets_as_of, Some(w.clock.wall()));
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(50)));
+}
+
+#[test]
+fn offsets_advance_although_the_copy_is_always_behind() {
+    let w = World::new();
+    let mut link = w.start();
+    link.settle();
+    for end in 1..10 {
+        w.write(INPUT, records(1, "a"));
+        w.source.put_group(group("job", INPUT, end));
+        let report = link.sync();
+        assert_eq!(
+            w.sink.committed("job", INPUT).unwrap_or_default(),
+            at(end - 1),
+            "{report:?}"
+        );
+        w.clock.advance(SECOND);
+        run(link.copier.round());
+    }
+}
+
+#[test]
+fn rewinds_are_copied_and_no_offset_lies_beyond_its_log() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    let mut link = w.start();
+    for (offset, copied, notices) in [(50, 50, 0), (10, 10, 0), (400, 100, 1)] {
+        w.source.put_group(Group {
+            kind: GroupKind::Share,
+            ..group("queue", INPUT, offset)
+        });
+        assert_eq!(link.settle().len(), notices);
+        assert_eq!(w.sink.committed("queue", INPUT), Some(at(copied)));
+    }
+}
+
+#[test]
+fn a_group_with_local_members_is_left_alone() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    for name in ["busy", "job", "test-1"] {
+        w.source.put_group(group(name, INPUT, 50));
+    }
+    w.sink.put_group(Group {
+        has_members: true,
+        ..group("busy", INPUT, 7)
+    });
+    let config = LinkConfig {
+        excluded_groups: vec!["test-*".into()],
+        ..LinkConfig::default()
+    };
+    let notices = w.start_with(config, CopierConfig::default()).settle();
+    assert_eq!(
+        notices,
+        [Notice::GroupInUse {
+            group: "busy".into()
+        }]
+    );
+    let offsets = ["busy", "job", "test-1"].map(|name| w.sink.committed(name, INPUT));
+    assert_eq!(offsets, [Some(at(7)), Some(at(50)), None]);
+}
