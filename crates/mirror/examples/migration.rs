@@ -29,8 +29,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cut_over = loop {
         copier.assign(&link.sync().await.topics, |_| true);
         tokio::time::sleep(copier.round().await).await;
-        if let Ok(cut_over) = link.promote().await {
-            break cut_over;
+        match link.promote().await {
+            Ok(cut_over) => break cut_over,
+            Err(refusal) => println!("not yet: {refusal}"),
         }
     };
     assert_eq!(sink.committed("billing", orders), Some(Offset::new(400)?));

@@ -9,7 +9,7 @@ use rivven_core_types::{MonoTime, Offset, PartitionId, UnixMillis};
 use crate::partition::copy::{PartitionCopy, Step, Timing};
 use crate::ports::source::Fetch;
 use crate::ports::values::Topic;
-use crate::ports::{MirrorError, Ports, answer};
+use crate::ports::{MirrorError, Offsets, Ports, answer};
 use crate::survey::survey;
 
 /// The shortest time between two fetches that bring nothing, and the first wait after a failure.
@@ -36,7 +36,8 @@ impl Default for CopierConfig {
     }
 }
 
-/// What a [`Copier`] has last seen of a partition. It stays while the source is unreachable.
+/// What a [`Copier`] has last seen of a partition. It stays while the source is unreachable, but a new
+/// copier does not know it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
@@ -54,6 +55,8 @@ struct Slot {
     copy: Option<PartitionCopy>,
     tombstone_retention: Duration,
     progress: Progress,
+    /// The log end at the last comparison.
+    compared_at: Offset,
     wait: Duration,
     retry_at: MonoTime,
 }
@@ -67,7 +70,8 @@ struct Writing {
 
 /// Copies the records of some partitions. A partition must have only one copier at a time.
 ///
-/// It has one fetch in flight. Run one for each broker of the source, so that none delays another.
+/// It has one fetch in flight. If your source has several brokers, give the partitions of each broker
+/// a copier of their own, so that none delays another.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Copier {
@@ -131,11 +135,15 @@ impl Copier {
             .filter(|(_, slot)| slot.copy.is_none() && slot.retry_at <= now);
         let due: Vec<PartitionId> = due.map(|(id, _)| *id).collect();
         let mut halts = BTreeMap::new();
-        for (id, standing) in survey(&self.ports, due).await {
+        for (id, standing) in survey(&self.ports, due, &Offsets::new()).await {
             let slot = self.slots.entry(id).or_default();
             let resumed = standing.and_then(|mut standing| {
                 let (log, source) = (&standing.log, standing.source);
                 slot.progress.lag = Some(source.end.since(log.end.max(source.start)));
+                // An append that has failed may still have made progress.
+                if std::mem::replace(&mut slot.compared_at, log.end) < log.end {
+                    slot.wait = Duration::ZERO;
+                }
                 let Some(halt) = standing.halt() else {
                     return Ok(PartitionCopy::resume(log, standing.checkpoint, source));
                 };

@@ -25,7 +25,9 @@ pub use ports::sink::{Append, LocalLog, Mirrors, Sink};
 pub use ports::source::{Bounds, Catalog, EpochQuery, Fetch, Fetched, Source};
 pub use ports::values::{Group, GroupKind, Rule, RuleKind, Topic};
 pub use ports::{Answers, MirrorError, Offsets, Ports};
+pub use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
 pub use rivven_core_types::{
-    BatchBuilder, BoxFuture, Bytes, Clock, EpochEnd, LeaderEpoch, Offset, PartitionId, RecordBatch,
-    TopicId, TopicName, UnixMillis,
+    BatchBuilder, BatchError, BatchHeader, BoxFuture, Bytes, Clock, EpochEnd, LeaderEpoch,
+    MonoTime, Offset, PartitionId, ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
+    UnixMillis,
 };

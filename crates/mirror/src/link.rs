@@ -1,5 +1,6 @@
 //! Syncs all that is not a record, and ends a link. Except for `resync`, the modules do no I/O.
 
+mod config;
 mod offsets;
 mod resync;
 mod rules;
@@ -11,11 +12,13 @@ use std::time::Duration;
 use rivven_core_types::{MonoTime, Offset, PartitionId, UnixMillis};
 
 use crate::notice::{Notice, Refusal};
+use crate::partition::checkpoint::Checkpoint;
 use crate::ports::sink::Mirrors;
 use crate::ports::source::Catalog;
 use crate::ports::values::{Group, Topic};
 use crate::ports::{MirrorError, Offsets, Ports, answer};
 use crate::survey::survey;
+pub use config::LinkConfig;
 use offsets::{Snapshot, Snapshots};
 use rules::Change;
 use view::View;
@@ -23,57 +26,15 @@ use view::View;
 /// Unchanged offsets are committed again after this time, so that they do not expire.
 const RENEWAL: Duration = Duration::from_secs(10 * 60);
 
-/// What a [`Link`] copies. A pattern is a name, or the beginning of names followed by `*`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LinkConfig {
-    /// The patterns of the topics to copy. The default is `*`.
-    pub topics: Vec<String>,
-    /// The patterns of the topics to leave out, even if they have a mirror already.
-    pub excluded_topics: Vec<String>,
-    /// The patterns of the groups to leave out. They do not delay a promotion either.
-    pub excluded_groups: Vec<String>,
-    /// Whether to copy ACLs and quotas. The default is `false`.
-    pub copies_rules: bool,
-    /// How long the source's offsets must rest before a promotion. The default is 2 s.
-    pub quiet_period: Duration,
-}
-
-impl Default for LinkConfig {
-    fn default() -> Self {
-        Self {
-            topics: vec!["*".to_owned()],
-            excluded_topics: Vec::new(),
-            excluded_groups: Vec::new(),
-            copies_rules: false,
-            quiet_period: Duration::from_secs(2),
-        }
-    }
-}
-
-impl LinkConfig {
-    fn selects(&self, topic: &Topic) -> bool {
-        let name = topic.name.as_str();
-        matches(&self.topics, name) && !matches(&self.excluded_topics, name)
-    }
-}
-
-fn matches(patterns: &[String], name: &str) -> bool {
-    patterns
-        .iter()
-        .any(|pattern| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => pattern == name,
-        })
-}
-
 /// The state of a link after a round.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The topics for [`crate::Copier::assign`]. They stay while the source is unreachable.
+    /// The topics for [`crate::Copier::assign`]. While the source is unreachable, they are those that
+    /// this link has last seen.
     pub topics: Vec<Topic>,
-    /// Everything that is not copied, and why.
+    /// What is left out or has stopped, and why. A failed fetch or append is not among them, but in
+    /// [`crate::Progress::error`].
     pub notices: Vec<Notice>,
     /// The sink has the offsets that the source's groups had at this time.
     pub offsets_as_of: Option<UnixMillis>,
@@ -85,8 +46,8 @@ pub struct Report {
 
 /// Copies topics, configs, group offsets, ACLs and quotas, and carries out the cut-over.
 ///
-/// Only one may run for a sink at a time. It keeps nothing that a successor needs, and each of its
-/// futures may be dropped at any time.
+/// Only one may run for a sink at a time. Keep it between rounds, because it remembers the offsets
+/// that wait for their records. Each of its futures may be dropped at any time.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Link {
@@ -116,8 +77,8 @@ impl Link {
         &self.report
     }
 
-    /// Runs one round, and ends the link if that loses and repeats nothing. Returns the cut-over
-    /// offsets, also if the link had already ended.
+    /// Runs one round, and ends the link if the sink has all records and offsets. Returns the
+    /// cut-over offsets, also if the link had already ended.
     ///
     /// # Errors
     /// All reasons for which a cut-over is not safe yet. Keep the copiers running, and try again.
@@ -141,7 +102,7 @@ impl Link {
         }
         reasons
             .extend((began.since(*since) < self.config.quiet_period).then_some(Notice::NotQuiet));
-        reasons.extend(latest.ends.is_empty().then_some(Notice::NoTopics));
+        reasons.extend((latest.ends.is_empty() && reasons.is_empty()).then_some(Notice::NoTopics));
         if !reasons.is_empty() {
             return Err(Refusal { reasons });
         }
@@ -151,11 +112,13 @@ impl Link {
 
     /// Ends the link without the source. Returns the cut-over offsets, also if it had already ended.
     ///
-    /// Later records are lost, and [`crate::Copier::progress`] has what is known of them. A transaction
-    /// that was in flight may survive in only some of its partitions.
+    /// Later records are lost. Read [`crate::Copier::progress`] and [`Self::sync`] first, to learn what
+    /// is known of them. A transaction that was in flight may survive in only some of its partitions.
     pub async fn fail_over(&mut self) -> Result<Offsets, MirrorError> {
-        match self.ports.sink.mirrors().await?.cut_over {
+        let mirrors = self.ports.sink.mirrors().await?;
+        match mirrors.cut_over {
             Some(cut_over) => Ok(cut_over),
+            None if mirrors.topics.is_empty() => Err(MirrorError::new(Notice::NoTopics)),
             None => self.ports.sink.promote(Offsets::new()).await,
         }
     }
@@ -163,8 +126,8 @@ impl Link {
     /// Removes the records that a diverged or stale partition must copy again, and rewinds its groups.
     /// The sink keeps those records aside. A partition whose checkpoint is unreadable starts anew too.
     ///
-    /// Returns the new log end. It returns `None` and changes nothing unless the partition's copier has
-    /// stopped it, which may be one round later than the link reports it.
+    /// Returns the new log end. Returns `None` if the partition has not stopped. The link may report
+    /// a divergence before the copier has noticed it, so try again after the copier's next round.
     pub async fn resync(
         &mut self,
         topic: &str,
@@ -205,7 +168,10 @@ impl Link {
 
         let topics = &self.report.topics;
         let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
-        let view = View::new(topics, survey(&self.ports, partitions).await);
+        let view = View::new(
+            topics,
+            survey(&self.ports, partitions, &Offsets::new()).await,
+        );
         self.report.notices.extend(view.notices());
         let groups = groups.map_err(Notice::failed("list the source's groups"))?;
         let synced = self.sync_offsets(at, groups, &view).await;
@@ -216,6 +182,9 @@ impl Link {
     /// The selected topics of the source.
     async fn catalog(&mut self, mirrors: &Mirrors) -> Result<Catalog, Notice> {
         let catalog = self.ports.source.catalog().await;
+        if catalog.is_err() {
+            self.recall_defects(&mirrors.topics).await;
+        }
         let mut catalog = catalog.map_err(Notice::failed("list the source's topics"))?;
         if let Some(expected) = mirrors
             .cluster_id
@@ -228,8 +197,27 @@ impl Link {
                 found: catalog.cluster_id,
             });
         }
+        self.report
+            .notices
+            .extend(self.config.unmatched(&catalog.topics));
         catalog.topics.retain(|topic| self.config.selects(topic));
         Ok(catalog)
+    }
+
+    /// Reports what the sink alone knows to be wrong, for an operator who must decide on a failover.
+    async fn recall_defects(&mut self, topics: &[Topic]) {
+        let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
+        let mut logs = self.ports.sink.logs(partitions).await;
+        for topic in topics {
+            for id in topic.partition_ids() {
+                let (topic, partition) = (topic.name.clone(), id.index.get());
+                let stored = answer(&mut logs, id).and_then(|log| Checkpoint::of(&log));
+                self.report.notices.extend(match stored {
+                    Ok(stored) => view::defect(topic, partition, &stored, stored.halt),
+                    Err(error) => Some(Notice::failed(format!("read {topic}-{partition}"))(error)),
+                });
+            }
+        }
     }
 
     async fn sync_topics(&mut self, catalog: Catalog, mirrors: &Mirrors) {
@@ -267,7 +255,7 @@ impl Link {
         view: &View,
     ) -> Result<(), MirrorError> {
         let (now, report) = (self.ports.clock.now(), &mut self.report);
-        groups.retain(|group| !matches(&self.config.excluded_groups, &group.name));
+        groups.retain(|group| self.config.selects_group(&group.name));
         view.confine(&mut groups, &mut report.notices);
         let ready = view
             .ends()
@@ -288,10 +276,15 @@ impl Link {
         Ok(())
     }
 
-    /// Reports the records that the source has beyond the cut-over.
+    /// Reports the records that the source has and the sink lacks.
     async fn watch(&mut self, mirrors: &Mirrors, cut_over: &Offsets) -> Result<(), Notice> {
         let topics = self.catalog(mirrors).await?.topics;
         let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
+        let copied = partitions.iter().filter(|id| cut_over.contains_key(id));
+        let copies = survey(&self.ports, copied.copied().collect(), cut_over).await;
+        self.report
+            .notices
+            .extend(View::new(&topics, copies).notices());
         let mut bounds = self.ports.source.bounds(partitions).await;
         for (topic, id) in topics
             .iter()

@@ -20,7 +20,7 @@ pub enum Notice {
     OtherCluster { expected: String, found: String },
     /// The sink has a topic of this name that is no mirror of it.
     #[error(
-        "{topic} is not copied, because another topic has that name here; delete that one, or exclude the name"
+        "{topic} is not copied, because another topic has that name in the sink; exclude the name, or delete that topic if nothing needs its records"
     )]
     NameTaken { topic: TopicName },
     /// The source no longer lists a mirrored topic.
@@ -37,14 +37,24 @@ pub enum Notice {
     },
     /// The source has lost records that the mirror has. The copy stops until [`crate::Link::resync`].
     #[error(
-        "the source has lost or rewritten records of {topic}-{partition}, and this copy may be the only one; resync it to go on"
+        "the source has lost or rewritten records of {topic}-{partition}, and this copy may be the only one; a resync sets them aside and goes on"
     )]
     Diverged { topic: TopicName, partition: u32 },
     /// The copy may have missed tombstones. It stops until [`crate::Link::resync`].
     #[error(
-        "{topic}-{partition} was behind for longer than delete.retention.ms, and may have missed deletions; resync it to go on"
+        "{topic}-{partition} was behind for longer than delete.retention.ms, and may have missed deletions; a resync empties the copy and starts again"
     )]
     Stale { topic: TopicName, partition: u32 },
+    /// A resync has removed records that groups may depend on.
+    #[error(
+        "{topic}-{partition} has not caught up since its resync; after a failover, only the records that were set aside can complete it"
+    )]
+    Resyncing { topic: TopicName, partition: u32 },
+    /// A pattern of [`crate::LinkConfig::topics`] matches no topic, or any pattern has a `*` before its end.
+    #[error(
+        "the pattern {pattern:?} matches nothing; check the rights at the source, and that it is a name, or a prefix followed by *"
+    )]
+    Unmatched { pattern: String },
     /// The source deleted records before they were copied. Only the latest such range is reported.
     #[error("the source deleted the offsets from {} up to {} of {topic}-{partition} before they were copied", .offsets.start, .offsets.end)]
     Overtaken {
@@ -62,10 +72,12 @@ pub enum Notice {
         partition: u32,
     },
     /// The group's offsets are not copied.
-    #[error("the group {group} has members or another type here, so its offsets are not copied")]
+    #[error(
+        "the group {group} has members or another type in the sink, so its offsets are not copied"
+    )]
     GroupInUse { group: String },
     /// A rule that the link has not created has another value.
-    #[error("the quota {key} has its own value here, which is kept")]
+    #[error("the quota {key} has its own value in the sink, which is kept")]
     RuleDiffers { key: String },
     /// A promotion waits for this partition's records, or for its log start.
     #[error("the copy of {topic}-{partition} has not caught up; it lacks {offsets} offsets")]
@@ -86,7 +98,7 @@ pub enum Notice {
     )]
     NotQuiet,
     /// A promotion would end a link that has copied nothing.
-    #[error("the link has no topic; check which topics it selects, and its rights at the source")]
+    #[error("the link has no topic; check which topics it selects")]
     NoTopics,
     /// The link has ended, and the source has records that the sink lacks.
     #[error(
@@ -108,7 +120,9 @@ impl Notice {
         }
     }
 
-    pub(crate) const fn prevents_promotion(&self) -> bool {
+    /// Whether [`crate::Link::promote`] refuses because of it. That holds for all but `ConfigRefused`,
+    /// `Overtaken`, `OffsetBeyondEnd` and `RuleDiffers`.
+    pub const fn prevents_promotion(&self) -> bool {
         !matches!(
             self,
             Self::ConfigRefused { .. }

@@ -8,7 +8,7 @@ use crate::partition::agreement::Agreement;
 use crate::partition::checkpoint::{Checkpoint, Halt};
 use crate::ports::sink::LocalLog;
 use crate::ports::source::{Bounds, EpochQuery};
-use crate::ports::{Answers, Ports, answer};
+use crate::ports::{Answers, Offsets, Ports, answer};
 
 /// One partition on both sides.
 #[derive(Debug)]
@@ -35,8 +35,13 @@ impl Standing {
     }
 }
 
-/// Returns an answer for each partition. It changes nothing.
-pub(crate) async fn survey(ports: &Ports, partitions: Vec<PartitionId>) -> Answers<Standing> {
+/// Returns an answer for each partition. It changes nothing. A log counts only up to its offset in
+/// `cut_over`, because later records are no copies.
+pub(crate) async fn survey(
+    ports: &Ports,
+    partitions: Vec<PartitionId>,
+    cut_over: &Offsets,
+) -> Answers<Standing> {
     if partitions.is_empty() {
         return BTreeMap::new();
     }
@@ -45,7 +50,7 @@ pub(crate) async fn survey(ports: &Ports, partitions: Vec<PartitionId>) -> Answe
     let mut standing = |id| {
         let (log, source) = (answer(&mut logs, id)?, answer(&mut bounds, id)?);
         let checkpoint = Checkpoint::of(&log)?;
-        let agreement = Agreement::new(&checkpoint, log.end);
+        let agreement = Agreement::new(&checkpoint, *cut_over.get(&id).unwrap_or(&log.end));
         Ok(Standing {
             log,
             checkpoint,

@@ -13,8 +13,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use rivven_core_types::test_util::ManualClock;
-use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
-use rivven_core_types::{ProducerEpoch, ProducerId};
 
 use crate::sim::{MemorySink, MemorySource};
 use crate::*;

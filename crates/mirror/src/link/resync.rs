@@ -17,11 +17,11 @@ pub(super) async fn resync(
     let topic = topics
         .iter()
         .find(|topic| topic.name.as_str() == name && partition < topic.partitions);
-    let topic =
-        topic.ok_or_else(|| MirrorError::new(format!("{name}-{partition} is no mirror")))?;
+    let topic = topic
+        .ok_or_else(|| MirrorError::new(format!("the link has no partition {name}-{partition}")))?;
     let id = PartitionId::new(topic.id, partition);
     let log = answer(&mut sink.logs(vec![id]).await, id)?;
-    let (end, checkpoint) = match Checkpoint::of(&log) {
+    let (end, mut checkpoint) = match Checkpoint::of(&log) {
         Ok(Checkpoint { halt: None, .. }) => return Ok(None),
         // In a compacted log, the removed records may have displaced older ones.
         Ok(
@@ -34,12 +34,13 @@ pub(super) async fn resync(
         }
         Ok(_) | Err(_) => (Offset::ZERO, Checkpoint::default()),
     };
+    checkpoint.is_resyncing = true;
     let mut rewound = Vec::new();
     for group in sink.groups().await? {
         if group.offsets.get(&id).is_some_and(|offset| end < *offset) {
             if group.has_members {
                 let reason = format!(
-                    "the group {} reads this partition here; stop it",
+                    "the group {} reads this partition in the sink; stop it",
                     group.name
                 );
                 return Err(MirrorError::new(reason));

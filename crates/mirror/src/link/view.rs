@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rivven_core_types::{PartitionId, TopicId, TopicName};
 
 use crate::notice::Notice;
-use crate::partition::checkpoint::Halt;
+use crate::partition::checkpoint::{Checkpoint, Halt};
 use crate::ports::values::{Group, Topic};
 use crate::ports::{Answers, Offsets};
 use crate::survey::Standing;
@@ -72,23 +72,12 @@ impl View {
     pub(super) fn notices(&self) -> impl Iterator<Item = Notice> {
         self.partitions.iter().filter_map(|(id, standing)| {
             let (topic, partition) = self.name(*id)?;
-            Some(
-                match standing
-                    .as_ref()
-                    .map(|s| (s.halt(), &s.checkpoint.overtaken))
-                {
-                    Err(error) => {
-                        Notice::failed(format!("compare {topic}-{partition}"))(error.clone())
-                    }
-                    Ok((Some(Halt::Diverged(_)), _)) => Notice::Diverged { topic, partition },
-                    Ok((Some(Halt::Stale), _)) => Notice::Stale { topic, partition },
-                    Ok((None, overtaken)) => Notice::Overtaken {
-                        topic,
-                        partition,
-                        offsets: overtaken.clone()?,
-                    },
-                },
-            )
+            match standing {
+                Ok(standing) => defect(topic, partition, &standing.checkpoint, standing.halt()),
+                Err(error) => Some(Notice::failed(format!("compare {topic}-{partition}"))(
+                    error.clone(),
+                )),
+            }
         })
     }
 
@@ -108,4 +97,23 @@ impl View {
             })
         })
     }
+}
+
+/// The worst that is wrong with a copy.
+pub(super) fn defect(
+    topic: TopicName,
+    partition: u32,
+    checkpoint: &Checkpoint,
+    halt: Option<Halt>,
+) -> Option<Notice> {
+    Some(match halt {
+        Some(Halt::Diverged(_)) => Notice::Diverged { topic, partition },
+        Some(Halt::Stale) => Notice::Stale { topic, partition },
+        None if checkpoint.is_resyncing => Notice::Resyncing { topic, partition },
+        None => Notice::Overtaken {
+            topic,
+            partition,
+            offsets: checkpoint.overtaken.clone()?,
+        },
+    })
 }

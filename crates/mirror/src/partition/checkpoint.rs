@@ -45,6 +45,8 @@ pub(crate) struct Checkpoint {
     pub(crate) fresh: Option<Sighting>,
     pub(crate) overtaken: Option<Range<Offset>>,
     pub(crate) halt: Option<Halt>,
+    /// Whether a resync has removed records, and the copy has not caught up since.
+    pub(crate) is_resyncing: bool,
 }
 
 impl Checkpoint {
@@ -110,13 +112,14 @@ mod tests {
             fresh: Some(Sighting { at, end }),
             overtaken: Some(from..to),
             halt: Some(Halt::Diverged(agreed)),
+            is_resyncing: true,
         }
     }
 
     #[test]
     fn the_stored_bytes_do_not_change() {
         let checkpoint = filled(1, 9, [1, 2, 3, 4, 5, 6, 7]);
-        let bytes = Bytes::from_static(&[1, 1, 18, 2, 4, 1, 6, 8, 1, 10, 12, 1, 0, 14]);
+        let bytes = Bytes::from_static(&[1, 1, 18, 2, 4, 1, 6, 8, 1, 10, 12, 1, 0, 14, 1]);
         assert_eq!(checkpoint.encode(), Ok(bytes.clone()));
         assert_eq!(decode(bytes.clone()), Ok(checkpoint));
         assert!(decode(bytes.slice(..5)).is_err());

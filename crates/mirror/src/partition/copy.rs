@@ -127,6 +127,7 @@ impl PartitionCopy {
             });
         }
         let append = self.extend(batches, fetched.start)?;
+        self.checkpoint.is_resyncing &= self.complete_as_of.is_none();
         let refresh = MIN_REFRESH.max(retention / 4);
         let is_due = (self.fresh).is_some_and(|fresh| !is_within(stored.fresh, fresh.at, refresh));
         let mut checkpoint = None;

@@ -10,8 +10,8 @@ use super::{Answers, MirrorError, Offsets};
 /// Stores everything of one link. Topics and partitions are named by their ids at the source.
 ///
 /// Each call must end within a deadline of its own. A change is durable when its call succeeds. If a
-/// call fails or is dropped, its change must take effect before the next call for the same data, or
-/// never. After [`Sink::promote`], every change must fail.
+/// call fails or is dropped, its change may still take effect, but not after a later call for the same
+/// data has begun. After [`Sink::promote`], every change must fail.
 ///
 /// Until then, nothing else may append to a mirror topic or end its transactions.
 pub trait Sink: Send + Sync {
@@ -64,7 +64,7 @@ pub trait Sink: Send + Sync {
     /// that `expected` lists ends elsewhere.
     ///
     /// Before a log takes other writes, it must abort its open transactions and forget its producers.
-    /// The two clusters give out the same producer ids.
+    /// Otherwise a new producer that gets the id of a copied one would be taken for it.
     fn promote(&self, expected: Offsets) -> BoxFuture<'_, Result<Offsets, MirrorError>>;
 }
 

@@ -19,8 +19,8 @@ pub trait Source: Send + Sync {
 
     /// Returns where leader epochs end, as Kafka's OffsetForLeaderEpoch does (KIP-279).
     ///
-    /// The current epoch ends at the log end. An epoch below all that the log has is returned itself,
-    /// and ends at the log start. The answer for an epoch above the current one is `None`.
+    /// The current epoch ends at the log end. If the log has only newer epochs, the answer is the
+    /// requested epoch with the log start. The answer for an epoch above the current one is `None`.
     fn epoch_ends(&self, queries: Vec<EpochQuery>) -> BoxFuture<'_, Answers<Option<EpochEnd>>>;
 
     /// Reads up to `max_bytes` in all with `read_uncommitted`, in the order of `fetches`. The first

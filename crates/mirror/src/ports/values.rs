@@ -71,7 +71,7 @@ pub struct Group {
     pub kind: GroupKind,
     /// Whether it has members now.
     pub has_members: bool,
-    /// The topics that its members read. A new group has no offsets that would show them.
+    /// The topics that its members read. This reveals a reader that has not committed yet.
     pub subscribed: BTreeSet<TopicId>,
     /// The next offset to read in each partition.
     pub offsets: Offsets,

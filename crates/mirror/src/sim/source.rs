@@ -114,7 +114,8 @@ impl MemorySource {
         self.inner.state().partition(id).map(act)
     }
 
-    /// Appends a batch, and returns the new log end.
+    /// Appends a batch, and returns the new log end. [`crate::Marker::to_batch`] gives the batch that
+    /// ends a transaction.
     pub fn produce(&self, id: PartitionId, batch: &RecordBatch) -> Result<Offset, MirrorError> {
         self.with(
             id,

@@ -77,12 +77,13 @@ fn a_promotion_sees_a_rewritten_log_before_the_copier_does() {
 #[test]
 fn a_link_that_selects_nothing_is_not_promoted() {
     let config = LinkConfig {
-        topics: vec!["inptu".into()],
+        topics: Vec::new(),
         ..LinkConfig::default()
     };
     let mut link = World::new().start_with(config, CopierConfig::default());
     link.settle();
     assert_eq!(reasons(&mut link), [Notice::NoTopics]);
+    assert!(run(link.link.fail_over()).is_err());
 }
 
 #[test]
@@ -103,4 +104,52 @@ fn a_failover_needs_no_source() {
     for _ in 0..2 {
         assert_eq!(run(link.link.fail_over()).unwrap()[&OUTPUT], at(1));
     }
+}
+
+#[test]
+fn a_mistyped_pattern_prevents_the_promotion() {
+    let config = LinkConfig {
+        topics: vec!["input".into(), "outptu".into()],
+        excluded_topics: vec!["*put".into(), "later-*".into()],
+        ..LinkConfig::default()
+    };
+    let mut link = World::new().start_with(config, CopierConfig::default());
+    let expected = ["outptu", "*put"].map(|pattern| Notice::Unmatched {
+        pattern: pattern.into(),
+    });
+    assert_eq!(link.settle(), expected);
+    assert_eq!(reasons(&mut link), expected);
+}
+
+#[test]
+fn incomplete_copies_are_reported_before_and_after_a_failover() {
+    let w = World::new();
+    w.write(INPUT, records(5, "old"));
+    w.write(OUTPUT, records(5, "old"));
+    let mut link = w.start();
+    link.settle();
+    w.source.elect(OUTPUT, at(0)).unwrap();
+    link.settle();
+    run(link.link.resync("output", 0)).unwrap();
+    w.source.elect(INPUT, at(0)).unwrap();
+    w.write(INPUT, records(5, "new"));
+
+    w.source.fail(100, 0);
+    let resyncing = Notice::Resyncing {
+        topic: name("output"),
+        partition: 0,
+    };
+    assert_eq!(w.start().sync().notices[0], resyncing);
+    run(link.link.fail_over()).unwrap();
+    w.source.fail(0, 0);
+    assert_eq!(
+        link.sync().notices,
+        [
+            Notice::Diverged {
+                topic: name("input"),
+                partition: 0
+            },
+            resyncing
+        ]
+    );
 }

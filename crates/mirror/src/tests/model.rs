@@ -162,7 +162,9 @@ fn play(seed: u64) -> u64 {
                     Notice::Diverged { topic, .. } if loses_records => topic,
                     Notice::Stale { topic, .. } if pauses => topic,
                     Notice::OffsetBeyondEnd { .. } if loses_records => continue,
-                    Notice::Failed { .. } | Notice::Overtaken { .. } => continue,
+                    Notice::Failed { .. } | Notice::Resyncing { .. } | Notice::Overtaken { .. } => {
+                        continue;
+                    }
                     _ => panic!("false alarm: {notice}"),
                 };
                 resyncs += u64::from(matches!(link.resync(topic.as_str(), 0).await, Ok(Some(_))));

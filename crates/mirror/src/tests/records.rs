@@ -213,3 +213,19 @@ fn a_gap_of_the_source_is_shortened_to_the_log_end() {
     let step = take(gap(2).bytes(), at(9)).unwrap();
     assert_eq!(step.append.unwrap().batches, [gap(5)]);
 }
+
+#[test]
+fn appends_that_fail_halfway_do_not_raise_the_wait() {
+    let w = World::new();
+    let mut link = w.start();
+    link.settle();
+    for _ in 0..500 {
+        w.write(INPUT, records(1, "a"));
+    }
+    w.sink.fail(5, 1);
+    for _ in 0..100 {
+        w.clock.advance(SECOND / 20);
+        run(link.copier.round());
+    }
+    w.assert_equal(INPUT);
+}

@@ -1,0 +1,72 @@
+//! The choice of what a link copies.
+
+use std::time::Duration;
+
+use crate::notice::Notice;
+use crate::ports::values::Topic;
+
+/// What a [`crate::Link`] copies. A pattern is a name, or the beginning of names followed by `*`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LinkConfig {
+    /// The patterns of the topics to copy. The default is `*`.
+    pub topics: Vec<String>,
+    /// The patterns of the topics to leave out. If one has a mirror already, that stays as it is.
+    pub excluded_topics: Vec<String>,
+    /// The patterns of the groups to leave out. They do not delay a promotion either.
+    pub excluded_groups: Vec<String>,
+    /// Whether to copy ACLs and quotas. The default is `false`.
+    pub copies_rules: bool,
+    /// How long the source's offsets must rest before a promotion. The default is 2 s.
+    pub quiet_period: Duration,
+}
+
+impl Default for LinkConfig {
+    fn default() -> Self {
+        Self {
+            topics: vec!["*".to_owned()],
+            excluded_topics: Vec::new(),
+            excluded_groups: Vec::new(),
+            copies_rules: false,
+            quiet_period: Duration::from_secs(2),
+        }
+    }
+}
+
+impl LinkConfig {
+    /// The patterns that are probably mistakes. One that excludes may wait for a future name.
+    pub(super) fn unmatched(&self, topics: &[Topic]) -> impl Iterator<Item = Notice> {
+        let is_unused = |pattern: &&String| {
+            !topics
+                .iter()
+                .any(|topic| matches(std::slice::from_ref(pattern), topic.name.as_str()))
+        };
+        let is_malformed =
+            |pattern: &&String| pattern.strip_suffix('*').unwrap_or(pattern).contains('*');
+        let excluded = self.excluded_topics.iter().chain(&self.excluded_groups);
+        let wrong = self
+            .topics
+            .iter()
+            .filter(is_unused)
+            .chain(excluded.filter(is_malformed));
+        wrong.cloned().map(|pattern| Notice::Unmatched { pattern })
+    }
+
+    pub(super) fn selects_group(&self, name: &str) -> bool {
+        !matches(&self.excluded_groups, name)
+    }
+
+    pub(super) fn selects(&self, topic: &Topic) -> bool {
+        let name = topic.name.as_str();
+        matches(&self.topics, name) && !matches(&self.excluded_topics, name)
+    }
+}
+
+fn matches(patterns: &[String], name: &str) -> bool {
+    patterns
+        .iter()
+        .any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => pattern == name,
+        })
+}
