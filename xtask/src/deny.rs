@@ -52,6 +52,7 @@ const NOT_BY_DEFAULT: [(&str, &[&str]); 2] = [
             "rustls",
             "quinn",
             "rivven-coordinator",
+            "rivven-mirror",
             "rivven-segment-log",
             "serde-saphyr",
             "hyper",

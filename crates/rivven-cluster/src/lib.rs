@@ -14,6 +14,8 @@ pub use rivven_isr as isr;
 pub use rivven_metadata as metadata;
 #[cfg(feature = "metrics-prometheus")]
 pub use rivven_metrics as metrics;
+#[cfg(feature = "mirror")]
+pub use rivven_mirror as mirror;
 pub use rivven_placement as placement;
 #[cfg(feature = "raft")]
 pub use rivven_raft_store as raft;
