@@ -107,6 +107,13 @@ impl RaftHandle {
         status.leader.map(|name| (name, status.term))
     }
 
+    /// How long the oldest write to the local log has been waiting for the disk. While a vote waits,
+    /// the node's status and its leader are those from before the election.
+    pub fn disk_wait(&self) -> Duration {
+        let instance = self.shared.instance.load_full();
+        instance.map_or(Duration::ZERO, |instance| instance.store.log.waited())
+    }
+
     /// The leader in the status that was last sent to `watch_status`. It copies nothing else, so it
     /// is cheap enough to call for every request.
     pub fn published_leader(&self) -> Option<NodeName> {

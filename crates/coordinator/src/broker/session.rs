@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rivven_core_types::watch;
 use rivven_core_types::{
-    Clock, Incarnation, Lane, LogDirId, NodeInfo, PartitionId, PeerRpc, RaftNodeId, RpcError,
-    RpcKind, RpcRequest,
+    Clock, Incarnation, Lane, LogDirId, NodeInfo, NodeName, PartitionId, PeerRpc, RaftNodeId,
+    RpcError, RpcKind, RpcRequest,
 };
 use rivven_isr::{LocalBroker, ReplicationManager};
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelRange, Registration};
@@ -33,6 +33,8 @@ const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
 const MAX_UNCLEAN_LOGS: usize = 100_000;
 /// Pause after a failed heartbeat or registration.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// After a write has waited so long, the local Raft node may be unaware of a new controller.
+const SLOW_RAFT_WRITE: Duration = Duration::from_millis(250);
 
 /// How often the events and conflicts of the local replicas are collected.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -96,6 +98,7 @@ pub(crate) struct BrokerSession {
     log_dir: LogDirId,
     config: SessionConfig,
     heartbeat_deadline: Duration,
+    disk_stall_timeout: Duration,
     raft: RaftHandle,
     rpc: Arc<dyn PeerRpc>,
     clock: Arc<dyn Clock>,
@@ -130,6 +133,7 @@ impl BrokerSession {
             config: context.config.session.clone(),
             heartbeat_deadline: (context.config.raft)
                 .deadline(context.config.session.heartbeat_interval * 2),
+            disk_stall_timeout: context.config.replication.disk_stall_timeout,
             raft: context.rafts.metadata().clone(),
             rpc: context.rpc(),
             clock: Arc::clone(&context.ports.clock),
@@ -331,14 +335,37 @@ impl BrokerSession {
             disk_healthy,
             wants_shutdown: self.stopping.load(Ordering::Relaxed),
         };
-        let Some((leader, _)) = self.raft.leader() else {
-            return HeartbeatOutcome::NoController;
-        };
-        let reply = if leader == self.info.name {
-            let own = &self.info.name;
-            Ok(self.controller.heartbeat(own, &request, sizes))
+        for node in self.possible_controllers() {
+            let outcome = self.heartbeat_to(&node, &request, sizes).await;
+            if !matches!(outcome, HeartbeatOutcome::NoController) {
+                return outcome;
+            }
+        }
+        HeartbeatOutcome::NoController
+    }
+
+    /// The nodes to try in turn. Raft names a new leader only after it has synced its vote. On a slow
+    /// disk that outlasts the session, so the broker then tries the other voters too.
+    fn possible_controllers(&self) -> Vec<NodeName> {
+        let status = self.raft.status();
+        let mut nodes: Vec<NodeName> = status.leader.iter().cloned().collect();
+        if (SLOW_RAFT_WRITE..self.disk_stall_timeout).contains(&self.raft.disk_wait()) {
+            let voters = status.voters.into_iter().map(|voter| voter.name);
+            nodes.extend(voters.filter(|voter| Some(voter) != status.leader.as_ref()));
+        }
+        nodes
+    }
+
+    async fn heartbeat_to(
+        &self,
+        leader: &NodeName,
+        request: &HeartbeatRequest,
+        sizes: &SizeReport,
+    ) -> HeartbeatOutcome {
+        let reply = if *leader == self.info.name {
+            Ok(self.controller.heartbeat(leader, request, sizes))
         } else {
-            self.call(&leader, &request, sizes).await
+            self.call(leader, request, sizes).await
         };
         match reply {
             Ok(HeartbeatReply::Alive { fenced, may_stop }) => {
@@ -364,7 +391,7 @@ impl BrokerSession {
 
     async fn call(
         &self,
-        leader: &rivven_core_types::NodeName,
+        leader: &NodeName,
         request: &HeartbeatRequest,
         sizes: &SizeReport,
     ) -> Result<HeartbeatReply, RpcError> {
