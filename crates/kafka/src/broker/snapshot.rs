@@ -1,6 +1,6 @@
 //! The cluster metadata that clients are given.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::broker::compat::TopicSettings;
@@ -70,17 +70,14 @@ pub struct PartitionInfo {
 
 /// A snapshot of the cluster metadata, with topics indexed by name and by id.
 ///
-/// A fenced broker should stay in the broker list until all its leaderships have moved, and for a
-/// few seconds more. Clients take up to 1.5 s longer to fail over if a leader disappears from the
-/// list first, and admin clients wait for a dead broker that is listed. The server never names a
-/// leader that is not in the list.
+/// A dead broker should leave the broker list in the snapshot in which its leaderships move. If it
+/// stays, admin clients wait for it, and a librdkafka consumer that starts at `latest` may skip
+/// records. The server never names a leader that is not in the list.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterSnapshot {
     cluster_id: String,
     controller: Option<BrokerId>,
     brokers: BTreeMap<BrokerId, BrokerInfo>,
-    /// The listed brokers that are known to be dead.
-    dead: BTreeSet<BrokerId>,
     // These maps share structure with their clones, so the cost of building the next snapshot is
     // proportional to the number of changed topics.
     topics: RedBlackTreeMapSync<Box<str>, Arc<TopicInfo>>,
@@ -119,14 +116,6 @@ impl ClusterSnapshot {
         self.cluster_id = cluster_id;
         self.controller = controller;
         self.brokers = brokers.into_iter().map(|b| (b.id, b)).collect();
-    }
-
-    pub(crate) fn set_dead(&mut self, dead: BTreeSet<BrokerId>) {
-        self.dead = dead;
-    }
-
-    pub(crate) fn is_dead(&self, broker: BrokerId) -> bool {
-        self.dead.contains(&broker)
     }
 
     /// Adds a topic, replacing any topic with the same id or name.

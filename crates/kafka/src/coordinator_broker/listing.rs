@@ -1,47 +1,55 @@
 //! Decides which brokers Metadata lists.
 //!
-//! A dead broker must leave the list soon: admin clients send requests such as ListGroups to every
-//! listed broker, and wait for a dead one until the call times out. A fenced broker that still runs
-//! stays, because it may be the controller or the group coordinator.
+//! As in Kafka, a dead broker leaves the list in the response that names the new leaders. Otherwise
+//! librdkafka keeps its ListOffsets request to that broker. When the request fails at last, a consumer
+//! that is already reading looks up `latest` again, and skips records.
+//!
+//! A fenced broker that still runs stays, because it may be the controller or the group coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
+use rivven_coordinator::ClusterCoordinator;
 use rivven_coordinator::metadata::{BrokerRecord, ClusterState};
-use rivven_core_types::{BrokerId, FencedState, MonoTime, NodeName};
+use rivven_core_types::{BrokerId, FencedState, NodeName};
 
-/// How long after it was fenced a dead broker is still listed beside topics. librdkafka takes up to a
-/// second longer to fail over if the response that names the new leader lacks the old one.
-const DEAD_LISTING_TIME: Duration = Duration::from_secs(3);
+/// What SWIM knows of a broker's process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Liveness {
+    Alive,
+    /// It is suspected or unknown. A session may expire before SWIM declares a death.
+    InDoubt,
+    Dead,
+}
+
+impl Liveness {
+    pub(super) fn of(node: &ClusterCoordinator, name: &NodeName) -> Self {
+        match node.membership().and_then(|swim| swim.state_of(name)) {
+            Some(state) if state.as_str() == "suspect" => Self::InDoubt,
+            _ if node.seems_alive(name) => Self::Alive,
+            Some(_) => Self::Dead,
+            None => Self::InDoubt,
+        }
+    }
+}
 
 /// The listed brokers.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     /// The active brokers, and those in controlled shutdown, which may still lead partitions.
     unfenced: BTreeSet<BrokerId>,
-    /// The fenced brokers, each with the time at which it was first seen fenced.
-    fenced: BTreeMap<BrokerId, MonoTime>,
-    /// Those of `fenced` that do not seem to run.
-    dead: BTreeSet<BrokerId>,
+    /// The brokers that have not died since they were fenced. A new process serves no clients until it
+    /// is unfenced.
+    fenced: BTreeMap<BrokerId, Liveness>,
     has_started: bool,
 }
 
 impl Listing {
     pub(super) fn contains(&self, broker: BrokerId) -> bool {
-        self.unfenced.contains(&broker) || self.fenced.contains_key(&broker)
-    }
-
-    /// The listed brokers that are dead.
-    pub(super) const fn dead(&self) -> &BTreeSet<BrokerId> {
-        &self.dead
+        self.unfenced.contains(&broker) || self.fenced.get(&broker) == Some(&Liveness::Alive)
     }
 
     /// Takes over the brokers of new metadata. Call [`Self::expire`] afterwards.
-    pub(super) fn follow<'a>(
-        &mut self,
-        brokers: impl Iterator<Item = &'a BrokerRecord>,
-        now: MonoTime,
-    ) {
+    pub(super) fn follow<'a>(&mut self, brokers: impl Iterator<Item = &'a BrokerRecord>) {
         for broker in brokers {
             if matches!(
                 broker.state,
@@ -52,30 +60,25 @@ impl Listing {
             } else if self.unfenced.remove(&broker.id) || !self.has_started {
                 // The first list also includes brokers that are already fenced, because clients may
                 // know them from other brokers.
-                self.fenced.insert(broker.id, now);
+                self.fenced.insert(broker.id, Liveness::InDoubt);
             }
         }
         self.has_started = true;
     }
 
-    /// Drops the removed brokers, and the dead ones whose time is up. Returns whether anything has
-    /// changed.
+    /// Checks the fenced brokers again. Returns whether anything has changed.
     pub(super) fn expire(
         &mut self,
         state: &ClusterState,
-        now: MonoTime,
-        seems_alive: impl Fn(&NodeName) -> bool,
+        liveness: impl Fn(&NodeName) -> Liveness,
     ) -> bool {
-        let (count, mut dead) = (self.fenced.len(), BTreeSet::new());
-        self.fenced.retain(|id, since| match state.broker(*id) {
-            Some(broker) if broker.state == FencedState::Fenced => {
-                seems_alive(&broker.info.name)
-                    || now.since(*since) < DEAD_LISTING_TIME && dead.insert(*id)
-            }
-            _ => false,
+        let mut has_changed = false;
+        self.fenced.retain(|id, known| {
+            let fenced = state.broker(*id).filter(|b| b.state == FencedState::Fenced);
+            let found = fenced.map_or(Liveness::Dead, |broker| liveness(&broker.info.name));
+            has_changed |= std::mem::replace(known, found) != found;
+            found != Liveness::Dead
         });
-        let has_changed = self.fenced.len() != count || self.dead != dead;
-        self.dead = dead;
         has_changed
     }
 }
@@ -90,10 +93,11 @@ mod tests {
         StateMachine, Term,
     };
 
+    use super::Liveness::{Alive, Dead, InDoubt};
     use super::*;
 
     #[test]
-    fn a_fenced_broker_is_listed_while_it_runs_and_briefly_once_it_is_dead() {
+    fn a_fenced_broker_is_listed_only_while_it_is_known_to_run() {
         let address = Address::new("host", 1).unwrap();
         let info = NodeInfo::new(NodeName::new("n").unwrap(), address.clone(), address);
         let ids = (
@@ -105,28 +109,22 @@ mod tests {
         let unfence = Command::UnfenceBroker { broker, node_epoch };
         let fence = Command::FenceBroker { broker, node_epoch };
         let register = Registration::new(info, ids.0, ids.1).into_command();
-        // A command, the second, whether the broker runs, and whether it is listed and dead.
+        // A command, what SWIM knows of the broker, and whether it is listed.
         let steps = [
-            (
-                Some(Command::FormCluster { cluster_id }),
-                0,
-                true,
-                (false, false),
-            ),
-            (Some(register), 0, true, (false, false)),
-            (Some(unfence.clone()), 0, false, (true, false)),
-            (Some(fence.clone()), 10, false, (true, true)),
-            (None, 12, false, (true, true)),
-            (None, 13, false, (false, false)),
-            (Some(unfence), 20, true, (true, false)),
-            (Some(fence), 30, true, (true, false)),
-            (None, 900, true, (true, false)),
-            (None, 901, false, (false, false)),
+            (Some(Command::FormCluster { cluster_id }), Alive, false),
+            (Some(register), Alive, false),
+            (Some(unfence.clone()), Dead, true),
+            (Some(fence.clone()), Dead, false),
+            (None, Alive, false),
+            (Some(unfence), Alive, true),
+            (Some(fence), InDoubt, false),
+            (None, Alive, true),
+            (None, Alive, true),
+            (None, Dead, false),
         ];
         let mut machine = MetadataStateMachine::new(Arc::new(|_| {}));
-        let (mut listing, mut before) = (Listing::default(), (false, false));
-        for (command, second, runs, expected) in steps {
-            let now = MonoTime::from_origin(Duration::from_secs(second));
+        let (mut listing, mut before) = (Listing::default(), false);
+        for (step, (command, liveness, expected)) in steps.into_iter().enumerate() {
             if let Some(command) = &command {
                 let entry = CommittedEntry {
                     index: LogIndex::new(machine.state().applied().get() + 1),
@@ -134,11 +132,11 @@ mod tests {
                     command: command.encode().unwrap(),
                 };
                 machine.apply(&[entry]).unwrap();
-                listing.follow(machine.state().brokers(), now);
+                listing.follow(machine.state().brokers());
             }
-            let has_changed = listing.expire(machine.state(), now, |_| runs);
-            let found = (listing.contains(broker), listing.dead().contains(&broker));
-            assert_eq!(found, expected, "at {second} s");
+            let has_changed = listing.expire(machine.state(), |_| liveness);
+            let found = listing.contains(broker);
+            assert_eq!(found, expected, "step {step}");
             assert!(command.is_some() || has_changed == (found != before));
             before = found;
         }

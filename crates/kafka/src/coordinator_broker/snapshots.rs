@@ -10,7 +10,7 @@ use rivven_core_types::{
     BrokerId, LeaderEpoch, MonoTime, NodeName, PartitionState, TopicId, TopicName, Unpoisoned,
 };
 
-use super::listing::Listing;
+use super::listing::{Listing, Liveness};
 use crate::broker::compat::TopicSettings;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot, PartitionInfo, TopicInfo};
 
@@ -157,8 +157,8 @@ impl Snapshots {
         }
         let state = self.coordinator.cluster_state();
         let controller = self.coordinator.controller();
-        let seems_alive = |name: &NodeName| self.coordinator.seems_alive(name);
-        if published.refresh(&state, controller, now, seems_alive) {
+        let liveness = |name: &NodeName| Liveness::of(&self.coordinator, name);
+        if published.refresh(&state, controller, now, liveness) {
             published.build_time = self.coordinator.now().since(now);
             let mut snapshot = self.snapshot();
             snapshot.cluster.clone_from(&published.snapshot);
@@ -178,17 +178,17 @@ impl Published {
         state: &Arc<ClusterState>,
         controller: Option<BrokerId>,
         now: MonoTime,
-        seems_alive: impl Fn(&NodeName) -> bool,
+        liveness: impl Fn(&NodeName) -> Liveness,
     ) -> bool {
         let same_state = self
             .state
             .as_ref()
             .is_some_and(|before| Arc::ptr_eq(before, state));
         if !same_state {
-            self.listing.follow(state.brokers(), now);
+            self.listing.follow(state.brokers());
         }
         // A broker can leave the list without any metadata change.
-        let has_left = self.listing.expire(state, now, seems_alive);
+        let has_left = self.listing.expire(state, liveness);
         let have_moved = std::mem::take(&mut self.have_groups_moved);
         if same_state && self.controller == controller && !has_left && !have_moved {
             return false;
@@ -207,7 +207,6 @@ impl Published {
             .map(|id| id.to_string())
             .unwrap_or_default();
         snapshot.set_brokers(cluster_id, controller, brokers);
-        snapshot.set_dead(self.listing.dead().clone());
         self.snapshot = Arc::new(snapshot);
         self.state = Some(Arc::clone(state));
         self.controller = controller;

@@ -119,16 +119,9 @@ fn respond(
         let name = topic.name.as_ref().map_or("", |name| name.as_str());
         outcome.add(topic.error_code, name, &"");
     }
-    // An admin client asks for no topics before it sends a request to every broker, so it is not
-    // told of the dead ones. They are listed only to help producers and consumers fail over.
-    let has_topics = request
-        .topics
-        .as_ref()
-        .is_none_or(|asked| !asked.is_empty());
-    let is_listed = |id: &BrokerId| has_topics || !cluster.is_dead(*id);
-    let brokers = view.brokers.values().filter(|b| is_listed(&b.id));
+    let brokers = view.brokers.values();
     let first = brokers.clone().next().map(|broker| broker.id);
-    let controller = addresses.controller(cluster, first).filter(is_listed);
+    let controller = addresses.controller(cluster, first);
     let controller = controller.map_or(NO_BROKER, BrokerId::get);
     let response = MetadataResponse::default()
         .with_brokers(brokers.map(broker).collect())

@@ -38,17 +38,6 @@ async fn authorized_operations_are_all_if_the_client_asks() {
 }
 
 #[tokio::test]
-async fn metadata_without_topics_omits_the_dead_brokers() {
-    let (broker, mut snapshot) = (FakeBroker::new(), cluster(Vec::new()));
-    Arc::make_mut(&mut snapshot).set_dead([crate::BrokerId::new(2)].into());
-    broker.set_cluster(snapshot);
-    for (topics, count) in [(None, 2), (Some(Vec::new()), 1)] {
-        let request = kp::MetadataRequest::default().with_topics(topics);
-        assert_eq!(call(&broker, 12, &request).await.brokers.len(), count);
-    }
-}
-
-#[tokio::test]
 async fn describe_cluster_lists_the_brokers_of_a_broker_endpoint() {
     let broker = FakeBroker::new();
     for version in ApiKey::DescribeCluster.versions() {
