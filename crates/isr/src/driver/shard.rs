@@ -198,6 +198,7 @@ impl Shard {
                 let _gone = reply.send(record.flatten());
             }
             Command::Apply { update, reply } => {
+                self.retention.note_elections(replicas, &update);
                 let _gone = reply.send(metadata::apply(replicas, &update));
             }
             Command::Remove { partitions, reply } => {

@@ -10,14 +10,14 @@ use super::replicas::Replicas;
 use super::replicas::replica::Replica;
 use crate::core::DeleteIn;
 use crate::driver::api::Produced;
-use crate::driver::command::{Responder, SCRUB_RANGE_BYTES, ScrubDone, ScrubJob};
+use crate::driver::command::{Responder, SCRUB_RANGE_BYTES, ScrubDone, ScrubJob, ShardUpdate};
 
 /// Maximum partitions that one tick checks for retention.
 const RETENTION_PER_TICK: usize = 128;
 /// Maximum partitions from which one tick deletes records. Each costs a few synced writes.
 const TRIMS_PER_TICK: usize = 2;
-/// How long after the start of a segment its log is checked for retention.
-const AFTER_ROLL: Duration = Duration::from_secs(1);
+/// How long after an election, or the start of a segment, a log is checked for retention.
+const EARLY_DELAY: Duration = Duration::from_secs(1);
 /// The pause before the replicas that a shortage has delayed try again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -49,9 +49,9 @@ pub(super) struct Retention {
     resume_after: Option<PartitionId>,
     next_pass: MonoTime,
     next_retry: Option<MonoTime>,
-    /// The led logs that have started a segment, and when they are checked.
-    rolled: BTreeSet<PartitionId>,
-    rolled_due: Option<MonoTime>,
+    /// The led logs that do not wait for the next pass, and when the first of them is checked.
+    early: BTreeSet<PartitionId>,
+    early_due: Option<MonoTime>,
 }
 
 impl Retention {
@@ -61,7 +61,7 @@ impl Retention {
     }
 
     pub(super) fn next_due(&self) -> MonoTime {
-        let others = [self.next_retry, self.rolled_due].into_iter().flatten();
+        let others = [self.next_retry, self.early_due].into_iter().flatten();
         others.fold(self.pass_due(), MonoTime::min)
     }
 
@@ -78,19 +78,38 @@ impl Retention {
             && replica.core.follows().is_none()
             && replica.log.has_rolled_since_checkpoint()
         {
-            self.rolled.insert(partition);
-            self.rolled_due
-                .get_or_insert_with(|| replicas.context().now() + AFTER_ROLL);
+            self.bring_forward(replicas, partition);
         }
     }
 
-    /// Checks one of the logs that have started a segment.
-    fn check_rolled(&mut self, replicas: &mut Replicas, now: MonoTime) {
-        if self.rolled_due.is_some_and(|due| now >= due)
-            && let Some(partition) = self.rolled.pop_first()
+    /// Checks a log before the next pass if `update`, which is not applied yet, makes this broker its
+    /// leader. Only a leader deletes, and each leadership may be shorter than the time between passes.
+    pub(super) fn note_elections(&mut self, replicas: &Replicas, update: &ShardUpdate) {
+        let me = Some(replicas.context().me);
+        for record in update.changed.iter().filter(|record| record.leader == me) {
+            let config = update.log_configs.get(&record.id.topic);
+            let replica = replicas.logs().get(record.id);
+            if config.is_some_and(|c| c.retention_bytes.or(c.retention_ms).is_some())
+                && replica.is_some_and(|r| r.core.record().leader_epoch != record.leader_epoch)
+            {
+                self.bring_forward(replicas, record.id);
+            }
+        }
+    }
+
+    fn bring_forward(&mut self, replicas: &Replicas, partition: PartitionId) {
+        self.early.insert(partition);
+        self.early_due
+            .get_or_insert_with(|| replicas.context().now() + EARLY_DELAY);
+    }
+
+    /// Checks one of the logs that do not wait for the next pass.
+    fn check_early(&mut self, replicas: &mut Replicas, now: MonoTime) {
+        if self.early_due.take_if(|due| now >= *due).is_some()
+            && let Some(partition) = self.early.pop_first()
         {
             replicas.apply_retention(partition);
-            self.rolled_due = (!self.rolled.is_empty()).then_some(now + AFTER_ROLL / 10);
+            self.early_due = (!self.early.is_empty()).then_some(now + EARLY_DELAY / 10);
         }
     }
 
@@ -114,7 +133,7 @@ impl Retention {
     /// been idle since the last pass.
     pub(super) fn advance(&mut self, replicas: &mut Replicas, now: MonoTime) {
         self.resume_delayed(replicas, now);
-        self.check_rolled(replicas, now);
+        self.check_early(replicas, now);
         if now < self.pass_due() {
             return;
         }
@@ -125,6 +144,7 @@ impl Retention {
         let partitions: Vec<_> = remaining.map(|(p, _)| p).take(RETENTION_PER_TICK).collect();
         let mut trimmed = 0;
         for (index, partition) in partitions.iter().copied().enumerate() {
+            self.early.remove(&partition);
             trimmed += usize::from(replicas.apply_retention(partition));
             if let Some(replica) = replicas.logs_mut().get_mut(partition) {
                 replica.log.close_if_idle();

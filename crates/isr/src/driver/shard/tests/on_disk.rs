@@ -205,6 +205,37 @@ async fn a_new_segment_brings_retention_forward_only_with_a_size_limit() {
     }
 }
 
+#[tokio::test]
+async fn a_new_leader_applies_retention_without_waiting_for_the_next_pass() {
+    let mut node = Node::following(1);
+    node.shard.run_round(&mut vec![Command::Tick]);
+    let replica = node.shard.replicas.logs().get(partition(0)).unwrap();
+    let record = PartitionState {
+        leader: Some(ME),
+        leader_epoch: LeaderEpoch::new(1),
+        partition_epoch: PartitionEpoch::new(1),
+        ..replica.core.record().clone()
+    };
+    let config = LogConfig {
+        retention_bytes: Some(1),
+        ..LogConfig::default()
+    };
+    let update = ShardUpdate {
+        view: Arc::default(),
+        log_configs: Arc::new([(record.id.topic, config)].into()),
+        changed: vec![Arc::new(record)],
+    };
+    let reply = tokio::sync::oneshot::channel().0;
+    node.shard
+        .run_round(&mut vec![Command::Apply { update, reply }]);
+    let later = node.shard.now() + Duration::from_secs(1);
+    node.shard
+        .retention
+        .advance(&mut node.shard.replicas, later);
+    node.shard.replicas.end_round();
+    assert_eq!((node.run_jobs().await, node.log(0).log_start()), (1, at(2)));
+}
+
 #[test]
 fn a_follower_records_old_records_at_once_and_leaves_new_ones_to_the_checkpoint() {
     let mut node = Node::new();
