@@ -62,6 +62,8 @@ pub use rivven_raft_store::{RaftLimits, RaftState, RuntimeHooks};
 pub use rivven_segment_log as segment_log;
 /// The types that [`ClusterCoordinator::share_groups`] uses.
 pub use rivven_share_groups as share_groups;
+/// The state of a member in [`ClusterCoordinator::membership`].
+pub use rivven_swim::MemberState;
 /// The types that [`ClusterCoordinator::transactions`] and [`TransactionalProducer`] use.
 pub use rivven_transactions as transactions;
 /// The transport between nodes, and its certificate handling.

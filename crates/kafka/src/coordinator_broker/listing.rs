@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_coordinator::ClusterCoordinator;
 use rivven_coordinator::metadata::{BrokerRecord, ClusterState};
+use rivven_coordinator::{ClusterCoordinator, MemberState};
 use rivven_core_types::{BrokerId, FencedState, NodeName};
 
 /// What SWIM knows of a broker's process.
@@ -24,7 +24,7 @@ pub(super) enum Liveness {
 impl Liveness {
     pub(super) fn of(node: &ClusterCoordinator, name: &NodeName) -> Self {
         match node.membership().and_then(|swim| swim.state_of(name)) {
-            Some(state) if state.as_str() == "suspect" => Self::InDoubt,
+            Some(MemberState::Suspect) => Self::InDoubt,
             _ if node.seems_alive(name) => Self::Alive,
             Some(_) => Self::Dead,
             None => Self::InDoubt,
