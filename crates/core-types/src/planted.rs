@@ -184,8 +184,16 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "KIP-497: an ISR change for an older partition epoch is accepted",
     ),
     bug(
+        "mirror.aborts-copied-transactions",
+        "a mirror's leader aborts the source's open transactions as orphans",
+    ),
+    bug(
         "mirror.ignores-a-rewritten-log",
         "KIP-101: a copy continues although the source has rewritten its last offsets",
+    ),
+    bug(
+        "mirror.keeps-copied-producers",
+        "a promoted partition takes a new producer for the source's producer with the same id",
     ),
     bug(
         "mirror.misses-tombstones",
@@ -202,6 +210,14 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     bug(
         "mirror.records-before-their-epoch",
         "records are appended although the source's epoch for them was not stored",
+    ),
+    bug(
+        "mirror.resync-keeps-the-isr",
+        "a resync truncates the leader alone, and its followers stay electable",
+    ),
+    bug(
+        "mirror.takes-local-writes",
+        "a mirror topic accepts a client's write",
     ),
     bug(
         "raft-store.answers-before-the-sync",

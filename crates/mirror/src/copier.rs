@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use rivven_core_types::{MonoTime, Offset, PartitionId, UnixMillis};
 
+use crate::partition::checkpoint::Halt;
 use crate::partition::copy::{PartitionCopy, Step, Timing};
 use crate::ports::source::Fetch;
 use crate::ports::values::Topic;
 use crate::ports::{MirrorError, Offsets, Ports, answer};
+use crate::reversal;
 use crate::survey::survey;
 
 /// The shortest time between two fetches that bring nothing, and the first wait after a failure.
@@ -49,6 +51,13 @@ pub struct Progress {
     pub error: Option<MirrorError>,
 }
 
+impl Progress {
+    /// Whether the copy waits for a resync. [`crate::Link::sync`] reports why.
+    pub fn is_halted(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| *error == halted())
+    }
+}
+
 #[derive(Debug, Default)]
 struct Slot {
     /// `None` if the logs must be compared first.
@@ -81,6 +90,7 @@ pub struct Copier {
     /// The next fetch begins behind this partition, so that each gets its turn.
     last_served: Option<PartitionId>,
     next_round: MonoTime,
+    fetched_bytes: u64,
 }
 
 impl Copier {
@@ -92,6 +102,7 @@ impl Copier {
             slots: BTreeMap::new(),
             last_served: None,
             next_round: MonoTime::default(),
+            fetched_bytes: 0,
         }
     }
 
@@ -110,6 +121,11 @@ impl Copier {
     /// Returns the progress of each partition.
     pub fn progress(&self) -> impl Iterator<Item = (PartitionId, &Progress)> {
         self.slots.iter().map(|(id, slot)| (*id, &slot.progress))
+    }
+
+    /// Returns the bytes of all fetches so far.
+    pub const fn fetched_bytes(&self) -> u64 {
+        self.fetched_bytes
     }
 
     /// Fetches once, and stores the records. Returns how long to wait before the next round. A round
@@ -136,6 +152,18 @@ impl Copier {
         let due: Vec<PartitionId> = due.map(|(id, _)| *id).collect();
         let mut halts = BTreeMap::new();
         for (id, standing) in survey(&self.ports, due, &Offsets::new()).await {
+            if let Ok(standing) = &standing
+                && let Some(Halt::Reversed(cut_over)) = standing.checkpoint.halt
+            {
+                match reversal::settle(&self.ports, id, standing, cut_over)
+                    .await
+                    .and_then(|settled| settled.encode())
+                {
+                    Ok(checkpoint) => drop(halts.insert(id, checkpoint)),
+                    Err(error) => self.fail(id, error),
+                }
+                continue;
+            }
             let slot = self.slots.entry(id).or_default();
             let resumed = standing.and_then(|mut standing| {
                 let (log, source) = (&standing.log, standing.source);
@@ -210,6 +238,7 @@ impl Copier {
                 self.fail(id, error);
             }
         }
+        self.fetched_bytes += bytes as u64;
         self.last_served = first_served.or(self.last_served);
         let mut pause = self.config.max_rate.map_or(Duration::ZERO, |rate| {
             Duration::from_secs_f64(bytes as f64 / rate.get() as f64)

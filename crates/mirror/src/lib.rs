@@ -11,23 +11,27 @@ mod link;
 mod notice;
 mod partition;
 mod ports;
+mod reversal;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod survey;
 #[cfg(test)]
 #[cfg(feature = "sim")]
 mod tests;
+mod verification;
 
 pub use copier::{Copier, CopierConfig, Progress};
-pub use link::{Link, LinkConfig, Report};
+pub use link::{Link, LinkConfig, Preview, Report};
 pub use notice::{Notice, Refusal};
 pub use ports::sink::{Append, LocalLog, Mirrors, Sink};
 pub use ports::source::{Bounds, Catalog, EpochQuery, Fetch, Fetched, Source};
 pub use ports::values::{Group, GroupKind, Rule, RuleKind, Topic};
 pub use ports::{Answers, MirrorError, Offsets, Ports};
+pub use reversal::reversed_checkpoint;
 pub use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
 pub use rivven_core_types::{
     BatchBuilder, BatchError, BatchHeader, BoxFuture, Bytes, Clock, EpochEnd, LeaderEpoch,
-    MonoTime, Offset, PartitionId, ProducerEpoch, ProducerId, RecordBatch, TopicId, TopicName,
-    UnixMillis,
+    MonoTime, Offset, PartitionId, ProducerEpoch, ProducerId, RecordBatch, RecordCodecs, TopicId,
+    TopicName, UnixMillis,
 };
+pub use verification::{Comparison, verify};

@@ -1,7 +1,8 @@
-//! Syncs all that is not a record, and ends a link. Except for `resync`, the modules do no I/O.
+//! Syncs all that is not a record, and ends a link. Only `preview` and `resync` call the ports.
 
 mod config;
 mod offsets;
+mod preview;
 mod resync;
 mod rules;
 mod topics;
@@ -20,6 +21,7 @@ use crate::ports::{MirrorError, Offsets, Ports, answer};
 use crate::survey::survey;
 pub use config::LinkConfig;
 use offsets::{Snapshot, Snapshots};
+pub use preview::Preview;
 use rules::Change;
 use view::View;
 
@@ -36,6 +38,8 @@ pub struct Report {
     /// What is left out or has stopped, and why. A failed fetch or append is not among them, but in
     /// [`crate::Progress::error`].
     pub notices: Vec<Notice>,
+    /// The number of groups whose offsets are copied.
+    pub groups: usize,
     /// The sink has the offsets that the source's groups had at this time.
     pub offsets_as_of: Option<UnixMillis>,
     /// A partition for whose records newer offsets wait.
@@ -68,6 +72,14 @@ impl Link {
             snapshots: Snapshots::default(),
             renew_at: MonoTime::default(),
         }
+    }
+
+    /// Says what the link would copy, and checks that it may read each topic. It changes nothing.
+    ///
+    /// # Errors
+    /// A listing has failed.
+    pub async fn preview(&self) -> Result<Preview, Notice> {
+        preview::preview(&self.config, &self.ports).await
     }
 
     /// Runs one round. Call it every few seconds. After the cut-over it only reports what the source
@@ -148,7 +160,9 @@ impl Link {
     async fn try_round(&mut self) -> Result<View, Notice> {
         let mirrors = self.ports.sink.mirrors().await;
         let mut mirrors = mirrors.map_err(Notice::failed("list the mirror topics"))?;
-        mirrors.topics.retain(|topic| self.config.selects(topic));
+        mirrors
+            .topics
+            .retain(|topic| self.config.selects(topic.name.as_str()));
         self.report.cut_over.clone_from(&mirrors.cut_over);
         if let Some(cut_over) = &mirrors.cut_over {
             (self.report.topics, self.report.offsets_wait_for) = (Vec::new(), None);
@@ -173,6 +187,13 @@ impl Link {
             survey(&self.ports, partitions, &Offsets::new()).await,
         );
         self.report.notices.extend(view.notices());
+        for (topic, partition) in view.strays() {
+            let failed = Notice::failed(format!(
+                "set aside the stray records of {topic}-{partition}"
+            ));
+            let resynced = self.resync(topic.as_str(), partition).await;
+            self.report.notices.extend(resynced.err().map(failed));
+        }
         let groups = groups.map_err(Notice::failed("list the source's groups"))?;
         let synced = self.sync_offsets(at, groups, &view).await;
         synced.map_err(Notice::failed("commit the groups' offsets"))?;
@@ -200,7 +221,9 @@ impl Link {
         self.report
             .notices
             .extend(self.config.unmatched(&catalog.topics));
-        catalog.topics.retain(|topic| self.config.selects(topic));
+        catalog
+            .topics
+            .retain(|topic| self.config.selects(topic.name.as_str()));
         Ok(catalog)
     }
 
@@ -257,6 +280,12 @@ impl Link {
         let (now, report) = (self.ports.clock.now(), &mut self.report);
         groups.retain(|group| self.config.selects_group(&group.name));
         view.confine(&mut groups, &mut report.notices);
+        offsets::check_configs(
+            &mut groups,
+            |key, value| self.ports.sink.check_group_config(key, value),
+            &mut report.notices,
+        );
+        report.groups = groups.len();
         let ready = view
             .ends()
             .and_then(|ends| self.snapshots.add(Snapshot { at, groups, ends }, now, view));

@@ -20,7 +20,7 @@ pub enum Notice {
     OtherCluster { expected: String, found: String },
     /// The sink has a topic of this name that is no mirror of it.
     #[error(
-        "{topic} is not copied, because another topic has that name in the sink; exclude the name, or delete that topic if nothing needs its records"
+        "{topic} is not copied, because another topic has that name in the target cluster; exclude the name, or delete that topic if nothing needs its records"
     )]
     NameTaken { topic: TopicName },
     /// The source no longer lists a mirrored topic.
@@ -73,12 +73,25 @@ pub enum Notice {
     },
     /// The group's offsets are not copied.
     #[error(
-        "the group {group} has members or another type in the sink, so its offsets are not copied"
+        "the group {group} has members or another type in the target cluster, so its offsets are not copied"
     )]
     GroupInUse { group: String },
     /// A rule that the link has not created has another value.
-    #[error("the quota {key} has its own value in the sink, which is kept")]
+    #[error("the quota {key} has its own value in the target cluster, which is kept")]
     RuleDiffers { key: String },
+    /// The sink cannot express a rule.
+    #[error("{key} is not copied, because the target cluster has no such rule")]
+    RuleRefused { key: String },
+    /// The sink does not take a group's config.
+    #[error("the config {key} of the group {group} is not copied: {error}")]
+    GroupConfigRefused {
+        group: String,
+        key: String,
+        error: MirrorError,
+    },
+    /// A reversed link has yet to find this partition's stray records, or to set them aside.
+    #[error("{topic}-{partition} is being cut back to the records that the source has too")]
+    Reversing { topic: TopicName, partition: u32 },
     /// A promotion waits for this partition's records, or for its log start.
     #[error("the copy of {topic}-{partition} has not caught up; it lacks {offsets} offsets")]
     Behind {
@@ -120,8 +133,8 @@ impl Notice {
         }
     }
 
-    /// Whether [`crate::Link::promote`] refuses because of it. That holds for all but `ConfigRefused`,
-    /// `Overtaken`, `OffsetBeyondEnd` and `RuleDiffers`.
+    /// Whether [`crate::Link::promote`] refuses because of it. That holds for all but the refused
+    /// configs and rules, `Overtaken`, `OffsetBeyondEnd` and `RuleDiffers`.
     pub const fn prevents_promotion(&self) -> bool {
         !matches!(
             self,
@@ -129,6 +142,8 @@ impl Notice {
                 | Self::Overtaken { .. }
                 | Self::OffsetBeyondEnd { .. }
                 | Self::RuleDiffers { .. }
+                | Self::RuleRefused { .. }
+                | Self::GroupConfigRefused { .. }
         )
     }
 }

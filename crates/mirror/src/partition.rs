@@ -1,6 +1,6 @@
 //! The rules for the copy of one partition, without I/O.
 
 pub(crate) mod agreement;
-mod batches;
+pub(crate) mod batches;
 pub(crate) mod checkpoint;
 pub(crate) mod copy;

@@ -1,5 +1,6 @@
 //! Shared fixtures.
 
+mod comparison;
 mod cut_over;
 mod model;
 mod offsets;

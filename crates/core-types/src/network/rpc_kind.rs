@@ -102,6 +102,8 @@ rpc_kinds! {
     BALANCER = 0x030F, "balancer";
     /// A node measures the round trip to a peer.
     PEER_PING = 0x0310, "peer_ping";
+    /// A node asks about a mirror link or its logs, or passes on an operator's request.
+    MIRROR = 0x0311, "mirror";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

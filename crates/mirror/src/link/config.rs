@@ -52,12 +52,13 @@ impl LinkConfig {
         wrong.cloned().map(|pattern| Notice::Unmatched { pattern })
     }
 
-    pub(super) fn selects_group(&self, name: &str) -> bool {
+    /// Whether the link copies the offsets of this group.
+    pub fn selects_group(&self, name: &str) -> bool {
         !matches(&self.excluded_groups, name)
     }
 
-    pub(super) fn selects(&self, topic: &Topic) -> bool {
-        let name = topic.name.as_str();
+    /// Whether the link copies the topic of this name.
+    pub fn selects(&self, name: &str) -> bool {
         matches(&self.topics, name) && !matches(&self.excluded_topics, name)
     }
 }

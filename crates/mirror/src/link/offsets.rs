@@ -9,8 +9,8 @@ use rivven_core_types::{MonoTime, PartitionId, UnixMillis};
 
 use super::view::View;
 use crate::notice::Notice;
-use crate::ports::Offsets;
 use crate::ports::values::Group;
+use crate::ports::{MirrorError, Offsets};
 
 /// The source's groups at one time, and its log ends just afterwards.
 #[derive(Debug, Clone)]
@@ -75,13 +75,45 @@ pub(super) fn commits(
                 notices.push(Notice::GroupInUse { group: group.name });
                 continue;
             }
+            group.offsets.retain(|id, offset| {
+                renews
+                    || here.offsets.get(id) != Some(offset)
+                    || here.metadata.get(id) != group.metadata.get(id)
+            });
             group
-                .offsets
-                .retain(|id, offset| renews || here.offsets.get(id) != Some(offset));
+                .configs
+                .retain(|key, value| here.configs.get(key) != Some(value));
         }
-        if !group.offsets.is_empty() {
-            commits.push(Group::new(group.name, group.kind, group.offsets));
+        if !group.offsets.is_empty() || !group.configs.is_empty() {
+            group
+                .metadata
+                .retain(|id, _| group.offsets.contains_key(id));
+            group.subscribed.clear();
+            commits.push(Group {
+                has_members: false,
+                ..group
+            });
         }
     }
     commits
+}
+
+/// Leaves out the configs that the sink does not take.
+pub(super) fn check_configs(
+    groups: &mut [Group],
+    check: impl Fn(&str, &str) -> Result<(), MirrorError>,
+    notices: &mut Vec<Notice>,
+) {
+    for Group { name, configs, .. } in groups {
+        configs.retain(|key, value| {
+            let refused = |error| {
+                notices.push(Notice::GroupConfigRefused {
+                    group: name.clone(),
+                    key: key.clone(),
+                    error,
+                })
+            };
+            check(key, value).map_err(refused).is_ok()
+        });
+    }
 }

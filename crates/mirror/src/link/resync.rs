@@ -22,11 +22,14 @@ pub(super) async fn resync(
     let id = PartitionId::new(topic.id, partition);
     let log = answer(&mut sink.logs(vec![id]).await, id)?;
     let (end, mut checkpoint) = match Checkpoint::of(&log) {
-        Ok(Checkpoint { halt: None, .. }) => return Ok(None),
+        Ok(Checkpoint {
+            halt: None | Some(Halt::Reversed(_)),
+            ..
+        }) => return Ok(None),
         // In a compacted log, the removed records may have displaced older ones.
         Ok(
             old @ Checkpoint {
-                halt: Some(Halt::Diverged(agreed)),
+                halt: Some(Halt::Diverged(agreed) | Halt::Stray(agreed)),
                 ..
             },
         ) if !topic.is_compacted() && log.start.max(old.floor) < agreed && agreed <= log.end => {
@@ -40,7 +43,7 @@ pub(super) async fn resync(
         if group.offsets.get(&id).is_some_and(|offset| end < *offset) {
             if group.has_members {
                 let reason = format!(
-                    "the group {} reads this partition in the sink; stop it",
+                    "the group {} reads this partition in the target cluster; stop it",
                     group.name
                 );
                 return Err(MirrorError::new(reason));

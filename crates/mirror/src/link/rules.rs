@@ -31,6 +31,9 @@ pub(super) fn plan(source: Vec<Rule>, local: Vec<Rule>, notices: &mut Vec<Notice
     let (mut local, mut changes) = (by_key(local), Vec::new());
     for (key, rule) in by_key(source) {
         match local.remove(&key) {
+            _ if rule.kind == RuleKind::Unsupported => {
+                notices.push(Notice::RuleRefused { key: rule.key })
+            }
             Some(here) if here.value == rule.value => {}
             Some(here) if !here.is_mirrored => notices.push(Notice::RuleDiffers { key: rule.key }),
             _ => changes.push(Change::Put(Rule {

@@ -50,6 +50,9 @@ impl View {
             group
                 .offsets
                 .retain(|id, _| self.partitions.contains_key(id));
+            group
+                .metadata
+                .retain(|id, _| group.offsets.contains_key(id));
             for (id, offset) in &mut group.offsets {
                 if let Some(Ok(standing)) = self.partitions.get(id)
                     && standing.source.end < *offset
@@ -66,6 +69,15 @@ impl View {
             !group.offsets.is_empty() || !group.subscribed.is_empty()
         });
         groups.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+
+    /// The partitions of a reversed link whose stray records are to be set aside.
+    pub(super) fn strays(&self) -> Vec<(TopicName, u32)> {
+        let is_stray = |standing: &Standing| matches!(standing.halt(), Some(Halt::Stray(_)));
+        let all = self.partitions.iter();
+        all.filter(|(_, standing)| standing.as_ref().is_ok_and(is_stray))
+            .filter_map(|(id, _)| self.name(*id))
+            .collect()
     }
 
     /// What is wrong with the partitions.
@@ -109,6 +121,7 @@ pub(super) fn defect(
     Some(match halt {
         Some(Halt::Diverged(_)) => Notice::Diverged { topic, partition },
         Some(Halt::Stale) => Notice::Stale { topic, partition },
+        Some(Halt::Reversed(_) | Halt::Stray(_)) => Notice::Reversing { topic, partition },
         None if checkpoint.is_resyncing => Notice::Resyncing { topic, partition },
         None => Notice::Overtaken {
             topic,

@@ -11,16 +11,23 @@ const MAX_HOLE: u64 = 1 << 47;
 
 /// A batch whose offsets and epoch are valid.
 #[derive(Debug)]
-pub(super) struct Located {
-    pub(super) base: Offset,
-    pub(super) end: Offset,
-    pub(super) epoch: LeaderEpoch,
-    pub(super) batch: RecordBatch,
+pub(crate) struct Located {
+    pub(crate) base: Offset,
+    pub(crate) end: Offset,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) batch: RecordBatch,
+}
+
+impl Located {
+    /// Whether two batches differ at most in their leader epochs.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.base == other.base && self.batch.bytes()[MAGIC_AT..] == other.batch.bytes()[MAGIC_AT..]
+    }
 }
 
 /// The whole batches that end above `offset`. A bad batch is an error only if it is the first, so that
 /// a copy stops exactly in front of it.
-pub(super) fn split(mut bytes: Bytes, offset: Offset) -> Result<Vec<Located>, MirrorError> {
+pub(crate) fn split(mut bytes: Bytes, offset: Offset) -> Result<Vec<Located>, MirrorError> {
     let mut batches = Vec::new();
     loop {
         match next(&mut bytes, offset) {
@@ -58,7 +65,7 @@ fn next(bytes: &mut Bytes, offset: Offset) -> Result<Located, BatchError> {
 }
 
 /// Adds gaps for the offsets from `base` up to `end`.
-pub(super) fn fill(
+pub(crate) fn fill(
     batches: &mut Vec<RecordBatch>,
     mut base: Offset,
     end: Offset,

@@ -26,12 +26,16 @@ pub(crate) struct Sighting {
     pub(crate) end: Offset,
 }
 
-/// Why a copy has stopped until an operator acts.
+/// Why a copy has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Halt {
     /// The two logs are known to be equal only below this offset.
     Diverged(Offset),
     Stale,
+    /// The source was a mirror of this log up to this offset. The copier has yet to compare them.
+    Reversed(Offset),
+    /// Like `Diverged`, after a reversal. The operator has agreed to the resync already.
+    Stray(Offset),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{BoxFuture, Bytes, Offset, PartitionId, RecordBatch, TopicName};
 
+use super::source::Fetched;
 use super::values::{Group, Rule, Topic};
 use super::{Answers, MirrorError, Offsets};
 
@@ -21,6 +22,11 @@ pub trait Sink: Send + Sync {
     /// Says why the sink cannot take a topic config. That config is then reported and left out.
     fn check_config(&self, key: &str, value: &str) -> Result<(), MirrorError>;
 
+    /// Like [`Sink::check_config`], for a group's config.
+    fn check_group_config(&self, _key: &str, _value: &str) -> Result<(), MirrorError> {
+        Ok(())
+    }
+
     /// Creates a mirror topic, or gives it these partitions and configs. It also stores the source's
     /// `cluster_id`. It must fail if another topic has the name.
     fn put_topic(&self, cluster_id: String, topic: Topic)
@@ -36,8 +42,20 @@ pub trait Sink: Send + Sync {
     /// fails may leave its first batches in the log.
     fn append(&self, appends: BTreeMap<PartitionId, Append>) -> BoxFuture<'_, Answers<()>>;
 
+    /// Reads committed batches as [`crate::Source::fetch`] does. Only [`crate::verify`] and a reversed
+    /// link call it.
+    fn read(
+        &self,
+        _partition: PartitionId,
+        _offset: Offset,
+        _max_bytes: usize,
+    ) -> BoxFuture<'_, Result<Fetched, MirrorError>> {
+        Box::pin(async { Err(MirrorError::new("this sink cannot be read")) })
+    }
+
     /// Makes a log end at `end`, which is 0 or the end of one of its batches or lies in a gap. With 0,
-    /// its start becomes 0 too. It must keep the removed records for the operator.
+    /// its start becomes 0 too. It must keep the removed records for the operator. It may remove more,
+    /// which is then copied again.
     fn truncate(
         &self,
         partition: PartitionId,
@@ -47,8 +65,8 @@ pub trait Sink: Send + Sync {
     /// Lists all groups, each with its offsets in this link's topics.
     fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>>;
 
-    /// Stores these offsets without a leader epoch, and keeps the groups' other offsets. It must fail
-    /// instead of changing a group that has members.
+    /// Stores these offsets without a leader epoch, and these configs. It keeps the groups' others. It must
+    /// fail instead of changing a group that has members.
     fn commit(&self, groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>>;
 
     /// Lists all ACLs and quotas.

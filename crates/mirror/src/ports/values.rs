@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{PartitionId, TopicId, TopicName};
+use rivven_core_types::{Bytes, PartitionId, TopicId, TopicName};
 
 use super::Offsets;
 
@@ -35,7 +35,8 @@ impl Topic {
         }
     }
 
-    pub(crate) fn partition_ids(&self) -> impl Iterator<Item = PartitionId> {
+    /// The ids of its partitions.
+    pub fn partition_ids(&self) -> impl Iterator<Item = PartitionId> {
         (0..self.partitions).map(|index| PartitionId::new(self.id, index))
     }
 
@@ -75,6 +76,11 @@ pub struct Group {
     pub subscribed: BTreeSet<TopicId>,
     /// The next offset to read in each partition.
     pub offsets: Offsets,
+    /// The texts that were committed with the offsets, unless they are empty. Kafka Streams keeps its
+    /// stream time there.
+    pub metadata: BTreeMap<PartitionId, String>,
+    /// The group's config overrides.
+    pub configs: BTreeMap<String, String>,
 }
 
 impl Group {
@@ -86,6 +92,8 @@ impl Group {
             has_members: false,
             subscribed: BTreeSet::new(),
             offsets,
+            metadata: BTreeMap::new(),
+            configs: BTreeMap::new(),
         }
     }
 }
@@ -100,6 +108,8 @@ pub enum RuleKind {
     Allow,
     /// A client quota.
     Quota,
+    /// A rule that the sink cannot express. It is reported and left out.
+    Unsupported,
 }
 
 /// An ACL or a quota. The source and the sink agree on its texts, which this crate only compares.
@@ -112,6 +122,8 @@ pub struct Rule {
     pub key: String,
     /// A quota's limit. It is empty for an ACL.
     pub value: String,
+    /// The rule in a form from which the sink can create it. It is not compared.
+    pub encoded: Bytes,
     /// Whether this link has created it in the sink. The link changes no other rule.
     pub is_mirrored: bool,
 }
@@ -123,6 +135,7 @@ impl Rule {
             kind,
             key: key.into(),
             value: value.into(),
+            encoded: Bytes::new(),
             is_mirrored: false,
         }
     }

@@ -8,8 +8,9 @@ use rivven_core_types::{
 };
 
 use super::faults::{Faulty, require};
-use super::log::{Log, base_of};
+use super::log::{Log, base_of, end_of};
 use crate::ports::sink::{Append, LocalLog, Mirrors, Sink};
+use crate::ports::source::Fetched;
 use crate::ports::values::{Group, Rule, RuleKind, Topic};
 use crate::ports::{Answers, MirrorError, Offsets};
 
@@ -152,6 +153,20 @@ impl Sink for MemorySink {
         })
     }
 
+    fn read(
+        &self,
+        id: PartitionId,
+        offset: Offset,
+        _: usize,
+    ) -> BoxFuture<'_, Result<Fetched, MirrorError>> {
+        self.0.call(move |state| {
+            let log = &state.partition(id)?.log;
+            let batch = log.batches.iter().find(|batch| end_of(batch) > offset);
+            let bytes = batch.map(|batch| batch.bytes().clone());
+            Ok(Fetched::new(log.start, log.end, bytes.unwrap_or_default()))
+        })
+    }
+
     fn truncate(&self, id: PartitionId, end: Offset) -> BoxFuture<'_, Result<(), MirrorError>> {
         self.0.call(move |state| {
             let Partition { log, set_aside, .. } = state.linked()?.partition(id)?;
@@ -174,6 +189,10 @@ impl Sink for MemorySink {
                 let here = state.linked()?.groups.entry(group.name.clone());
                 let here = here.or_insert_with(|| group.clone());
                 require(!here.has_members, "the group has members")?;
+                here.metadata
+                    .retain(|id, _| !group.offsets.contains_key(id));
+                here.metadata.extend(group.metadata);
+                here.configs.extend(group.configs);
                 here.offsets.extend(group.offsets);
             }
             Ok(())

@@ -1,0 +1,66 @@
+//! Makes a log the mirror of its own former mirror.
+
+use rivven_core_types::{Bytes, Offset, PartitionId, UnixMillis};
+
+use crate::partition::batches;
+use crate::partition::checkpoint::{Checkpoint, Halt, Sighting};
+use crate::ports::source::Fetch;
+use crate::ports::{MirrorError, Ports, answer};
+use crate::survey::Standing;
+
+/// The first checkpoint of a log whose source was its mirror, and was promoted at the time `at` with
+/// this `cut_over` offset.
+///
+/// Stop all other writes to the log, store the checkpoint, and list the topic in
+/// [`crate::Sink::mirrors`]. The link then sets aside the records that the source lacks, and copies
+/// only what is new.
+pub fn reversed_checkpoint(cut_over: Offset, at: UnixMillis) -> Result<Bytes, MirrorError> {
+    let checkpoint = Checkpoint {
+        fresh: Some(Sighting { at, end: cut_over }),
+        halt: Some(Halt::Reversed(cut_over)),
+        ..Checkpoint::default()
+    };
+    checkpoint.encode()
+}
+
+/// Compares the last batch below the cut-over, because either side may have lost records since.
+/// Returns the checkpoint with which to go on. If the batches differ, the whole log is copied again.
+pub(crate) async fn settle(
+    ports: &Ports,
+    partition: PartitionId,
+    standing: &Standing,
+    cut_over: Offset,
+) -> Result<Checkpoint, MirrorError> {
+    let Standing { log, source, .. } = standing;
+    let mut shared = cut_over.min(log.end).min(source.end);
+    let mut checkpoint = Checkpoint {
+        fresh: standing.checkpoint.fresh.filter(|_| shared == cut_over),
+        ..Checkpoint::default()
+    };
+    if shared <= source.start {
+        checkpoint.floor = shared;
+    } else if shared <= log.start {
+        shared = Offset::ZERO;
+    } else {
+        let offset = Offset::new(shared.get() - 1).map_err(MirrorError::new)?;
+        let fetch = Fetch {
+            partition,
+            leader_epoch: source.leader_epoch,
+            offset,
+        };
+        let theirs = answer(&mut ports.source.fetch(vec![fetch], 1).await, partition)?;
+        let ours = ports.sink.read(partition, offset, 1).await?;
+        let first = |bytes| {
+            let first = batches::split(bytes, offset)?.into_iter().next();
+            first.ok_or_else(|| MirrorError::new("the last shared record is not committed yet"))
+        };
+        let (theirs, ours) = (first(theirs.batches)?, first(ours.batches)?);
+        if ours.is_same(&theirs) && ours.end == shared && ours.batch.record_count() > 0 {
+            checkpoint.note_epoch(theirs.epoch, theirs.base);
+        } else {
+            shared = Offset::ZERO;
+        }
+    }
+    checkpoint.halt = (shared < log.end).then_some(Halt::Stray(shared));
+    Ok(checkpoint)
+}
