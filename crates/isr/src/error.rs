@@ -187,6 +187,9 @@ pub enum ReplicationError {
         /// The limit.
         max: usize,
     },
+    /// The partition copies that of another cluster, and nothing else may change it. Nothing changed.
+    #[error("the topic is a mirror, and is read-only until its link is promoted")]
+    ReadOnlyMirror,
 }
 
 impl ReplicationError {
@@ -203,6 +206,7 @@ impl ReplicationError {
             Self::NotEnoughReplicas { .. } => 19,
             Self::NotEnoughReplicasAfterAppend { .. } => 20,
             Self::InvalidRequest(_) => 42,
+            Self::ReadOnlyMirror => 44,
             Self::OutOfOrderSequence { .. } => 45,
             Self::InvalidProducerEpoch { .. } => 47,
             Self::LogUnavailable { .. } | Self::OffsetsExhausted | Self::DiskFull => 56,
@@ -237,6 +241,7 @@ impl ReplicationError {
                 | Self::InvalidProducerEpoch { .. }
                 | Self::OffsetsExhausted
                 | Self::InvalidConfig { .. }
+                | Self::ReadOnlyMirror
         )
     }
 

@@ -165,6 +165,8 @@ impl PartitionReplica {
         let takes_markers = self.has_authority && !self.is_under_min_isr();
         let limit = match (&self.role, deletable) {
             (Role::Follower(_), _) | (Role::Leader(_), Deletable::Nothing) => log.log_start(),
+            // A mirror deletes what its source has deleted.
+            (Role::Leader(_), _) if self.is_mirror() => log.log_start(),
             (Role::Leader(_), Deletable::Stable) if takes_markers => self.last_stable_offset(log),
             (Role::Leader(_), _) => self.high_watermark,
             (Role::Idle | Role::Offline(_), _) => return None,

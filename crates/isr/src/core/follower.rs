@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rivven_core_types::transaction::Marker;
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog,
     split_stored_batches,
@@ -177,11 +178,13 @@ impl PartitionReplica {
         let end = log.log_end();
         for batch in known {
             let header = batch.header();
-            if let (Some(from), Some(to)) = (header.base(), header.end_offset())
-                && to > before
-                && to <= end
+            if header
+                .end_offset()
+                .is_some_and(|to| to > before && to <= end)
             {
-                self.producers.record_batch(batch, from);
+                let marker = Marker::from_batch(batch).ok().flatten();
+                self.producers
+                    .record_stored(header, marker, self.promoted_in());
             }
         }
         // Batches that were appended before a failure also need a flush.
@@ -268,7 +271,8 @@ impl PartitionReplica {
     pub(super) fn after_truncation(&mut self, log: &dyn ReplicaLog) -> Result<(), LogError> {
         // The producer table must not keep truncated records, so a failure to rebuild it delays
         // the replica or takes it offline.
-        self.producers = ProducerTable::rebuild(self.settings.max_producers, log)?;
+        self.producers =
+            ProducerTable::rebuild(self.settings.max_producers, self.promoted_in(), log)?;
         self.high_watermark = self.high_watermark.min(log.log_end()).max(log.log_start());
         self.committed = self.committed.min(log.log_end());
         Ok(())

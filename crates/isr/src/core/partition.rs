@@ -10,6 +10,7 @@ use rivven_core_types::{
 
 use super::conflict::{LogConflict, Offer};
 use super::isr::PendingIsr;
+use super::mirror::MirrorRole;
 use super::producers::ProducerTable;
 use super::purgatory::Purgatory;
 use super::remote::{Remote, Remotes};
@@ -170,6 +171,8 @@ pub struct PartitionReplica {
     /// Whether a transaction coordinator ends this log's transactions. Without a coordinator,
     /// transactional and control batches are written and deleted like any other batch.
     pub(crate) has_authority: bool,
+    /// `None` unless the partition is a mirror or was one.
+    pub(crate) mirror: Option<Box<MirrorRole>>,
     pub(crate) delay: Delay,
     /// Whether the last flush failed for lack of a file descriptor. The next flush then starts only
     /// after a pause.
@@ -190,7 +193,7 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
     ) -> Result<Self, LogError> {
         let settings = settings.into();
-        let producers = ProducerTable::rebuild(settings.max_producers, log)?;
+        let producers = ProducerTable::rebuild(settings.max_producers, None, log)?;
         Ok(Self::with_producers(
             me,
             settings,
@@ -227,6 +230,7 @@ impl PartitionReplica {
             standalone: false,
             is_compacted: false,
             has_authority: false,
+            mirror: None,
             delay: Delay::None,
             is_flush_delayed: false,
         }
@@ -342,6 +346,10 @@ impl PartitionReplica {
         // different records under that epoch, which truncation by epoch cannot detect. Only a sole
         // replica may do so, because no other replica has the lost records.
         let again = last.is_some_and(|last| last >= epoch);
+        if self.rewind_to().is_some() {
+            waiting.fail(&self.not_leader(), out);
+            return;
+        }
         if again && (last > Some(epoch) || self.state.replicas.len() > 1) {
             waiting.fail(&self.not_leader(), out);
             return;
@@ -520,7 +528,8 @@ impl PartitionReplica {
         let is_online = !self.is_offline() && self.delay != Delay::Producers;
         let is_due =
             log.bytes_since_checkpoint() >= least_bytes || log.has_rolled_since_checkpoint();
-        if is_online && is_due {
+        // Only the metadata says whether a promotion divides the log's producers.
+        if is_online && is_due && self.has_record() {
             log.checkpoint(self.high_watermark, &self.producers.encode());
         }
     }

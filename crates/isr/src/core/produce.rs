@@ -186,7 +186,7 @@ impl PartitionReplica {
 
     /// Acknowledges a write now if its condition is met, and queues it otherwise. A duplicate waits
     /// for the same offset as the original, which may not be committed yet.
-    fn await_ack(
+    pub(super) fn await_ack(
         &mut self,
         acks: Acks,
         waiting: Waiting,

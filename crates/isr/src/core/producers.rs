@@ -13,15 +13,17 @@ use std::time::Duration;
 
 use rivven_core_types::transaction::{self, Marker, TransactionNumber};
 use rivven_core_types::{
-    BatchHeader, LogError, MonoTime, Offset, ProducerEpoch, ProducerId, RecordBatch, ReplicaLog,
-    scan_with_markers,
+    BatchHeader, LeaderEpoch, LogError, MonoTime, Offset, ProducerEpoch, ProducerId, RecordBatch,
+    ReplicaLog, scan_with_markers,
 };
 
 use super::partition::PartitionReplica;
 use super::sorted_deque::SortedDeque;
 use crate::error::ReplicationError;
+use promotion::NEVER_CLEARED;
 use transactions::{LastMarker, Transactions};
 
+pub(super) mod promotion;
 pub(super) mod transactions;
 
 /// Batches tracked per producer, which is how many a client may have in flight (KIP-98).
@@ -41,6 +43,8 @@ const EVICTED_UNKNOWN: u8 = 1;
 const EVICTED_UP_TO: u8 = 2;
 /// A first byte which says that the encoded transactions come next, followed by the table.
 const WITH_TRANSACTIONS: u8 = 3;
+/// A first byte which says that the leader epoch of a promotion comes next, followed by all the rest.
+const CLEARED_FOR: u8 = 4;
 
 /// The number of producers for which [`PartitionReplica::active_producers`] reads a timestamp.
 const MAX_DATED_PRODUCERS: usize = 100;
@@ -69,7 +73,8 @@ impl PartitionReplica {
     /// The ids of the producers whose batches this replica would check.
     #[cfg(feature = "tokio")]
     pub(crate) fn producer_ids(&self) -> impl Iterator<Item = ProducerId> {
-        self.producers.known().producers.iter().map(|(id, _)| *id)
+        let ids = self.producers.known().producers.iter().map(|(id, _)| *id);
+        ids.filter(|_| !self.has_copied_producers())
     }
 
     /// The idempotent producers that this replica knows, the most recently active first.
@@ -178,6 +183,8 @@ struct Entries {
     looked: Option<(MonoTime, Offset)>,
     /// `None` until the first transactional batch or marker.
     transactions: Option<Box<Transactions>>,
+    /// The leader epoch of the promotion for which the table was cleared.
+    cleared_for: LeaderEpoch,
 }
 
 static EMPTY: Entries = Entries {
@@ -186,6 +193,7 @@ static EMPTY: Entries = Entries {
     forgot: NO_PRODUCER,
     looked: None,
     transactions: None,
+    cleared_for: NEVER_CLEARED,
 };
 
 impl Entries {
@@ -290,7 +298,11 @@ impl ProducerTable {
     }
 
     /// Builds the table from the log's checkpoint and the batches after it.
-    pub(crate) fn rebuild(max: usize, log: &dyn ReplicaLog) -> Result<Self, LogError> {
+    pub(crate) fn rebuild(
+        max: usize,
+        promoted_in: Option<LeaderEpoch>,
+        log: &dyn ReplicaLog,
+    ) -> Result<Self, LogError> {
         let kept = log.producers().and_then(|(end, table)| {
             // Compaction stays below the last stable offset. So if compaction has passed the
             // checkpoint, the transactions that were open at the checkpoint have ended, and their
@@ -300,11 +312,7 @@ impl ProducerTable {
         });
         let (from, mut table) = kept.unwrap_or_else(|| (log.log_start(), Self::new(max)));
         scan_with_markers(log, from, &mut |header, marker| {
-            match (header.base(), marker) {
-                (Some(base), Some(marker)) => table.record_marker(&marker, base),
-                (Some(base), None) => table.record(header, base),
-                (None, _) => {}
-            }
+            table.record_stored(header, marker, promoted_in);
             ControlFlow::Continue(())
         })?;
         Ok(table)
@@ -314,6 +322,10 @@ impl ProducerTable {
     /// docs/internals/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
+        if self.known().cleared_for != NEVER_CLEARED {
+            out.push(CLEARED_FOR);
+            out.extend(self.known().cleared_for.get().to_be_bytes());
+        }
         if let Some(transactions) = &self.known().transactions {
             out.push(WITH_TRANSACTIONS);
             transactions.encode(&mut out);
@@ -347,6 +359,10 @@ impl ProducerTable {
     /// Returns `None` if the bytes are not a valid table.
     fn decode_with(max: usize, mut bytes: &[u8], have_ended: bool) -> Option<Self> {
         let mut table = EMPTY.clone();
+        if let [CLEARED_FOR, rest @ ..] = bytes {
+            bytes = rest;
+            table.cleared_for = LeaderEpoch::new(i32::from_be_bytes(take(&mut bytes)?));
+        }
         if let [WITH_TRANSACTIONS, rest @ ..] = bytes {
             bytes = rest;
             *table.transactions_mut() = Transactions::decode(&mut bytes)?;
@@ -391,7 +407,9 @@ impl ProducerTable {
             table.by_age.insert(end, id);
         }
         table.keep_within(max);
-        let knows_any = table.forgot != NO_PRODUCER || table.producers.len() > 0;
+        let knows_any = table.forgot != NO_PRODUCER
+            || table.producers.len() > 0
+            || table.cleared_for != NEVER_CLEARED;
         let known = knows_any.then(|| Box::new(table));
         Some(Self { max, known })
     }

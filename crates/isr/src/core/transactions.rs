@@ -176,6 +176,7 @@ impl PartitionReplica {
         let is_needed = open.is_none_or(|open| !open.is_continued_by(producer, protocol))
             && matches!(self.role, Role::Leader(_))
             && !self.is_under_min_isr()
+            && !self.has_copied_producers()
             && matches!(
                 self.producers.check(header, false),
                 Ok(SequenceCheck::Fresh) | Err(ReplicationError::OutOfOrderSequence { .. })
@@ -195,6 +196,9 @@ impl PartitionReplica {
         opening: &mut usize,
         log: &dyn ReplicaLog,
     ) -> Result<SequenceCheck, ReplicationError> {
+        if self.has_copied_producers() {
+            return self.check_write_to_mirror(kind);
+        }
         let (may_resume, transactional) = match kind {
             WriteKind::Marker { marker, confirmed } => {
                 return self.check_marker(&marker, confirmed);
@@ -395,7 +399,7 @@ impl PartitionReplica {
 
     /// Records `now` as the first sighting of each transaction that was opened since the last call,
     /// and frees the transactions that are stable. Returns whether this replica is the leader and
-    /// has an open transaction.
+    /// has an open transaction that this cluster coordinates.
     pub(crate) fn review_transactions(&mut self, now: MonoTime) -> bool {
         let Some(transactions) = self.producers.transactions_mut() else {
             return false;
@@ -405,7 +409,8 @@ impl PartitionReplica {
         for open in newest.take_while(|open| open.seen.is_none()) {
             open.seen = Some(now);
         }
-        transactions.open_count() > 0 && matches!(self.role, Role::Leader(_))
+        let has_open = transactions.open_count() > 0;
+        has_open && matches!(self.role, Role::Leader(_)) && !self.has_copied_producers()
     }
 
     /// Calls `ask` for each open transaction about which the coordinator should be asked now. `ask`
@@ -441,7 +446,10 @@ impl PartitionReplica {
             last_stable_offset: self.last_stable_offset(log),
             is_leader: matches!(self.role, Role::Leader(_)),
             open: transactions.open_count(),
-            oldest: oldest.and_then(|open| Some((open.producer, open.first, open.seen?))),
+            // An operator can do nothing here about a transaction of a mirror's source.
+            oldest: oldest
+                .filter(|_| !self.has_copied_producers())
+                .and_then(|open| Some((open.producer, open.first, open.seen?))),
         })
     }
 }

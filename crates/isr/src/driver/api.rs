@@ -13,7 +13,7 @@ use rivven_core_types::{
     RecordBatch, SharedIoExecutor, TopicId,
 };
 
-use crate::core::{Acks, UncleanElections};
+use crate::core::{Acks, MirrorRole, UncleanElections};
 
 pub(super) mod cleaner;
 pub(super) mod defaults;
@@ -52,6 +52,12 @@ pub trait PartitionController: Send + Sync + 'static {
     /// resigned.
     fn unclean_elections(&self, _partition: PartitionId) -> UncleanElections {
         UncleanElections::Unknown
+    }
+
+    /// Whether the partition is a mirror or was one, from metadata at least as new as the last
+    /// [`MetadataUpdate`]. It must not block.
+    fn mirror_role(&self, _partition: PartitionId) -> Option<MirrorRole> {
+        None
     }
 
     /// Called before a corrupt log is removed and fetched again. The log is closed, and may be moved

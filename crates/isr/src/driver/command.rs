@@ -21,7 +21,7 @@ use super::fetch::session::{ReportedPosition, Session};
 use crate::core::transactions::{OpenTransaction, WriteKind};
 use crate::core::{
     Acks, ActiveProducer, AlterResult, ClusterView, FetchPartition, FetchPosition, FetchReply,
-    OffsetRequest, ReadOptions, ReadResult, ReplicaFetched,
+    MirrorLog, OffsetRequest, ReadOptions, ReadResult, ReplicaFetched,
 };
 use crate::error::ReplicationError;
 
@@ -331,6 +331,7 @@ pub(super) enum Command {
     },
     Scrubbed(ScrubDone),
     Cleaning(CleaningCommand),
+    Mirror(MirrorCommand),
     Transaction(TransactionCommand),
     Producers {
         partition: PartitionId,
@@ -393,5 +394,40 @@ pub(super) enum Command {
     Tick,
     Shutdown {
         reply: oneshot::Sender<()>,
+    },
+}
+
+/// Batches of a mirror's source.
+#[derive(Debug)]
+pub(super) struct MirrorWrite {
+    pub(super) partition: PartitionId,
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) batches: Vec<RecordBatch>,
+    pub(super) reply: Responder<Produced>,
+}
+
+/// A request of a mirror's copier.
+#[derive(Debug)]
+pub(super) enum MirrorCommand {
+    Append {
+        writes: Vec<MirrorWrite>,
+        deadline: MonoTime,
+    },
+    Trim {
+        partition: PartitionId,
+        leader_epoch: LeaderEpoch,
+        start: Offset,
+        deadline: MonoTime,
+        reply: Responder<Produced>,
+    },
+    Describe {
+        partition: PartitionId,
+        reply: Responder<MirrorLog>,
+    },
+    /// Does one step of a truncation, and replies whether it was the last.
+    Rewind {
+        partition: PartitionId,
+        leader_epoch: LeaderEpoch,
+        reply: Responder<bool>,
     },
 }

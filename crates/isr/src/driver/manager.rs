@@ -33,6 +33,7 @@ mod consumer_fetch;
 mod events;
 pub(super) mod inner;
 mod long_poll;
+mod mirror;
 pub(super) mod network;
 mod questions;
 pub(super) mod records;

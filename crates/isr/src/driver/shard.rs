@@ -2,8 +2,8 @@
 //!
 //! A *round* is the batch of commands that the shard takes from its queue at once. This file
 //! dispatches them. `replicas` holds the partitions and runs their state machines. `produce`,
-//! `read`, `fetch_response`, `metadata`, `maintenance`, `cleaning` and `transactions` each handle
-//! one kind of work on them, and `rounds` decides on which thread a round runs.
+//! `read`, `fetch_response`, `metadata`, `maintenance`, `cleaning`, `mirror` and `transactions` each
+//! handle one kind of work on them, and `rounds` decides on which thread a round runs.
 
 use rivven_core_types::MonoTime;
 
@@ -22,6 +22,7 @@ pub(super) mod context;
 mod fetch_response;
 mod maintenance;
 mod metadata;
+mod mirror;
 mod produce;
 pub(super) mod published;
 mod read;
@@ -152,7 +153,8 @@ impl Shard {
                 before,
                 deadline,
                 reply,
-            } => maintenance::delete_records(replicas, partition, before, deadline, reply),
+            } => maintenance::delete_records(replicas, partition, before, None, deadline, reply),
+            Command::Mirror(command) => mirror::handle(replicas, command),
             Command::NextScrub { reply } => {
                 let _gone = reply.send(self.scrub.next_job(replicas));
             }
@@ -278,6 +280,7 @@ impl Shard {
                     || replicas.trims().overdue(self.now()).is_some()
                     || self.writes.held_may_block(replicas)
             }
+            Command::Mirror(command) => mirror::may_block(replicas, command),
             Command::ReplicaRead(_) => self.writes.held_may_block(replicas),
             Command::Produce { partition, .. } => produce::may_block(replicas, *partition),
             Command::Transaction(command) => transactions::may_block(replicas, command),

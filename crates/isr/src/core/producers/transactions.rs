@@ -164,6 +164,19 @@ impl Transactions {
         (self.open, self.first_offsets) = (SortedDeque::new(), SortedDeque::new());
     }
 
+    /// Drops a producer's open transaction without a marker.
+    pub(super) fn close(&mut self, id: ProducerId) {
+        if let Some((_, first)) = self.first_offsets.remove(&id) {
+            let _ended = self.open.remove(&first);
+        }
+    }
+
+    /// Drops all that names a producer.
+    pub(super) fn forget_all(&mut self) {
+        self.close_all();
+        self.markers = SortedDeque::new();
+    }
+
     /// The format is in docs/internals/formats.md.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes();

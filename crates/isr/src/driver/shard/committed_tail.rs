@@ -66,7 +66,7 @@ pub(super) fn check(
 }
 
 /// Copies the next part of the tail. Once nothing is left, returns whether the store has kept it.
-fn copy_step(
+pub(super) fn copy_step(
     replicas: &mut Replicas,
     partition: PartitionId,
     cause: (LeaderEpoch, Offset),

@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_core_types::{MonoTime, Offset, PartitionId};
+use rivven_core_types::{LeaderEpoch, MonoTime, Offset, PartitionId};
 
 use super::replicas::Replicas;
 use super::replicas::replica::Replica;
 use crate::core::DeleteIn;
 use crate::driver::api::Produced;
 use crate::driver::command::{Responder, SCRUB_RANGE_BYTES, ScrubDone, ScrubJob, ShardUpdate};
+use crate::error::ReplicationError;
 
 /// Maximum partitions that one tick checks for retention.
 const RETENTION_PER_TICK: usize = 128;
@@ -21,10 +22,12 @@ const EARLY_DELAY: Duration = Duration::from_secs(1);
 /// The pause before the replicas that a shortage has delayed try again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// `copier` is the leader epoch in which a mirror follows a deletion at its source.
 pub(super) fn delete_records(
     replicas: &mut Replicas,
     partition: PartitionId,
     before: Option<Offset>,
+    copier: Option<LeaderEpoch>,
     deadline: MonoTime,
     reply: Responder<Produced>,
 ) {
@@ -35,9 +38,15 @@ pub(super) fn delete_records(
         deadline,
     };
     let done = replicas.drive(partition, |core, log, _view, now, out| {
+        match copier {
+            Some(epoch) => core.check_copier(epoch)?,
+            None if core.is_mirror() => return Err(ReplicationError::ReadOnlyMirror),
+            None => {}
+        }
         core.delete_records(now, input, log, out);
+        Ok(())
     });
-    if let Err(error) = done {
+    if let Err(error) = done.flatten() {
         replicas.acks().complete(id, Err(error));
     }
 }

@@ -47,10 +47,12 @@ pub(super) fn apply(replicas: &mut Replicas, update: &ShardUpdate) -> ShardUpdat
         if let Some(replica) = replicas.logs_mut().get_mut(partition) {
             replica.has_size_limit = config.retention_bytes.is_some();
         }
+        let mirror = replicas.context().controller.mirror_role(partition);
         let _open = replicas.drive(partition, |core, log, _view, _now, out| {
             if let Err(error) = log.configure(&config, record.durability) {
                 core.fail(&error, out);
             }
+            core.set_mirror(mirror, log, out);
         });
         let before = following(replicas, partition);
         replicas.check_torn_tail(partition);

@@ -155,6 +155,12 @@ impl Replicas {
         core.set_slow(self.slow.as_deref().unwrap_or_default());
         let mut outputs = std::mem::take(&mut self.outputs);
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
+        if core.has_copied_producers() {
+            for aborted in core.take_over(self.context.clock.wall(), &mut **log, &mut outputs) {
+                let (producer_id, first_offset) = (aborted.producer.id, aborted.first_offset);
+                tracing::warn!(%partition, %producer_id, %first_offset, "a failover has aborted a transaction of the source");
+            }
+        }
         catch_up::record(&*self.context.logs, self.context.me, replica, before);
         self.perform(partition, now, &mut outputs);
         self.outputs = outputs;
@@ -346,17 +352,8 @@ impl Replicas {
             return;
         };
         let contact = self.context.has_contact();
-        // First record each follower's latest fetch: its position has not changed since, so a
-        // follower at the log end was caught up until this write.
-        let watchers = self.logs.get(partition).map(|replica| &replica.watchers);
-        let sessions = watchers.into_iter().flatten().filter_map(Weak::upgrade);
-        let polls: Vec<_> = sessions
-            .map(|s| (s.broker, s.node_epoch, s.polled_at()))
-            .collect();
+        self.note_polls(partition);
         let done = self.drive(partition, |core, log, view, now, out| {
-            for (broker, node_epoch, at) in polls {
-                core.polled(broker, node_epoch, at, log);
-            }
             let inputs = writes.iter().map(|write| ProduceIn {
                 id: write.id,
                 batch: &write.batch,
@@ -406,6 +403,27 @@ impl Replicas {
             self.pacer.appended(now, &replica.core, end, bytes);
             self.context.mailbox.meter.count(partition, bytes, 0);
             self.count_unsynced(partition, bytes);
+        }
+    }
+
+    /// Records each follower's latest fetch before an append. Its position has not changed since, so a
+    /// follower at the log end was caught up until now.
+    pub(crate) fn note_polls(&mut self, partition: PartitionId) {
+        if let Some(Replica {
+            core,
+            log,
+            watchers,
+            ..
+        }) = self.logs.get_mut(partition)
+        {
+            for session in watchers.iter().filter_map(Weak::upgrade) {
+                core.polled(
+                    session.broker,
+                    session.node_epoch,
+                    session.polled_at(),
+                    &**log,
+                );
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use super::produce::{self, Writes};
 use super::replicas::Replicas;
 use crate::driver::command::TransactionCommand;
+use crate::error::ReplicationError;
 
 pub(super) fn handle(replicas: &mut Replicas, writes: &mut Writes, command: TransactionCommand) {
     match command {
@@ -23,6 +24,9 @@ pub(super) fn handle(replicas: &mut Replicas, writes: &mut Writes, command: Tran
         } => {
             let found = replicas.drive(partition, |core, _log, _view, _now, _out| {
                 let _leads = core.check_leader(None)?;
+                if core.has_copied_producers() {
+                    return Err(ReplicationError::ReadOnlyMirror);
+                }
                 Ok(core.open_transaction(producer))
             });
             let _gone = reply.send(found.flatten());
