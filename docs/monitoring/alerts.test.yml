@@ -73,6 +73,14 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="balancer_advice",node="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="mirror_stalled",link="l"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="mirror_needs_resync",link="l"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="mirror_left_behind",link="l"}'
+        values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="mirror_behind",link="l"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="move_stuck",node="c"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="offset_out_of_range",group="c"}'
@@ -111,7 +119,7 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 0m
         exp_samples: []
-      - expr: count by (alertname, cause, node, instance, partition, group, transaction) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, cause, node, instance, partition, group, transaction, link) (ALERTS{alertstate="firing"})
         eval_time: 65m
         exp_samples:
           - { labels: '{alertname="RivvenNodeDown", cause="node_down", node="c"}', value: 1 }
@@ -149,6 +157,10 @@ tests:
           - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenNodeSlow", cause="node_slow", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenBalancerAdvice", cause="balancer_advice", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenMirrorStalled", cause="mirror_stalled", link="l"}', value: 1 }
+          - { labels: '{alertname="RivvenMirrorNeedsResync", cause="mirror_needs_resync", link="l"}', value: 1 }
+          - { labels: '{alertname="RivvenMirrorLeftBehind", cause="mirror_left_behind", link="l"}', value: 1 }
+          - { labels: '{alertname="RivvenMirrorBehind", cause="mirror_behind", link="l"}', value: 1 }
           - { labels: '{alertname="RivvenMoveStuck", cause="move_stuck", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenOffsetOutOfRange", cause="offset_out_of_range", group="c"}', value: 1 }
           - { labels: '{alertname="RivvenInternalTopicHidden", cause="internal_topic_hidden"}', value: 1 }

@@ -337,6 +337,36 @@ groups:
           explain: rivven-node explain node_slow
           runbook: docs/reference/findings.md#node_slow
 
+      - alert: RivvenMirrorStalled
+        expr: max by (job, cause, link) (rivven_health_finding{cause="mirror_stalled"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror link {{ $labels.link }} cannot copy"
+          description: "`rivven-node mirror status` says why. The link keeps trying."
+          explain: rivven-node explain mirror_stalled
+          runbook: docs/reference/findings.md#mirror_stalled
+
+      - alert: RivvenMirrorNeedsResync
+        expr: max by (job, cause, link) (rivven_health_finding{cause="mirror_needs_resync"})
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A partition of the mirror link {{ $labels.link }} has stopped"
+          description: "Its source has lost records, or the copy may have missed deletions."
+          explain: rivven-node explain mirror_needs_resync
+          runbook: docs/reference/findings.md#mirror_needs_resync
+
+      - alert: RivvenMirrorLeftBehind
+        expr: max by (job, cause, link) (rivven_health_finding{cause="mirror_left_behind"})
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The source of the promoted link {{ $labels.link }} has further records"
+          description: "A producer was not moved to this cluster."
+          explain: rivven-node explain mirror_left_behind
+          runbook: docs/reference/findings.md#mirror_left_behind
+
       - alert: RivvenOffsetOutOfRange
         expr: max by (job, cause, group) (rivven_health_finding{cause="offset_out_of_range"})
         for: 5m
@@ -460,6 +490,16 @@ groups:
           description: "`rivven-node balancer` says what would move, or why nothing helps."
           explain: rivven-node explain balancer_advice
           runbook: docs/reference/findings.md#balancer_advice
+
+      - alert: RivvenMirrorBehind
+        expr: max by (job, cause, link) (rivven_health_notice{cause="mirror_behind"})
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "The mirror link {{ $labels.link }} is paused or behind"
+          description: "A failover would lose what it lacks."
+          explain: rivven-node explain mirror_behind
+          runbook: docs/reference/findings.md#mirror_behind
 
       - alert: RivvenClientErrors
         expr: max by (job, cause, node) (rivven_health_notice{cause="client_errors"})

@@ -5,8 +5,6 @@
 
 pub(super) mod password;
 mod settings;
-mod tls;
-mod token;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,11 +12,11 @@ use std::sync::Arc;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use rivven_cluster::types::Address;
 use rivven_kafka_client::{Connector, Login, Mechanism};
+use rivven_server::client_settings::{Token, tls_config};
 use rivven_server::config::Environment;
 
 use self::password::Password;
 use self::settings::{PasswordSource, Settings};
-use self::token::Token;
 use super::failure::Failure;
 
 /// The variable that replaces `--client-config`.
@@ -284,7 +282,7 @@ pub(super) fn bearer_connector(ca_file: PathBuf, token: PathBuf) -> Result<Conne
 /// password.
 fn connector(settings: &Settings, port: Port) -> Result<Connector, String> {
     let has_tls = settings.tls == Some(true);
-    let tls = || tls::config(settings.ca_file.as_deref(), settings.identity.as_ref());
+    let tls = || tls_config(settings.ca_file.as_deref(), settings.identity.as_ref());
     let mut connector = Connector::default();
     connector.tls = has_tls.then(tls).transpose()?;
     connector.allows_cleartext = settings.allow_cleartext == Some(true);

@@ -24,6 +24,7 @@ mod group;
 mod kafka_client;
 mod kubernetes_zone;
 pub mod logs;
+mod mirror;
 mod nodes;
 mod placement;
 mod progress;
@@ -77,6 +78,7 @@ Use and watch a running cluster:
   group            List, describe, reset and delete consumer groups and share groups
   transaction      List, describe and abort transactions, and delete their ids
   cluster          List the nodes, remove one, or move the controller
+  mirror           Move from Kafka, or keep a copy of another cluster, with every offset unchanged
 
 Control access:
   user             List, create and delete users, and set their passwords

@@ -52,6 +52,8 @@ pub(super) enum Command {
     Acl(acl::AclArgs),
     #[command(arg_required_else_help = false)]
     Quota(quota::QuotaArgs),
+    #[command(arg_required_else_help = false)]
+    Mirror(crate::mirror::MirrorArgs),
     Balancer(crate::balancer::BalancerArgs),
     #[command(flatten)]
     Placement(placement::PlacementArgs),
@@ -102,6 +104,7 @@ impl Cli {
             Command::User(args) => user::run(args, console),
             Command::Acl(args) => acl::run(args, console),
             Command::Quota(args) => quota::run(args, console),
+            Command::Mirror(args) => crate::mirror::run(args, console),
             Command::Balancer(args) => crate::balancer::run(&args, console),
             Command::Placement(args) => placement::execute(args, console),
             Command::SetReplicas(args) => set_replicas::run(&args, console),

@@ -26,7 +26,7 @@ pub(crate) fn with_codecs(mut config: CleanerConfig) -> CleanerConfig {
 }
 
 #[derive(Debug)]
-struct Codecs;
+pub(crate) struct Codecs;
 
 impl RecordCodecs for Codecs {
     fn decompress(&self, codec: Compression, payload: &[u8], max_bytes: usize) -> Option<Vec<u8>> {

@@ -25,6 +25,8 @@ mod load;
 mod membership;
 mod messages;
 mod metrics;
+#[cfg(feature = "mirror")]
+pub mod mirroring;
 mod node;
 pub mod offsets_topic;
 mod raft;

@@ -7,6 +7,7 @@ mod cluster;
 mod faults;
 mod listeners;
 mod logs;
+mod mirrors;
 mod nodes;
 mod outages;
 mod progress;
@@ -25,8 +26,8 @@ use rivven_cluster::types::{FencedState, NodeName, TopicName};
 use super::contact::Contact;
 use super::incidents::age::Age;
 use super::model::{
-    Activity, BalancerStatus, Cause, Finding, Group, PartitionHealth, Severity, Transaction,
-    Verdict,
+    Activity, BalancerStatus, Cause, Finding, Group, LinkStatus, PartitionHealth, Severity,
+    Transaction, Verdict,
 };
 use super::moves::Stuck;
 use super::natural_order;
@@ -57,6 +58,7 @@ pub(super) struct Facts<'a> {
     pub(super) strays: &'a [Stray],
     pub(super) stuck: &'a [Stuck],
     pub(super) balancer: Option<&'a BalancerStatus>,
+    pub(super) mirrors: &'a [LinkStatus],
     pub(super) transactions: &'a [Transaction],
     /// Whether an ordinary topic is named `__consumer_offsets`.
     pub(super) hides_offsets_topic: bool,
@@ -211,6 +213,7 @@ pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(queues::archived(facts, Age::Notice))
         .chain(faults::notices(facts))
         .chain(balancer::notices(facts))
+        .chain(facts.mirrors.iter().filter_map(mirrors::notice))
         .collect()
 }
 
@@ -316,6 +319,7 @@ fn with_effects(facts: &Facts<'_>, found: Vec<Root<'_>>) -> Vec<Finding> {
         }
     }
     findings.extend(balancer::stuck(facts));
+    findings.extend(facts.mirrors.iter().flat_map(mirrors::findings));
     findings.extend(lag(facts.groups));
     findings.extend(
         facts

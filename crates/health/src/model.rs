@@ -12,6 +12,7 @@ mod groups;
 pub use causes::Cause;
 pub use explanation::Explanation;
 pub use groups::{Activity, Group, PartitionLag, QueueCounts, TopicLag};
+pub use rivven_cluster::coordinator::mirroring::{LinkState, LinkStatus};
 pub use rivven_cluster::coordinator::{BalancerMove, BalancerStatus, BalancerWait, SlowNode};
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,9 @@ pub struct Overview {
     pub moves: Moves,
     /// What moves and why. `None` if the controller has not responded, or runs an older version.
     pub balancer: Option<BalancerStatus>,
+    /// The mirror links, without their topics. It is empty if the group coordinator has not responded.
+    #[serde(default)]
+    pub mirrors: Vec<LinkStatus>,
     /// The transaction that has been in progress for longest.
     pub oldest_transaction: Option<Transaction>,
 }
@@ -172,6 +176,8 @@ pub enum SubjectKind {
     Group,
     /// Written as [`Transaction::name`].
     Transaction,
+    /// A mirror link.
+    Link,
 }
 
 impl Cause {
@@ -185,6 +191,10 @@ impl Cause {
                 SubjectKind::Group
             }
             Self::TransactionMarkersStuck | Self::TransactionBlocking => SubjectKind::Transaction,
+            Self::MirrorStalled
+            | Self::MirrorNeedsResync
+            | Self::MirrorLeftBehind
+            | Self::MirrorBehind => SubjectKind::Link,
             _ => SubjectKind::Node,
         }
     }

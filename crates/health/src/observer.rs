@@ -21,8 +21,8 @@ use super::incidents::fault;
 use super::lag::LagTrend;
 use super::lasting::Lasting;
 use super::model::{
-    BalancerStatus, Cause, Group, MAX_NUMBER, Node, Overview, QueueCounts, Severity, Staleness,
-    Topic, Totals,
+    BalancerStatus, Cause, Group, LinkStatus, MAX_NUMBER, Node, Overview, QueueCounts, Severity,
+    Staleness, Topic, Totals,
 };
 use super::moves::{Progress, Stuck};
 use super::offsets::{Stray, Strays};
@@ -79,6 +79,7 @@ impl Observer {
         report: ClusterReport,
         peers: Vec<Peer>,
         balancer: Option<BalancerStatus>,
+        mirrors: Vec<LinkStatus>,
         time_ms: u64,
     ) -> Snapshot {
         self.update_tables(&report, &peers, time_ms);
@@ -134,6 +135,7 @@ impl Observer {
             strays: &self.strays,
             stuck: &stuck,
             balancer: balancer.as_ref(),
+            mirrors: &mirrors,
             transactions: &transactions,
             hides_offsets_topic: state.topic(&offsets_topic::NAME).is_some(),
         };
@@ -157,6 +159,7 @@ impl Observer {
             nodes: rows,
             moves: tables::moves(&self.sources),
             balancer,
+            mirrors,
             oldest_transaction: transactions.first().cloned(),
         };
         Snapshot {

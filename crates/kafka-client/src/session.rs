@@ -94,7 +94,7 @@ pub(crate) struct Session {
     stream: Connection,
     /// When a new login must replace this one (KIP-368).
     ends: Option<Instant>,
-    has_responded: bool,
+    pub(crate) has_responded: bool,
 }
 
 impl Session {

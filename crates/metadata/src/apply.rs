@@ -6,6 +6,7 @@ mod configs;
 mod counters;
 mod levels;
 mod min_isr;
+mod mirror;
 mod partitions;
 mod placement;
 mod security;
@@ -123,6 +124,7 @@ pub(crate) fn apply(
         Command::AlterTopic { name, change } => topics::alter(state, index, &name, &change, &[]),
         Command::RaiseCounters(to) => Ok(counters::raise(state, index, to)),
         Command::Balance(command) => balancer::apply(state, index, command),
+        Command::Mirror(command) => mirror::apply(state, index, command),
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
         Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),

@@ -3,6 +3,7 @@
 pub(crate) mod balancer;
 pub(crate) mod counters;
 pub(crate) mod levels;
+pub(crate) mod mirror;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use self::balancer::BalancerCommand;
 use self::counters::Counters;
 use self::levels::LevelCommand;
+use self::mirror::MirrorCommand;
 use crate::configs::{ConfigChange, ConfigResource, Configs};
 use crate::levels::MetadataLevel;
 use crate::placement::{PlacementCommand, TopicPlacement};
@@ -343,6 +345,8 @@ pub enum Command {
     RaiseCounters(Counters),
     /// Repairs or balances the cluster, or routes around a slow broker.
     Balance(BalancerCommand),
+    /// Creates, changes or ends a link that copies topics from another cluster.
+    Mirror(MirrorCommand),
 }
 
 /// Who proposes a command.
@@ -420,6 +424,7 @@ impl Command {
             Self::ResignLeader { .. } => MetadataLevel::SIXTH,
             Self::RaiseCounters(counters) => counters.level(),
             Self::Balance(_) => MetadataLevel::ELEVENTH,
+            Self::Mirror(_) => MetadataLevel::TWELFTH,
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),
         }
@@ -447,9 +452,10 @@ impl Command {
                 let sender = request.command().sender();
                 sender.map_or(Origin::AnyNode, Origin::Broker)
             }
-            Self::RemoveBroker { .. } | Self::ElectLongest { .. } | Self::RaiseCounters(_) => {
-                Origin::AnyNode
-            }
+            Self::RemoveBroker { .. }
+            | Self::ElectLongest { .. }
+            | Self::RaiseCounters(_)
+            | Self::Mirror(_) => Origin::AnyNode,
             Self::CreateTopic { replicas, .. }
             | Self::Place(PlacementCommand::AddPartitions { replicas, .. }) => {
                 admin(replicas.len())

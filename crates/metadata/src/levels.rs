@@ -58,6 +58,8 @@ impl MetadataLevel {
     /// The eleventh level, which adds the balancer: its configs, the reasons of moves, and the
     /// demotion of slow brokers ([`crate::BalancerCommand`]).
     pub const ELEVENTH: Self = Self(11);
+    /// The twelfth level, which adds mirror links ([`crate::MirrorCommand`]).
+    pub const TWELFTH: Self = Self(12);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -96,7 +98,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::ELEVENTH,
+        max: MetadataLevel::TWELFTH,
     };
 
     /// Returns whether the level is in the range.

@@ -22,6 +22,7 @@ mod topic_options;
 pub use command::balancer::BalancerCommand;
 pub use command::counters::Counters;
 pub use command::levels::{LevelCommand, MinIsrReport, Registration, Settlement};
+pub use command::mirror::{AdoptedTopic, LinkAction, MirrorCommand};
 pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
 pub use configs::{
     BalancerMode, BalancerOptions, ConfigChange, ConfigKey, ConfigOperation, ConfigResource,
@@ -41,8 +42,9 @@ pub use rivven_core_types::{
     Bytes, CleanupConfig, ClusterId, CommittedEntry, Durability, FencedState, Incarnation,
     IsrMember, LeaderEpoch, LogConfig, LogDirId, LogIndex, MoveReason, NodeEpoch, NodeInfo,
     NodeName, Offset, OsEntropy, PartitionEpoch, PartitionId, PartitionState, ProducerId, RackId,
-    RaftNodeId, RecoveryState, StateMachine, Term, TopicId, TopicName,
+    RaftNodeId, RecoveryState, StateMachine, Term, TopicId, TopicName, UnixMillis,
 };
+pub use state::mirrors::{MirrorLink, MirrorPartition, MirrorState, MirrorTopic};
 pub use state::unsettled::keeping_records;
 pub use state::{ClusterState, MAX_PARTITIONS, Publisher};
 pub use topic_options::{TopicCompression, TopicOption, TopicOptions};

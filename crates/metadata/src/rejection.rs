@@ -303,6 +303,12 @@ pub enum Rejection {
         /// The rule.
         reason: String,
     },
+    /// The state of a mirror link forbids the command. (POLICY_VIOLATION)
+    #[error("{reason}")]
+    MirrorRefused {
+        /// Why.
+        reason: String,
+    },
 }
 
 impl Rejection {

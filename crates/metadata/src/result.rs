@@ -100,6 +100,8 @@ pub enum CommandResult {
     Security(SecurityResult),
     /// The counters are now at least those of the [`crate::Command::RaiseCounters`].
     CountersRaised,
+    /// A [`crate::MirrorCommand`] was applied.
+    MirrorChanged,
 }
 
 impl CommandResult {

@@ -19,6 +19,7 @@ use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
 use crate::state::balancer::BalancerRecord;
 use crate::state::history::PartitionHistory;
+use crate::state::mirrors::MirrorRecord;
 use crate::state::{ClusterState, PartitionEntry};
 use crate::topic_options::{TopicOption, TopicOptions};
 
@@ -60,6 +61,7 @@ enum SnapshotRecord {
     MinIsrReport(BrokerId, u32),
     FollowsMinIsr(TopicId),
     Balancer(BalancerRecord),
+    Mirror(MirrorRecord),
 }
 
 /// An immutable snapshot of the metadata.
@@ -147,6 +149,9 @@ impl FrozenState for FrozenMetadata {
         }
         for record in state.balancer_records() {
             write_record(sink, &SnapshotRecord::Balancer(record))?;
+        }
+        for record in state.mirrors().records() {
+            write_record(sink, &SnapshotRecord::Mirror(record))?;
         }
         let end = SnapshotRecord::End {
             brokers: count(state.broker_count()),
@@ -251,6 +256,12 @@ pub(crate) fn read(
                 state.set_follows_min_isr(id, true);
             }
             SnapshotRecord::Balancer(record) => add_balancer(&mut state, record)?,
+            SnapshotRecord::Mirror(record) if state.can_restore(&record) => {
+                state.put_mirror(record)
+            }
+            SnapshotRecord::Mirror(record) => {
+                return Err(malformed(format!("{record:?} refers to nothing")));
+            }
             SnapshotRecord::Draining(broker) => {
                 if state.broker(broker).is_none() {
                     return Err(malformed(format!("broker {broker} is drained but unknown")));

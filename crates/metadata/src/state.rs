@@ -7,6 +7,7 @@ pub(crate) mod digest;
 mod feed;
 pub(crate) mod history;
 pub(crate) mod min_isr;
+pub(crate) mod mirrors;
 mod partition_table;
 pub(crate) mod unsettled;
 
@@ -86,6 +87,7 @@ pub struct ClusterState {
     /// Whether a rebalance of replicas is requested.
     rebalancing: bool,
     balancer: balancer::BalancerState,
+    mirrors: mirrors::MirrorState,
     /// The active metadata level.
     level: MetadataLevel,
     /// The levels that each broker supports, if they differ from [`LevelRange::FIRST_ONLY`].
@@ -119,6 +121,7 @@ impl Default for ClusterState {
             draining: RedBlackTreeSetSync::new_sync(),
             rebalancing: false,
             balancer: balancer::BalancerState::default(),
+            mirrors: mirrors::MirrorState::default(),
             level: MetadataLevel::FIRST,
             levels: RedBlackTreeMapSync::new_sync(),
             security: Arc::default(),
@@ -617,6 +620,7 @@ impl ClusterState {
         self.rehash(Kind::Topic, Some(topic), None);
         self.set_configs(ConfigResource::Topic(topic.id), Configs::new());
         self.mark_settled(topic.id);
+        self.forget_mirror_topic(topic);
         self.set_follows_min_isr(topic.id, false);
         self.index_name(&topic.name, false);
         self.topic_names.remove_mut(&topic.name);

@@ -13,6 +13,7 @@ mod history;
 mod isr_changes;
 mod levels;
 mod min_isr;
+mod mirror;
 mod mixture;
 mod model;
 mod model_world;

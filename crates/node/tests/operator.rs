@@ -30,6 +30,8 @@ mod dev;
 mod explain;
 #[path = "operator/faults.rs"]
 mod faults;
+#[path = "operator/mirror.rs"]
+mod mirror;
 #[path = "operator/page.rs"]
 mod page;
 #[path = "operator/queues.rs"]

@@ -13,6 +13,7 @@ mod guard;
 mod hosts;
 mod in_sync;
 mod listing;
+mod mirrors;
 mod names;
 mod page;
 mod parameters;

@@ -2,6 +2,7 @@
 #![deny(clippy::print_stdout)]
 
 mod admin;
+pub mod client_settings;
 pub mod compat;
 pub mod config;
 mod descriptors;
@@ -9,6 +10,7 @@ mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod incidents;
+mod mirror_source;
 mod node;
 mod oauth;
 mod telemetry;

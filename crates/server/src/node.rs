@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rivven_cluster::coordinator::ClusterCoordinator;
+use rivven_cluster::coordinator::mirroring::Mirroring;
 use rivven_cluster::metrics::PrometheusHandle;
 use rivven_cluster::transport::TransportRuntimes;
 use rivven_cluster::types::{Address, BoxFuture};
@@ -84,6 +85,7 @@ async fn serve(
         data: data.clone(),
     });
     let coordinator = started.await.map_err(NodeError::of_start)?;
+    Mirroring::of(&coordinator).start(Arc::new(crate::mirror_source::open));
     if let Some(tokens) = access.tokens.clone() {
         // It ends with that runtime.
         data.spawn(tokens.keep_current(

@@ -259,6 +259,17 @@ fn totals(overview: &Overview) -> String {
             humantime::format_duration(Duration::from_secs(oldest.age_ms / 1_000))
         );
     }
+    for link in overview
+        .mirrors
+        .iter()
+        .filter(|link| !link.state.has_ended())
+    {
+        text += &format!(
+            "Mirror {}: {}\n",
+            link.name,
+            crate::mirror::output::headline(link)
+        );
+    }
     let balancer = overview.balancer.as_ref();
     // The other waits are findings or notices already.
     let is_remark = |wait: &&BalancerWait| {

@@ -122,7 +122,7 @@ impl ClusterCoordinator {
         }))
     }
 
-    async fn create(
+    pub(crate) async fn create(
         &self,
         topic: &NewTopic,
         deadline: Duration,

@@ -11,8 +11,8 @@ use rivven_core_types::{
     LogIndex, NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState, TopicId,
 };
 use rivven_isr::{
-    ControllerError, LocalBroker, MetadataUpdate, PartitionController, ReplicationManager,
-    UncleanElections,
+    ControllerError, LocalBroker, MetadataUpdate, MirrorRole, PartitionController,
+    ReplicationManager, UncleanElections,
 };
 use rivven_metadata::{ClusterState, Command, CommandResult, MetadataLevel, Rejection};
 
@@ -51,6 +51,13 @@ impl PartitionController for AlterPartitions {
     fn before_repair(&self, partition: PartitionId) -> Result<(), rivven_core_types::LogError> {
         let kept = self.segments.kept();
         kept.keep_corrupt(partition, self.clock.wall()).map(drop)
+    }
+
+    fn mirror_role(&self, partition: PartitionId) -> Option<MirrorRole> {
+        let (state, mut role) = (self.state.current(), MirrorRole::default());
+        let record = state.mirrors().partition(partition)?;
+        (role.promoted_in, role.rewind_to) = (record.promoted_in, record.rewind_to);
+        Some(role)
     }
 
     fn unclean_elections(&self, partition: PartitionId) -> UncleanElections {

@@ -15,7 +15,7 @@ use crate::raft::proposals;
 use crate::raft::state_watch::StateWatch;
 
 /// The `tracing` target that `rivven-node` writes to its audit file.
-const AUDIT: &str = "rivven::audit";
+pub(crate) const AUDIT: &str = "rivven::audit";
 
 /// A command, and what to tell the operator once it has taken effect.
 #[derive(Debug)]

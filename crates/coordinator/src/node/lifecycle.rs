@@ -58,6 +58,7 @@ impl Lifecycle {
         // Spawn nothing after the stop. A task that is being aborted runs until its next await, and
         // may still call this.
         if !self.is_stopped() {
+            tasks.retain(|task| !task.is_finished());
             tasks.push(runtime.spawn(self.hooks.hold(task)));
         }
     }

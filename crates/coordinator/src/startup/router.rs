@@ -128,6 +128,8 @@ impl RpcHandler for Router {
             RpcKind::BALANCER => {
                 self.handle_client(|node| crate::balancer::handle(&node, &peer.name, &request.meta))
             }
+            #[cfg(feature = "mirror")]
+            RpcKind::MIRROR => self.handle_client(|node| crate::mirroring::handle(node, &request)),
             RpcKind::PEER_PING => Reply::Now(crate::messages::response(&())),
             RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
             RpcKind::TRANSACTIONS => {

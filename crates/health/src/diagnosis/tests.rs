@@ -88,6 +88,7 @@ impl Scene {
             strays: &self.strays,
             stuck: &self.stuck,
             balancer: Some(&self.balancer),
+            mirrors: &[],
             transactions: &self.transactions,
             hides_offsets_topic: false,
         }

@@ -401,4 +401,38 @@ causes! {
         "If a full disk cannot be relieved, add a node, enlarge the disks or shorten the retention.",
         "If one partition makes a node hot, add partitions to its topic or spread its keys more evenly.",
     ], see "operate/balancing.md";
+    /// A mirror link has failed to copy something for 15 s.
+    ///
+    /// The finding quotes the reason. The link keeps trying, and copies all that is not affected.
+    MirrorStalled = "mirror_stalled", [
+        "Run `rivven-node mirror status LINK` to see all reasons.",
+        "If the source is unreachable or refuses the login, mend it or the link's settings file. If a disk is full, \
+         make room. The link then goes on by itself.",
+        "If a topic or a group is not to be copied, exclude it with `rivven-node mirror change`.",
+        "If the source is lost, make the topics writable with `rivven-node mirror failover LINK`.",
+    ], see "operate/mirroring.md";
+    /// A mirror partition has stopped, because following its source would remove records here.
+    ///
+    /// Either the source has lost records, or the copy of a compacted topic may have missed deletions. The offsets of
+    /// all groups of the link wait meanwhile.
+    MirrorNeedsResync = "mirror_needs_resync", [
+        "If the source has lost records, this cluster may have the only copy. Read them here, or keep them all with \
+         `rivven-node mirror failover LINK`.",
+        "To follow the source again, run `rivven-node mirror resync LINK`.",
+    ], see "operate/mirroring.md";
+    /// The source of a promoted link has got further records, which this cluster lacks.
+    MirrorLeftBehind = "mirror_left_behind", [
+        "Find the producer that still writes to the source, and move it.",
+        "`rivven-node mirror status LINK --json` has the cut-over offsets. Read the source from there, and produce \
+         the records again if they are needed.",
+        "`rivven-node mirror remove LINK` ends the finding.",
+    ], see "operate/mirroring.md";
+    /// A notice: a mirror link is paused, or its records or offsets are more than a minute old.
+    ///
+    /// A failover would lose what it lacks.
+    MirrorBehind = "mirror_behind", [
+        "Run `rivven-node mirror status LINK`. `rivven-node mirror resume LINK` ends a pause.",
+        "If the records are behind, raise the link's `--max-rate`, or its quota at the source.",
+        "If only the offsets are behind, end the transaction that is open in the partition that they wait for.",
+    ], see "operate/mirroring.md";
 }

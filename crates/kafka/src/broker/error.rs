@@ -147,6 +147,9 @@ pub enum BrokerError {
     /// retriable.
     #[error("the partition has too many open transactions")]
     TooManyOpenTransactions,
+    /// The topic copies one of another cluster. Nothing changed.
+    #[error("the topic is a mirror, and is read-only until its link is promoted")]
+    ReadOnlyMirror,
 }
 
 /// The general Kafka error of a transaction's error.
@@ -211,6 +214,7 @@ impl BrokerError {
             Self::ResourceNotFound,
             Self::Transaction(TransactionError::InvalidState),
             Self::TooManyOpenTransactions,
+            Self::ReadOnlyMirror,
         ]
     }
 
@@ -246,7 +250,7 @@ impl BrokerError {
             Self::PreferredLeaderNotAvailable => Kafka::PreferredLeaderNotAvailable,
             Self::NoReassignmentInProgress => Kafka::NoReassignmentInProgress,
             Self::EligibleLeadersNotAvailable => Kafka::EligibleLeadersNotAvailable,
-            Self::PolicyViolation => Kafka::PolicyViolation,
+            Self::PolicyViolation | Self::ReadOnlyMirror => Kafka::PolicyViolation,
             Self::Internal => Kafka::UnknownServerError,
             Self::UnacceptableCredential => Kafka::UnacceptableCredential,
             Self::DuplicateResource => Kafka::DuplicateResource,

@@ -75,6 +75,7 @@ pub(crate) fn replication_error(
         E::InvalidConfig { .. } => internal(error),
         E::Transaction(error) => BrokerError::Transaction(*error),
         E::TooManyOpenTransactions { .. } => BrokerError::TooManyOpenTransactions,
+        E::ReadOnlyMirror => BrokerError::ReadOnlyMirror,
         _ => internal(error),
     }
 }
@@ -148,7 +149,9 @@ fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
         E::AwaitingEligibleReplica { .. } | E::MissingClaim { .. } => {
             BrokerError::EligibleLeadersNotAvailable
         }
-        E::TooManyItems { .. } | E::TooManyBrokers { .. } => BrokerError::PolicyViolation,
+        E::TooManyItems { .. } | E::TooManyBrokers { .. } | E::MirrorRefused { .. } => {
+            BrokerError::PolicyViolation
+        }
         E::LevelTooLow { .. } | E::LevelUnsupported { .. } => BrokerError::UnsupportedVersion,
         E::InvalidClaim { .. } | E::BrokerInUse { .. } | E::LastElectableReplica { .. } => {
             BrokerError::InvalidRequest

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::broker::compat::TopicSettings;
-use rivven_coordinator::metadata::{BrokerRecord, ConfigStore, TopicOptions};
+use rivven_coordinator::metadata::{BrokerRecord, ConfigStore, MirrorState, TopicOptions};
 use rivven_coordinator::offsets_topic;
 use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
 use rpds::RedBlackTreeMapSync;
@@ -84,6 +84,7 @@ pub struct ClusterSnapshot {
     ids: RedBlackTreeMapSync<TopicId, Arc<TopicInfo>>,
     options: RedBlackTreeMapSync<TopicId, TopicOptions>,
     configs: ConfigStore,
+    pub(crate) mirrors: MirrorState,
     stores_overrides: bool,
     /// `__consumer_offsets`, which is found by its name and id but is not among `topics`.
     internal: Option<Arc<TopicInfo>>,

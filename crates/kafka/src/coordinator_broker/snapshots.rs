@@ -200,6 +200,7 @@ impl Published {
         if state.level() >= MetadataLevel::FOURTH {
             snapshot.set_configs(state.configs().clone());
         }
+        snapshot.mirrors = state.mirrors().clone();
         let listed = state.brokers().filter(|b| self.listing.contains(b.id));
         let brokers = listed.map(BrokerInfo::of);
         let cluster_id = state

@@ -37,7 +37,13 @@ pub(super) fn apply(
             topic,
             partitions_now,
             replicas,
-        } => add_partitions(state, index, &topic, partitions_now, replicas)?,
+        } => {
+            if (state.topic(&topic)).is_some_and(|topic| state.mirrors().is_read_only(topic.id)) {
+                let reason = format!("{topic} is a mirror; add the partitions at its source");
+                return Err(Rejection::MirrorRefused { reason });
+            }
+            add_partitions(state, index, &topic, partitions_now, replicas)?
+        }
     };
     Ok(CommandResult::Placed { partitions_changed })
 }
@@ -218,7 +224,7 @@ fn elect_preferred(
     Ok(count)
 }
 
-fn add_partitions(
+pub(super) fn add_partitions(
     state: &mut ClusterState,
     index: LogIndex,
     name: &TopicName,

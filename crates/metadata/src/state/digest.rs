@@ -27,6 +27,7 @@ pub(crate) enum Kind {
     MinIsrReport = 18,
     FollowsMinIsr = 19,
     Balancer = 20,
+    Mirror = 21,
 }
 
 /// Returns the hash of one record.

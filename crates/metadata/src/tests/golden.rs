@@ -46,6 +46,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::Balance(BalancerCommand::Demote { .. }) => "Balance.Demote",
         Command::Balance(BalancerCommand::Restore { .. }) => "Balance.Restore",
         Command::Balance(BalancerCommand::SetFilling { .. }) => "Balance.SetFilling",
+        Command::Mirror(_) => "Mirror",
         Command::RemoveBroker { .. } => "RemoveBroker",
         Command::AlterTopic { .. } => "AlterTopic",
         Command::Place(PlacementCommand::Reassign { .. }) => "Place.Reassign",
@@ -84,11 +85,11 @@ pub(super) const fn name(command: &Command) -> &'static str {
     }
 }
 
-pub(super) const COMMANDS: usize = 42;
+pub(super) const COMMANDS: usize = 43;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 11);
+    let mut c = unformed(1, 12);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -330,12 +331,21 @@ fn balanced(c: &mut Cluster) {
     c.ok(&Command::Balance(BalancerCommand::Restore { broker: b(2) }));
 }
 
+/// A link in the middle of a resync.
+fn mirroring(c: &mut Cluster) {
+    (2..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 12))));
+    c.ok(&raise(11, 12));
+    (2..=5).for_each(|broker| c.unfence(broker));
+    super::mirror::run_steps(c, 0..8);
+    c.refused(&super::mirror::step(c, 0));
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 15] = [
+    let more: [fn(&mut Cluster); 18] = [
         |_| (),
         later,
         raised,
@@ -351,6 +361,9 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         recovered,
         balancing,
         balanced,
+        mirroring,
+        |c| super::mirror::run_steps(c, 8..11),
+        |c| super::mirror::run_steps(c, 11..super::mirror::STEPS),
     ];
     for more in more {
         more(&mut c);
@@ -404,7 +417,7 @@ fn each_command_keeps_its_proposers() {
     );
     assert_eq!(
         any_node,
-        "ElectLongest RaiseCounters RemoveBroker Security.AlterQuotas Security.AlterUser \
+        "ElectLongest Mirror RaiseCounters RemoveBroker Security.AlterQuotas Security.AlterUser \
          Security.Bootstrap Security.CreateAcls Security.DeleteAcls"
     );
 }
@@ -412,7 +425,7 @@ fn each_command_keeps_its_proposers() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 11);
+    let mut c = unformed(1, 12);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

@@ -319,7 +319,15 @@ fn check_after(command: Option<&Command>, before: &ClusterState, after: &Cluster
         let is_removed = |replica: &BrokerId| !p.replicas.contains(replica);
         let is_laxer =
             (old.durability, p.durability) == (Durability::Fsync, Durability::Replicated);
+        let role = |state: &ClusterState| {
+            state
+                .mirrors()
+                .partition(p.id)
+                .map(|m| (m.promoted_in, m.rewind_to))
+        };
         let needs_new_leader_epoch = p.leader != old.leader
+            || role(before) != role(after)
+            || matches!(command, Some(Command::Mirror(_))) && p != old
             || old.replicas.iter().any(is_removed)
             || is_laxer && before.level() >= MetadataLevel::SECOND;
         let raised = p.leader_epoch.get() - old.leader_epoch.get();

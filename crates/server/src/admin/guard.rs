@@ -144,7 +144,10 @@ async fn change(identity: &Identity, request: Request, body: Body, next: Next) -
 fn resource(uri: &Uri) -> String {
     let named = Parameters::lenient(uri).ok().and_then(|parameters| {
         let topic = parameters.get("topic").map(|name| format!("Topic:{name}"));
-        topic.or_else(|| parameters.get("node").map(|name| format!("Node:{name}")))
+        let node = parameters.get("node").map(|name| format!("Node:{name}"));
+        topic
+            .or(node)
+            .or_else(|| parameters.get("link").map(|name| format!("Link:{name}")))
     });
     named.unwrap_or_else(|| format!("Cluster:{CLUSTER_RESOURCE}"))
 }

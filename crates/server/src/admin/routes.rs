@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use super::reply::{Reply, render};
 use super::{
-    Admin, api, balancer, cluster, details, guard, page, placement, plan, probes, records,
+    Admin, api, balancer, cluster, details, guard, mirrors, page, placement, plan, probes, records,
     replication_factor, security,
 };
 
@@ -135,10 +135,25 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         /// | `slow` | Slow nodes, each with `node`, `ailment`, `symptom` and `is_demoted` |
         /// | `waits` | Why something does not move, each with `code`, `nodes`, `message`, `is_stuck` and `missing_bytes` |
         get "/balancer" => balancer::show;
+        /// Returns the mirror `links` as JSON. With `link=NAME` it returns that link alone, with its topics. A number
+        /// that is not known is `null`.
+        ///
+        /// | Fields of a link | Meaning |
+        /// |:--|:--|
+        /// | `name`, `settings`, `source_cluster` | What it copies, and from where |
+        /// | `state` | `copying`, `caught_up`, `stalled`, `paused`, `promoted` or `failed_over` |
+        /// | `topic_count`, `partition_count`, `group_count`, `copied_records` | Counts |
+        /// | `lag_records`, `lag_seconds` | What the copy lacked when the source last answered, and the age of the copy |
+        /// | `bytes_per_second`, `seconds_left` | The recent rate, and an estimate of the time until it has caught up |
+        /// | `offsets_age_seconds`, `offsets_wait_for` | The age of the groups' offsets, and a partition that newer ones wait for |
+        /// | `open_transactions`, `missing_users` | Partitions in which a failover would abort, and users to create; at most 100 each |
+        /// | `problems`, `stalled_seconds`, `notes` | What needs an operator, each with `code` and `message`, for how long, and what else is left out |
+        /// | `topics` | Each with `name`, `partitions`, the two lags, the `stopped` partitions and the `cut_over` offsets |
+        get "/mirrors" => mirrors::show;
         /// Returns the caller's `principal`, which is `null` without a login, and whether it `may_change` the cluster.
         get "/api/whoami" => guard::whoami;
         /// Returns what `rivven-node status` shows: `verdict`, `stale`, `findings`, `notices`, `totals`, `nodes`,
-        /// `moves`, `balancer` and `oldest_transaction`.
+        /// `moves`, `balancer`, `mirrors` and `oldest_transaction`.
         get "/api/overview" => api::overview;
         /// Returns `samples` of the throughput and the lag in the last 10 minutes.
         get "/api/history" => api::history;
@@ -273,6 +288,30 @@ pub(super) fn changes() -> Vec<Route> {
         post "/balancer/mode" => balancer::set_mode;
         /// Takes `paused=true`, and pauses the balancer. `paused=false` ends the pause.
         post "/balancer/pause" => balancer::pause;
+        /// Checks a new mirror link, and returns what it would copy and the `obstacles`. It changes nothing.
+        ///
+        /// It takes `link=NAME`, and either `from=ADDRESSES` or `source_config=PATH`. Optional are the lists `topics`,
+        /// `excluded_topics` and `excluded_groups`, `max_rate` in bytes per second, and `acls`, `quotas` and `reverse`
+        /// as `true` or `false`. Every route below `/mirrors` takes `link`, responds with JSON, and takes no `format`.
+        post "/mirrors/check-link" => mirrors::check;
+        /// Like `/mirrors/check-link`, and adds the link. It responds with 400 if there are obstacles.
+        post "/mirrors/add-link" => mirrors::add;
+        /// Takes the settings of `/mirrors/check-link` that are to change. `max_rate=0` lifts the limit.
+        post "/mirrors/change-link" => mirrors::change;
+        /// Takes `paused=true` or `paused=false`.
+        post "/mirrors/pause-link" => mirrors::pause;
+        /// Removes a link. One that still has mirror topics needs `delete_topics=true`, which deletes them.
+        post "/mirrors/remove-link" => mirrors::remove;
+        /// Promotes a link if that loses nothing. Otherwise it responds with 412, and one reason in each line.
+        post "/mirrors/promote" => mirrors::promote;
+        /// Makes a link's topics writable without asking its source.
+        post "/mirrors/failover" => mirrors::fail_over;
+        /// Takes `topic` and `partition`, and lets that stopped copy follow its source again. It returns the new `end`,
+        /// or `null` if the copy had not stopped.
+        post "/mirrors/resync" => mirrors::resync;
+        /// Takes any number as `run`, and compares both sides for a few seconds. Repeat it with the same number until
+        /// `done` equals `partitions`. It also returns `compared_records`, `missing_records` and `differences`.
+        post "/mirrors/verify" => mirrors::verify;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads the certificates of a command. The server's certificate and host name are always verified.
+//! Reads the certificates of a client. The server's certificate and host name are always verified.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 /// Trusts the CAs in `ca_file`, or else those of the system. `identity` names the files of a client
 /// certificate and its key.
-pub(super) fn config(
+pub fn tls_config(
     ca_file: Option<&Path>,
     identity: Option<&(PathBuf, PathBuf)>,
 ) -> Result<Arc<ClientConfig>, String> {

@@ -7,14 +7,17 @@ use rivven_cluster::types::text;
 use rivven_kafka_client::TokenSource;
 use zeroize::Zeroizing;
 
-pub(super) const VARIABLE: &str = "RIVVEN_TOKEN";
+const VARIABLE: &str = "RIVVEN_TOKEN";
 /// Maximum size of a token file, in bytes. A node takes no longer login.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
+/// A bearer token. `Debug` hides it.
 #[derive(Clone)]
-pub(super) enum Token {
+#[non_exhaustive]
+pub enum Token {
     /// It is read for each login, so that another program can renew it.
     File(PathBuf),
+    /// The value of `RIVVEN_TOKEN`.
     Text(Zeroizing<String>),
 }
 
@@ -26,7 +29,7 @@ impl fmt::Debug for Token {
 
 impl Token {
     /// Checks that there is a token. That of a pipe is kept, since it can be read only once.
-    pub(super) fn checked(&self) -> Result<Self, String> {
+    pub fn checked(&self) -> Result<Self, String> {
         let text = self.token()?;
         Ok(match self {
             Self::File(path) if path.is_file() => self.clone(),

@@ -56,6 +56,7 @@ impl Exporter {
         // nodes counts them once. A stale view names no controller.
         let mut folded_lags = 0;
         if overview.controller.as_ref() == Some(&overview.node) {
+            series::mirrors(&mut text, &overview.mirrors);
             series::sizes(&mut text, snapshot.topics(), self.max_series);
             folded_lags = series::lags(&mut text, snapshot.groups(), self.max_series)
                 + series::queues(&mut text, snapshot.groups(), self.max_series);

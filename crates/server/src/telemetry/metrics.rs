@@ -8,11 +8,12 @@ declare_metrics! {
         "Always 1; the label is the version of the binary";
     HEALTH_FINDING: Gauge = "rivven_health_finding",
         [Label::open("cause"), Label::open("severity"), Label::open("node"), Label::open("topic"),
-            Label::open("partition"), Label::open("group"), Label::open("transaction")],
+            Label::open("partition"), Label::open("group"), Label::open("transaction"),
+            Label::open("link")],
         "1 for each problem that this node's diagnosis finds, with the labels of its place; at most \
          500 series";
     HEALTH_NOTICE: Gauge = "rivven_health_notice",
-        [Label::open("cause"), Label::open("severity"), Label::open("node")],
+        [Label::open("cause"), Label::open("severity"), Label::open("node"), Label::open("link")],
         "1 for each notice of this node's diagnosis";
     OAUTH_KEYS: Gauge = "rivven_oauth_keys", [], "Known keys of the identity provider";
     OAUTH_KEY_READS: Counter = "rivven_oauth_key_reads_total", [Label::of("outcome", "ok failed")],
@@ -45,6 +46,15 @@ declare_metrics! {
     TOPIC_SIZE_BYTES: Gauge = "rivven_topic_size_bytes", [Label::open("topic")],
         "Size of the leaders' logs, to be multiplied by the replication factor for the disk space; \
          only on the controller";
+    MIRROR_LAG_RECORDS: Gauge = "rivven_mirror_lag_records", [Label::open("link")],
+        "Offsets that a link lacked when its source last answered; only on the controller";
+    MIRROR_LAG_SECONDS: Gauge = "rivven_mirror_lag_seconds", [Label::open("link")],
+        "A failover can lose the records of this last period; absent until each partition has caught \
+         up under its leader; only on the controller";
+    MIRROR_OFFSETS_AGE_SECONDS: Gauge = "rivven_mirror_offsets_age_seconds", [Label::open("link")],
+        "Age of the group offsets that a link has copied; only on the controller";
+    MIRROR_BYTES_PER_SECOND: Gauge = "rivven_mirror_bytes_per_second", [Label::open("link")],
+        "Rate of a link that has not ended, over 15 s; only on the controller";
     CONSUMER_LAG_RECORDS: Gauge = "rivven_consumer_lag_records",
         [Label::open("group"), Label::open("topic")],
         "Records between a group's committed offsets and the high watermarks, in the partitions that \

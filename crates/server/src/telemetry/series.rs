@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use rivven_cluster::types::TopicId;
 use rivven_core_types::metrics::Metric;
-use rivven_health::model::{Finding, Group, SubjectKind, Topic};
+use rivven_health::model::{Finding, Group, LinkStatus, SubjectKind, Topic};
 
 use super::exposition::{Labels, write};
 use super::metrics;
@@ -95,6 +95,30 @@ pub(super) fn lags(text: &mut String, groups: &[Group], max: usize) -> usize {
     folded.len()
 }
 
+/// Writes the lags and rates of the links that have not ended.
+pub(super) fn mirrors(text: &mut String, links: &[LinkStatus]) {
+    let mut gauge = |metric, value: fn(&LinkStatus) -> Option<u64>| {
+        let running = links.iter().filter(|link| !link.state.has_ended());
+        write(
+            text,
+            metric,
+            running.filter_map(|link| Some((vec![("link", &*link.name)], value(link)?))),
+        );
+    };
+    gauge(metrics::MIRROR_LAG_RECORDS.metric(), |link| {
+        link.lag_records
+    });
+    gauge(metrics::MIRROR_LAG_SECONDS.metric(), |link| {
+        link.lag_seconds
+    });
+    gauge(metrics::MIRROR_OFFSETS_AGE_SECONDS.metric(), |link| {
+        link.offsets_age_seconds
+    });
+    gauge(metrics::MIRROR_BYTES_PER_SECOND.metric(), |link| {
+        Some(link.bytes_per_second)
+    });
+}
+
 /// Writes the counts of the share groups that have archived most. Returns how many exceed the bound.
 pub(super) fn queues(text: &mut String, groups: &[Group], max: usize) -> usize {
     let queues = groups.iter().filter_map(|g| Some((&*g.name, g.queue?)));
@@ -144,6 +168,7 @@ pub(super) fn findings<'a>(
 
 fn place(kind: SubjectKind, subject: &str) -> Labels<'_> {
     match kind {
+        SubjectKind::Link => vec![("link", subject)],
         SubjectKind::Group => vec![("group", subject)],
         SubjectKind::Transaction => vec![("transaction", subject)],
         SubjectKind::Partition => {

@@ -6,9 +6,9 @@ use kafka_protocol::messages::describe_configs_response::{
 };
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
-use rivven_coordinator::metadata::Configs;
+use rivven_coordinator::metadata::{ConfigType, Configs, MirrorState};
 
-use super::config_entries::{self, Entry, Synonym};
+use super::config_entries::{self, Entry, Source, Synonym};
 use super::config_resources::{Resource, View, protected_by};
 use super::message;
 use crate::access::Rights;
@@ -82,8 +82,19 @@ fn entries(
     let store = view.cluster.configs();
     let mut entries = match view.find(resource.kind, &resource.name)? {
         Resource::Topic(topic) => {
+            let is_asked = resource
+                .keys
+                .iter()
+                .flatten()
+                .any(|key| key.as_str() == MirrorState::ORIGIN_CONFIG);
+            let origin = is_asked
+                .then(|| view.cluster.mirrors.origin(topic.id))
+                .flatten();
             let topic = view.topic(topic);
-            config_entries::of_topic(store, &topic.overrides, topic.default_min_isr)
+            let mut entries =
+                config_entries::of_topic(store, &topic.overrides, topic.default_min_isr);
+            entries.extend(origin.map(origin_entry));
+            entries
         }
         Resource::Broker(id) => {
             if let Some(own) = node.get("node.id").filter(|own| **own != id.to_string()) {
@@ -102,6 +113,19 @@ fn entries(
         entries.shrink_to_fit();
     }
     Ok(entries)
+}
+
+/// Only a cluster that reverses a link asks for it. Tools that copy all configs never see it.
+fn origin_entry(origin: String) -> Entry {
+    Entry {
+        name: StrBytes::from_static_str(MirrorState::ORIGIN_CONFIG),
+        value: Some(StrBytes::from_string(origin)),
+        source: Source::Topic,
+        synonyms: Vec::new(),
+        read_only: true,
+        value_type: ConfigType::String,
+        documentation: "The topic from which this one was mirrored, and its cut-over offsets.",
+    }
 }
 
 fn respond(request: &DescribeConfigsRequest, entry: Entry) -> DescribeConfigsResourceResult {

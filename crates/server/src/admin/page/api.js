@@ -15,6 +15,7 @@
  * @property {ClusterNode[]} nodes
  * @property {{rebalancing: boolean, count: number, running: Move[]}} moves
  * @property {Balancer | null} [balancer]
+ * @property {Link[]} [mirrors]
  */
 
 /**
@@ -155,4 +156,9 @@ export async function get(path, timeoutMs = TIMEOUT_MS) {
  *   bytes: number | null, copied_bytes: number}} BalancerMove
  * @typedef {{mode: string, is_paused: boolean, running: BalancerMove[], running_count: number, planned: BalancerMove[],
  *   planned_count: number, bytes_left: number, seconds_left: number | null, waits: {message: string}[]}} Balancer
+ */
+
+/**
+ * @typedef {{name: string, state: string, topic_count: number, lag_records: number | null, lag_seconds: number | null,
+ *   offsets_age_seconds: number | null, bytes_per_second: number, seconds_left: number | null}} Link
  */

@@ -9,7 +9,7 @@ import { figure } from "./plot.js";
 import { href } from "./route.js";
 import { empty, table } from "./table.js";
 
-/** @import { Balancer, BalancerMove, ClusterNode, Finding, Group, Move, Overview, Page, Sample, Topic } from "./api.js" */
+/** @import { Balancer, BalancerMove, ClusterNode, Finding, Group, Link, Move, Overview, Page, Sample, Topic } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { View } from "./main.js" */
 /** @import { Plot } from "./plot.js" */
@@ -89,6 +89,25 @@ const movesLayout = (overview) => ({
     { title: "Size", isNumber: true, cell: (move) => bytes(move.size_bytes) },
   ],
 });
+
+/** @type {(value: number | null) => string} */
+const seconds = (value) => (value === null ? UNKNOWN : duration(value * 1000));
+
+/** @type {Layout<Link>} */
+const LINKS = {
+  label: "Mirrors",
+  key: (link) => link.name,
+  columns: [
+    { title: "Link", cell: (link) => h("bdi", {}, link.name) },
+    { title: "State", cell: (link) => link.state.replace("_", " ") },
+    { title: "Topics", isNumber: true, cell: (link) => count(link.topic_count) },
+    { title: "Records behind", isNumber: true, cell: (link) => count(link.lag_records) },
+    { title: "Age of records", isNumber: true, cell: (link) => seconds(link.lag_seconds) },
+    { title: "Age of offsets", isNumber: true, cell: (link) => seconds(link.offsets_age_seconds) },
+    { title: "Rate", isNumber: true, cell: (link) => `${bytes(link.bytes_per_second)}/s` },
+    { title: "Time left", isNumber: true, cell: (link) => seconds(link.state === "copying" ? link.seconds_left : null) },
+  ],
+};
 
 /** @type {(overview: Overview, status: Balancer) => Layout<BalancerMove>} */
 const balancerLayout = (overview, { running, mode }) => ({
@@ -258,6 +277,7 @@ export async function overview() {
     noticeCard(overview),
     totals(overview),
     nodeCard(overview),
+    !!overview.mirrors?.length && card("Mirrors", false, table(LINKS, overview.mirrors)),
     balancer(overview),
     overview.moves.count > 0 && moves(overview),
     h("div", { class: "plots" }, PLOTS.map((plot) => figure(plot, samples))),

@@ -9,7 +9,7 @@ use super::{Security, all_routes, basic, enforced, send};
 
 const OPEN: &str = "/livez /readyz";
 const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan \
-    /placement/replicas /balancer /api/whoami \
+    /placement/replicas /balancer /mirrors /api/whoami \
     /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag \
     /api/transactions /api/members \
     /api/configs /api/users /api/acls /api/quotas /api/records / /page/style.css /page/icon.svg \
@@ -18,7 +18,9 @@ const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan \
     /page/record.js /page/records.js /page/route.js /page/table.js";
 const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain /placement/rebalance \
     /placement/elect-preferred /placement/reassign /placement/add-partitions \
-    /placement/set-replicas /balancer/mode /balancer/pause";
+    /placement/set-replicas /balancer/mode /balancer/pause /mirrors/check-link /mirrors/add-link \
+    /mirrors/change-link /mirrors/pause-link /mirrors/remove-link /mirrors/promote \
+    /mirrors/failover /mirrors/resync /mirrors/verify";
 /// No login, no ACL, `Describe`, `Alter`, and a super user.
 const CALLERS: [Option<&str>; 5] = [None, Some("eve"), Some("reader"), Some("ops"), Some("root")];
 

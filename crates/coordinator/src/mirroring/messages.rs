@@ -1,0 +1,123 @@
+//! The bodies of `MIRROR`. Topics and partitions have their local ids.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::{
+    BoxFuture, Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, RpcError, RpcResponse, TopicId,
+    limits, wire,
+};
+use rivven_mirror::MirrorError;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::settings::LinkSettings;
+
+const VERSION: u8 = 1;
+const MAX_BYTES: usize = limits::MAX_RPC_FRAME_BYTES - limits::MAX_RPC_META_BYTES;
+
+pub(super) type Serving = BoxFuture<'static, Result<RpcResponse, RpcError>>;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Answered with [`Probed`].
+    Probe(LinkSettings),
+    /// Answered with [`LedLogs`].
+    Logs(Vec<PartitionId>),
+    /// Answered with [`NodeProgress`].
+    Progress(LogIndex),
+    /// Answered with [`Verdicts`].
+    Verify {
+        link: LogIndex,
+        run: u64,
+    },
+    Coordinator(CoordinatorRequest),
+}
+
+/// Each is answered with the result of the call of the same name.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum CoordinatorRequest {
+    Add {
+        name: String,
+        settings: LinkSettings,
+        is_dry_run: bool,
+    },
+    Links,
+    Status(String),
+    Promote(String),
+    Resync {
+        name: String,
+        topic: String,
+        partition: u32,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Probed {
+    pub(super) source_cluster: String,
+    pub(super) free_bytes: Option<u64>,
+}
+
+pub(super) type LedLogs = BTreeMap<PartitionId, Result<LedLog, String>>;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct LedLog {
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) start: Offset,
+    pub(super) stable: Offset,
+    pub(super) end: Offset,
+    pub(super) checkpoint: Bytes,
+}
+
+/// The progress of the partitions that a node leads.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct NodeProgress {
+    pub(super) topics: BTreeMap<TopicId, TopicProgress>,
+    /// The bytes that this process has fetched for the link.
+    pub(super) fetched_bytes: u64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct TopicProgress {
+    pub(super) copied: u64,
+    /// The number of partitions whose lag in offsets is known, and its sum.
+    pub(super) with_lag: u32,
+    pub(super) lag: u64,
+    /// The number of partitions whose lag in seconds is known, and its maximum.
+    pub(super) with_age: u32,
+    pub(super) age: u64,
+    pub(super) open_transactions: Vec<u32>,
+    /// The partitions that have each error.
+    pub(super) errors: BTreeMap<String, Vec<u32>>,
+}
+
+pub(super) type Verdicts = BTreeMap<PartitionId, Verdict>;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Verdict {
+    pub(super) compared: u64,
+    pub(super) missing: u64,
+    pub(super) complaint: Option<String>,
+}
+
+pub(super) fn encode<T: Serialize>(message: &T) -> Result<Bytes, RpcError> {
+    wire::encode(VERSION, message, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
+}
+
+pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
+    wire::decode(VERSION, body, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
+}
+
+pub(super) fn response<T: Serialize>(
+    result: Result<T, MirrorError>,
+) -> Result<RpcResponse, RpcError> {
+    let (meta, body) = (Bytes::new(), encode(&result.map_err(|e| e.to_string()))?);
+    Ok(RpcResponse { meta, body })
+}
+
+/// Reads what [`response`] has written.
+pub(super) fn result<T: DeserializeOwned>(
+    response: Result<RpcResponse, RpcError>,
+) -> Result<T, MirrorError> {
+    let decoded = response.and_then(|response| decode::<Result<T, String>>(&response.body));
+    decoded.map_err(MirrorError::new)?.map_err(MirrorError::new)
+}

@@ -1,0 +1,376 @@
+//! Checks a new link from every node, and adds it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_core_types::{FencedState, LogIndex, Offset, TopicName};
+use rivven_metadata::{AdoptedTopic, Configs, MetadataLevel, MirrorCommand, MirrorLink};
+use rivven_mirror::{
+    GroupKind, Link, MirrorError, Notice, Preview, RuleKind, Topic, reversed_checkpoint,
+};
+
+use super::messages::{Probed, Request};
+use super::peers::ask_each;
+use super::settings::LinkSettings;
+use super::shared::{Result, Shared, commit, find, wait_for};
+use super::sink::{self, User};
+use super::source::{Inventory, LinkSource};
+use super::status::{LinkPlan, PlannedTopic};
+use super::wording::sentences;
+use crate::node::ClusterCoordinator;
+use crate::topics::NewTopic;
+
+const PROBE_DEADLINE: Duration = Duration::from_secs(20);
+/// A new cluster reaches its metadata level within this time.
+const LEVEL_WAIT: Duration = Duration::from_secs(2);
+
+/// A local topic that a reversed link takes over.
+struct Adoption {
+    topic: AdoptedTopic,
+    stray_records: u64,
+}
+
+/// Checks that this node reaches the source.
+pub(super) async fn probe(node: &ClusterCoordinator, settings: &LinkSettings) -> Result<Probed> {
+    let room = node.replicas().manager().and_then(|logs| logs.disk_room());
+    let catalog = Shared::of(node).source(settings)?.catalog().await?;
+    Ok(Probed {
+        source_cluster: catalog.cluster_id,
+        free_bytes: room.map(|room| room.free),
+    })
+}
+
+/// Checks that all active nodes reach one source. Returns the sum of their free bytes.
+async fn probe_all(node: &ClusterCoordinator, settings: &LinkSettings) -> Result<Probed> {
+    let state = node.cluster_state();
+    let active: Vec<_> = state
+        .brokers()
+        .filter(|broker| broker.is_active())
+        .collect();
+    let requests = active
+        .iter()
+        .map(|broker| (broker.id, Request::Probe(settings.clone())))
+        .collect();
+    let mut sum: Option<Probed> = None;
+    let answers = ask_each::<Probed>(node, requests, PROBE_DEADLINE).await;
+    for (broker, answer) in active.iter().zip(answers.into_values()) {
+        let name = &broker.info.name;
+        let mut own = answer
+            .map_err(|error| MirrorError::new(format!("{name} cannot use the source: {error}")))?;
+        if let Some(others) = sum {
+            if others.source_cluster != own.source_cluster {
+                return Err(MirrorError::new(format!(
+                    "{name} reaches another cluster than the other nodes do"
+                )));
+            }
+            own.free_bytes = own
+                .free_bytes
+                .zip(others.free_bytes)
+                .map(|(a, b)| a.saturating_add(b));
+        }
+        sum = Some(own);
+    }
+    sum.ok_or_else(|| MirrorError::new("no node is active"))
+}
+
+/// Only a new location needs the source, so that an operator can change the rest during an outage.
+pub(super) async fn check_change(
+    node: &ClusterCoordinator,
+    link: &MirrorLink,
+    new: &LinkSettings,
+) -> Result<()> {
+    if LinkSettings::of(link)?.source != new.source {
+        let (expected, found) = (
+            link.source_cluster.clone(),
+            probe_all(node, new).await?.source_cluster,
+        );
+        if expected != found {
+            return Err(MirrorError::new(Notice::OtherCluster { expected, found }));
+        }
+    }
+    Ok(())
+}
+
+/// Adding a link again with the same settings changes nothing.
+pub(super) async fn add(
+    node: &ClusterCoordinator,
+    name: String,
+    settings: &LinkSettings,
+    is_dry_run: bool,
+) -> Result<LinkPlan> {
+    if !wait_for(node, LEVEL_WAIT, &|state| {
+        state.level() >= MetadataLevel::TWELFTH
+    })
+    .await
+    {
+        return Err(MirrorError::new(
+            "mirroring needs metadata level 12; upgrade all nodes first",
+        ));
+    }
+    let (encoded, existing) = (settings.encode()?, find(node, &name).await?);
+    let is_same = |link: &MirrorLink| link.settings == encoded && link.promoted_at.is_none();
+    if !existing.as_ref().is_none_or(is_same) {
+        return Err(MirrorError::new(format!(
+            "there is a link {name} already; change or remove it, or choose another name"
+        )));
+    }
+    let Probed {
+        source_cluster,
+        free_bytes,
+    } = probe_all(node, settings).await?;
+    if node
+        .cluster_state()
+        .cluster_id()
+        .is_some_and(|own| own.to_string() == source_cluster)
+    {
+        return Err(MirrorError::new("the source is this cluster itself"));
+    }
+    let source = Shared::of(node).source(settings)?;
+    let term = node
+        .groups()
+        .leading_term()
+        .await
+        .ok_or_else(|| MirrorError::new("the group coordinator has changed; try again"))?;
+    let id = existing
+        .as_ref()
+        .map_or_else(LogIndex::default, |link| link.id);
+    let link = Link::new(
+        settings.config(),
+        sink::ports(
+            node,
+            id,
+            User::Coordinator(term, settings.clone()),
+            Arc::clone(&source),
+        ),
+    );
+    let (preview, inventory) = tokio::join!(link.preview(), source.inventory());
+    let (preview, mut adopted) = (preview.map_err(MirrorError::new)?, BTreeMap::new());
+    if settings.is_reverse && existing.is_none() {
+        adopted = adoptions(node, &*source, &preview.catalog.topics).await?;
+    }
+    let mut plan = LinkPlan {
+        free_bytes,
+        ..describe(node, preview, inventory, &adopted)
+    };
+    check_room(node, &mut plan).await;
+    if is_dry_run || existing.is_some() || !plan.obstacles.is_empty() {
+        return Ok(plan);
+    }
+    let adopted = adopted
+        .into_values()
+        .map(|adoption| adoption.topic)
+        .collect();
+    match commit(
+        node,
+        MirrorCommand::Add {
+            name: name.clone(),
+            settings: encoded.clone(),
+            source_cluster,
+            adopted,
+        },
+    )
+    .await
+    {
+        // An earlier attempt may have succeeded without a response.
+        Err(error) if !find(node, &name).await?.as_ref().is_some_and(is_same) => Err(error),
+        _ => Ok(plan),
+    }
+}
+
+/// Finds the local topics whose promoted mirrors the source has.
+async fn adoptions(
+    node: &ClusterCoordinator,
+    source: &dyn LinkSource,
+    topics: &[Topic],
+) -> Result<BTreeMap<TopicName, Adoption>> {
+    let (origins, state) = (source.origins(topics.to_vec()).await?, node.cluster_state());
+    let pairs: Vec<_> = topics
+        .iter()
+        .filter_map(|topic| {
+            let (origin, local) = (origins.get(&topic.id)?, state.topic(&topic.name)?);
+            (origin.topic == local.id && !state.mirrors().is_read_only(local.id))
+                .then_some((topic, origin, local))
+        })
+        .collect();
+    let partitions = pairs
+        .iter()
+        .flat_map(|(.., local)| local.partition_ids())
+        .collect();
+    let (mut logs, mut adopted) = (
+        sink::logs::of_cluster(node, partitions).await,
+        BTreeMap::new(),
+    );
+    for (topic, origin, local) in pairs {
+        let refusal =
+            |reason: &str| MirrorError::new(format!("cannot reverse {}: {reason}", topic.name));
+        let at = origin.promoted_at.ok_or_else(|| {
+            refusal("it is still a mirror at the source; promote that link, or fail over")
+        })?;
+        // This topic has since been copied back, so the source's cut-over is long past.
+        if state
+            .mirrors()
+            .topic(local.id)
+            .is_some_and(|own| own.source == topic.id && own.promoted_at > Some(at))
+        {
+            return Err(refusal(
+                "it was last promoted in this cluster; reverse the link in the other one",
+            ));
+        }
+        if topic.partitions < local.partitions {
+            return Err(refusal(
+                "it has more partitions here; add them at the source",
+            ));
+        }
+        let (mut checkpoints, mut stray_records) = (Vec::new(), 0);
+        let ends = origin
+            .cut_over
+            .iter()
+            .copied()
+            .chain(std::iter::repeat(Some(Offset::ZERO)));
+        for (id, cut_over) in local.partition_ids().zip(ends) {
+            let cut_over = cut_over.ok_or_else(|| {
+                refusal("a partition of the source has had no leader since the promotion")
+            })?;
+            if let Some(log) = logs
+                .remove(&id)
+                .transpose()
+                .map_err(|error| refusal(&error))?
+            {
+                stray_records += log.end.since(cut_over.max(log.start));
+            }
+            checkpoints.push(reversed_checkpoint(cut_over, at)?);
+        }
+        adopted.insert(
+            topic.name.clone(),
+            Adoption {
+                topic: AdoptedTopic::new(local.id, topic.id, checkpoints),
+                stray_records,
+            },
+        );
+    }
+    if adopted.is_empty() {
+        return Err(MirrorError::new(
+            "the source has no topic that it has mirrored from this cluster",
+        ));
+    }
+    Ok(adopted)
+}
+
+fn describe(
+    node: &ClusterCoordinator,
+    preview: Preview,
+    inventory: Inventory,
+    adopted: &BTreeMap<TopicName, Adoption>,
+) -> LinkPlan {
+    let Preview {
+        catalog,
+        groups,
+        rules,
+        mut notices,
+        ..
+    } = preview;
+    notices.retain(
+        |notice| !matches!(notice, Notice::NameTaken { topic } if adopted.contains_key(topic)),
+    );
+    notices.extend((catalog.topics.is_empty() && notices.is_empty()).then_some(Notice::NoTopics));
+    let is_obstacle = |notice: &&Notice| {
+        notice.prevents_promotion() && !matches!(notice, Notice::GroupInUse { .. })
+    };
+    let named = |kind| {
+        groups
+            .iter()
+            .filter(|group| group.kind == kind)
+            .map(|group| group.name.clone())
+            .collect()
+    };
+    let count = |kind| rules.iter().filter(|rule| rule.kind == kind).count();
+    let planned = |topic: &Topic| PlannedTopic {
+        name: topic.name.to_string(),
+        partitions: topic.partitions,
+        bytes: inventory
+            .sizes
+            .as_ref()
+            .map(|sizes| sizes.get(&topic.id).copied().unwrap_or(0)),
+        stray_records: adopted
+            .get(&topic.name)
+            .map(|adoption| adoption.stray_records),
+    };
+    let mut topics: Vec<_> = catalog.topics.iter().map(planned).collect();
+    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    let (state, mut notes) = (
+        node.cluster_state(),
+        sentences(notices.iter().filter(|notice| !is_obstacle(notice))),
+    );
+    notes.extend(inventory.warnings);
+    let absent = state
+        .brokers()
+        .filter(|b| !b.is_active() && b.state != FencedState::Removed);
+    notes.extend(absent.map(|broker| {
+        format!(
+            "{} is down, so its access to the source was not checked",
+            broker.info.name
+        )
+    }));
+    LinkPlan {
+        source_cluster: catalog.cluster_id,
+        topics,
+        groups: named(GroupKind::Consumer),
+        share_groups: named(GroupKind::Share),
+        acls: count(RuleKind::Allow) + count(RuleKind::Deny),
+        quotas: count(RuleKind::Quota),
+        missing_users: inventory
+            .users
+            .into_iter()
+            .filter(|user| state.security().user(user).is_none())
+            .collect(),
+        notes,
+        obstacles: sentences(notices.iter().filter(is_obstacle)),
+        ..LinkPlan::default()
+    }
+}
+
+/// Checks that the new topics can be placed, and fit on the disks and under the limit on partitions.
+async fn check_room(node: &ClusterCoordinator, plan: &mut LinkPlan) {
+    let state = node.cluster_state();
+    let new: Vec<_> = plan
+        .topics
+        .iter()
+        .filter_map(|topic| {
+            let name = TopicName::new(&topic.name).ok()?;
+            state.topic(&name).is_none().then_some((name, topic))
+        })
+        .collect();
+    let Some((first, _)) = new.first() else {
+        return;
+    };
+    let trial = NewTopic {
+        partitions: Some(1),
+        ..NewTopic::new(first.clone())
+    };
+    let placed = node
+        .validate_topic_with_configs(trial, Configs::new())
+        .await;
+    let partitions = new.iter().map(|(_, topic)| topic.partitions as usize).sum();
+    match placed.and_then(|replicas| node.reserve_partitions(partitions).map(|_| replicas)) {
+        Ok(replicas) => {
+            let bytes = new.iter().try_fold(0, |sum: u64, (_, topic)| {
+                Some(sum.saturating_add(topic.bytes?))
+            });
+            plan.needed_bytes =
+                bytes.map(|bytes| bytes.saturating_mul(replicas.concat().len() as u64));
+        }
+        Err(error) => plan
+            .obstacles
+            .push(format!("the topics cannot be created: {error}")),
+    }
+    if plan
+        .needed_bytes
+        .zip(plan.free_bytes)
+        .is_some_and(|(needed, free)| needed > free)
+    {
+        plan.obstacles.push(
+            "the topics do not fit on the disks; add disks or nodes, or exclude topics".to_owned(),
+        );
+    }
+}

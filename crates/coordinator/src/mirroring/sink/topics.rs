@@ -1,0 +1,77 @@
+//! Creates mirror topics, and keeps their partitions and configs equal to the source's.
+
+use rivven_core_types::TopicId;
+use rivven_metadata::{
+    ClusterState, Command, ConfigChange, ConfigResource, Configs, LinkAction, MirrorCommand,
+};
+use rivven_mirror::{MirrorError, Topic};
+
+use super::NodeSink;
+use crate::mirroring::shared::{DEADLINE, Result, act, effective};
+use crate::topics::NewTopic;
+
+/// These become overrides even if they equal the default, so that no later default deletes records.
+const PINNED: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+
+/// Checks configs, and spells their values as the metadata does.
+pub(super) fn normalized(state: &ClusterState, configs: Configs) -> Result<Configs> {
+    let any = ConfigResource::Topic(TopicId::from_bytes([0; 16]));
+    let changed = state
+        .configs()
+        .changed(&any, Configs::new(), &ConfigChange::setting(configs));
+    changed.map_err(MirrorError::new)
+}
+
+/// Proposes nothing if the topic is as it should be.
+pub(super) async fn put(sink: &NodeSink, topic: Topic) -> Result<()> {
+    let (node, state) = (&sink.node, sink.node.cluster_state());
+    let local = state
+        .mirrors()
+        .local_id(sink.link, topic.id)
+        .and_then(|id| state.topic_by_id(&id));
+    let mut configs = normalized(&state, topic.configs)?;
+    configs.retain(|key, value| {
+        effective(&state, local, key) != Some(value)
+            || local.is_none() && PINNED.contains(&key.as_str())
+    });
+    let Some(local) = local else {
+        let new = NewTopic {
+            partitions: Some(topic.partitions),
+            ..NewTopic::new(topic.name)
+        };
+        let command = |spec| {
+            let action = LinkAction::CreateTopic {
+                source: topic.id,
+                topic: spec,
+                configs: configs.clone(),
+            };
+            Command::Mirror(MirrorCommand::Link(sink.link, action))
+        };
+        return node
+            .create(&new, DEADLINE, &command)
+            .await
+            .map(drop)
+            .map_err(MirrorError::new);
+    };
+    if !configs.is_empty() {
+        sink.confirm().await?;
+        let altered = node.alter_configs(
+            ConfigResource::Topic(local.id),
+            ConfigChange::setting(configs),
+            DEADLINE,
+        );
+        altered.await.map_err(MirrorError::new)?;
+    }
+    if local.partitions < topic.partitions {
+        let replicas = node
+            .validate_partitions(topic.name, topic.partitions, None)
+            .await;
+        let action = LinkAction::AddPartitions {
+            topic: local.id,
+            partitions_now: local.partitions,
+            replicas: replicas.map_err(MirrorError::new)?,
+        };
+        act(node, sink.link, action).await?;
+    }
+    Ok(())
+}

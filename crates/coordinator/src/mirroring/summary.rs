@@ -1,0 +1,354 @@
+//! Builds the status of a link from its last round and from the progress of the leaders.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use rivven_core_types::{BrokerId, LogIndex, Offset, UnixMillis};
+use rivven_metadata::{ClusterState, MirrorLink, TopicRecord};
+use rivven_mirror::{MirrorError, Notice};
+
+use super::messages::{NodeProgress, Request, TopicProgress};
+use super::peers::ask_each;
+use super::settings::LinkSettings;
+use super::shared::{Result, Running, Sample, Shared, leader, leads, named, selected, topics};
+use super::status::{LinkState, LinkStatus, MirroredTopic};
+use super::wording;
+use crate::node::ClusterCoordinator;
+use crate::sync::lock;
+
+const ASK_DEADLINE: Duration = Duration::from_secs(1);
+/// The number of samples over which the rates are taken.
+const SAMPLES: usize = 15;
+/// The most names in a list.
+const MAX_NAMES: usize = 100;
+/// A link has caught up while its records, and its offsets, are at most so many seconds old.
+const CURRENT_RECORDS: u64 = 2;
+const CURRENT_OFFSETS: u64 = 30;
+/// A problem is logged once it has lasted so many seconds. An election causes shorter ones.
+const LASTING: u64 = 5;
+
+type Nodes = BTreeMap<BrokerId, NodeProgress>;
+
+fn seconds_since(node: &ClusterCoordinator, then: UnixMillis) -> u64 {
+    u64::try_from(node.ports().clock.wall().0.saturating_sub(then.0) / 1_000).unwrap_or(0)
+}
+
+/// The progress of the partitions that this node leads.
+pub(super) fn of_leader(node: &ClusterCoordinator, link: LogIndex) -> NodeProgress {
+    let (state, mut own) = (node.cluster_state(), NodeProgress::default());
+    let Some((leading, logs)) = Shared::of(node)
+        .leading(link)
+        .zip(node.replicas().manager())
+    else {
+        return own;
+    };
+    let copies = lock(&leading.copies);
+    own.fetched_bytes = copies.fetched_bytes;
+    for (record, topic) in topics(&state, link) {
+        let ids = record.partition_ids().zip(topic.partition_ids());
+        for (local, id) in ids.filter(|(local, _)| leads(node, &state, *local)) {
+            let (sum, index) = (own.topics.entry(record.id).or_default(), id.index.get());
+            if let Some(log) = logs.status(local) {
+                sum.copied += log.high_watermark.since(log.log_start);
+                sum.open_transactions.extend(
+                    (logs.last_stable_offset(local) < Some(log.high_watermark)).then_some(index),
+                );
+            }
+            let Some(progress) = copies.progress.get(&id) else {
+                continue;
+            };
+            if let Some(lag) = progress.lag {
+                (sum.with_lag, sum.lag) = (sum.with_lag + 1, sum.lag.saturating_add(lag));
+            }
+            if let Some(then) = progress.complete_as_of {
+                (sum.with_age, sum.age) =
+                    (sum.with_age + 1, sum.age.max(seconds_since(node, then)));
+            }
+            if let Some(error) = progress.error.as_ref().filter(|_| !progress.is_halted()) {
+                sum.errors.entry(error.to_string()).or_default().push(index);
+            }
+        }
+    }
+    own
+}
+
+async fn ask_leaders(node: &ClusterCoordinator, link: &MirrorLink) -> Nodes {
+    let (state, mut requests) = (node.cluster_state(), BTreeMap::new());
+    for (topic, _) in state
+        .mirrors()
+        .topics_of(link.id)
+        .filter(|_| link.promoted_at.is_none())
+    {
+        let leaders = state
+            .mirrors()
+            .partitions_of(topic)
+            .filter_map(|(id, _)| leader(&state, id));
+        requests.extend(leaders.map(|to| (to, Request::Progress(link.id))));
+    }
+    let answers = ask_each(node, requests, ASK_DEADLINE).await;
+    answers
+        .into_iter()
+        .filter_map(|(broker, answer)| Some((broker, answer.ok()?)))
+        .collect()
+}
+
+/// Asks the leaders, and notes what the rates and the findings need.
+pub(super) async fn sample(node: &ClusterCoordinator, link: &MirrorLink, settings: &LinkSettings) {
+    let (nodes, at) = (ask_leaders(node, link).await, node.now());
+    let mut all = lock(&Shared::of(node).running);
+    let running = all.entry(link.id).or_default();
+    let status = build(node, link, settings.clone(), running, &nodes);
+    let gained = |(broker, now): (_, &NodeProgress)| {
+        now.fetched_bytes
+            .checked_sub(running.nodes.get(broker)?.fetched_bytes)
+    };
+    let bytes = nodes.iter().filter_map(gained).sum();
+    let before = running.samples.back().zip(running.stalled_since);
+    let was_lasting = before.is_some_and(|(last, since)| last.at.since(since).as_secs() >= LASTING);
+    match (status.problems.first(), was_lasting) {
+        (Some(problem), false) if status.stalled_seconds >= LASTING => {
+            tracing::warn!(
+                link = link.name,
+                problem = problem.message,
+                "a mirror link does not copy everything"
+            );
+        }
+        (None, true) => tracing::info!(link = link.name, "a mirror link has no problem any more"),
+        _ => {}
+    }
+    running.stalled_since = status
+        .problems
+        .first()
+        .map(|_| running.stalled_since.unwrap_or(at));
+    running.samples.push_back(Sample {
+        at,
+        lag: status.lag_records,
+        bytes,
+    });
+    running
+        .samples
+        .drain(..running.samples.len().saturating_sub(SAMPLES));
+    running.nodes = nodes;
+}
+
+pub(super) fn all(node: &ClusterCoordinator) -> Result<Vec<LinkStatus>> {
+    let (state, mut all) = (node.cluster_state(), lock(&Shared::of(node).running));
+    let brief = |link: &MirrorLink| {
+        let running = &*all.entry(link.id).or_default();
+        let status = build(node, link, LinkSettings::of(link)?, running, &running.nodes);
+        Ok(LinkStatus {
+            topics: Vec::new(),
+            ..status
+        })
+    };
+    state.mirrors().links().map(brief).collect()
+}
+
+pub(super) async fn current(node: &ClusterCoordinator, name: &str) -> Result<LinkStatus> {
+    let link = named(node, name).await?;
+    let (settings, nodes) = (LinkSettings::of(&link)?, ask_leaders(node, &link).await);
+    Ok(build(
+        node,
+        &link,
+        settings,
+        lock(&Shared::of(node).running).entry(link.id).or_default(),
+        &nodes,
+    ))
+}
+
+fn build(
+    node: &ClusterCoordinator,
+    link: &MirrorLink,
+    settings: LinkSettings,
+    running: &Running,
+    nodes: &Nodes,
+) -> LinkStatus {
+    let (state, has_ended) = (node.cluster_state(), link.promoted_at.is_some());
+    let report = running
+        .report
+        .as_ref()
+        .filter(|report| report.cut_over.is_some() == has_ended);
+    let mut notices = report
+        .map(|report| report.notices.clone())
+        .unwrap_or_default();
+    let (mut rows, mut copied_records, mut open_transactions) = (BTreeMap::new(), 0, Vec::new());
+    for (record, _) in selected(&state, link.id, &settings) {
+        let parts: Vec<&TopicProgress> = nodes
+            .values()
+            .filter_map(|own| own.topics.get(&record.id))
+            .collect();
+        for part in &parts {
+            copied_records += part.copied;
+            open_transactions.extend(
+                part.open_transactions
+                    .iter()
+                    .map(|index| format!("{}-{index}", record.name)),
+            );
+            add_errors(record, part, &mut notices);
+        }
+        rows.insert(&record.name, row(&state, record, &parts));
+    }
+    for notice in &notices {
+        if let Notice::Diverged { topic, partition } | Notice::Stale { topic, partition } = notice
+            && let Some(row) = rows.get_mut(topic).filter(|_| !has_ended)
+        {
+            row.stopped.push(*partition);
+        }
+    }
+    let topics: Vec<MirroredTopic> = rows.into_values().collect();
+    let known_ends = report
+        .and_then(|report| report.cut_over.as_ref())
+        .map_or(0, BTreeMap::len);
+    let has_all_ends = known_ends >= topics.iter().map(|topic| topic.cut_over.len()).sum();
+    let (problems, notes) = divide(link, has_all_ends, notices);
+    let wait_for = report
+        .and_then(|report| report.offsets_wait_for)
+        .and_then(|id| {
+            let topic = state.topic_by_id(&state.mirrors().local_id(link.id, id.topic)?)?;
+            Some(format!("{}-{}", topic.name, id.index.get()))
+        });
+    let lag_records = topics.iter().try_fold(0, |sum: u64, topic| {
+        Some(sum.saturating_add(topic.lag_records?))
+    });
+    let lag_seconds = topics
+        .iter()
+        .try_fold(0, |most: u64, topic| Some(most.max(topic.lag_seconds?)));
+    let users = running.inventory.users.iter();
+    open_transactions.truncate(MAX_NAMES);
+    let mut status = LinkStatus {
+        name: link.name.clone(),
+        state: LinkState::Copying,
+        settings,
+        source_cluster: link.source_cluster.clone(),
+        topic_count: topics.len(),
+        partition_count: topics.iter().map(|topic| topic.partitions as usize).sum(),
+        group_count: report.map_or(0, |report| report.groups),
+        copied_records,
+        lag_records: lag_records.filter(|_| !topics.is_empty()),
+        lag_seconds: lag_seconds.filter(|_| !topics.is_empty()),
+        bytes_per_second: rate(&running.samples).unwrap_or(0),
+        seconds_left: lag_records.and_then(|lag| seconds_left(&running.samples, lag)),
+        offsets_age_seconds: report
+            .and_then(|report| report.offsets_as_of)
+            .map(|then| seconds_since(node, then)),
+        offsets_wait_for: wait_for,
+        open_transactions,
+        problems: wording::problems(problems.iter()),
+        stalled_seconds: running
+            .stalled_since
+            .map_or(0, |since| node.now().since(since).as_secs()),
+        notes: wording::sentences(notes.iter()),
+        missing_users: users
+            .filter(|user| state.security().user(user).is_none())
+            .take(MAX_NAMES)
+            .cloned()
+            .collect(),
+        topics,
+    };
+    status.state = state_of(link, &status);
+    status
+}
+
+/// Adds a leader's errors, unless the source no longer has the topic, which is a notice already.
+fn add_errors(topic: &TopicRecord, progress: &TopicProgress, notices: &mut Vec<Notice>) {
+    for (error, indexes) in &progress.errors {
+        if !notices.contains(&Notice::TopicGone {
+            topic: topic.name.clone(),
+        }) {
+            notices.extend(indexes.iter().map(|index| Notice::Failed {
+                action: format!("copy {}-{index}", topic.name),
+                error: MirrorError::new(error),
+            }));
+        }
+    }
+}
+
+/// Returns the notices that need an operator, and the others that still matter.
+fn divide(
+    link: &MirrorLink,
+    has_all_ends: bool,
+    mut notices: Vec<Notice>,
+) -> (Vec<Notice>, Vec<Notice>) {
+    let has_ended = link.promoted_at.is_some();
+    notices.retain(|notice| match notice {
+        Notice::LeftBehind { .. } => has_all_ends,
+        Notice::Failed { .. } => !link.is_paused,
+        Notice::Overtaken { .. } => true,
+        _ => !has_ended,
+    });
+    notices.into_iter().partition(|notice| match notice {
+        Notice::LeftBehind { .. } => !link.is_failover,
+        Notice::Resyncing { .. } | Notice::Reversing { .. } => false,
+        notice => !has_ended && notice.prevents_promotion(),
+    })
+}
+
+fn row(state: &ClusterState, record: &TopicRecord, parts: &[&TopicProgress]) -> MirroredTopic {
+    let covers_all = |count: fn(&&TopicProgress) -> u32| {
+        parts.iter().map(count).sum::<u32>() >= record.partitions
+    };
+    let promoted = state
+        .mirrors()
+        .partitions_of(record.id)
+        .filter(|(_, p)| p.promoted_in.is_some());
+    MirroredTopic {
+        name: record.name.to_string(),
+        partitions: record.partitions,
+        lag_records: parts
+            .iter()
+            .map(|part| part.lag)
+            .reduce(u64::saturating_add)
+            .filter(|_| covers_all(|part| part.with_lag)),
+        lag_seconds: parts
+            .iter()
+            .map(|part| part.age)
+            .max()
+            .filter(|_| covers_all(|part| part.with_age)),
+        stopped: Vec::new(),
+        cut_over: promoted.map(|(_, p)| p.cut_over.map(Offset::get)).collect(),
+    }
+}
+
+fn state_of(link: &MirrorLink, status: &LinkStatus) -> LinkState {
+    let is_within = |age: Option<u64>, limit| age.is_some_and(|age| age <= limit);
+    match link {
+        MirrorLink {
+            is_failover: true, ..
+        } => LinkState::FailedOver,
+        MirrorLink {
+            promoted_at: Some(_),
+            ..
+        } => LinkState::Promoted,
+        MirrorLink {
+            is_paused: true, ..
+        } => LinkState::Paused,
+        _ if !status.problems.is_empty() => LinkState::Stalled,
+        _ if is_within(status.lag_seconds, CURRENT_RECORDS)
+            && is_within(status.offsets_age_seconds, CURRENT_OFFSETS) =>
+        {
+            LinkState::CaughtUp
+        }
+        _ => LinkState::Copying,
+    }
+}
+
+fn rate(samples: &VecDeque<Sample>) -> Option<u64> {
+    let millis = samples.back()?.at.since(samples.front()?.at).as_millis();
+    let bytes: u64 = samples.iter().skip(1).map(|sample| sample.bytes).sum();
+    u64::try_from((u128::from(bytes) * 1_000).checked_div(millis)?).ok()
+}
+
+/// Extrapolates the fall of the lag since its recent peak, so that new records at the source count.
+fn seconds_left(samples: &VecDeque<Sample>, lag: u64) -> Option<u64> {
+    let (peak, last) = (
+        samples.iter().max_by_key(|sample| sample.lag)?,
+        samples.back()?,
+    );
+    let (fall, millis) = (peak.lag? - last.lag?, last.at.since(peak.at).as_millis());
+    u64::try_from(
+        (u128::from(lag) * millis)
+            .checked_div(fall.into())?
+            .div_ceil(1_000),
+    )
+    .ok()
+}

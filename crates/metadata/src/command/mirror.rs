@@ -1,0 +1,114 @@
+//! The commands of mirror links.
+
+use bytes::Bytes;
+use rivven_core_types::{
+    BrokerId, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId, UnixMillis,
+};
+use serde::{Deserialize, Serialize};
+
+use super::TopicSpec;
+use crate::configs::Configs;
+use crate::security::SecurityRequest;
+
+/// The argument of [`crate::Command::Mirror`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MirrorCommand {
+    /// Creates a link.
+    Add {
+        /// Its name, which follows the rules for a topic's.
+        name: String,
+        /// [`crate::MirrorLink::settings`].
+        settings: Bytes,
+        /// The source's cluster id.
+        source_cluster: String,
+        /// The existing topics that become its mirrors.
+        adopted: Vec<AdoptedTopic>,
+    },
+    /// Changes the link that has this id.
+    Link(LogIndex, LinkAction),
+}
+
+/// An existing topic that becomes a mirror, because a link is reversed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AdoptedTopic {
+    pub(crate) id: TopicId,
+    pub(crate) source: TopicId,
+    pub(crate) checkpoints: Vec<Bytes>,
+}
+
+impl AdoptedTopic {
+    /// The topic `id` is to mirror the topic `source`. Each of its partitions needs a checkpoint.
+    pub const fn new(id: TopicId, source: TopicId, checkpoints: Vec<Bytes>) -> Self {
+        Self {
+            id,
+            source,
+            checkpoints,
+        }
+    }
+}
+
+/// A change of a link. Topics and partitions have their local ids.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum LinkAction {
+    /// Replaces the settings.
+    Configure(Bytes),
+    /// Pauses the link, or resumes it.
+    Pause(bool),
+    /// Removes the link. Promoted topics stay.
+    Remove {
+        /// Whether its mirror topics are deleted. Otherwise it must have none.
+        deletes_topics: bool,
+    },
+    /// Creates a mirror topic.
+    CreateTopic {
+        /// The topic's id at the source.
+        source: TopicId,
+        /// The local topic.
+        topic: TopicSpec,
+        /// Its overrides.
+        configs: Configs,
+    },
+    /// Adds partitions to a mirror topic.
+    AddPartitions {
+        /// The topic.
+        topic: TopicId,
+        /// The number of partitions that it must have now.
+        partitions_now: u32,
+        /// The replicas of each new partition.
+        replicas: Vec<Vec<BrokerId>>,
+    },
+    /// Stores checkpoints. It skips a partition that has another leader epoch, or whose checkpoint
+    /// was stored after `as_of`.
+    Save {
+        /// The index that the proposer had applied.
+        as_of: LogIndex,
+        /// Each partition with its leader epoch and its checkpoint.
+        checkpoints: Vec<(PartitionId, LeaderEpoch, Bytes)>,
+    },
+    /// Orders the leader of this epoch to truncate its log at an offset. That counts as an unclean
+    /// election, so the followers leave the ISR, keep a copy of the records, and truncate too.
+    Rewind(PartitionId, LeaderEpoch, Offset),
+    /// The leader of this epoch has truncated its log.
+    Rewound(PartitionId, LeaderEpoch),
+    /// Creates or removes an ACL or a quota, and notes whether the link owns it.
+    Rule {
+        /// Identifies the rule.
+        digest: u64,
+        /// Whether the link owns it afterwards.
+        is_owned: bool,
+        /// The change.
+        request: SecurityRequest,
+    },
+    /// Ends the link. Each partition begins the leader epoch from which it takes writes.
+    Promote {
+        /// The proposer's time.
+        at: UnixMillis,
+        /// Whether records of the source may be missing.
+        is_failover: bool,
+    },
+    /// Leaders report where the copied records of promoted partitions end.
+    CutOver(Vec<(PartitionId, Offset)>),
+}

@@ -1,0 +1,195 @@
+//! The commands of mirror links.
+
+use bytes::Bytes;
+use rivven_core_types::{LogIndex, Offset, PartitionId, UnixMillis};
+
+use super::levels::{raise, upgrade};
+use super::security::{request, samples};
+use super::support::{Cluster, ids, topic_id};
+use super::topic_options::spec;
+use crate::{
+    AdoptedTopic, Command, LinkAction, MirrorCommand, MirrorPartition, MirrorState, TopicSpec,
+};
+
+const MIRROR: PartitionId = PartitionId::new(topic_id(120), 0);
+const PROMOTE: LinkAction = LinkAction::Promote {
+    at: UnixMillis(9),
+    is_failover: false,
+};
+
+fn add(name: &str, adopted: Vec<AdoptedTopic>) -> Command {
+    Command::Mirror(MirrorCommand::Add {
+        name: name.to_owned(),
+        settings: "settings".into(),
+        source_cluster: "old".to_owned(),
+        adopted,
+    })
+}
+
+/// An action of the newest link.
+fn act(c: &Cluster, action: LinkAction) -> Command {
+    let link = c.state().mirrors().links().last();
+    Command::Mirror(MirrorCommand::Link(
+        link.map_or(LogIndex::new(1), |link| link.id),
+        action,
+    ))
+}
+
+fn save(c: &Cluster, checkpoint: &'static str) -> Command {
+    let epoch = c
+        .state()
+        .partition(&MIRROR)
+        .map(|p| p.leader_epoch)
+        .unwrap_or_default();
+    act(
+        c,
+        LinkAction::Save {
+            as_of: c.state().applied(),
+            checkpoints: vec![(MIRROR, epoch, checkpoint.into())],
+        },
+    )
+}
+
+fn at(offset: i64) -> Offset {
+    Offset::new(offset).unwrap()
+}
+
+fn record(c: &Cluster) -> &MirrorPartition {
+    c.state().mirrors().partition(MIRROR).unwrap()
+}
+
+pub(super) const STEPS: u64 = 13;
+
+/// A step in the life of a link. In their order, all are accepted.
+pub(super) fn step(c: &Cluster, number: u64) -> Command {
+    let epoch = c
+        .state()
+        .partition(&MIRROR)
+        .map(|p| p.leader_epoch)
+        .unwrap_or_default();
+    let replicas = vec![ids(&[2, 3, 4])];
+    let action = match number {
+        0 => return add("link", Vec::new()),
+        1 => LinkAction::CreateTopic {
+            source: topic_id(1),
+            topic: TopicSpec {
+                replicas,
+                ..spec(120, 2)
+            },
+            configs: [("retention.ms".into(), "5".into())].into(),
+        },
+        2 => LinkAction::AddPartitions {
+            topic: MIRROR.topic,
+            partitions_now: 1,
+            replicas,
+        },
+        3 => LinkAction::Configure("other".into()),
+        4 => LinkAction::Pause(true),
+        5 => return save(c, "checkpoint"),
+        6 => {
+            let [acls, ..] = samples(c, 4);
+            let Command::Security(request) = request(c, acls) else {
+                panic!("not a security command")
+            };
+            LinkAction::Rule {
+                digest: 7,
+                is_owned: true,
+                request,
+            }
+        }
+        7 => LinkAction::Rewind(MIRROR, epoch, at(5)),
+        8 => LinkAction::Rewound(MIRROR, epoch),
+        9 => PROMOTE,
+        10 => LinkAction::CutOver(vec![(MIRROR, at(8))]),
+        11 => {
+            return add(
+                "back",
+                vec![AdoptedTopic::new(
+                    MIRROR.topic,
+                    topic_id(2),
+                    vec![Bytes::new(); 2],
+                )],
+            );
+        }
+        _ => LinkAction::Remove {
+            deletes_topics: true,
+        },
+    };
+    act(c, action)
+}
+
+pub(super) fn run_steps(c: &mut Cluster, numbers: std::ops::Range<u64>) {
+    numbers.for_each(|number| drop(c.ok(&step(c, number))));
+}
+
+fn after(steps: u64) -> Cluster {
+    let mut c = Cluster::with_brokers(4);
+    c.refused(&step(&c, 0));
+    (1..=4).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 12))));
+    c.ok(&raise(1, 12));
+    (1..=4).for_each(|broker| c.unfence(broker));
+    run_steps(&mut c, 0..steps);
+    c
+}
+
+#[test]
+fn a_delayed_checkpoint_replaces_no_newer_one() {
+    let mut c = after(2);
+    let delayed = save(&c, "delayed");
+    c.ok(&save(&c, "newer"));
+    c.ok(&delayed);
+    let of_old_leader = save(&c, "deposed");
+    c.fence(2);
+    c.ok(&of_old_leader);
+    assert_eq!(record(&c).checkpoint, "newer");
+}
+
+#[test]
+fn a_resync_is_an_unclean_election_and_happens_once() {
+    let mut c = after(7);
+    let rewind = step(&c, 7);
+    c.ok(&rewind);
+    let partition = c.partition(MIRROR);
+    assert_eq!((partition.isr, partition.elr), (ids(&[2]), ids(&[])));
+    assert_eq!(
+        c.state().last_unclean_election(&MIRROR),
+        Some(partition.leader_epoch)
+    );
+    run_steps(&mut c, 8..9);
+    c.refused(&rewind);
+    assert_eq!(record(&c).rewind_to, None);
+}
+
+#[test]
+fn a_promotion_is_final_and_outlives_its_link() {
+    let mut c = after(11);
+    assert_eq!(
+        record(&c).promoted_in,
+        Some(c.partition(MIRROR).leader_epoch)
+    );
+    let before = record(&c).clone();
+    (1..=7).for_each(|number| drop(c.refused(&step(&c, number))));
+    c.ok(&act(&c, PROMOTE));
+    c.ok(&act(&c, LinkAction::CutOver(vec![(MIRROR, at(99))])));
+    run_steps(&mut c, 12..13);
+    assert_eq!(*record(&c), before);
+    assert_eq!(
+        c.state().mirrors().origin(MIRROR.topic),
+        Some(format!("{} 9 8 -1", "01".repeat(16)))
+    );
+}
+
+#[test]
+fn a_running_link_is_removed_only_with_its_topics_and_leaves_nothing() {
+    let mut c = after(7);
+    c.refused(&act(
+        &c,
+        LinkAction::Remove {
+            deletes_topics: false,
+        },
+    ));
+    c.refused(&step(&c, 11));
+    run_steps(&mut c, 12..13);
+    assert_eq!(c.state().partitions().count(), 0);
+    assert_eq!(*c.state().mirrors(), MirrorState::default());
+}

@@ -1,0 +1,63 @@
+//! A link between two nodes. `cargo xtask compat mirror` has the scenarios with Kafka.
+
+use std::process::{Command, Output};
+
+use rivven_harness::process::ProcessCluster;
+
+use crate::admin_http::standalone_with;
+use crate::topics::{LIMIT, NODE, assert_fails, run, success};
+use crate::transactions::{create_topic, served};
+
+fn on(cluster: &ProcessCluster, line: &str, input: &str) -> Output {
+    let mut command = Command::new(NODE);
+    command.env("RIVVEN_ADMIN", cluster.node(0).ports.admin.to_string());
+    command.env("RIVVEN_BOOTSTRAP", cluster.bootstrap()[0].to_string());
+    run(command.args(line.split(' ')), input.as_bytes())
+}
+
+#[tokio::test]
+async fn a_topic_and_its_group_move_to_another_cluster_and_back() {
+    let (old, mut new) = tokio::join!(standalone_with(""), standalone_with(""));
+    let ok = |cluster: &ProcessCluster, line: &str| success(on(cluster, line, ""));
+    let produce = |cluster: &ProcessCluster, lines| on(cluster, "topic produce orders", lines);
+    create_topic(&old).await;
+    success(produce(&old, "a\nb\nc\n"));
+    ok(
+        &old,
+        "group reset billing --topic orders --to-offset 2 --execute",
+    );
+
+    ok(
+        &new,
+        &format!("mirror add old --from {}", old.bootstrap()[0]),
+    );
+    ok(&new, "mirror status old --wait");
+    served(
+        new.node(0).ports.admin,
+        "/metrics",
+        "rivven_mirror_lag_records{link=\"old\"} 0",
+    )
+    .await;
+    assert_fails(&produce(&new, "early\n"), 1, "mirror");
+    new.kill(0).unwrap();
+    success(produce(&old, "d\n"));
+    new.spawn(0).unwrap();
+    new.wait_ready(LIMIT).await.unwrap();
+    ok(&new, "mirror promote old --timeout 60s");
+    assert!(ok(&new, "mirror verify old").starts_with("Compared 4 offsets"));
+    success(produce(&new, "e\n"));
+    assert_eq!(
+        ok(&new, "topic consume orders --group billing --count 3"),
+        "c\nd\ne\n"
+    );
+
+    success(produce(&old, "stray\n"));
+    let reverse = format!("mirror reverse back --from {}", new.bootstrap()[0]);
+    assert_fails(&on(&old, &reverse, ""), 2, "sets aside 1 record");
+    ok(&old, &format!("{reverse} --yes"));
+    ok(&old, "mirror promote back --timeout 60s");
+    assert_eq!(
+        ok(&old, "topic consume orders --from-beginning --count 5"),
+        "a\nb\nc\nd\ne\n"
+    );
+}
