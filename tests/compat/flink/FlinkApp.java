@@ -14,6 +14,8 @@ import org.apache.flink.connector.kafka.sink.KafkaRecordSerializationSchema;
 import org.apache.flink.connector.kafka.sink.KafkaSink;
 import org.apache.flink.connector.kafka.sink.TransactionNamingStrategy;
 import org.apache.flink.connector.kafka.source.KafkaSource;
+import org.apache.flink.core.execution.JobClient;
+import org.apache.flink.core.execution.SavepointFormatType;
 import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 
@@ -22,6 +24,8 @@ import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
  *
  * <p>It has one exactly-once sink for each way in which Flink finds the transactions that a crash has left:
  * {@code incrementing} probes ids with InitProducerId, and {@code pooling} lists them with the admin client.
+ *
+ * <p>With a savepoint directory, it stops with a savepoint when its input ends, and prints that savepoint's path.
  */
 public final class FlinkApp {
     private FlinkApp() {}
@@ -77,8 +81,15 @@ public final class FlinkApp {
                 .map(new Numbering()).uid("numbering");
         for (TransactionNamingStrategy naming : TransactionNamingStrategy.values()) {
             String topic = naming.name().toLowerCase(Locale.ROOT);
-            numbered.sinkTo(sink(args[0], topic, naming)).uid(topic);
+            numbered.sinkTo(sink(args[0], topic, naming)).uid(topic + settings.getString("sink.uid-suffix", ""));
         }
-        flink.execute();
+        String savepoints = settings.getString("execution.checkpointing.savepoint-dir", null);
+        if (savepoints == null) {
+            flink.execute();
+            return;
+        }
+        JobClient job = flink.executeAsync();
+        System.in.read();
+        System.out.println(job.stopWithSavepoint(false, savepoints, SavepointFormatType.CANONICAL).get());
     }
 }

@@ -232,6 +232,7 @@ class Rivven(Cluster):
     def __init__(self, folder: Path, program: Path) -> None:
         super().__init__(folder)
         self.program = program
+        self.admin_addresses = {node: f"{HOST}:{free_port()}" for node in NODES}
 
     def _file(self, node: int) -> Path:
         return self.folder / f"node-{node}.yaml"
@@ -246,6 +247,7 @@ class Rivven(Cluster):
   data_dir: data-{node}
   client_addr: {self.address(node)}
   cluster_addr: {HOST}:{self._peer_ports[node]}
+  admin_addr: {self.admin_addresses[node]}
   seeds: [{seeds}]{self.SETTINGS}""")
 
     def _command(self, node: int) -> Command:

@@ -74,10 +74,14 @@ def built(name: str, inputs: list[Path], build: Callable[[Path], object]) -> Pat
     return folder
 
 
+def _jars(prefix: str, pom: Path) -> Path:
+    maven: Command = ["mvn", "--batch-mode", "--quiet", "--file", pom, COPY_JARS]
+    return built(f"{prefix}jars", [pom], lambda to: output([*maven, f"-DoutputDirectory={to}"]))
+
+
 def _compiled(prefix: str, pom: Path, sources: list[Path]) -> str:
     """The class path of the sources' classes and the jars that `pom` lists."""
-    maven: Command = ["mvn", "--batch-mode", "--quiet", "--file", pom, COPY_JARS]
-    jars = built(f"{prefix}jars", [pom], lambda to: output([*maven, f"-DoutputDirectory={to}"]))
+    jars = _jars(prefix, pom)
     javac = ["javac", *(f"-J{flag}" for flag in JVM_FLAGS), "-proc:none", "-cp", f"{jars}/*"]
     inputs = [*sources, pom]
     classes = built(f"{prefix}classes", inputs, lambda to: output([*javac, "-d", to, *sources]))
@@ -95,6 +99,12 @@ def class_path() -> str:
 def flink_class_path() -> str:
     require("Apache Flink", "java", "javac", "mvn")
     return _compiled("flink-", SOURCES / "flink/pom.xml", files("flink/*.java"))
+
+
+@functools.cache
+def oldest_class_path() -> str:
+    require("Apache Kafka", "java", "mvn")
+    return f"{_jars('oldest-', SOURCES / 'oldest/pom.xml')}/*"
 
 
 def java(

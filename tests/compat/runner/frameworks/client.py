@@ -60,16 +60,17 @@ def latest(records: Iterable[Record]) -> dict[bytes | None, Record]:
 
 
 class Client:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, settings: Mapping[str, str] | None = None) -> None:
         self._cluster = cluster
         # librdkafka would report each refused connection to a killed broker on the terminal.
         logger = logging.Logger("librdkafka")
         logger.addHandler(logging.FileHandler(cluster.folder / "librdkafka.log"))
         self._settings: dict[str, Any] = {"bootstrap.servers": cluster.bootstrap, "logger": logger}
+        self._settings |= settings or {}
         self.admin = AdminClient(self._settings)
 
     def create(self, topic: str, partitions: int, configs: Mapping[str, str] | None = None) -> None:
-        new = NewTopic(topic, partitions, len(NODES), config=dict(configs or {}))
+        new = NewTopic(topic, partitions, len(self._cluster.nodes), config=dict(configs or {}))
         self.admin.create_topics([new])[topic].result()
         wait_until(f"{topic} exists", lambda: len(self.partitions(topic)) == partitions)
 
@@ -123,6 +124,20 @@ class Client:
         found = admin.list_consumer_group_offsets(request)[group].result().topic_partitions
         return {(p.topic, p.partition): p.offset for p in found if p.offset >= 0}
 
+    def commit(self, group: str, offsets: Offsets) -> None:
+        with self._consumer(group, "error") as consumer:
+            positions = [
+                TopicPartition(*partition, offset) for partition, offset in offsets.items()
+            ]
+            consumer.commit(offsets=positions, asynchronous=False)
+
+    def transactional(self, name: str) -> Producer:
+        """A producer whose transactions may stay open for minutes."""
+        settings = {"transactional.id": name, "transaction.timeout.ms": 600_000}
+        producer = Producer(self._settings | settings)
+        producer.init_transactions(REQUEST_SECONDS)
+        return producer
+
     def coordinator(self, group: str) -> int:
         admin = self._group_admin()
         node = admin.describe_consumer_groups([group])[group].result().coordinator
@@ -143,11 +158,13 @@ class Client:
                 raise Failure(f"waited {seconds:g} s in vain until {what}{last_error}")
             time.sleep(1)
 
-    def write(self, records: Iterable[Record], transaction: str | None = None) -> None:
+    def write(
+        self, records: Iterable[Record], transaction: str | None = None, codec: str = "none"
+    ) -> None:
         """Returns when all records are acknowledged. `transaction` is "commit" or "abort"."""
         settings = {"enable.idempotence": True, "message.max.bytes": 8 << 20, "linger.ms": 20}
         identity = {"transactional.id": "writer"} if transaction else {}
-        producer = Producer(self._settings | settings | identity)
+        producer = Producer(self._settings | settings | identity | {"compression.type": codec})
         if transaction:
             producer.init_transactions(REQUEST_SECONDS)
             producer.begin_transaction()

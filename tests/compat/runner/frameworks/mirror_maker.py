@@ -1,4 +1,4 @@
-"""Follows docs/use/migration.md, with the files in docs/migration, from Kafka to rivven-node."""
+"""Follows docs/use/mirror-maker.md, with the files in docs/migration, from Kafka to rivven-node."""
 
 import json
 import random
@@ -15,7 +15,7 @@ from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewPartitions
 
 from ..clusters import HOST, Cluster, free_port
-from ..processes import Failure, tail
+from ..processes import Command, Failure, tail
 from ..suites import Stage
 from ..toolchain import ROOT, java
 from .client import REQUEST_SECONDS, Client, Offsets, Record, expect_equal, latest
@@ -51,8 +51,11 @@ UNCOMPACTED = [topic for topic in TOPICS if topic != "prices"]
 class Worker:
     """A Connect worker in distributed mode."""
 
-    def __init__(self, stage: Stage, source: Cluster, properties: Path) -> None:
+    def __init__(
+        self, stage: Stage, source: Cluster, properties: Path, target: Cluster | None = None
+    ) -> None:
         self._stage, self._source, self._properties = stage, source, properties
+        self._target = target or stage.rivven
         self._port = free_port()
         self.log = stage.folder / "worker.log"
         # Without the proxies of the environment.
@@ -62,12 +65,15 @@ class Worker:
     def start(self) -> None:
         variables = [
             f"MIGRATION_SOURCE={self._source.bootstrap}",
-            f"MIGRATION_TARGET={self._stage.rivven.bootstrap}",
+            f"MIGRATION_TARGET={self._target.bootstrap}",
             f"MIGRATION_PORT={self._port}",
         ]
         main = "org.apache.kafka.connect.cli.ConnectDistributed"
-        command = java(main, self._properties, log_level="info")
+        command = self._java(main, self._properties)
         self.process = self._stage.processes.start(["env", *variables, *command], self.log)
+
+    def _java(self, main: str, properties: Path) -> Command:
+        return java(main, properties, log_level="info")
 
     def kill(self) -> None:
         self.process.kill()

@@ -36,13 +36,15 @@ topic.min.cleanable.dirty.ratio=0.01
 
 
 class Application:
-    """One run of the application. It starts without local state."""
+    """One run of the application. By default it starts on our cluster, without local state."""
 
-    def __init__(self, stage: Stage, name: str, setting: str = "") -> None:
+    def __init__(
+        self, stage: Stage, name: str, setting: str = "", keeps_state: bool = False
+    ) -> None:
         state, file = stage.folder / "state", stage.folder / f"{name}.properties"
-        if state.exists():
+        if state.exists() and not keeps_state:
             shutil.rmtree(state)
-        state.mkdir()
+        state.mkdir(exist_ok=True)
         file.write_text(
             f"application.id={APP}\nbootstrap.servers={stage.rivven.bootstrap}\n"
             f"state.dir={state}{SETTINGS}{setting}\n"

@@ -10,9 +10,12 @@ import pkgutil
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
+from typing import TypeVar
 
-from ..clusters import Kafka, Rivven
+from ..clusters import Cluster, Kafka, Rivven
 from ..processes import Processes
+
+Some = TypeVar("Some", bound=Cluster)
 
 
 class Stage:
@@ -24,6 +27,11 @@ class Stage:
         # An empty folder for the scenario's files and logs.
         self.folder = folder
         self.processes = stack.enter_context(Processes())
+
+    def start(self, cluster: Some) -> Some:
+        """Runs a further cluster until the scenario ends."""
+        self._stack.enter_context(cluster)
+        return cluster
 
     @functools.cached_property
     def kafka(self) -> Kafka:

@@ -9,7 +9,7 @@ from ..processes import Failure
 from . import Stage
 
 
-def scenario(module: str, function: str) -> Callable[[Stage], None]:
+def scenario(module: str, function: str, package: str = "frameworks") -> Callable[[Stage], None]:
     """Imports the scenario only when it runs, so that the others need no confluent-kafka."""
 
     def run(stage: Stage) -> None:
@@ -21,7 +21,7 @@ def scenario(module: str, function: str) -> Callable[[Stage], None]:
         from confluent_kafka import KafkaException
 
         try:
-            getattr(importlib.import_module(f"..frameworks.{module}", __package__), function)(stage)
+            getattr(importlib.import_module(f"..{package}.{module}", __package__), function)(stage)
         except (KafkaException, OSError) as error:
             raise Failure(f"a request of the scenario failed: {error}") from error
 
