@@ -48,9 +48,11 @@ pub(crate) const COMMAND: Command = Command {
         The bench queues needs what kafka needs. It takes --systems, --turns (2), --seconds (5), --warm-up (120) and --dir.\n\
         The bench healing needs what kafka needs, and a C compiler. It takes --parts (moves, slow-disk),\n\
         --systems (rivven, kafka-fsync, kafka), --seconds (20), --throttle (10MiB) and --dir.\n\
+        The bench mirror needs what kafka needs. It takes --parts (backlog, lag, promote), --records (3000000),\n\
+        --turns (3), --seconds (30) and --dir.\n\
         The bench install takes --only build|speed, --turns (6), --seconds (2) and --dir. It also compares\n\
         with the node of `cargo xtask dist`, or with RIVVEN_NODE.\n\
-        For all six, KAFKA_LOAD names another binary of the native client.",
+        For all seven, KAFKA_LOAD names another binary of the native client.",
     passes_on: false,
     run,
 };
@@ -91,7 +93,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 16] = [
+const BENCHES: [Bench; 17] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -199,6 +201,13 @@ const BENCHES: [Bench; 16] = [
         about: "real nodes under a load lose one, gain one, and have a slow disk, the last beside Kafka",
         subject: "rivven-bench",
         target: Target::Module("healing_bench"),
+        peer: Peer::None,
+    },
+    Bench {
+        name: "mirror",
+        about: "a link from Kafka beside MirrorMaker 2: throughput, memory, lag, and the time of a promotion",
+        subject: "rivven-bench",
+        target: Target::Module("mirror_bench"),
         peer: Peer::None,
     },
     Bench {
