@@ -18,6 +18,7 @@
 //! | `checks` | the invariants that are checked during a run and at its end |
 //! | `clients` | producers, consumers, group members, transactions, an administrator and an operator |
 //! | `faults` | the fault schedule and each kind of fault |
+//! | `mirrors` | a link from a faulty source, with its operator and its checks |
 //! | `restores` | the scenario of backups and restores, with its own clients and checks |
 //! | `healing` | the scenarios in which the cluster repairs and balances itself |
 
@@ -25,6 +26,7 @@ mod checks;
 mod clients;
 mod faults;
 mod healing;
+mod mirrors;
 mod restores;
 mod shrink;
 mod state;

@@ -1,14 +1,14 @@
 //! One run of a seed: a workload with faults, then recovery without faults, then the final checks.
 
 mod options;
+mod report;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rivven_coordinator::consumer_groups::GroupId;
-use rivven_core_types::{Durability, PartitionId, Rng, RpcKind, TopicName};
+use rivven_core_types::{Durability, PartitionId, Rng, TopicName};
 use rivven_isr::Acks;
 use tokio::task::JoinSet;
 
@@ -36,14 +36,16 @@ use super::faults::operational::{OperationalFault, OperationalNemesis};
 use super::faults::plan::Plan;
 use super::faults::storage::shortages::enlarge_disks;
 use super::faults::{absences, lifecycle, storage};
+use super::mirrors::Migration;
 use super::state::context::{RECOVERY_LIMIT, RunContext, Violation};
 use super::state::history::FIRST_NON_IDEMPOTENT_ID;
-use super::state::marks::Mark;
 use super::world::cleaner::{CleanerMetrics, CompactionPlan, prompt_cleaner};
 use super::world::cluster::SimCluster;
 use super::world::distance::Distance;
 use super::world::network::Weather;
 pub use options::SwarmOptions;
+pub use report::SwarmReport;
+use report::{ENOUGH_ACKED, ENOUGH_COMMANDS, report};
 
 /// Nodes of a simulated cluster.
 const NODES: u16 = 3;
@@ -52,74 +54,8 @@ const MAX_TOPICS: u64 = 3;
 /// Members of each group.
 const MEMBERS: u64 = 3;
 
-/// The minimum activity for a run to be meaningful.
-const ENOUGH_ACKED: usize = 500;
-const ENOUGH_COMMANDS: u64 = 100;
 /// The limit on the extra time for reaching that minimum, as a multiple of the planned time.
 const MAX_OVERTIME_FACTOR: u64 = 3;
-
-/// The result of a run.
-#[derive(Debug, Clone)]
-pub struct SwarmReport {
-    /// The seed.
-    pub seed: u64,
-    /// The first broken invariant.
-    pub violation: Option<Violation>,
-    /// Simulated time in all, in milliseconds.
-    pub simulated_millis: u64,
-    /// Acknowledged records.
-    pub acked: usize,
-    /// Records that consumers have read.
-    pub read: usize,
-    /// Metadata commands applied.
-    pub metadata_commands: u64,
-    /// Changes of partition leaders.
-    pub leader_changes: u64,
-    /// Changes of ISRs.
-    pub isr_changes: u64,
-    /// Partition states with at most one replica in the ISR.
-    pub shrunk_to_one: u64,
-    /// Partition states without a leader.
-    pub leaderless: u64,
-    /// Crashes of nodes.
-    pub crashes: u64,
-    /// The step number and kind of each injected fault.
-    pub steps: Vec<(u64, String)>,
-    /// The number of calls and datagrams.
-    pub messages: u64,
-    /// Messages that were lost, stalled or duplicated.
-    pub disturbed: u64,
-    /// Milliseconds from the end of the faults until the cluster had recovered.
-    pub recovery_millis: u64,
-    /// Hash of every message, disk operation, state and line of the story: equal in equal runs.
-    pub trace: u64,
-    /// How many events the trace has.
-    pub events: u64,
-    /// The trace's hash after every 20 milliseconds.
-    pub marks: Vec<u64>,
-    /// Counts of faults, client errors and coverage marks, by name.
-    pub counters: BTreeMap<String, u64>,
-    /// The event log, if the options asked for it.
-    pub story: Vec<String>,
-}
-
-impl SwarmReport {
-    /// How many faults were injected, not counting disturbed messages.
-    pub fn faults(&self) -> u64 {
-        let faults = self
-            .counters
-            .iter()
-            .filter(|(k, _)| k.starts_with("fault: "));
-        faults.map(|(_, n)| n).sum()
-    }
-
-    /// Whether enough has happened for the run to prove something.
-    pub fn is_dense(&self) -> bool {
-        self.acked >= ENOUGH_ACKED
-            && self.metadata_commands >= ENOUGH_COMMANDS
-            && self.crashes >= ENOUGH_CRASHES
-    }
-}
 
 /// Runs `seed` on a paused clock in this thread.
 ///
@@ -235,7 +171,7 @@ async fn play(seed: u64, options: &SwarmOptions) -> SwarmReport {
     if let Some(partitions) = form(&ctx, &drawn.plan, options, compacted.as_ref()).await {
         if let Some(compacted) = compacted {
             compaction::start(&ctx, compacted, &partitions, &mut actors);
-        } else if drawn.conditions.cleans_up() && !options.transactions {
+        } else if (drawn.conditions.cleans_up() || options.mirrors) && !options.transactions {
             let cleaner = prompt_cleaner();
             actors.spawn(compaction::configure_cleaners(Arc::clone(&ctx), cleaner));
         }
@@ -284,6 +220,9 @@ async fn exercise(
     if options.queues {
         actors.spawn(super::clients::queues::run(Arc::clone(ctx)));
     }
+    let migration = options
+        .mirrors
+        .then(|| Migration::start(ctx, options.seconds, actors));
     if plan.members_change {
         actors.spawn(MembershipChanger::new(Arc::clone(ctx)).run());
     }
@@ -335,6 +274,9 @@ async fn exercise(
     }
     if options.queues {
         queues::check_at_end(ctx, partitions).await;
+    }
+    if let Some(migration) = migration {
+        migration.check_at_end(ctx).await;
     }
     if let Some(operator) = operator {
         operator.check_at_end().await;
@@ -468,7 +410,7 @@ fn start_clients(
             actors.spawn(reader.run());
         }
     }
-    if !options.compaction {
+    if options.has_usual_clients() {
         start_members(ctx, actors);
     }
     // The producers end by themselves.
@@ -560,42 +502,5 @@ async fn wait_until_equal(ctx: &RunContext) {
         .await
     {
         ctx.violate("replicas become equal", diagnose(ctx));
-    }
-}
-
-fn report(ctx: &RunContext, seed: u64, recovery_millis: u64) -> SwarmReport {
-    let (trace, events, marks) = ctx.trace().read();
-    let traffic = ctx.cluster().network.traffic();
-    let delivered = [
-        (RpcKind::RAFT_SNAPSHOT, Mark::SnapshotSent),
-        (RpcKind::LOG_CLAIMS, Mark::LogsClaimed),
-    ];
-    for (kind, mark) in delivered {
-        if ctx.cluster().network.delivered(kind) > 0 {
-            ctx.mark(mark);
-        }
-    }
-    let history = ctx.history();
-    SwarmReport {
-        seed,
-        violation: ctx.violation(),
-        simulated_millis: ctx.millis(),
-        acked: history.acked(),
-        read: history.read(),
-        metadata_commands: history.applied,
-        leader_changes: history.leader_changes,
-        isr_changes: history.isr_changes,
-        shrunk_to_one: history.shrunk_to_one,
-        leaderless: history.leaderless,
-        crashes: ctx.counter("crashes"),
-        steps: ctx.steps(),
-        messages: traffic.calls + traffic.datagrams,
-        disturbed: traffic.disturbed,
-        recovery_millis,
-        trace,
-        events,
-        marks,
-        counters: ctx.counters(),
-        story: ctx.story(),
     }
 }

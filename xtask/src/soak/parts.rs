@@ -53,7 +53,7 @@ pub(super) struct Part {
 }
 
 /// In each lane, the parts that cannot be shortened come first.
-pub(super) const PARTS: [Part; 24] = [
+pub(super) const PARTS: [Part; 25] = [
     Part {
         name: "endurance",
         about: "45 minutes of ordinary operation on real processes; fails on loss and on leaks",
@@ -214,6 +214,13 @@ pub(super) const PARTS: [Part; 24] = [
         lane: Lane::Seeds,
         minutes: 0,
         run: seeds::healing,
+    },
+    Part {
+        name: "mirrors",
+        about: "200 fresh seeds of the simulated cluster that mirrors a faulty source",
+        lane: Lane::Seeds,
+        minutes: 0,
+        run: seeds::mirrors,
     },
     Part {
         name: "boundaries",

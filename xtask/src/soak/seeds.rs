@@ -95,6 +95,15 @@ pub(super) fn healing(options: Options) -> Result<Report, Failure> {
     })
 }
 
+pub(super) fn mirrors(options: Options) -> Result<Report, Failure> {
+    let sim = Simulator::build()?;
+    let block = block(options);
+    Budget::start(options.minutes).repeat(200 / block, |round, report| {
+        let seeds = (options.seed + round * block, block);
+        play(&sim, seeds, "--secs 40 --mirrors --members", report)
+    })
+}
+
 pub(super) fn coverage(options: Options) -> Result<Report, Failure> {
     type Step = fn(&Simulator, &mut Report) -> Result<(), Failure>;
     let steps: [Step; 4] = [

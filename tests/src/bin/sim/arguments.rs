@@ -70,6 +70,9 @@ pub(crate) struct Arguments {
     /// As --transactions, while a share group reads the input and the output
     #[arg(long, conflicts_with = "compaction")]
     queues: bool,
+    /// A link copies from a faulty source, and is promoted or fails over; --marks then asks for its marks
+    #[arg(long, conflicts_with_all = ["compaction", "transactions", "queues", "restores", "healing"])]
+    mirrors: bool,
     /// The nodes, or one of them, are 80 ms of round trip apart, or 300 ms with the wan preset
     #[arg(long)]
     distance: bool,
@@ -158,6 +161,7 @@ impl Arguments {
             (self.options.compaction, " --compaction"),
             (self.options.transactions, " --transactions"),
             (self.options.queues, " --queues"),
+            (self.options.mirrors, " --mirrors"),
             (self.options.distance, " --distance"),
             (!self.options.faults, " --calm"),
         ];
@@ -186,6 +190,7 @@ impl Arguments {
             compaction: this.compaction,
             transactions: this.transactions || this.queues,
             queues: this.queues,
+            mirrors: this.mirrors,
             distance: this.distance,
             kinds: this.faults.take(),
             ..this.options

@@ -180,6 +180,7 @@ fn play(bug: PlantedBug, seed: u64, arguments: &Arguments) -> Result<Option<Stri
         return Ok(report.violation.map(|v| v.invariant.to_owned()));
     }
     let mut options = arguments.options.clone();
+    options.mirrors = bug.name.starts_with("mirror.");
     options.queues = bug.name.starts_with("share-groups.");
     if options.queues || bug.name.starts_with("transactions.") {
         (options.transactions, options.compaction) = (true, false);

@@ -72,6 +72,8 @@ impl Totals {
             &Mark::OF_COMPACTION
         } else if options.transactions {
             &Mark::OF_TRANSACTIONS
+        } else if options.mirrors {
+            &Mark::OF_MIRRORS
         } else {
             &Mark::ALL
         };

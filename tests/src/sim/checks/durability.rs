@@ -123,9 +123,23 @@ fn gather(ctx: &RunContext) -> Vec<NodeReplicas> {
         .collect();
     let mut history = ctx.history();
     for NodeReplicas { node, statuses } in &running {
+        for (id, seen) in history
+            .partitions
+            .iter_mut()
+            .filter(|(_, seen)| seen.resynced_in.is_some())
+        {
+            let last = node.coordinator.cluster_state().last_unclean_election(id);
+            if seen.resynced_in < last {
+                (seen.resynced_in, seen.committed) = (last, Offset::ZERO);
+            }
+        }
         for status in statuses {
             let seen = history.seen(status.partition);
-            seen.committed = seen.committed.max(status.high_watermark);
+            let leads_since =
+                |epoch| status.role == ReplicaRole::Leader && epoch <= status.leader_epoch;
+            if seen.resynced_in.is_none_or(leads_since) {
+                seen.committed = seen.committed.max(status.high_watermark);
+            }
             // Only such a log never removes a committed record.
             let keeps_all = !seen.sent.is_empty() && seen.compacted.is_none();
             if keeps_all && status.role != ReplicaRole::Offline {

@@ -97,12 +97,12 @@ fn node_of(running: &[Node], broker: BrokerId) -> Option<Node> {
     running.iter().find(is_it).cloned()
 }
 
-pub(super) fn pick<'a, T>(rng: &mut Rng, items: &'a [T]) -> Option<&'a T> {
+pub(crate) fn pick<'a, T>(rng: &mut Rng, items: &'a [T]) -> Option<&'a T> {
     let n = usize::try_from(rng.below(u64::try_from(items.len()).unwrap_or(0))).unwrap_or(0);
     items.get(n)
 }
 
-pub(super) async fn pause(rng: &mut Rng, up_to_millis: u64) {
+pub(crate) async fn pause(rng: &mut Rng, up_to_millis: u64) {
     tokio::time::sleep(Duration::from_millis(1 + rng.below(up_to_millis))).await;
 }
 

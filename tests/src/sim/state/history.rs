@@ -67,6 +67,8 @@ pub(crate) struct PartitionHistory {
     pub(crate) read: BTreeMap<Offset, Value>,
     /// The greatest high watermark that any node has had.
     pub(crate) committed: Offset,
+    /// Set once an operator has asked for a mirror's resync. `committed` then counts from this epoch.
+    pub(crate) resynced_in: Option<LeaderEpoch>,
     /// What was written and read, if the partition is compacted. `read` then stays empty.
     pub(crate) compacted: Option<CompactedLog>,
 }

@@ -147,6 +147,16 @@ pub enum Mark {
     TransactionExpired,
     /// A topic was deleted while it was part of an open transaction.
     EnlistedTopicDeleted,
+    /// A link was promoted during the faults.
+    Promoted,
+    /// A link failed over during the faults.
+    FailedOver,
+    /// A failover aborted a transaction of the source.
+    AbortedAtFailover,
+    /// A mirror set aside records that its source had lost.
+    DivergedCopyResynced,
+    /// A compacted mirror was copied again, because it may have missed tombstones.
+    StaleCopyResynced,
 }
 
 impl Mark {
@@ -232,6 +242,15 @@ impl Mark {
         Self::EnlistedTopicDeleted,
         Self::FollowerRead,
         Self::LogCleaned,
+    ];
+
+    /// The marks that a campaign with mirrors must hit, instead of [`Self::ALL`].
+    pub const OF_MIRRORS: [Self; 5] = [
+        Self::Promoted,
+        Self::FailedOver,
+        Self::AbortedAtFailover,
+        Self::DivergedCopyResynced,
+        Self::StaleCopyResynced,
     ];
 
     /// Its name among the counters of a run.

@@ -28,6 +28,9 @@ pub struct SwarmOptions {
     pub transactions: bool,
     /// Whether a share group also reads the input and the output. It needs `transactions`.
     pub queues: bool,
+    /// Whether a link copies from a faulty source. Such a run has no group members, and is not extended
+    /// for too little activity.
+    pub mirrors: bool,
     /// Whether the round trip exceeds the Raft heartbeat interval. Such a run is not extended for
     /// too little activity.
     pub distance: bool,
@@ -49,6 +52,7 @@ impl Default for SwarmOptions {
             compaction: false,
             transactions: false,
             queues: false,
+            mirrors: false,
             distance: false,
             kinds: None,
         }
@@ -58,7 +62,7 @@ impl Default for SwarmOptions {
 impl SwarmOptions {
     /// Whether the clients are the usual ones, which include group members and compact nothing.
     pub(super) const fn has_usual_clients(&self) -> bool {
-        !self.compaction && !self.transactions
+        !self.compaction && !self.transactions && !self.mirrors
     }
 
     pub(super) const fn has_faults(&self) -> bool {
