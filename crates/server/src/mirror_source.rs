@@ -6,6 +6,7 @@ mod connections;
 mod groups;
 mod inventory;
 mod logs;
+mod queues;
 mod routes;
 mod rules;
 

@@ -70,7 +70,7 @@ pub(super) fn plan(plan: &LinkPlan, copies_acls: bool, copies_quotas: bool) -> S
         row
     });
     let mut copied = vec![format!(
-        "{} with their configs, and the later ones that match",
+        "{} and all later ones that match, with their configs",
         counted(plan.topics.len(), "topic")
     )];
     for (names, noun, what) in [
@@ -96,7 +96,7 @@ pub(super) fn plan(plan: &LinkPlan, copies_acls: bool, copies_quotas: bool) -> S
         }
     }
     left_out.extend(plan.share_groups.first().map(|_| {
-        "acknowledgements beyond a queue's start offset: those records are delivered again"
+        "acknowledgements behind a queue's first unfinished record: those records are delivered again"
             .to_owned()
     }));
     left_out.extend(users(&plan.missing_users));

@@ -144,7 +144,8 @@ pub(super) async fn add(
             Arc::clone(&source),
         ),
     );
-    let (preview, inventory) = tokio::join!(link.preview(), source.inventory());
+    // The inventory warns of what the preview was denied.
+let (preview, inventory) = (link.preview().await, source.inventory().await);
     let (preview, mut adopted) = (preview.map_err(MirrorError::new)?, BTreeMap::new());
     if settings.is_reverse && existing.is_none() {
         adopted = adoptions(node, &*source, &preview.catalog.topics).await?;

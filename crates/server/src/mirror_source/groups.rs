@@ -14,9 +14,9 @@ use kafka_protocol::protocol::{Request as _, StrBytes};
 use rivven_cluster::mirror::{Group, GroupKind, LinkConfig, MirrorError, Offsets};
 use rivven_cluster::types::{Address, Offset};
 
-use super::configs;
 use super::connections::{Result, check};
 use super::routes::{Cluster, Routes};
+use super::{configs, queues};
 
 const GROUPS_PER_REQUEST: usize = 100;
 /// The first version of OffsetFetch for several groups, which Kafka has from 3.0 on.
@@ -254,6 +254,14 @@ impl Coordinator<'_> {
                     };
                     self.note(&group.group_id, position)?;
                 }
+            }
+            // Only the offsets of a group that has stopped need to be exact.
+            if let Some(group) = self
+                .groups
+                .get_mut(&group.group_id)
+                .filter(|group| !group.has_members)
+            {
+                queues::skip_finished(self.cluster, self.routes, self.to, group).await?;
             }
         }
         Ok(())

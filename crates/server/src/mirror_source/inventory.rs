@@ -1,6 +1,7 @@
 //! The sizes of a source's topics, and its users.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::try_join_all;
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeUserScramCredentialsRequest};
@@ -8,6 +9,7 @@ use rivven_cluster::coordinator::mirroring::{Inventory, MirrorError};
 use rivven_cluster::types::{PartitionId, TopicId};
 
 use super::connections::{Result, check};
+use super::queues;
 use super::routes::Cluster;
 
 const RIGHT: &str =
@@ -26,6 +28,9 @@ pub(super) async fn take(cluster: &Cluster) -> Inventory {
         Err(error) => inventory
             .warnings
             .push(format!("the disk space was not checked: {error}")),
+    }
+    if cluster.hides_finished_records.load(Ordering::Relaxed) {
+        inventory.warnings.push(format!("the records that a share group finished last are delivered again, unless the link's user gets {}", queues::RIGHT));
     }
     inventory
 }

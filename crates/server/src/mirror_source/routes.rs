@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -108,6 +109,8 @@ impl Routes {
 
 pub(super) struct Cluster {
     pub(super) connections: Connections,
+    /// Whether the source has refused to tell the states of a share group's records.
+    pub(super) hides_finished_records: AtomicBool,
     latest: Mutex<Option<Arc<Routes>>>,
     /// When the last refresh began, and how it ended. Callers that wait for one share the next.
     refreshed: tokio::sync::Mutex<Option<(Instant, Result<Arc<Routes>>)>>,
@@ -117,6 +120,7 @@ impl Cluster {
     pub(super) fn new(location: SourceLocation) -> Self {
         Self {
             connections: Connections::new(location),
+            hides_finished_records: AtomicBool::new(false),
             latest: Mutex::default(),
             refreshed: tokio::sync::Mutex::default(),
         }

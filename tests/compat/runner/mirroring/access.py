@@ -20,7 +20,7 @@ RIGHTS = (
 class Audited(Rivven):
     """It stores ACLs, and denies nothing."""
 
-    SETTINGS = Rivven.SETTINGS + "  access: { acls: audit }\n"
+    SETTINGS = Rivven.SETTINGS + '  access: { acls: audit, super_users: ["User:ANONYMOUS"] }\n'
 
 
 def _token() -> str:

@@ -30,7 +30,7 @@ def offsets(link: Link) -> None:
         source.create(name, 1)
         source.write(numbered(name, range(100)))
     source.delete_records(emptied, 100)
-    stops = {"half": (topic, 50), "lagging": (topic, 1), "done": (emptied, 100)}
+    stops = {"half": (topic, 50), "behind": (topic, 1), "done": (emptied, 100)}
     source.commit("half", {(topic, 0): 90})
     link.add()
     link.catch_up()

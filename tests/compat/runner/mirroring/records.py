@@ -152,11 +152,13 @@ def compaction(link: Link) -> None:
         "min.cleanable.dirty.ratio": "0.001",
         "delete.retention.ms": "5000",
     }
-    source.create(topic, 1, {"cleanup.policy": "compact"} | prompt)
+    source.create(topic, 1, {"cleanup.policy": "compact", "segment.bytes": "1048576"} | prompt)
 
     def delete(key: bytes) -> None:
         """Returns when the source has dropped the tombstone too."""
         source.write([Record(topic, key, None)])
+        # Kafka 2.8 keeps a tombstone for as long as its segment is merged with newer ones.
+        source.write(Record(topic, key + end, bytes(600_000)) for end in (b"-a", b"-b"))
 
         def is_gone() -> bool:
             source.write([Record(topic, b"clock", b"%f" % time.time())])
@@ -181,7 +183,7 @@ def compaction(link: Link) -> None:
     link.run("resync", "--yes", says="from offset 0")
     link.catch_up()
     expect_equal("the values after the resync", _values(target, topic), _values(source, topic))
-    expect("the number of keys", len(_values(target, topic)), 48)
+    expect("the number of keys", len(_values(target, topic)), 52)
     link.run("verify")
 
 
