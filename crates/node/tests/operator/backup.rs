@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use rivven_harness::kafka::KafkaClient;
 use rivven_harness::process::{ClusterOptions, Ports, ProcessCluster};
 
+use crate::admin_http::standalone_with;
 use crate::topics::{LIMIT, NODE, Topics, assert_fails, run, success};
 
 fn backup(action: &str, backup: &Path, (flag, place): (&str, &Path)) -> Output {
@@ -27,6 +28,26 @@ fn lines(prefix: &str) -> String {
     (0..30)
         .map(|key| format!("{key}:{prefix}-{key}\n"))
         .collect()
+}
+
+#[tokio::test]
+async fn a_standalone_node_serves_after_a_restore() {
+    let mut cluster = standalone_with("").await;
+    let (topics, config) = (Topics::of(&cluster), cluster.node(0).config_path());
+    topics.text("create orders -p 1");
+    topics.feed("produce orders", "before\n");
+    cluster.stop(0, LIMIT).await.unwrap();
+    let place = cluster.dir().join("backup");
+    success(backup("create", &place, ("--config", &config)));
+    fs::remove_dir_all(cluster.node(0).data_dir()).unwrap();
+    success(backup("restore", &place, ("--config", &config)));
+    cluster.spawn(0).unwrap();
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    topics.feed("produce orders", "after\n");
+    assert_eq!(
+        topics.text("consume orders --group readers --count 2"),
+        "before\nafter\n"
+    );
 }
 
 #[tokio::test]

@@ -22,7 +22,7 @@ pub(super) const fn is_placeholder(address: &Address) -> bool {
     address.port() == 0
 }
 
-/// Forms the group on the first start, and waits until this node leads it.
+/// Forms the group on the first start, and waits until this node leads it, unless its elections are held.
 pub(crate) async fn start(client: &RaftClient) -> Result<(), RaftStoreError> {
     let handle = &client.handle;
     let voters = handle.status().voters;
@@ -38,6 +38,9 @@ pub(crate) async fn start(client: &RaftClient) -> Result<(), RaftStoreError> {
             client,
             "standalone is true, but the store names several voters",
         );
+    }
+    if handle.holds_elections() {
+        return Ok(());
     }
     let leads = |status: &RaftStatus| status.state == RaftState::Leader;
     let led = handle.wait_status(DEADLINE, "the standalone node to lead", leads);

@@ -36,12 +36,16 @@ impl RaftHandle {
         self.shared.holds_elections.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn holds_elections(&self) -> bool {
+        self.shared.holds_elections.load(Ordering::Relaxed)
+    }
+
     /// Ends [`Self::hold_elections`]. If the call is cancelled, it still takes effect.
     ///
     /// # Errors
     /// [`RaftStoreError::Unavailable`] if the node has stopped or failed.
     pub async fn allow_elections(&self) -> Result<(), RaftStoreError> {
-        if self.shared.holds_elections.load(Ordering::Relaxed) {
+        if self.holds_elections() {
             self.rebuild(Vec::new()).await?;
         }
         Ok(())
