@@ -183,7 +183,14 @@ impl Copier {
                 Err(halted())
             });
             match resumed {
-                Ok(copy) => slot.copy = Some(copy),
+                Ok(mut copy) => {
+                    if let Some(offset) = copy.last_shared()
+                        && let Ok(ours) = self.ports.sink.read(id, offset, 1).await
+                    {
+                        copy.confirm_from(offset, ours.batches);
+                    }
+                    slot.copy = Some(copy);
+                }
                 Err(error) => self.fail(id, error),
             }
         }

@@ -307,7 +307,9 @@ impl Link {
 
     /// Reports the records that the source has and the sink lacks.
     async fn watch(&mut self, mirrors: &Mirrors, cut_over: &Offsets) -> Result<(), Notice> {
-        let topics = self.catalog(mirrors).await?.topics;
+        let mut topics = self.catalog(mirrors).await?.topics;
+        // Another link may copy those.
+        topics.retain(|topic| !mirrors.other_topics.contains(&topic.name));
         let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
         let copied = partitions.iter().filter(|id| cut_over.contains_key(id));
         let copies = survey(&self.ports, copied.copied().collect(), cut_over).await;

@@ -20,7 +20,7 @@ pub enum Notice {
     OtherCluster { expected: String, found: String },
     /// The sink has a topic of this name that is no mirror of it.
     #[error(
-        "{topic} is not copied, because another topic has that name in the target cluster; exclude the name, or delete that topic if nothing needs its records"
+        "{topic} is not copied, because another topic has that name in the target cluster, perhaps of another link; exclude the name, or delete that topic if nothing needs its records"
     )]
     NameTaken { topic: TopicName },
     /// The source no longer lists a mirrored topic.

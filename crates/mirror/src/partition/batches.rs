@@ -1,6 +1,6 @@
 //! Turns the bytes of a fetch into batches, and makes the gaps that keep a log contiguous.
 
-use rivven_core_types::{BatchError, Bytes, LeaderEpoch, Offset, RecordBatch};
+use rivven_core_types::{BatchError, BatchHeader, Bytes, LeaderEpoch, Offset, RecordBatch};
 
 use crate::ports::MirrorError;
 
@@ -19,6 +19,15 @@ pub(crate) struct Located {
 }
 
 impl Located {
+    /// Whether this batch proves that its log lacks `copied`. It is the first there that reaches the
+    /// last offset of `copied`. Compaction keeps a batch's offsets, and may change its attributes.
+    pub(crate) fn contradicts(&self, copied: &BatchHeader) -> bool {
+        let own = self.batch.header();
+        let has_moved = (own.base(), own.end_offset()) != (copied.base(), copied.end_offset());
+        let has_changed = own.attributes == copied.attributes && own.crc != copied.crc;
+        own.is_dense() && own.base() < copied.end_offset() && (has_moved || has_changed)
+    }
+
     /// Whether two batches differ at most in their leader epochs.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.base == other.base && self.batch.bytes()[MAGIC_AT..] == other.batch.bytes()[MAGIC_AT..]

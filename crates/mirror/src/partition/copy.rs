@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{Bytes, LeaderEpoch, Offset, PartitionId, UnixMillis};
+use rivven_core_types::{BatchHeader, Bytes, LeaderEpoch, Offset, PartitionId, UnixMillis};
 
 use super::batches::{self, Located};
 use super::checkpoint::{Checkpoint, Halt, MAX_EPOCHS, Sighting};
@@ -44,6 +44,8 @@ pub(crate) struct PartitionCopy {
     /// The oldest sighting that the copy has not reached yet.
     goal: Option<Sighting>,
     complete_as_of: Option<UnixMillis>,
+    /// The copy's last batch and an offset in it, until a fetch has returned the source's batch there.
+    unconfirmed: Option<(Offset, BatchHeader)>,
 }
 
 impl PartitionCopy {
@@ -58,7 +60,26 @@ impl PartitionCopy {
             end: log.end,
             goal: None,
             complete_as_of: None,
+            unconfirmed: None,
         }
+    }
+
+    /// The last copied offset, if both sides still have it.
+    pub(crate) fn last_shared(&self) -> Option<Offset> {
+        let first = self.start.max(self.source_start).max(self.checkpoint.floor);
+        Offset::new(self.end.get() - 1)
+            .ok()
+            .filter(|last| first <= *last)
+    }
+
+    /// Lets the next fetch begin at [`Self::last_shared`], where the copy has `ours`. A source that was
+    /// put back from a snapshot uses its leader epochs again, so only its bytes reveal that.
+    pub(crate) fn confirm_from(&mut self, offset: Offset, ours: Bytes) {
+        let ours = batches::split(ours, offset).unwrap_or_default();
+        self.unconfirmed = ours
+            .first()
+            .map(|last| (offset, *last.batch.header()))
+            .filter(|(_, last)| last.is_dense());
     }
 
     pub(crate) const fn complete_as_of(&self) -> Option<UnixMillis> {
@@ -82,7 +103,9 @@ impl PartitionCopy {
         Fetch {
             partition,
             leader_epoch: self.leader_epoch,
-            offset: self.wanted(),
+            offset: self
+                .unconfirmed
+                .map_or_else(|| self.wanted(), |(offset, _)| offset),
         }
     }
 
@@ -94,6 +117,15 @@ impl PartitionCopy {
         retention: Duration,
     ) -> Result<Step, MirrorError> {
         let (stored, wanted) = (self.checkpoint.clone(), self.wanted());
+        if let Some((offset, ours)) = self.unconfirmed {
+            match batches::split(fetched.batches.clone(), offset)?.first() {
+                Some(theirs) if theirs.contradicts(&ours) => {
+                    return self.halt(Halt::Diverged(Offset::ZERO), stored);
+                }
+                Some(_) => self.unconfirmed = None,
+                None => return Ok(Step::default()),
+            }
+        }
         let batches = batches::split(fetched.batches, wanted)?;
         if batches.iter().any(|batch| batch.end > fetched.end) {
             // The checksum does not cover a batch's offset.
@@ -117,14 +149,7 @@ impl PartitionCopy {
         }
         let is_late = !is_within(self.fresh, timing.answered, retention);
         if let Some(halt) = self.objection(&batches, is_late) {
-            self.checkpoint = Checkpoint {
-                halt: Some(halt),
-                ..stored
-            };
-            return Ok(Step {
-                checkpoint: Some(self.checkpoint.encode()?),
-                append: None,
-            });
+            return self.halt(halt, stored);
         }
         let append = self.extend(batches, fetched.start)?;
         self.checkpoint.is_resyncing &= self.complete_as_of.is_none();
@@ -142,14 +167,25 @@ impl PartitionCopy {
         Ok(Step { checkpoint, append })
     }
 
+    fn halt(&mut self, halt: Halt, stored: Checkpoint) -> Result<Step, MirrorError> {
+        self.checkpoint = Checkpoint {
+            halt: Some(halt),
+            ..stored
+        };
+        Ok(Step {
+            checkpoint: Some(self.checkpoint.encode()?),
+            append: None,
+        })
+    }
+
     /// Continues at `first` if the source has deleted the offsets between the copy and its `start`.
     fn skip_to(&mut self, first: Offset, start: Offset) {
         let position = self.position();
+        // Only a copy that has never fetched has no such time.
+        if position < start && self.checkpoint.fresh.is_some() {
+            self.checkpoint.overtaken = Some(position..start);
+        }
         if position < first {
-            // Only a copy that has never fetched has no such time.
-            if self.checkpoint.fresh.is_some() {
-                self.checkpoint.overtaken = Some(position..start);
-            }
             self.checkpoint.floor = first;
             self.checkpoint.epochs.clear();
             self.checkpoint.note_epoch(self.leader_epoch, first);

@@ -42,8 +42,8 @@ pub trait Sink: Send + Sync {
     /// fails may leave its first batches in the log.
     fn append(&self, appends: BTreeMap<PartitionId, Append>) -> BoxFuture<'_, Answers<()>>;
 
-    /// Reads committed batches as [`crate::Source::fetch`] does. Only [`crate::verify`] and a reversed
-    /// link call it.
+    /// Reads committed batches as [`crate::Source::fetch`] does. [`crate::verify`] and a reversed link
+    /// need it. Without it, a copier detects a loss at the source only by leader epochs.
     fn read(
         &self,
         _partition: PartitionId,

@@ -50,6 +50,41 @@ fn the_start_follows_an_idle_source_and_a_lost_range_is_reported() {
 }
 
 #[test]
+fn a_lost_range_inside_one_batch_is_reported() {
+    let w = World::new();
+    w.start().settle();
+    w.write(INPUT, records(10, "a"));
+    w.source.delete_records(INPUT, at(5)).unwrap();
+    let (topic, offsets) = (name("input"), at(0)..at(5));
+    assert_eq!(
+        w.start().settle(),
+        [Notice::Overtaken {
+            topic,
+            partition: 0,
+            offsets
+        }]
+    );
+}
+
+#[test]
+fn a_source_from_a_snapshot_stops_the_copy_although_its_epochs_agree() {
+    for sizes in [&[4][..], &[4, 2], &[2, 2, 2]] {
+        let w = World::new();
+        w.write(INPUT, records(4, "lost"));
+        w.start().settle();
+        let w = World {
+            sink: w.sink,
+            ..World::new()
+        };
+        for size in sizes {
+            w.write(INPUT, records(*size, "new"));
+        }
+        assert_eq!(w.start().settle(), [diverged()]);
+        assert_eq!(w.log(INPUT).end, at(4));
+    }
+}
+
+#[test]
 fn a_source_that_loses_records_never_destroys_the_copy() {
     let w = World::new();
     w.write(INPUT, records(5, "kept"));
