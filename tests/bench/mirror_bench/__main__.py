@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kafka_bench import machine
-from kafka_bench.brokers import KafkaBrokers
 from kafka_bench.command import claim, exit_on_signals, program, some_of
 from runner.mirroring.link import Side
 from runner.processes import Failure
@@ -27,7 +26,8 @@ def lines(options: argparse.Namespace, stack: contextlib.ExitStack) -> Iterator[
     folder = options.dir.resolve()
     claim(folder, stack)
     stage = Stage(stack, folder, program("RIVVEN_NODE"))
-    kafka = stage.start(KafkaBrokers(folder / "kafka"))
+    # These brokers have no optimising compiler, which would take half of a small machine.
+    kafka = stage.kafka
     kafka.warm_up()
     source, mirror = Side(kafka), Mirror(stage, kafka)
     copiers = [mirror, MirrorMaker(stage, kafka)]

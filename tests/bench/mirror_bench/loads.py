@@ -124,7 +124,10 @@ def lag(source: Side, copier: Copier, seconds: int) -> Iterator[Line]:
     source.write(Record(topic, None, b"", partition=p) for p in range(PARTITIONS))
     copy = copier.start(topic, "none")
     copier.target.until("the copy runs", lambda: _count(copier.target, copy) == PARTITIONS)
-    producer = Producer({"bootstrap.servers": source.cluster.bootstrap})
+    # By default, librdkafka queues small requests at a busy broker instead of filling its batches.
+    producer = Producer(
+        {"bootstrap.servers": source.cluster.bootstrap, "max.in.flight": 2, "linger.ms": 10}
+    )
     settings = {
         "bootstrap.servers": copier.brokers.bootstrap,
         "group.id": topic,
