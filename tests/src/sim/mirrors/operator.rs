@@ -42,7 +42,10 @@ impl Operator {
     }
 
     pub(super) async fn run(mut self, seconds: u64) -> Option<Ending> {
-        let ends_at = self.ctx.millis() + seconds * (400 + self.rng.below(600));
+        let is_failover = self.rng.below(2) == 0;
+        // A promotion needs a quiet moment, so it begins earlier.
+        let thousandths = (200 + self.rng.below(300)) << u8::from(is_failover);
+        let ends_at = self.ctx.millis() + seconds * thousandths;
         let settings = || LinkSettings::new(SourceLocation::Addresses("upstream:9092".to_owned()));
         while Log::ALL.iter().any(|log| self.local(*log).is_none()) {
             self.call("add", |links| links.add(LINK, settings())).await;
@@ -50,7 +53,6 @@ impl Operator {
         while self.ctx.millis() < ends_at {
             self.look_after().await;
         }
-        let is_failover = self.rng.below(2) == 0;
         if is_failover {
             while self
                 .call("failover", |links| links.fail_over(LINK))
