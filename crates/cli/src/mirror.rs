@@ -221,14 +221,15 @@ fn verify(link: &Link, console: Console) -> Result<(), Failure> {
 
 fn promote(link: &Link, timeout: Duration, console: Console) -> Result<(), Failure> {
     let (began, name) = (Instant::now(), &link.name);
-    if link.status()?.state == LinkState::FailedOver {
+    let before = link.status()?;
+    if before.state == LinkState::FailedOver {
         return Err(Failure::Failed(format!(
             "the link {name} has failed over already"
         )));
     }
     loop {
         let failure = match link.client.post(&link.path("/promote", &[])) {
-            Ok(_) => return ended(link, console),
+            Ok(_) => return ended(link, before.notes, console),
             Err(AdminError::Refused {
                 status: StatusCode::PRECONDITION_FAILED,
                 text,
@@ -252,8 +253,11 @@ fn promote(link: &Link, timeout: Duration, console: Console) -> Result<(), Failu
     }
 }
 
-fn ended(link: &Link, console: Console) -> Result<(), Failure> {
-    let status = patiently(|| link.status())?;
+/// `notes` say what the link left out while it ran.
+fn ended(link: &Link, mut notes: Vec<String>, console: Console) -> Result<(), Failure> {
+    let mut status = patiently(|| link.status())?;
+    notes.retain(|note| !status.notes.contains(note));
+    status.notes.extend(notes);
     console.print(&status, || {
         format!(
             "{}\nIts topics take writes. Start the clients against this cluster.\n",
@@ -274,7 +278,7 @@ fn fail_over(link: &Link, confirm: Confirm, console: Console) -> Result<(), Fail
         )?;
         link.post::<Value>("/failover", &[])?;
     }
-    ended(link, console)
+    ended(link, status.notes, console)
 }
 
 fn resync(

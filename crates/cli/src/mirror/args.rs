@@ -20,7 +20,15 @@ use crate::failure::Failure;
 #[command(after_help = "Examples:
   rivven-node mirror add old --from kafka-1:9092
   rivven-node mirror status old
-  rivven-node mirror promote old")]
+  rivven-node mirror verify old
+  rivven-node mirror promote old
+  rivven-node mirror remove old
+  rivven-node mirror change primary --max-rate 50MiB
+  rivven-node mirror pause primary
+  rivven-node mirror resume primary
+  rivven-node mirror resync primary --topic orders
+  rivven-node mirror failover primary
+  rivven-node mirror reverse standby --from standby-1:9092")]
 pub(crate) struct MirrorArgs {
     #[command(subcommand)]
     pub(super) action: Action,

@@ -197,7 +197,14 @@ pub(super) fn status(link: &LinkStatus) -> String {
             .as_ref()
             .filter(|_| link.state != LinkState::CaughtUp);
         let waits = waits.map_or_else(String::new, |partition| {
-            format!("; newer ones wait for {partition}")
+            format!(
+                "; newer ones wait for {}{partition}",
+                if link.open_transactions.contains(partition) {
+                    "a transaction in "
+                } else {
+                    ""
+                }
+            )
         });
         text += &format!("Groups:  {}, {age}{waits}\n", link.group_count);
     }
@@ -254,7 +261,7 @@ pub(super) fn loss(link: &LinkStatus) -> String {
         },
         match link.offsets_age_seconds {
             Some(age) => format!("Groups resume where they were {} ago, and may read records again.", time(age + 1)),
-            None => "Groups resume from the last offsets that were copied, if any, and may read records again.".to_owned(),
+            None => "Groups resume from the last offsets that were copied. One without offsets starts where its auto.offset.reset says.".to_owned(),
         },
         "A transaction that was in flight may survive in only some of its partitions.".to_owned(),
     ];
@@ -300,5 +307,9 @@ pub(super) fn verification(found: &Verification) -> String {
             found.missing_records
         );
     }
-    text + &section("Differences", &found.differences)
+    text += &section("Differences", &found.differences);
+    if !found.differences.is_empty() {
+        text += "\nUntil the link ends, `mirror resync` repairs a stopped partition. To copy any other topic again, delete it in this cluster.\n";
+    }
+    text
 }

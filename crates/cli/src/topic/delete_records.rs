@@ -316,7 +316,9 @@ fn send<'a>(client: &mut Client, route: &Route, mut cuts: Vec<&'a mut Cut>) -> V
 
 fn explain(client: &Client, route: &Route, code: i16) -> String {
     match ResponseError::try_from_code(code) {
-        Some(ResponseError::PolicyViolation) => ONLY_COMPACTED.to_owned(),
+        Some(ResponseError::PolicyViolation) => {
+            format!("either it is a read-only mirror, or {ONLY_COMPACTED}")
+        }
         Some(ResponseError::RequestTimedOut) => "the leader may have deleted the records, but a \
             replica that could be elected has not; it follows when it is back"
             .to_owned(),

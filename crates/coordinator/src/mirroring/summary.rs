@@ -245,8 +245,25 @@ fn build(
             .collect(),
         topics,
     };
+    status
+        .notes
+        .extend(deselected(&state, link, &status.settings));
     status.state = state_of(link, &status);
     status
+}
+
+/// A note on the mirror topics that the link no longer selects.
+fn deselected(state: &ClusterState, link: &MirrorLink, settings: &LinkSettings) -> Option<String> {
+    let config = settings.config();
+    let topics = state
+        .mirrors()
+        .topics_of(link.id)
+        .filter_map(|(id, _)| state.topic_by_id(&id));
+    let names = topics
+        .map(|topic| topic.name.as_str())
+        .filter(|name| !config.selects(name));
+    let names = Vec::from_iter(names.take(MAX_NAMES)).join(", ");
+    (!names.is_empty()).then(|| format!("these copies and their groups' offsets are out of date, because the link no longer selects them: {names}"))
 }
 
 /// Adds a leader's errors, unless the source no longer has the topic, which is a notice already.

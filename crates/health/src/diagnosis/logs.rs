@@ -78,7 +78,7 @@ pub(super) fn notices(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let truncated = notice(
         facts,
         (Cause::RecordsTruncated, |logs| &logs.truncated),
-        "An unclean election has removed records. A copy is on",
+        "An unclean election or a mirror link has removed records. A copy is on",
         "`rivven-node log dump` prints them. The copy is deleted after 7 days, or when the disk is \
          full.",
     );

@@ -172,7 +172,7 @@ causes! {
          delete the directory.",
         "Never move such a directory back into `logs`, because the cluster has gone on without it.",
     ], see "operate/troubleshooting.md#reading-kept-records";
-    /// A notice: a node keeps a copy of committed records that an unclean election has removed.
+    /// A notice: a node keeps a copy of committed records that an unclean election, `mirror resync` or `mirror reverse` has removed.
     ///
     /// The copy is in `logs/truncated` in the data directory. The node deletes it after 7 days, when the topic is
     /// deleted, or when the disk is full.

@@ -39,6 +39,15 @@ async fn a_topic_and_its_group_move_to_another_cluster_and_back() {
     )
     .await;
     assert_fails(&produce(&new, "early\n"), 1, "mirror");
+    assert_fails(
+        &on(
+            &new,
+            "topic delete-records orders --before-offset 1 --yes",
+            "",
+        ),
+        1,
+        "mirror",
+    );
     new.kill(0).unwrap();
     success(produce(&old, "d\n"));
     new.spawn(0).unwrap();

@@ -170,9 +170,9 @@ pub(super) fn check(code: i16, right: impl std::fmt::Display) -> Result<()> {
         Some(_) if is_denial(code) => MirrorError::new(format!(
             "the source denies it; the link's user needs {right}"
         )),
-        Some(ResponseError::SecurityDisabled) => {
-            MirrorError::new("the source has no authorizer, so it has no ACLs to copy")
-        }
+        Some(ResponseError::SecurityDisabled) => MirrorError::new(
+            "the source has no authorizer, so it has no ACLs to copy; turn --acls off",
+        ),
         Some(_) => MirrorError::new(format!("the source answers {}", reason(code, None))),
     })
 }

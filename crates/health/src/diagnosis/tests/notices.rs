@@ -73,7 +73,7 @@ fn kept_records_are_notices_and_a_conflict_is_critical() {
     scene.report(3).logs.truncated = Some("b-0 in /z".to_owned());
     let expected = [
         "Logs that the metadata does not account for were set aside on node-2: a-0 in /x.",
-        "An unclean election has removed records. A copy is on node-2 and node-3: on \
+        "An unclean election or a mirror link has removed records. A copy is on node-2 and node-3: on \
          node-2, b-0 in /y.",
     ];
     assert_eq!(messages(&scene), expected);
