@@ -149,7 +149,7 @@ def compaction(link: Link) -> None:
     source, target, topic = link.source, link.target, link.name
     prompt = {
         "segment.ms": "1000",
-        "min.cleanable.dirty.ratio": "0.001",
+        "min.cleanable.dirty.ratio": "0.00001",
         "delete.retention.ms": "5000",
     }
     source.create(topic, 1, {"cleanup.policy": "compact", "segment.bytes": "1048576"} | prompt)
