@@ -6,14 +6,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{
-    Clock, FencedState, LogIndex, MonoTime, NodeName, PeerIdentity, PeerRpc, RaftNodeId, Reply,
-    RpcError, RpcKind,
+    Clock, FencedState, LogIndex, MonoTime, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError,
+    RpcKind,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
 use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
 
 use super::turns::{CHANGE_DEADLINE, Turns};
 use crate::context::NodeContext;
+use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::messages::{
     self, JoinReply, JoinRequest, MemberInfo, RemoveReply, RemoveRequest, RemoveTarget,
@@ -45,7 +46,7 @@ pub(crate) struct Members {
     rafts: RaftGroups,
     state: StateWatch,
     proposer: MetadataProposer,
-    rpc: Arc<dyn PeerRpc>,
+    rpc: Arc<dyn ClusterNetwork>,
     clock: Arc<dyn Clock>,
     /// The time at which each Raft member was first seen without a broker session.
     away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
@@ -77,7 +78,7 @@ impl Members {
             rafts: context.rafts.clone(),
             state: context.state.clone(),
             proposer: context.proposer.clone(),
-            rpc: context.rpc(),
+            rpc: Arc::clone(&context.network.rpc),
             clock: Arc::clone(&context.ports.clock),
             away_since: Mutex::default(),
             turns: Turns::default(),
@@ -255,10 +256,17 @@ impl Members {
         let learner = Member {
             raft_id: node.raft_id,
             name: node.name.clone(),
-            address: node.address,
+            address: node.address.clone(),
         };
         match self.turns.add(&self.raft, learner).await {
-            Ok(false) => JoinReply::Accepted,
+            Ok(false) => {
+                // It may have moved since it was admitted. It cannot register its new address until
+                // it has received the log.
+                if !matches!(known(&state, &node), NameRecord::Same(_)) {
+                    self.rpc.add_peer(node.name, node.address);
+                }
+                JoinReply::Accepted
+            }
             Ok(true) => {
                 tracing::info!(node = %node.name, raft_id = %node.raft_id, "joins as a learner");
                 JoinReply::Accepted
