@@ -1,10 +1,11 @@
 //! What a leader owes the metadata: it truncates its log after a resync, and reports its cut-over offset
 //! after a promotion.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{LogIndex, PartitionId, limits};
+use rivven_core_types::{LeaderEpoch, LogIndex, PartitionId, limits};
 use rivven_isr::{ReplicationError, ReplicationManager};
 use rivven_metadata::{ClusterState, LinkAction};
 
@@ -16,15 +17,24 @@ use crate::node::ClusterCoordinator;
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+/// The leader epoch in which this node has last made sure of each partition's cut-over.
+type Reported = BTreeMap<PartitionId, LeaderEpoch>;
+
 /// Runs until the node stops.
 pub(super) async fn run(node: ClusterCoordinator) {
     let (mut states, mut pause) = (node.watch_cluster_state(), MIN_PAUSE);
+    let mut reported = Reported::new();
     loop {
         let state = std::sync::Arc::clone(&states.borrow_and_update());
+        reported.retain(|id, epoch| {
+            state
+                .partition(id)
+                .is_some_and(|p| p.leader_epoch == *epoch)
+        });
         let mut is_done = true;
         for link in Vec::from_iter(state.mirrors().links().map(|link| link.id)) {
             is_done &= match node.replicas().manager() {
-                Some(logs) => follow_up(&node, logs, &state, link).await,
+                Some(logs) => follow_up(&node, logs, &state, link, &mut reported).await,
                 None => false,
             };
         }
@@ -47,6 +57,7 @@ async fn follow_up(
     logs: &ReplicationManager,
     state: &ClusterState,
     link: LogIndex,
+    reported: &mut Reported,
 ) -> bool {
     let (mirrors, mut rewinds, mut promoted) = (state.mirrors(), Vec::new(), Vec::new());
     for (id, record) in mirrors
@@ -56,7 +67,7 @@ async fn follow_up(
         if record.rewind_to.is_some() && leads(node, state, id) {
             rewinds.push(id);
         } else if record.promoted_in.is_some()
-            && record.cut_over.is_none()
+            && !reported.contains_key(&id)
             && leads(node, state, id)
         {
             promoted.push(id);
@@ -64,20 +75,47 @@ async fn follow_up(
     }
     let mut is_done = true;
     for part in promoted.chunks(limits::MAX_PARTITIONS_PER_REQUEST) {
-        let end = |id| async move { Some((id, logs.mirror_log(id).await.ok()?.cut_over?)) };
-        let ends: Vec<_> = stream::iter(part.to_vec())
-            .map(end)
-            .buffer_unordered(CONCURRENT_CALLS)
-            .collect()
-            .await;
-        let ends: Vec<_> = ends.into_iter().flatten().collect();
-        is_done &= ends.len() == part.len();
-        is_done &= ends.is_empty() || act(node, link, LinkAction::CutOver(ends)).await.is_ok();
+        is_done &= report(node, logs, state, link, part, reported).await;
     }
     for id in rewinds {
         is_done &= rewind(node, logs, state, link, id).await.is_some();
     }
     is_done
+}
+
+/// Returns whether the metadata has the cut-over of each of these partitions.
+async fn report(
+    node: &ClusterCoordinator,
+    logs: &ReplicationManager,
+    state: &ClusterState,
+    link: LogIndex,
+    partitions: &[PartitionId],
+    reported: &mut Reported,
+) -> bool {
+    let describe = |id| async move { (id, logs.mirror_log(id).await) };
+    let mut described = stream::iter(partitions.to_vec())
+        .map(describe)
+        .buffer_unordered(CONCURRENT_CALLS);
+    let (mut ends, mut epochs) = (Vec::new(), Reported::new());
+    while let Some((id, log)) = described.next().await {
+        if let Ok(log) = log
+            && let Some(end) = log.cut_over
+            && state
+                .partition(&id)
+                .is_some_and(|p| p.leader_epoch == log.leader_epoch)
+        {
+            let stored = state.mirrors().partition(id).and_then(|p| p.cut_over);
+            // A log whose copied records are deleted gives its start instead of their end.
+            let is_news = stored.is_none_or(|stored| stored.max(log.start) < end);
+            ends.extend(is_news.then_some((id, end)));
+            epochs.insert(id, log.leader_epoch);
+        }
+    }
+    if !ends.is_empty() && act(node, link, LinkAction::CutOver(ends)).await.is_err() {
+        return false;
+    }
+    reported.extend(&epochs);
+    epochs.len() == partitions.len()
 }
 
 async fn rewind(

@@ -148,7 +148,7 @@ fn act(
             for (id, end) in ends {
                 if has_topic(state, &link, id.topic) {
                     change(state, id, |record| {
-                        record.cut_over = record.cut_over.or(Some(end))
+                        record.cut_over = record.cut_over.max(Some(end))
                     });
                 }
             }

@@ -109,6 +109,7 @@ pub enum LinkAction {
         /// Whether records of the source may be missing.
         is_failover: bool,
     },
-    /// Leaders report where the copied records of promoted partitions end.
+    /// Leaders report where the copied records of promoted partitions end. The highest report counts,
+    /// because a replica with further copies may become the leader before the first local write.
     CutOver(Vec<(PartitionId, Offset)>),
 }

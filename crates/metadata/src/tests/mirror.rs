@@ -170,13 +170,20 @@ fn a_promotion_is_final_and_outlives_its_link() {
     let before = record(&c).clone();
     (1..=7).for_each(|number| drop(c.refused(&step(&c, number))));
     c.ok(&act(&c, PROMOTE));
-    c.ok(&act(&c, LinkAction::CutOver(vec![(MIRROR, at(99))])));
+    c.ok(&act(&c, LinkAction::CutOver(vec![(MIRROR, at(7))])));
     run_steps(&mut c, 12..13);
     assert_eq!(*record(&c), before);
     assert_eq!(
         c.state().mirrors().origin(MIRROR.topic),
         Some(format!("{} 9 8 -1", "01".repeat(16)))
     );
+}
+
+#[test]
+fn a_leader_with_further_copies_raises_the_cut_over() {
+    let mut c = after(11);
+    c.ok(&act(&c, LinkAction::CutOver(vec![(MIRROR, at(10))])));
+    assert_eq!(record(&c).cut_over, Some(at(10)));
 }
 
 #[test]
