@@ -5,7 +5,6 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::protocol::Request;
 use rivven_cluster::coordinator::mirroring::{MirrorError, SourceLocation};
 use rivven_cluster::types::{Address, BoxFuture, Unpoisoned};
@@ -83,14 +82,6 @@ impl Connections {
         let (connection, version) = self.take(to, key, versions).await?;
         self.put_back(to, connection);
         Ok(version)
-    }
-
-    /// Whether the broker takes this version of the request with this key.
-    pub(super) async fn supports(&self, to: &Address, key: i16, version: i16) -> Result<bool> {
-        let (connection, _) = self.take(to, ApiVersionsRequest::KEY, 0..=i16::MAX).await?;
-        let is_supported = connection.version(key, version..=version).is_ok();
-        self.put_back(to, connection);
-        Ok(is_supported)
     }
 
     fn take<'a>(

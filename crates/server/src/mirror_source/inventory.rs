@@ -30,7 +30,7 @@ pub(super) async fn take(cluster: &Cluster) -> Inventory {
             .push(format!("the disk space was not checked: {error}")),
     }
     if cluster.hides_finished_records.load(Ordering::Relaxed) {
-        inventory.warnings.push(format!("the records that a share group finished last are delivered again, unless the link's user gets {}", queues::RIGHT));
+        inventory.warnings.push(format!("if the source is Kafka, the records that a share group finished last are delivered again, unless the link's user gets {}", queues::RIGHT));
     }
     inventory
 }

@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::read_share_group_state_request::{PartitionData, ReadStateData};
 use kafka_protocol::messages::read_share_group_state_response::PartitionResult;
 use kafka_protocol::messages::{FindCoordinatorRequest, ReadShareGroupStateRequest};
-use kafka_protocol::protocol::{Request as _, StrBytes};
+use kafka_protocol::protocol::StrBytes;
 use rivven_cluster::mirror::{Group, MirrorError};
 use rivven_cluster::types::{Address, Offset, PartitionId, TopicId};
 use rivven_kafka_client::is_denial;
@@ -34,11 +35,7 @@ pub(super) async fn skip_finished(
     group: &mut Group,
 ) -> Result<()> {
     let connections = &cluster.connections;
-    if group.offsets.is_empty()
-        || !connections
-            .supports(to, ReadShareGroupStateRequest::KEY, 0)
-            .await?
-    {
+    if group.offsets.is_empty() {
         return Ok(());
     }
     let key = |id: &PartitionId| {
@@ -92,6 +89,10 @@ pub(super) async fn skip_finished(
             .with_topics(topics.into_iter().filter_map(topic).collect());
         for topic in connections.call(to, 0..=0, request).await?.results {
             for state in topic.partitions {
+                // A cluster of ours has no share coordinator, and its start offsets are exact.
+                if state.error_code == ResponseError::UnsupportedVersion.code() {
+                    return Ok(());
+                }
                 check(state.error_code, RIGHT)?;
                 let id = PartitionId::new(
                     TopicId::from_bytes(*topic.topic_id.as_bytes()),
