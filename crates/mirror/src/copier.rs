@@ -8,6 +8,7 @@ use rivven_core_types::{MonoTime, Offset, PartitionId, UnixMillis};
 
 use crate::partition::checkpoint::Halt;
 use crate::partition::copy::{PartitionCopy, Step, Timing};
+use crate::ports::sink::unreadable;
 use crate::ports::source::Fetch;
 use crate::ports::values::Topic;
 use crate::ports::{MirrorError, Offsets, Ports, answer};
@@ -183,14 +184,10 @@ impl Copier {
                 Err(halted())
             });
             match resumed {
-                Ok(mut copy) => {
-                    if let Some(offset) = copy.last_shared()
-                        && let Ok(ours) = self.ports.sink.read(id, offset, 1).await
-                    {
-                        copy.confirm_from(offset, ours.batches);
-                    }
-                    slot.copy = Some(copy);
-                }
+                Ok(copy) => match with_last_batch(&self.ports, id, copy).await {
+                    Ok(copy) => slot.copy = Some(copy),
+                    Err(error) => self.fail(id, error),
+                },
                 Err(error) => self.fail(id, error),
             }
         }
@@ -311,6 +308,28 @@ impl Copier {
         slot.retry_at = self.ports.clock.now() + slot.wait;
         slot.progress.error = Some(error);
     }
+}
+
+/// Gives a copy its last batch, to compare with the source's. The epochs may not describe that batch:
+/// a sink can lose an uncommitted append, store a later checkpoint, and then elect a replica that has it.
+async fn with_last_batch(
+    ports: &Ports,
+    id: PartitionId,
+    mut copy: PartitionCopy,
+) -> Result<PartitionCopy, MirrorError> {
+    if let Some(offset) = copy.last_shared() {
+        match ports.sink.read(id, offset, 1).await {
+            Ok(ours) if ours.batches.is_empty() => {
+                return Err(MirrorError::new(
+                    "its last records are not yet on enough replicas",
+                ));
+            }
+            Ok(ours) => copy.confirm_from(offset, ours.batches),
+            Err(error) if error == unreadable() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(copy)
 }
 
 fn halted() -> MirrorError {

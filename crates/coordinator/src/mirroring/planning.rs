@@ -145,7 +145,7 @@ pub(super) async fn add(
         ),
     );
     // The inventory warns of what the preview was denied.
-let (preview, inventory) = (link.preview().await, source.inventory().await);
+    let (preview, inventory) = (link.preview().await, source.inventory().await);
     let (preview, mut adopted) = (preview.map_err(MirrorError::new)?, BTreeMap::new());
     if settings.is_reverse && existing.is_none() {
         adopted = adoptions(node, &*source, &preview.catalog.topics).await?;

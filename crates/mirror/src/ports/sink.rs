@@ -50,7 +50,7 @@ pub trait Sink: Send + Sync {
         _offset: Offset,
         _max_bytes: usize,
     ) -> BoxFuture<'_, Result<Fetched, MirrorError>> {
-        Box::pin(async { Err(MirrorError::new("this sink cannot be read")) })
+        Box::pin(async { Err(unreadable()) })
     }
 
     /// Makes a log end at `end`, which is 0 or the end of one of its batches or lies in a gap. With 0,
@@ -135,4 +135,9 @@ pub struct Append {
     pub batches: Vec<RecordBatch>,
     /// After the append, the log start offset rises to this one. It may lie inside a batch.
     pub start: Offset,
+}
+
+/// The error of a sink that does not implement [`Sink::read`].
+pub(crate) fn unreadable() -> MirrorError {
+    MirrorError::new("this sink cannot be read")
 }

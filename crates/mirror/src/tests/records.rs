@@ -85,6 +85,24 @@ fn a_source_from_a_snapshot_stops_the_copy_although_its_epochs_agree() {
 }
 
 #[test]
+fn a_failed_read_does_not_skip_the_comparison_of_the_last_batch() {
+    for seed in 0..20 {
+        let w = World::new();
+        w.write(INPUT, records(4, "lost"));
+        w.start().settle();
+        let w = World {
+            sink: w.sink,
+            ..World::new()
+        };
+        w.write(INPUT, records(4, "new"));
+        w.write(INPUT, records(4, "new"));
+        w.sink.fail(20, seed);
+        w.start().settle();
+        assert_eq!(w.log(INPUT).end, at(4), "{seed}");
+    }
+}
+
+#[test]
 fn a_source_that_loses_records_never_destroys_the_copy() {
     let w = World::new();
     w.write(INPUT, records(5, "kept"));
