@@ -31,6 +31,14 @@ pub struct MirrorRole {
     pub rewind_to: Option<Offset>,
 }
 
+/// Whether a partition is a mirror or was one, and whether its leader must truncate first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MirrorPhase {
+    Never,
+    Serving,
+    Rewinding,
+}
+
 /// The log of a mirror's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -58,21 +66,17 @@ pub(crate) struct CopyIn<'a> {
 
 impl PartitionReplica {
     pub(crate) fn is_mirror(&self) -> bool {
-        self.mirror.is_some() && self.promoted_in().is_none()
+        self.mirror != MirrorPhase::Never && self.promoted_in().is_none()
     }
 
     pub(super) fn promoted_in(&self) -> Option<LeaderEpoch> {
-        self.mirror.as_ref()?.promoted_in
-    }
-
-    pub(super) fn rewind_to(&self) -> Option<Offset> {
-        self.mirror.as_ref()?.rewind_to
+        (self.promotion_epoch.get() > 0).then_some(self.promotion_epoch)
     }
 
     /// Whether the producer table has the ids of another cluster.
     pub(crate) fn has_copied_producers(&self) -> bool {
         let is_cleared = |epoch| self.producers.is_cleared_for(epoch);
-        self.mirror.is_some() && !self.promoted_in().is_some_and(is_cleared)
+        self.mirror != MirrorPhase::Never && !self.promoted_in().is_some_and(is_cleared)
     }
 
     /// Call it before [`Self::apply`], with metadata that is at least as new as that partition state.
@@ -83,7 +87,16 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) {
         let before = self.promoted_in();
-        self.mirror = role.map(Box::new);
+        self.mirror = match role {
+            None => MirrorPhase::Never,
+            Some(MirrorRole {
+                rewind_to: None, ..
+            }) => MirrorPhase::Serving,
+            Some(_) => MirrorPhase::Rewinding,
+        };
+        self.promotion_epoch = role
+            .and_then(|role| role.promoted_in)
+            .unwrap_or(LeaderEpoch::new(0));
         // The table of a log that was just opened mixes the producers of both clusters.
         let is_mixed = self.promoted_in() > before
             && log.last_epoch() >= self.promoted_in()
@@ -240,14 +253,16 @@ impl PartitionReplica {
     pub(crate) fn rewind_target(
         &self,
         epoch: LeaderEpoch,
+        role: Option<MirrorRole>,
         log: &dyn ReplicaLog,
     ) -> Result<Offset, ReplicationError> {
         self.check_epoch(Some(epoch))?;
         let waits = self.state.leader == Some(self.me)
             && matches!(self.role, Role::Idle)
+            && self.mirror == MirrorPhase::Rewinding
             && !self.is_delayed();
-        let end = self
-            .rewind_to()
+        let end = role
+            .and_then(|role| role.rewind_to)
             .filter(|_| waits)
             .ok_or_else(|| self.not_leader())?;
         // Compaction may have replaced earlier records by those that are removed.

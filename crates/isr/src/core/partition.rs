@@ -10,7 +10,7 @@ use rivven_core_types::{
 
 use super::conflict::{LogConflict, Offer};
 use super::isr::PendingIsr;
-use super::mirror::MirrorRole;
+use super::mirror::MirrorPhase;
 use super::producers::ProducerTable;
 use super::purgatory::Purgatory;
 use super::remote::{Remote, Remotes};
@@ -171,8 +171,9 @@ pub struct PartitionReplica {
     /// Whether a transaction coordinator ends this log's transactions. Without a coordinator,
     /// transactional and control batches are written and deleted like any other batch.
     pub(crate) has_authority: bool,
-    /// `None` unless the partition is a mirror or was one.
-    pub(crate) mirror: Option<Box<MirrorRole>>,
+    pub(super) mirror: MirrorPhase,
+    /// The first leader epoch in which a mirror takes writes, or 0. An `Option` would enlarge every replica.
+    pub(super) promotion_epoch: LeaderEpoch,
     pub(crate) delay: Delay,
     /// Whether the last flush failed for lack of a file descriptor. The next flush then starts only
     /// after a pause.
@@ -230,7 +231,8 @@ impl PartitionReplica {
             standalone: false,
             is_compacted: false,
             has_authority: false,
-            mirror: None,
+            mirror: MirrorPhase::Never,
+            promotion_epoch: LeaderEpoch::new(0),
             delay: Delay::None,
             is_flush_delayed: false,
         }
@@ -346,7 +348,7 @@ impl PartitionReplica {
         // different records under that epoch, which truncation by epoch cannot detect. Only a sole
         // replica may do so, because no other replica has the lost records.
         let again = last.is_some_and(|last| last >= epoch);
-        if self.rewind_to().is_some() {
+        if self.mirror == MirrorPhase::Rewinding {
             waiting.fail(&self.not_leader(), out);
             return;
         }

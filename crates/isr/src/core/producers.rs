@@ -164,7 +164,9 @@ impl Producer {
 /// The producers of one partition.
 #[derive(Debug, Clone)]
 pub(crate) struct ProducerTable {
-    max: usize,
+    max: u32,
+    /// The leader epoch of the promotion for which the table was cleared.
+    cleared_for: LeaderEpoch,
     /// `None` until the first idempotent write, since many partitions never get one.
     known: Option<Box<Entries>>,
 }
@@ -183,8 +185,6 @@ struct Entries {
     looked: Option<(MonoTime, Offset)>,
     /// `None` until the first transactional batch or marker.
     transactions: Option<Box<Transactions>>,
-    /// The leader epoch of the promotion for which the table was cleared.
-    cleared_for: LeaderEpoch,
 }
 
 static EMPTY: Entries = Entries {
@@ -193,7 +193,6 @@ static EMPTY: Entries = Entries {
     forgot: NO_PRODUCER,
     looked: None,
     transactions: None,
-    cleared_for: NEVER_CLEARED,
 };
 
 impl Entries {
@@ -254,8 +253,12 @@ fn advance(first: i32, records: i32) -> i32 {
 }
 
 impl ProducerTable {
-    pub(crate) const fn new(max: usize) -> Self {
-        Self { max, known: None }
+    pub(crate) fn new(max: usize) -> Self {
+        Self {
+            max: u32::try_from(max).unwrap_or(u32::MAX),
+            cleared_for: NEVER_CLEARED,
+            known: None,
+        }
     }
 
     fn known(&self) -> &Entries {
@@ -322,9 +325,9 @@ impl ProducerTable {
     /// docs/internals/formats.md.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        if self.known().cleared_for != NEVER_CLEARED {
+        if self.cleared_for != NEVER_CLEARED {
             out.push(CLEARED_FOR);
-            out.extend(self.known().cleared_for.get().to_be_bytes());
+            out.extend(self.cleared_for.get().to_be_bytes());
         }
         if let Some(transactions) = &self.known().transactions {
             out.push(WITH_TRANSACTIONS);
@@ -359,9 +362,10 @@ impl ProducerTable {
     /// Returns `None` if the bytes are not a valid table.
     fn decode_with(max: usize, mut bytes: &[u8], have_ended: bool) -> Option<Self> {
         let mut table = EMPTY.clone();
+        let mut cleared_for = NEVER_CLEARED;
         if let [CLEARED_FOR, rest @ ..] = bytes {
             bytes = rest;
-            table.cleared_for = LeaderEpoch::new(i32::from_be_bytes(take(&mut bytes)?));
+            cleared_for = LeaderEpoch::new(i32::from_be_bytes(take(&mut bytes)?));
         }
         if let [WITH_TRANSACTIONS, rest @ ..] = bytes {
             bytes = rest;
@@ -407,11 +411,13 @@ impl ProducerTable {
             table.by_age.insert(end, id);
         }
         table.keep_within(max);
-        let knows_any = table.forgot != NO_PRODUCER
-            || table.producers.len() > 0
-            || table.cleared_for != NEVER_CLEARED;
+        let knows_any = table.forgot != NO_PRODUCER || table.producers.len() > 0;
         let known = knows_any.then(|| Box::new(table));
-        Some(Self { max, known })
+        Some(Self {
+            cleared_for,
+            known,
+            ..Self::new(max)
+        })
     }
 
     /// The number of tracked producers.
@@ -515,7 +521,7 @@ impl ProducerTable {
         known.update(id, current.map_or(epoch, |current| current.max(epoch)));
         known.transactions_mut().finish(marker, offset);
         known.by_age.insert(known.transactions().end, id);
-        known.keep_within(self.max);
+        known.keep_within(self.max as usize);
     }
 
     fn record(&mut self, header: &BatchHeader, base: Offset) {
@@ -539,7 +545,7 @@ impl ProducerTable {
             transactions.end = recent.end();
         } else if known.transactions().open_of(id).is_none() {
             known.by_age.insert(recent.end(), id);
-            known.keep_within(self.max);
+            known.keep_within(self.max as usize);
         }
     }
 

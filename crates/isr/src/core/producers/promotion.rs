@@ -16,17 +16,17 @@ pub(super) const NEVER_CLEARED: LeaderEpoch = LeaderEpoch::new(0);
 impl ProducerTable {
     /// Whether the table has only producers that wrote after this promotion.
     pub(crate) fn is_cleared_for(&self, promoted_in: LeaderEpoch) -> bool {
-        self.known().cleared_for >= promoted_in
+        self.cleared_for >= promoted_in
     }
 
     /// Forgets all producers. Markers that may be uncommitted still hold the last stable offset.
     pub(crate) fn clear_for(&mut self, promoted_in: LeaderEpoch) {
+        self.cleared_for = promoted_in;
         let mut transactions = self.known.take().and_then(|known| known.transactions);
         if let Some(transactions) = &mut transactions {
             transactions.forget_all();
         }
         self.known = Some(Box::new(Entries {
-            cleared_for: promoted_in,
             transactions,
             ..EMPTY.clone()
         }));
@@ -40,10 +40,8 @@ impl ProducerTable {
         promoted_in: Option<LeaderEpoch>,
     ) {
         // This replica may have led without a write, and the next leader had more copied records.
-        if let Some(known) = &mut self.known
-            && header.epoch() < Some(known.cleared_for)
-        {
-            known.cleared_for = NEVER_CLEARED;
+        if header.epoch() < Some(self.cleared_for) {
+            self.cleared_for = NEVER_CLEARED;
         }
         if let Some(epoch) = promoted_in.filter(|epoch| header.epoch() >= Some(*epoch)) {
             let is_of_source = marker.is_some_and(|marker| marker.number == AT_PROMOTION);

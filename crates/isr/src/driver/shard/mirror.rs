@@ -85,9 +85,10 @@ fn rewind(
     partition: PartitionId,
     epoch: LeaderEpoch,
 ) -> Result<bool, ReplicationError> {
+    let role = replicas.context().controller.mirror_role(partition);
     let (target, removes_records) =
         replicas.drive(partition, |core, log, _view, _now, _out| {
-            let target = core.rewind_target(epoch, log);
+            let target = core.rewind_target(epoch, role, log);
             target.map(|target| (target, target.max(log.log_start()) < log.log_end()))
         })??;
     if removes_records {
