@@ -3,6 +3,9 @@
 //! The periodic checkpoint is enough for a replica in the ISR, because it misses only recent
 //! records. A replica that catches up gains old records between two checkpoints, and the checkpoint
 //! would not reveal a rollback that loses them.
+//!
+//! The first record that is committed after a truncation is recorded at once too. Its leader epoch
+//! reveals a copy of the log that still has the truncated records.
 
 use rivven_core_types::{BrokerId, LogStore, Offset, ReplicaLog};
 
@@ -34,8 +37,10 @@ pub(super) fn record(store: &dyn LogStore, me: BrokerId, replica: &mut Replica, 
     // The metadata may be stale, but a member of the ISR never lacks committed records.
     let is_catching_up = replica.core.follows().is_some()
         && (after.high_watermark > before.log_end || !state.isr.contains(&me));
-    if is_catching_up || after.log_end < replica.old_records_end {
-        replica.old_records_end = after.log_end;
+    if after.log_end < before.log_end {
+        replica.old_records_end = after.log_end.checked_add(1).unwrap_or(Offset::MAX);
+    } else if is_catching_up {
+        replica.old_records_end = replica.old_records_end.max(after.log_end);
     }
     let commits_old = before.high_watermark < after.high_watermark.min(replica.old_records_end);
     if commits_old || after.log_end < before.log_end {

@@ -20,7 +20,7 @@ pub(crate) struct Replica {
     /// Whether the topic has `retention.bytes`.
     pub(crate) has_size_limit: bool,
     /// The end of the records that were found on disk or fetched outside the ISR. They may have been
-    /// committed long ago.
+    /// committed long ago. After a truncation it includes the first offset that is written again.
     pub(super) old_records_end: Offset,
     /// Whether the next flush must also call `LogStore::sync_catch_ups`.
     pub(super) has_unsynced_catch_up: bool,

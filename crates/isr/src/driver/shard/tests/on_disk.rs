@@ -259,3 +259,31 @@ fn a_follower_records_old_records_at_once_and_leaves_new_ones_to_the_checkpoint(
     // The follower has left the ISR, and its metadata does not show that yet.
     assert_eq!(fetch(&[FIRST, ME], 1, 4, 9), 5);
 }
+
+#[test]
+fn the_first_commit_after_a_truncation_reveals_a_copy_with_the_truncated_records() {
+    let mut node = Node::following(1);
+    let older = node.vfs.copy();
+    lead_with(&mut node.shard, partition(0), FIRST, 1, &[FIRST, ME]);
+    let (epoch, end) = (LeaderEpoch::new(0), at(1));
+    node.respond(
+        0,
+        FetchReply::Fetched(ReplicaFetched::Diverging { epoch, end }),
+    );
+    // As in any member of the ISR, the high watermark is one fetch late.
+    for base in 1..3 {
+        let mut reply = records(base, 1);
+        if let FetchReply::Fetched(ReplicaFetched::Data { high_watermark, .. }) = &mut reply {
+            *high_watermark = at(base);
+        }
+        node.respond(0, reply);
+        assert_eq!(node.log(0).log_end(), at(base + 1));
+    }
+    let disk = node.vfs.copy();
+    disk.restore_directory("/data/logs".as_ref(), &older);
+    let store = SegmentLogStore::open("/data/logs", Arc::new(disk), SegmentLogConfig::default());
+    assert_eq!(
+        store.unwrap().committed_offsets().unwrap()[&partition(0)],
+        Offset::MAX
+    );
+}
