@@ -23,7 +23,7 @@ pub(crate) const COMMAND: Command = Command {
     help: "Usage: cargo xtask dist [--check] [--target TRIPLE] [--binary PATH] [--json]\n\n\
         Builds rivven-node with the profile dist, and writes to target/dist: an archive, a Debian package,\n\
         an OCI image, a bill of materials and SHA256SUMS. It runs on Debian or Ubuntu, and needs dpkg-dev,\n\
-        buildah and syft. `.ci/with-tools cargo xtask dist` installs them.\n\n  \
+        zstd, buildah and syft. `.ci/with-tools cargo xtask dist` installs them.\n\n  \
         --check          Then installs each artefact in private namespaces and runs the README's quick start\n                   \
         with it. The checks of the package and the image need root\n  \
         --target TRIPLE  Another target that this machine can run, such as x86_64-unknown-linux-musl\n  \
@@ -35,7 +35,15 @@ pub(crate) const COMMAND: Command = Command {
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The limit for the archive and for the image, which are both compressed.
 const MAX_BYTES: u64 = 15_000_000;
-const TOOLS: [&str; 6] = ["tar", "xz", "dpkg-deb", "dpkg-shlibdeps", "buildah", "syft"];
+const TOOLS: [&str; 7] = [
+    "tar",
+    "xz",
+    "zstd",
+    "dpkg-deb",
+    "dpkg-shlibdeps",
+    "buildah",
+    "syft",
+];
 
 /// What all artefacts of one run have in common.
 struct Release {

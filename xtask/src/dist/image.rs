@@ -53,18 +53,60 @@ pub(super) fn build(release: &Release, prefix: &Path) -> Result<PathBuf, Failure
     output(build.arg("--file").arg(containerfile).arg(&context))?;
     let mut push = buildah();
     push.args(["push", "--signature-policy=policy.json"]);
-    // With gzip, the image would exceed its size limit.
-    push.args(["--compression-format=zstd", "--compression-level=19"]);
+    push.arg("--compression-format=zstd");
     output(push.arg(&name).arg(format!("oci:layout:{name}")))?;
     output(buildah().args(["rmi", "--all"]))?;
 
     let (layout, image) = (release.work.join("layout"), release.artefact("image.tar"));
+    recompress(&layout)?;
     add_docker_manifest(&layout, &name)?;
     make_readable(&layout)?;
     let entries = files::list(&layout);
     let entries = entries.iter().map(|path| files::name(path));
     output(release.tar(&layout, &image).args(entries))?;
     Ok(image)
+}
+
+fn blob(descriptor: &Value) -> String {
+    let digest = descriptor["digest"].as_str().unwrap_or_default();
+    format!("blobs/{}", digest.replace(':', "/"))
+}
+
+/// Names a changed blob after its content again.
+fn update(layout: &Path, descriptor: &mut Value) -> Result<(), Failure> {
+    let path = layout.join(blob(descriptor));
+    let sum = output(Process::new("sha256sum").arg(&path))?;
+    descriptor["digest"] = json!(format!(
+        "sha256:{}",
+        sum.split(' ').next().unwrap_or_default()
+    ));
+    descriptor["size"] = json!(path.metadata().map_err(files::failure(&path))?.len());
+    std::fs::rename(&path, layout.join(blob(descriptor))).map_err(files::failure(&path))
+}
+
+/// Compresses the layers with the program `zstd`. With buildah's best level, the image would exceed its size limit.
+fn recompress(layout: &Path) -> Result<(), Failure> {
+    let (index_path, plain) = (layout.join("index.json"), layout.join("layer.tar"));
+    let mut index: Value = serde_json::from_str(&files::read(&index_path)?)?;
+    let manifest_path = layout.join(blob(&index["manifests"][0]));
+    let mut manifest: Value = serde_json::from_str(&files::read(&manifest_path)?)?;
+    let zstd = |options: &str, from: &Path, to: &Path| {
+        output(
+            Process::new("zstd")
+                .args(options.split(' '))
+                .args(["--rm", "-o"])
+                .args([to, from]),
+        )
+    };
+    for layer in manifest["layers"].as_array_mut().into_iter().flatten() {
+        let path = layout.join(blob(layer));
+        zstd("--decompress", &path, &plain)?;
+        zstd("-19 --single-thread", &plain, &path)?;
+        update(layout, layer)?;
+    }
+    files::write(&manifest_path, &manifest.to_string())?;
+    update(layout, &mut index["manifests"][0])?;
+    files::write(&index_path, &index.to_string())
 }
 
 /// Writes the folders `root` and `volume` that the Containerfile copies.
@@ -130,10 +172,6 @@ fn package_of(path: &str) -> Result<String, Failure> {
 fn add_docker_manifest(layout: &Path, name: &str) -> Result<(), Failure> {
     let read = |path: &str| -> Result<Value, Failure> {
         Ok(serde_json::from_str(&files::read(&layout.join(path))?)?)
-    };
-    let blob = |descriptor: &Value| {
-        let digest = descriptor["digest"].as_str().unwrap_or_default();
-        format!("blobs/{}", digest.replace(':', "/"))
     };
     let manifest = read(&blob(&read("index.json")?["manifests"][0]))?;
     let layers = manifest["layers"].as_array().into_iter().flatten();
