@@ -9,6 +9,7 @@ pub mod coordination;
 pub mod limits;
 #[cfg(feature = "metrics")]
 pub mod metrics;
+pub mod remote;
 pub mod text;
 pub mod transaction;
 pub mod watch;

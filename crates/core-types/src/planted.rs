@@ -348,6 +348,34 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "SWIM section 4.1: a gossip update is retransmitted without limit",
     ),
     bug(
+        "tiered-log.backup-lets-markers-pass",
+        "a backup holds the commit markers of transactions whose offsets it lacks",
+    ),
+    bug(
+        "tiered-log.backup-skips-decided-markers",
+        "a backup holds the offsets of a transaction without all its markers",
+    ),
+    bug(
+        "tiered-log.forgets-aborted-transactions",
+        "a read from the bucket names no aborted transactions",
+    ),
+    bug(
+        "tiered-log.sweeps-pinned-objects",
+        "objects are deleted although a backup needs them",
+    ),
+    bug(
+        "tiered-log.trims-before-the-upload",
+        "local retention deletes records that the bucket lacks",
+    ),
+    bug(
+        "tiered-log.trusts-an-upload",
+        "an object is committed without being read back",
+    ),
+    bug(
+        "tiered-log.uploads-open-transactions",
+        "KIP-405: an upload passes the last stable offset",
+    ),
+    bug(
         "transactions.abort-publishes-offsets",
         "an aborted transaction commits its staged offsets",
     ),

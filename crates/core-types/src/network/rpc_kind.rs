@@ -104,6 +104,8 @@ rpc_kinds! {
     PEER_PING = 0x0310, "peer_ping";
     /// A node asks about a mirror link or its logs, or passes on an operator's request.
     MIRROR = 0x0311, "mirror";
+    /// A node asks for a part of a backup or for the state of uploads, or passes on an operator's request.
+    BUCKET = 0x0312, "bucket";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

@@ -1,0 +1,87 @@
+//! The manifest of a backup. It is written last, and keeps the objects of its chains from being deleted.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Bytes, Chain, LeaderEpoch, Offset, TopicId, TopicName, UnixMillis};
+
+/// A cluster at one point in time.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Manifest {
+    /// That time.
+    pub time: UnixMillis,
+    /// The bytes of the batches that were uploaded for this backup alone.
+    pub added_bytes: u64,
+    /// The topics.
+    pub topics: Vec<SavedTopic>,
+    /// All else, such as configs and offsets. This crate does not read it.
+    pub state: Bytes,
+}
+
+/// A topic of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SavedTopic {
+    /// Its id.
+    pub id: TopicId,
+    /// Its name.
+    pub name: TopicName,
+    /// Its partitions, by index.
+    pub logs: Vec<SavedLog>,
+}
+
+/// A partition's log at the time of a backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Cut {
+    /// The log start offset.
+    pub start: Offset,
+    /// The last stable offset.
+    pub stable: Offset,
+    /// The high watermark. A restore aborts the transactions that are open there.
+    pub end: Offset,
+    /// The epoch of its leader.
+    pub leader_epoch: LeaderEpoch,
+    /// The size of the leader's log.
+    pub local_bytes: u64,
+}
+
+/// A partition of a backup. Its chains, in the order of the fields, hold the offsets of its cut.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SavedLog {
+    /// Its offsets.
+    pub cut: Cut,
+    /// Tiered records below the last stable offset. A restored partition reads them in place.
+    pub history: Vec<Chain>,
+    /// Later tiered records. Their objects know outcomes of transactions that the backup does not have.
+    pub unstable: Vec<Chain>,
+    /// The records that were uploaded for backups.
+    pub copy: Option<Chain>,
+    /// The log's tombstone horizon when `copy` was last continued.
+    pub horizon: Offset,
+}
+
+impl SavedTopic {
+    /// A topic with these partitions.
+    pub const fn new(id: TopicId, name: TopicName, logs: Vec<SavedLog>) -> Self {
+        Self { id, name, logs }
+    }
+}
+
+impl SavedLog {
+    /// All its chains, in order.
+    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
+        self.history.iter().chain(&self.unstable).chain(&self.copy)
+    }
+}
+
+impl Manifest {
+    /// The chains of all partitions.
+    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
+        self.topics
+            .iter()
+            .flat_map(|topic| &topic.logs)
+            .flat_map(SavedLog::chains)
+    }
+}
