@@ -2,6 +2,7 @@
 
 mod balancer;
 mod brokers;
+mod bucket;
 mod configs;
 mod counters;
 mod levels;
@@ -125,6 +126,7 @@ pub(crate) fn apply(
         Command::RaiseCounters(to) => Ok(counters::raise(state, index, to)),
         Command::Balance(command) => balancer::apply(state, index, command),
         Command::Mirror(command) => mirror::apply(state, index, command),
+        Command::Bucket(command) => bucket::apply(state, index, command),
         Command::Place(command) => placement::apply(state, index, command),
         Command::Level(command) => levels::apply(state, index, command),
         Command::Topic { name, id, action } => topics::act(state, index, &name, id, &action),

@@ -1,6 +1,7 @@
 //! The commands that Raft replicates.
 
 pub(crate) mod balancer;
+pub(crate) mod bucket;
 pub(crate) mod counters;
 pub(crate) mod levels;
 pub(crate) mod mirror;
@@ -347,6 +348,8 @@ pub enum Command {
     Balance(BalancerCommand),
     /// Creates, changes or ends a link that copies topics from another cluster.
     Mirror(MirrorCommand),
+    /// Records what is in the bucket, or restores a topic from there.
+    Bucket(bucket::BucketCommand),
 }
 
 /// Who proposes a command.
@@ -425,6 +428,7 @@ impl Command {
             Self::RaiseCounters(counters) => counters.level(),
             Self::Balance(_) => MetadataLevel::ELEVENTH,
             Self::Mirror(_) => MetadataLevel::TWELFTH,
+            Self::Bucket(_) => MetadataLevel::THIRTEENTH,
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),
         }
@@ -455,7 +459,8 @@ impl Command {
             Self::RemoveBroker { .. }
             | Self::ElectLongest { .. }
             | Self::RaiseCounters(_)
-            | Self::Mirror(_) => Origin::AnyNode,
+            | Self::Mirror(_)
+            | Self::Bucket(_) => Origin::AnyNode,
             Self::CreateTopic { replicas, .. }
             | Self::Place(PlacementCommand::AddPartitions { replicas, .. }) => {
                 admin(replicas.len())

@@ -8,6 +8,7 @@ mod guarded;
 mod key;
 mod keys;
 mod store;
+mod tiering;
 mod topic;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ pub use self::balancer::{BalancerMode, BalancerOptions};
 pub(crate) use self::guarded::{Guarded, GuardedSet};
 pub use self::key::{ConfigKey, ConfigType};
 pub use self::store::{ConfigStore, GroupOptions};
+pub(crate) use self::tiering::Tiering;
+pub use self::tiering::TieringMode;
 pub use self::topic::TopicConfig;
 use crate::levels::{LevelRange, MetadataLevel};
 use crate::rejection::Rejection;
@@ -139,7 +142,9 @@ impl ConfigChange {
             let value = match operation {
                 ConfigOperation::Append(_) => key.append(name, current, text),
                 ConfigOperation::Subtract(_) => key.subtract(name, current, text),
-                ConfigOperation::Set(_) | ConfigOperation::Delete => key.parse(name, text),
+                ConfigOperation::Set(_) | ConfigOperation::Delete => {
+                    key.at(level).parse(name, text)
+                }
             };
             overrides.insert(name.clone(), value.map_err(invalid)?);
         }

@@ -60,6 +60,8 @@ impl MetadataLevel {
     pub const ELEVENTH: Self = Self(11);
     /// The twelfth level, which adds mirror links ([`crate::MirrorCommand`]).
     pub const TWELFTH: Self = Self(12);
+    /// The thirteenth level, which adds tiered topics and backups in a bucket ([`crate::BucketCommand`]).
+    pub const THIRTEENTH: Self = Self(13);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -98,7 +100,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::TWELFTH,
+        max: MetadataLevel::THIRTEENTH,
     };
 
     /// Returns whether the level is in the range.

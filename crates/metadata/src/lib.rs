@@ -20,13 +20,14 @@ mod tests;
 mod topic_options;
 
 pub use command::balancer::BalancerCommand;
+pub use command::bucket::{BucketCommand, RemoteChange};
 pub use command::counters::Counters;
 pub use command::levels::{LevelCommand, MinIsrReport, Registration, Settlement};
 pub use command::mirror::{AdoptedTopic, LinkAction, MirrorCommand};
 pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
 pub use configs::{
     BalancerMode, BalancerOptions, ConfigChange, ConfigKey, ConfigOperation, ConfigResource,
-    ConfigStore, ConfigType, Configs, GroupOptions, TopicConfig,
+    ConfigStore, ConfigType, Configs, GroupOptions, TieringMode, TopicConfig,
 };
 pub use levels::{LevelRange, MetadataLevel};
 pub use machine::MetadataStateMachine;
@@ -44,6 +45,7 @@ pub use rivven_core_types::{
     NodeName, Offset, OsEntropy, PartitionEpoch, PartitionId, PartitionState, ProducerId, RackId,
     RaftNodeId, RecoveryState, StateMachine, Term, TopicId, TopicName, UnixMillis,
 };
+pub use state::bucket::{BucketPartition, BucketState, Download};
 pub use state::mirrors::{MirrorLink, MirrorPartition, MirrorState, MirrorTopic};
 pub use state::unsettled::keeping_records;
 pub use state::{ClusterState, MAX_PARTITIONS, Publisher};

@@ -309,6 +309,12 @@ pub enum Rejection {
         /// Why.
         reason: String,
     },
+    /// A [`crate::BucketCommand`] is outdated or too large. (POLICY_VIOLATION)
+    #[error("{reason}")]
+    BucketRefused {
+        /// Why.
+        reason: String,
+    },
 }
 
 impl Rejection {

@@ -102,6 +102,8 @@ pub enum CommandResult {
     CountersRaised,
     /// A [`crate::MirrorCommand`] was applied.
     MirrorChanged,
+    /// A [`crate::BucketCommand`] was applied.
+    BucketChanged,
 }
 
 impl CommandResult {

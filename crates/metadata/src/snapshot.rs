@@ -18,6 +18,7 @@ use crate::levels::{LevelRange, MetadataLevel};
 use crate::placement::Reassignment;
 use crate::records::{BrokerRecord, TopicRecord};
 use crate::state::balancer::BalancerRecord;
+use crate::state::bucket::BucketRecord;
 use crate::state::history::PartitionHistory;
 use crate::state::mirrors::MirrorRecord;
 use crate::state::{ClusterState, PartitionEntry};
@@ -62,6 +63,7 @@ enum SnapshotRecord {
     FollowsMinIsr(TopicId),
     Balancer(BalancerRecord),
     Mirror(MirrorRecord),
+    Bucket(BucketRecord),
 }
 
 /// An immutable snapshot of the metadata.
@@ -152,6 +154,9 @@ impl FrozenState for FrozenMetadata {
         }
         for record in state.mirrors().records() {
             write_record(sink, &SnapshotRecord::Mirror(record))?;
+        }
+        for record in state.bucket().records() {
+            write_record(sink, &SnapshotRecord::Bucket(record))?;
         }
         let end = SnapshotRecord::End {
             brokers: count(state.broker_count()),
@@ -261,6 +266,11 @@ pub(crate) fn read(
             }
             SnapshotRecord::Mirror(record) => {
                 return Err(malformed(format!("{record:?} refers to nothing")));
+            }
+            SnapshotRecord::Bucket(record) => {
+                if !state.restore_bucket(record) {
+                    return Err(malformed("a tiered partition is unknown".into()));
+                }
             }
             SnapshotRecord::Draining(broker) => {
                 if state.broker(broker).is_none() {

@@ -2,6 +2,7 @@
 
 mod assignments;
 pub(crate) mod balancer;
+pub(crate) mod bucket;
 mod configs;
 pub(crate) mod digest;
 mod feed;
@@ -88,6 +89,7 @@ pub struct ClusterState {
     rebalancing: bool,
     balancer: balancer::BalancerState,
     mirrors: mirrors::MirrorState,
+    bucket: bucket::BucketState,
     /// The active metadata level.
     level: MetadataLevel,
     /// The levels that each broker supports, if they differ from [`LevelRange::FIRST_ONLY`].
@@ -122,6 +124,7 @@ impl Default for ClusterState {
             rebalancing: false,
             balancer: balancer::BalancerState::default(),
             mirrors: mirrors::MirrorState::default(),
+            bucket: bucket::BucketState::default(),
             level: MetadataLevel::FIRST,
             levels: RedBlackTreeMapSync::new_sync(),
             security: Arc::default(),
@@ -621,6 +624,7 @@ impl ClusterState {
         self.set_configs(ConfigResource::Topic(topic.id), Configs::new());
         self.mark_settled(topic.id);
         self.forget_mirror_topic(topic);
+        self.forget_bucket_topic(topic);
         self.set_follows_min_isr(topic.id, false);
         self.index_name(&topic.name, false);
         self.topic_names.remove_mut(&topic.name);

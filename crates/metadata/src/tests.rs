@@ -2,6 +2,7 @@
 
 mod balancer;
 mod brokers;
+mod bucket;
 mod bytes;
 mod config_keys;
 mod configs;

@@ -37,9 +37,11 @@ impl TopicSpec {
         );
         let implied = given.overrides(&Configs::new(), &Configs::new(), self.min_isr);
         let change = ConfigChange::setting(configs.clone());
-        state
+        let new = state
             .configs()
-            .changed(&ConfigResource::Topic(self.id), implied, &change)
+            .changed(&ConfigResource::Topic(self.id), implied, &change)?;
+        state.check_tiering_change(self.id, &new, &change)?;
+        Ok(new)
     }
 }
 
@@ -118,6 +120,7 @@ pub(super) fn alter(
             state.set_follows_min_isr(*id, true);
         }
     }
+    let before = state.configs().clone();
     for (resource, overrides) in plan.overrides {
         state.set_configs(resource, overrides);
     }
@@ -129,6 +132,10 @@ pub(super) fn alter(
             ..old.clone()
         };
         topics::update(state, index, &old, new, config.options);
+        if before.tiering(old.id) != config.tiering.mode {
+            old.partition_ids()
+                .for_each(|id| super::bucket::change_mode(state, index, id));
+        }
     }
     Ok(CommandResult::ConfigsAltered)
 }
@@ -163,6 +170,7 @@ fn plan(
             let begins = begins_to_follow(state, change);
             let topic = Current::of(state, *id, default_min_isr, begins)?;
             let new = store.changed(resource, topic.overrides.clone(), change)?;
+            state.check_tiering_change(*id, &new, change)?;
             plan.note(&topic, store.resolve(&new, topic.default_min_isr));
             new
         }

@@ -8,7 +8,7 @@ use crate::state::ClusterState;
 
 /// The highest leader epoch that a command can raise the epochs to. It leaves half of the range for
 /// elections.
-const MAX_EPOCH: LeaderEpoch = LeaderEpoch::new(i32::MAX / 2);
+pub(super) const MAX_EPOCH: LeaderEpoch = LeaderEpoch::new(i32::MAX / 2);
 
 /// Idempotent.
 pub(super) fn raise(state: &mut ClusterState, index: LogIndex, to: Counters) -> CommandResult {

@@ -214,6 +214,13 @@ fn act(
         }
         LinkAction::Rewind(id, epoch, end) => {
             let partition = in_next_epoch(led_in(state, &link, id, epoch)?);
+            let is_local = state.bucket().partition(id).is_none_or(|record| {
+                record.remote == Default::default() || record.remote.end() < end
+            });
+            require(
+                is_local,
+                "the records to set aside are tiered; fail over to keep them, or turn the topic's tiering off to delete them",
+            )?;
             rewind(state, index, partition, end);
         }
         LinkAction::Rule {
@@ -352,7 +359,11 @@ fn in_next_epoch(old: &PartitionState) -> PartitionState {
 }
 
 /// A replica learns of a change to its mirror record together with a new leader epoch.
-fn begin_epoch(state: &mut ClusterState, index: LogIndex, id: PartitionId) -> Option<LeaderEpoch> {
+pub(super) fn begin_epoch(
+    state: &mut ClusterState,
+    index: LogIndex,
+    id: PartitionId,
+) -> Option<LeaderEpoch> {
     let new = in_next_epoch(state.partition(&id)?);
     let epoch = new.leader_epoch;
     state.put_partition(new, index);

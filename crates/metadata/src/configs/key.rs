@@ -59,6 +59,8 @@ pub struct ConfigKey {
     pub(super) default: Option<&'static str>,
     /// Why any value but the default is refused.
     pub(super) refusal: Option<&'static str>,
+    /// The level from which that refusal no longer applies.
+    pub(super) accepted_from: Option<MetadataLevel>,
     pub(super) documentation: &'static str,
 }
 
@@ -115,7 +117,10 @@ impl ConfigKey {
 
     /// Describes the values that the config accepts, as in "an integer from 1 to 17".
     pub fn accepted_values(&self) -> String {
-        match (self.refusal, self.default) {
+        match (
+            self.at(crate::LevelRange::SUPPORTED.max).refusal,
+            self.default,
+        ) {
             (Some(reason), Some(default)) => format!("only {default}, because {reason}"),
             _ => self.values.expected(),
         }
@@ -163,6 +168,14 @@ impl ConfigKey {
             }
         };
         found.ok_or_else(|| format!("unknown {kind} config {}", quoted(name)))
+    }
+
+    /// The definition that holds at `level`.
+    pub(super) fn at(&self, level: MetadataLevel) -> Self {
+        let refusal = self
+            .refusal
+            .filter(|_| self.accepted_from.is_none_or(|from| level < from));
+        Self { refusal, ..*self }
     }
 
     /// Validates a value and returns its canonical form. The error calls the config `name`.

@@ -1,7 +1,7 @@
 //! All configs: those of Apache Kafka 4.3.2, those of dead letters (KIP-1191), `durability`, the
 //! defaults of share groups, and those of the balancer.
 //!
-//! A row never changes what it accepts, and a new row takes a new metadata level.
+//! A row never changes what it accepts at a given metadata level, and a new row takes a new metadata level.
 //!
 //! docs/reference/topic-configs.md is generated from the rows. A row without a default of its own ends
 //! its text with a sentence that begins with `Default: `.
@@ -34,6 +34,7 @@ const fn effective(
         values,
         default,
         refusal: None,
+        accepted_from: None,
         documentation,
     }
 }
@@ -188,9 +189,9 @@ pub(super) const TOPIC: &[ConfigKey] = &[
         Some(""),
         "The replicas, as partition:broker, that leader.replication.throttled.rate limits while they lead.",
     ),
-    stored(L4, "local.retention.bytes", Long(-2), Some("-2"))
+    effective(L4, "local.retention.bytes", Long(-2), Some("-2"), "How many bytes of a tiered partition stay on the nodes. -2 means retention.bytes.")
         .or_cluster("log.local.retention.bytes"),
-    stored(L4, "local.retention.ms", Long(-2), Some("-2")).or_cluster("log.local.retention.ms"),
+    effective(L4, "local.retention.ms", Long(-2), Some("-2"), "How long a tiered topic's records stay on the nodes, in milliseconds. -2 means retention.ms.").or_cluster("log.local.retention.ms"),
     effective(
         L4,
         "max.compaction.lag.ms",
@@ -266,15 +267,15 @@ pub(super) const TOPIC: &[ConfigKey] = &[
     )
     .or_cluster("min.insync.replicas"),
     stored(L4, "preallocate", Boolean, Some("false")).or_cluster("log.preallocate"),
-    stored(L4, "remote.log.copy.disable", Boolean, Some("false")),
-    stored(L4, "remote.log.delete.on.disable", Boolean, Some("false")),
-    default_only(
+    effective(L4, "remote.log.copy.disable", Boolean, Some("false"), "Stops the uploads of a tiered topic. What is in the bucket stays readable until it expires."),
+    effective(L4, "remote.log.delete.on.disable", Boolean, Some("false"), "Set it in the request that turns tiering off, to have the records in the bucket deleted."),
+    ConfigKey { accepted_from: Some(MetadataLevel::THIRTEENTH), documentation: "Whether the topic is tiered. It needs a bucket, and metadata level 13.", ..default_only(
         L4,
         "remote.storage.enable",
         Boolean,
         Some("false"),
         "there is no tiered storage",
-    ),
+    )},
     effective(
         L4,
         "retention.bytes",

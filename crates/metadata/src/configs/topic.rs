@@ -22,6 +22,7 @@ pub struct TopicConfig {
     pub log: LogConfig,
     /// All other configs that have an effect.
     pub options: TopicOptions,
+    pub(crate) tiering: super::Tiering,
 }
 
 impl TopicOptions {
@@ -46,6 +47,7 @@ impl TopicConfig {
             durability,
             log,
             options,
+            tiering: super::Tiering::OFF,
         }
     }
 
@@ -56,6 +58,7 @@ impl TopicConfig {
         if overrides.is_empty() && cluster.is_empty() {
             return config;
         }
+        config.tiering = super::Tiering::resolve(overrides, cluster);
         for key in ConfigKey::TOPIC {
             let inherited = || cluster.get(key.cluster_name?);
             if let Some(value) = overrides.get(key.name).or_else(inherited) {
@@ -152,6 +155,7 @@ impl TopicConfig {
 
     /// Checks the rules that involve several configs.
     pub(crate) fn check(&self, overrides: &Configs) -> Result<(), Rejection> {
+        self.check_tiering(overrides)?;
         let cleanup = &self.options.cleanup;
         let (min, max) = (cleanup.min_compaction_lag_ms, cleanup.max_compaction_lag_ms);
         if min > max {

@@ -33,7 +33,11 @@ impl ClusterState {
     /// Returns all values in effect for a topic.
     pub fn topic_config(&self, topic: &TopicRecord) -> TopicConfig {
         let options = self.topic_options(&topic.id);
-        TopicConfig::new(topic.min_isr, topic.durability, topic.log, options)
+        let overrides = self.configs.get(&ConfigResource::Topic(topic.id));
+        TopicConfig {
+            tiering: crate::configs::Tiering::resolve(overrides, self.configs.cluster()),
+            ..TopicConfig::new(topic.min_isr, topic.durability, topic.log, options)
+        }
     }
 
     /// Checks that no other topic has this name but for `.` and `_`. As in Kafka, such names are

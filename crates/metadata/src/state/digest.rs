@@ -28,6 +28,7 @@ pub(crate) enum Kind {
     FollowsMinIsr = 19,
     Balancer = 20,
     Mirror = 21,
+    Bucket = 22,
 }
 
 /// Returns the hash of one record.

@@ -47,6 +47,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::Balance(BalancerCommand::Restore { .. }) => "Balance.Restore",
         Command::Balance(BalancerCommand::SetFilling { .. }) => "Balance.SetFilling",
         Command::Mirror(_) => "Mirror",
+        Command::Bucket(_) => "Bucket",
         Command::RemoveBroker { .. } => "RemoveBroker",
         Command::AlterTopic { .. } => "AlterTopic",
         Command::Place(PlacementCommand::Reassign { .. }) => "Place.Reassign",
@@ -85,11 +86,11 @@ pub(super) const fn name(command: &Command) -> &'static str {
     }
 }
 
-pub(super) const COMMANDS: usize = 43;
+pub(super) const COMMANDS: usize = 44;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 12);
+    let mut c = unformed(1, 13);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -340,12 +341,22 @@ fn mirroring(c: &mut Cluster) {
     c.refused(&super::mirror::step(c, 0));
 }
 
+/// A tiered topic, and one that is being restored.
+fn tiering(c: &mut Cluster) {
+    (2..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 13))));
+    c.ok(&raise(12, 13));
+    (2..=5).for_each(|broker| c.unfence(broker));
+    let outdated = super::bucket::step(c, 0);
+    super::bucket::run_steps(c, 0..5);
+    c.refused(&outdated);
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 18] = [
+    let more: [fn(&mut Cluster); 20] = [
         |_| (),
         later,
         raised,
@@ -364,6 +375,8 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         mirroring,
         |c| super::mirror::run_steps(c, 8..11),
         |c| super::mirror::run_steps(c, 11..super::mirror::STEPS),
+        tiering,
+        |c| super::bucket::run_steps(c, 5..super::bucket::STEPS),
     ];
     for more in more {
         more(&mut c);
@@ -417,7 +430,7 @@ fn each_command_keeps_its_proposers() {
     );
     assert_eq!(
         any_node,
-        "ElectLongest Mirror RaiseCounters RemoveBroker Security.AlterQuotas Security.AlterUser \
+        "Bucket ElectLongest Mirror RaiseCounters RemoveBroker Security.AlterQuotas Security.AlterUser \
          Security.Bootstrap Security.CreateAcls Security.DeleteAcls"
     );
 }
@@ -425,7 +438,7 @@ fn each_command_keeps_its_proposers() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 12);
+    let mut c = unformed(1, 13);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

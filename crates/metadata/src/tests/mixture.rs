@@ -320,7 +320,7 @@ fn resignation(cluster: &Cluster) -> Option<Command> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::formed(1, 12);
+    let mut cluster = super::levels::formed(1, 13);
     for broker in 1..=4 {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
@@ -347,16 +347,16 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
             }
             cluster.run(&raise(4, 6));
         }
-        // Others reach the levels of the balancer and of mirrors.
+        // Others reach the levels of the balancer, of mirrors and of buckets.
         if step == draws.len() / 4 && draws[0] % 16 == 4 {
             let brokers: Vec<_> = cluster.state().brokers().cloned().collect();
             for broker in brokers {
                 let incarnation_no = broker.incarnation.as_bytes()[0];
-                cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 12));
+                cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 13));
                 let (broker, node_epoch) = (broker.id, cluster.epoch(broker.id.get()));
                 cluster.run(&Command::UnfenceBroker { broker, node_epoch });
             }
-            cluster.run(&raise(cluster.state().level().get(), 12));
+            cluster.run(&raise(cluster.state().level().get(), 13));
             cluster.run(&set(ConfigResource::Cluster, "balancer.mode", "auto"));
         }
         let settlement = cluster.state().settlement_due(2);
@@ -374,10 +374,14 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
             cluster.ok(&command);
             accepted.insert(name(&command));
         }
-        if cluster.state().level() == crate::MetadataLevel::TWELFTH {
-            let command = super::mirror::step(&cluster, seed % super::mirror::STEPS);
-            if !matches!(cluster.run(&command), CommandResult::Rejected(_)) {
-                accepted.insert(name(&command));
+        if cluster.state().level() == crate::MetadataLevel::THIRTEENTH {
+            for command in [
+                super::mirror::step(&cluster, seed % super::mirror::STEPS),
+                super::bucket::step(&cluster, seed % super::bucket::STEPS),
+            ] {
+                if !matches!(cluster.run(&command), CommandResult::Rejected(_)) {
+                    accepted.insert(name(&command));
+                }
             }
         }
         let draw = match samples(&cluster, 1).get(usize::try_from(seed % 100).unwrap()) {

@@ -325,7 +325,17 @@ fn check_after(command: Option<&Command>, before: &ClusterState, after: &Cluster
                 .partition(p.id)
                 .map(|m| (m.promoted_in, m.rewind_to))
         };
+        let tier = |state: &ClusterState| {
+            (
+                state.configs().tiering(p.id.topic),
+                state
+                    .bucket()
+                    .partition(p.id)
+                    .and_then(|record| record.restored_in),
+            )
+        };
         let needs_new_leader_epoch = p.leader != old.leader
+            || tier(before) != tier(after)
             || role(before) != role(after)
             || matches!(command, Some(Command::Mirror(_))) && p != old
             || old.replicas.iter().any(is_removed)

@@ -1,0 +1,49 @@
+//! The commands of tiered topics, backups and restores.
+
+use rivven_core_types::remote::{Chain, ObjectId};
+use rivven_core_types::{Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
+use serde::{Deserialize, Serialize};
+
+use crate::{BucketPartition, Configs, TopicSpec};
+
+/// The argument of [`crate::Command::Bucket`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum BucketCommand {
+    /// Replaces [`crate::BucketState::ledger`], unless that was replaced after `as_of`.
+    Save {
+        /// The index that the proposer had applied.
+        as_of: LogIndex,
+        /// The new ledger, of at most 32 KiB.
+        ledger: Bytes,
+        /// The new [`crate::BucketState::holds_logs`].
+        holds_logs: bool,
+    },
+    /// Leaders change their partitions. A change is skipped if the partition has another leader epoch.
+    Change(Vec<(PartitionId, LeaderEpoch, RemoteChange)>),
+    /// Creates a topic whose records come from a backup.
+    CreateTopic {
+        /// The topic.
+        topic: TopicSpec,
+        /// Its overrides.
+        configs: Configs,
+        /// Its first leader epoch. No record of the backup has a later one.
+        leader_epoch: LeaderEpoch,
+        /// Its partitions, by index.
+        partitions: Vec<BucketPartition>,
+    },
+    /// The bucket has no objects of these deleted topics any more.
+    Swept(Vec<TopicId>),
+}
+
+/// A leader's change of a [`BucketPartition`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RemoteChange {
+    /// See [`rivven_core_types::remote::RemoteLog::extend`].
+    Extend(ObjectId, Chain),
+    /// See [`rivven_core_types::remote::RemoteLog::trim`].
+    Trim(Offset, u64),
+    /// All records of the backup are committed. The partition serves clients from its next leader epoch.
+    Downloaded,
+}

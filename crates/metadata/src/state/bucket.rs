@@ -1,0 +1,167 @@
+//! What the metadata knows of the bucket. It has one record for each partition, and none for an object.
+
+use rivven_core_types::remote::{Chain, RemoteLog};
+use rivven_core_types::{Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
+use super::digest::Kind;
+use crate::TopicRecord;
+
+/// A partition that is tiered, or was restored from a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BucketPartition {
+    /// Its tiered records.
+    pub remote: RemoteLog,
+    /// What its leader must download before it serves clients.
+    pub download: Option<Download>,
+    /// The first leader epoch after that download.
+    pub restored_in: Option<LeaderEpoch>,
+}
+
+/// The records of a backup that go into a partition's local log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Download {
+    /// Identifies the restore that has created the partition.
+    pub restore: u64,
+    /// The records. They end at `end`.
+    pub chains: Vec<Chain>,
+    /// The log end offset afterwards.
+    pub end: Offset,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ledger {
+    pub(crate) saved_at: LogIndex,
+    pub(crate) bytes: Bytes,
+    pub(crate) holds_logs: bool,
+}
+
+/// One fact, as it is hashed and stored in a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum BucketRecord {
+    Ledger(Ledger),
+    Partition(PartitionId, BucketPartition),
+    DeletedTopic(TopicId),
+}
+
+/// A cluster's use of its bucket. Cloning is O(1).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BucketState {
+    pub(crate) ledger: Option<Ledger>,
+    partitions: RedBlackTreeMapSync<PartitionId, BucketPartition>,
+    deleted: RedBlackTreeSetSync<TopicId>,
+}
+
+impl BucketPartition {
+    /// All chains that the partition reads.
+    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
+        self.remote
+            .chains
+            .iter()
+            .chain(self.download.iter().flat_map(|download| &download.chains))
+    }
+}
+
+impl BucketState {
+    /// The nodes' notes on backups and restores, which the metadata does not read. `None` if the cluster
+    /// has never had a bucket.
+    pub fn ledger(&self) -> Option<&Bytes> {
+        self.ledger.as_ref().map(|ledger| &ledger.bytes)
+    }
+
+    /// Whether retention and compaction wait for a backup.
+    pub fn holds_logs(&self) -> bool {
+        self.ledger.as_ref().is_some_and(|ledger| ledger.holds_logs)
+    }
+
+    /// Looks up a partition. A tiered one has no record before its first upload.
+    pub fn partition(&self, id: PartitionId) -> Option<&BucketPartition> {
+        self.partitions.get(&id)
+    }
+
+    /// Iterates over the partitions that have a record.
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &BucketPartition)> {
+        self.partitions.iter().map(|(id, record)| (*id, record))
+    }
+
+    /// Iterates over the deleted topics that may still have objects.
+    pub fn deleted_topics(&self) -> impl Iterator<Item = TopicId> {
+        self.deleted.iter().copied()
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = BucketRecord> {
+        let partitions = self
+            .partitions()
+            .map(|(id, record)| BucketRecord::Partition(id, record.clone()));
+        (self.ledger.clone().map(BucketRecord::Ledger).into_iter())
+            .chain(partitions)
+            .chain(self.deleted_topics().map(BucketRecord::DeletedTopic))
+    }
+}
+
+impl ClusterState {
+    /// Returns the cluster's use of its bucket.
+    pub const fn bucket(&self) -> &BucketState {
+        &self.bucket
+    }
+
+    pub(crate) fn set_ledger(&mut self, new: Ledger) {
+        let old = self
+            .bucket
+            .ledger
+            .replace(new.clone())
+            .map(BucketRecord::Ledger);
+        self.rehash(Kind::Bucket, old.as_ref(), Some(&BucketRecord::Ledger(new)));
+    }
+
+    pub(crate) fn set_bucket_partition(&mut self, id: PartitionId, new: BucketPartition) {
+        let new = Some(new).filter(|new| *new != BucketPartition::default());
+        let [before, after] = [self.bucket.partition(id), new.as_ref()]
+            .map(|record| Some(BucketRecord::Partition(id, record?.clone())));
+        self.rehash(Kind::Bucket, before.as_ref(), after.as_ref());
+        match new {
+            Some(new) => self.bucket.partitions.insert_mut(id, new),
+            None => drop(self.bucket.partitions.remove_mut(&id)),
+        }
+    }
+
+    pub(crate) fn set_awaits_sweep(&mut self, id: TopicId, awaits: bool) {
+        let (record, awaited) = (
+            BucketRecord::DeletedTopic(id),
+            self.bucket.deleted.remove_mut(&id),
+        );
+        self.rehash(
+            Kind::Bucket,
+            awaited.then_some(&record),
+            awaits.then_some(&record),
+        );
+        if awaits {
+            self.bucket.deleted.insert_mut(id);
+        }
+    }
+
+    pub(super) fn forget_bucket_topic(&mut self, topic: &TopicRecord) {
+        if self.bucket.ledger.is_some() {
+            topic
+                .partition_ids()
+                .for_each(|id| self.set_bucket_partition(id, BucketPartition::default()));
+            self.set_awaits_sweep(topic.id, true);
+        }
+    }
+
+    /// Adds a record of a snapshot. Returns `false` if it refers to nothing.
+    pub(crate) fn restore_bucket(&mut self, record: BucketRecord) -> bool {
+        match record {
+            BucketRecord::Ledger(ledger) => self.set_ledger(ledger),
+            BucketRecord::Partition(id, _) if self.partition(&id).is_none() => return false,
+            BucketRecord::Partition(id, record) => self.set_bucket_partition(id, record),
+            BucketRecord::DeletedTopic(id) => self.set_awaits_sweep(id, true),
+        }
+        true
+    }
+}
