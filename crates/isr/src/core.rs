@@ -18,6 +18,7 @@ mod shortage;
 mod sorted_deque;
 mod standalone;
 mod status;
+mod tier;
 pub(crate) mod transactions;
 mod types;
 
@@ -30,6 +31,7 @@ pub use producers::ActiveProducer;
 pub use purgatory::AckId;
 pub use read::{FetchPartition, OffsetRequest, OffsetTarget, ReadOptions, ReadRequest, ReadResult};
 pub use status::{CompactStatus, PartitionStatus, ReplicaRole, ReplicaStatus};
+pub use tier::{ExportRequest, Exported};
 pub use types::{
     Acked, Acks, ClusterView, FetchPosition, FetchReply, Flushed, Output, ProduceIn, ReplicaFetch,
     ReplicaFetched, Settings,

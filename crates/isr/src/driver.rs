@@ -30,6 +30,7 @@ pub use api::load::{PartitionTraffic, Waits};
 pub use api::read_budget::ReadBudget;
 pub use api::setup_error::SetupError;
 pub use api::throttle::ReplicaThrottle;
+pub use api::tier::{LocalLimits, RemoteTier};
 pub use api::write_order::{WriteOrder, WriteTurn};
 pub use api::{
     ControllerError, Fetched, LocalBroker, LocalLog, MetadataUpdate, PartitionController, Produce,

@@ -29,11 +29,11 @@ pub use config::ReplicationConfig;
 #[doc(hidden)]
 pub use core::CompactStatus;
 pub use core::{
-    AckId, Acked, Acks, ActiveProducer, AlterResult, ClusterView, DeleteIn, FetchPartition,
-    FetchPosition, FetchReply, Flushed, LogConflict, MirrorLog, MirrorRole, OffsetRequest,
-    OffsetTarget, Output, PartitionReplica, PartitionStatus, ProduceIn, ReadOptions, ReadRequest,
-    ReadResult, ReplicaFetch, ReplicaFetched, ReplicaRole, ReplicaStatus, Settings,
-    UncleanElections,
+    AckId, Acked, Acks, ActiveProducer, AlterResult, ClusterView, DeleteIn, ExportRequest,
+    Exported, FetchPartition, FetchPosition, FetchReply, Flushed, LogConflict, MirrorLog,
+    MirrorRole, OffsetRequest, OffsetTarget, Output, PartitionReplica, PartitionStatus, ProduceIn,
+    ReadOptions, ReadRequest, ReadResult, ReplicaFetch, ReplicaFetched, ReplicaRole, ReplicaStatus,
+    Settings, UncleanElections,
 };
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -41,11 +41,11 @@ pub use driver::fuzzing;
 #[cfg(feature = "tokio")]
 pub use driver::{
     CleanerConfig, CommittedRecord, ControllerError, Fetched, FollowerFetcher, LocalBroker,
-    LocalLog, MetadataUpdate, OpenTransactions, PartitionController, PartitionReplication,
-    PartitionTraffic, Produce, ProduceOptions, Produced, ReadBudget, ReplicaEvent,
-    ReplicaEventStream, ReplicaEvents, ReplicaThrottle, ReplicationManager,
-    ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController, TokioExecutor,
-    TruncationReason, Waits, WriteOrder, WriteTurn,
+    LocalLimits, LocalLog, MetadataUpdate, OpenTransactions, PartitionController,
+    PartitionReplication, PartitionTraffic, Produce, ProduceOptions, Produced, ReadBudget,
+    RemoteTier, ReplicaEvent, ReplicaEventStream, ReplicaEvents, ReplicaThrottle,
+    ReplicationManager, ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController,
+    TokioExecutor, TruncationReason, Waits, WriteOrder, WriteTurn,
 };
 pub use error::ReplicationError;
 pub use mem_log::{MemLog, MemLogStore};

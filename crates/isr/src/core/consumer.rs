@@ -26,6 +26,7 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
         out: &mut Vec<Output>,
     ) -> Result<ReadResult, ReplicationError> {
+        self.check_restored()?;
         let limit = self.high_watermark;
         let end_known = if self.follows().is_some() && options.rack_brokers.contains(&self.me) {
             self.check_read_replica(read, contact, view, log)?;

@@ -37,6 +37,8 @@ pub(crate) enum Deletable {
     Stable,
     /// The records below the high watermark.
     Committed,
+    /// The records below this offset, which are in a bucket.
+    Tiered(Offset),
 }
 
 impl PartitionReplica {
@@ -165,6 +167,7 @@ impl PartitionReplica {
         let takes_markers = self.has_authority && !self.is_under_min_isr();
         let limit = match (&self.role, deletable) {
             (Role::Follower(_), _) | (Role::Leader(_), Deletable::Nothing) => log.log_start(),
+            (Role::Leader(_), Deletable::Tiered(end)) => end.min(self.high_watermark),
             // A mirror deletes what its source has deleted.
             (Role::Leader(_), _) if self.is_mirror() => log.log_start(),
             (Role::Leader(_), Deletable::Stable) if takes_markers => self.last_stable_offset(log),

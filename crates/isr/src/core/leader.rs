@@ -304,6 +304,7 @@ impl PartitionReplica {
         out: &mut Vec<Output>,
     ) -> Result<Option<TimestampedOffset>, ReplicationError> {
         let end_known = self.knows_end(self.check_leader(request.current_leader_epoch)?);
+        self.check_restored()?;
         let plain = |offset| TimestampedOffset {
             offset,
             timestamp: -1,
@@ -311,7 +312,10 @@ impl PartitionReplica {
         };
         let limit = self.readable_end(request.isolation, log);
         let found = match request.target {
-            OffsetTarget::Earliest => return Ok(Some(plain(log.log_start()))),
+            OffsetTarget::LatestTiered | OffsetTarget::EarliestPendingUpload => return Ok(None),
+            OffsetTarget::Earliest | OffsetTarget::EarliestLocal => {
+                return Ok(Some(plain(log.log_start())));
+            }
             OffsetTarget::Latest | OffsetTarget::MaxTimestamp if !contact => {
                 return Err(ReplicationError::ControllerContactLost);
             }
@@ -343,6 +347,7 @@ impl PartitionReplica {
         log: &dyn ReplicaLog,
     ) -> Result<Option<EpochEnd>, ReplicationError> {
         let leader = self.check_leader(epoch)?;
+        self.check_restored()?;
         let below_all = || {
             let known = log.last_epoch().is_some_and(|last| asked <= last);
             known.then(|| EpochEnd {

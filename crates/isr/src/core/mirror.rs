@@ -29,6 +29,8 @@ pub struct MirrorRole {
     /// The offset at which the leader must truncate its log. It serves nothing while this is set. The
     /// controller must treat the truncation as an unclean election.
     pub rewind_to: Option<Offset>,
+    /// Whether the records come from a backup. Clients then get retriable errors until the promotion.
+    pub is_restore: bool,
 }
 
 /// Whether a partition is a mirror or was one, and whether its leader must truncate first.
@@ -37,6 +39,7 @@ pub(super) enum MirrorPhase {
     Never,
     Serving,
     Rewinding,
+    Restoring,
 }
 
 /// The log of a mirror's leader.
@@ -90,6 +93,11 @@ impl PartitionReplica {
         self.mirror = match role {
             None => MirrorPhase::Never,
             Some(MirrorRole {
+                is_restore: true,
+                promoted_in: None,
+                ..
+            }) => MirrorPhase::Restoring,
+            Some(MirrorRole {
                 rewind_to: None, ..
             }) => MirrorPhase::Serving,
             Some(_) => MirrorPhase::Rewinding,
@@ -118,8 +126,16 @@ impl PartitionReplica {
                 base: Offset::ZERO,
                 end: Offset::ZERO,
             }),
+            _ if self.mirror == MirrorPhase::Restoring => Err(self.not_leader()),
             _ => Err(ReplicationError::ReadOnlyMirror),
         }
+    }
+
+    /// Refuses a client's read of a log that is being restored. It would take that log's end for the real one.
+    pub(super) fn check_restored(&self) -> Result<(), ReplicationError> {
+        (self.mirror != MirrorPhase::Restoring)
+            .then_some(())
+            .ok_or(ReplicationError::OffsetNotAvailable)
     }
 
     pub(crate) fn check_copier(&self, epoch: LeaderEpoch) -> Result<(), ReplicationError> {

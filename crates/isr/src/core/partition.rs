@@ -527,7 +527,7 @@ impl PartitionReplica {
     /// started, since the last one. Reopening the log then reads only what follows the checkpoint.
     pub fn checkpoint(&self, least_bytes: u64, log: &mut dyn ReplicaLog) {
         // After a log failure, the producer table may include records that the log lacks.
-        let is_online = !self.is_offline() && self.delay != Delay::Producers;
+        let is_online = !self.is_offline() && self.delay < Delay::Producers;
         let is_due =
             log.bytes_since_checkpoint() >= least_bytes || log.has_rolled_since_checkpoint();
         // Only the metadata says whether a promotion divides the log's producers.

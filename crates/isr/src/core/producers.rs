@@ -77,6 +77,22 @@ impl PartitionReplica {
         ids.filter(|_| !self.has_copied_producers())
     }
 
+    /// The first batch that a new replica needs to recognize the retries of the producers that have written
+    /// at `since` or later.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn first_retriable_batch(&self, since: Offset) -> Option<Offset> {
+        let batches = self
+            .producers
+            .known()
+            .producers
+            .iter()
+            .flat_map(|(_, producer)| producer.batches.iter());
+        batches
+            .map(|batch| batch.base)
+            .filter(|base| *base >= since)
+            .min()
+    }
+
     /// The idempotent producers that this replica knows, the most recently active first.
     pub fn active_producers(&self, log: &dyn ReplicaLog) -> Vec<ActiveProducer> {
         let (known, transactions) = (self.producers.known(), self.producers.transactions());

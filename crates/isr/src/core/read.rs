@@ -191,4 +191,10 @@ pub enum OffsetTarget {
     Timestamp(i64),
     /// The record with the greatest timestamp (KIP-734).
     MaxTimestamp,
+    /// The first offset on the leader's disk (KIP-405).
+    EarliestLocal,
+    /// The last offset in the bucket (KIP-1005).
+    LatestTiered,
+    /// The offset after that one (KIP-1023).
+    EarliestPendingUpload,
 }

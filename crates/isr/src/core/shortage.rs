@@ -17,6 +17,8 @@ pub(crate) enum Delay {
     Log,
     /// The producer table does not match the log.
     Producers,
+    /// The log must restart at the remote end before the replica leads. The driver does that.
+    Remote,
 }
 
 impl PartitionReplica {
@@ -81,7 +83,12 @@ impl PartitionReplica {
             return Ok(());
         }
         log.resume()?;
-        if self.delay == Delay::Producers {
+        if self.delay == Delay::Remote && self.state.leader == Some(self.me) {
+            return Err(LogError::NoSpace(std::io::Error::other(
+                "the log has yet to restart at the remote end",
+            )));
+        }
+        if self.delay >= Delay::Producers {
             self.after_truncation(log)?;
         }
         self.delay = Delay::None;

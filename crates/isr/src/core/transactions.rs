@@ -106,7 +106,7 @@ impl PartitionReplica {
     /// oldest transaction without a committed marker. It is never below the log start.
     pub fn last_stable_offset(&self, log: &dyn ReplicaLog) -> Offset {
         let first = match self.delay {
-            Delay::Producers => Some(Offset::ZERO),
+            Delay::Producers | Delay::Remote => Some(Offset::ZERO),
             Delay::None | Delay::Log => {
                 let transactions = self.producers.transactions();
                 transactions.first_unstable(self.high_watermark)

@@ -22,6 +22,7 @@ pub(super) mod load;
 pub(super) mod read_budget;
 pub(super) mod setup_error;
 pub(super) mod throttle;
+pub(super) mod tier;
 pub(super) mod write_order;
 
 /// The controller could not be reached. It may or may not have applied the proposals, which are

@@ -332,6 +332,8 @@ pub(super) enum Command {
     Scrubbed(ScrubDone),
     Cleaning(CleaningCommand),
     Mirror(MirrorCommand),
+    Export(Box<Export>),
+    CheckRetention(PartitionId),
     Transaction(TransactionCommand),
     Producers {
         partition: PartitionId,
@@ -430,4 +432,14 @@ pub(super) enum MirrorCommand {
         leader_epoch: LeaderEpoch,
         reply: Responder<bool>,
     },
+}
+
+/// A read for a copy in a bucket.
+#[derive(Debug)]
+pub(super) struct Export {
+    pub(super) partition: PartitionId,
+    pub(super) request: crate::ExportRequest,
+    /// Whether another thread has already loaded its records into the page cache.
+    pub(super) is_read_ahead: bool,
+    pub(super) reply: Responder<crate::Exported>,
 }

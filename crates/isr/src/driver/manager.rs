@@ -37,12 +37,14 @@ mod mirror;
 pub(super) mod network;
 mod questions;
 pub(super) mod records;
+mod remote_fetch;
 mod scrubber;
 mod settings;
 mod shutdown;
 pub(super) mod state_report;
 mod tasks;
 pub(super) mod ticker;
+mod tier;
 pub(super) mod transactions;
 
 /// How long a call waits beyond its own timeout for an unresponsive shard.
@@ -397,12 +399,15 @@ impl ReplicationManager {
         partition: PartitionId,
         request: OffsetRequest,
     ) -> Result<Option<TimestampedOffset>, ReplicationError> {
-        self.ask(partition, |reply| Command::ListOffset {
-            partition,
-            request,
-            reply,
-        })
-        .await
+        let local = self
+            .ask(partition, |reply| Command::ListOffset {
+                partition,
+                request,
+                reply,
+            })
+            .await?;
+        self.find_remote_offset(partition, request.target, local)
+            .await
     }
 
     /// Returns the leader's greatest epoch not above `asked`, with its end offset (KIP-320).
@@ -418,13 +423,18 @@ impl ReplicationManager {
         asked: LeaderEpoch,
         current_leader_epoch: Option<LeaderEpoch>,
     ) -> Result<Option<EpochEnd>, ReplicationError> {
-        self.ask(partition, |reply| Command::EpochEnd {
-            partition,
-            asked,
-            epoch: current_leader_epoch,
-            reply,
-        })
-        .await
+        let local = self
+            .ask(partition, |reply| Command::EpochEnd {
+                partition,
+                asked,
+                epoch: current_leader_epoch,
+                reply,
+            })
+            .await?;
+        match local {
+            Some(local) => self.remote_epoch_end(partition, local).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     /// The idempotent producers of a partition that this node leads or follows (KIP-664), the most
@@ -448,6 +458,20 @@ impl ReplicationManager {
     /// [`ReplicationError::RequestTimedOut`] if the leader has deleted the records and another
     /// member has not yet.
     pub async fn delete_records(
+        &self,
+        partition: PartitionId,
+        before: Option<Offset>,
+        timeout: Duration,
+    ) -> Result<Offset, ReplicationError> {
+        let before = self.trim_remote(partition, before, None, timeout).await?;
+        let local_start = self.delete_local(partition, before, timeout).await?;
+        // The topic may have become tiered meanwhile.
+        self.trim_remote(partition, before.or(Some(local_start)), None, timeout)
+            .await?;
+        Ok(self.log_start_with_remote(partition, local_start))
+    }
+
+    async fn delete_local(
         &self,
         partition: PartitionId,
         before: Option<Offset>,

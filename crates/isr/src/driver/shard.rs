@@ -2,7 +2,7 @@
 //!
 //! A *round* is the batch of commands that the shard takes from its queue at once. This file
 //! dispatches them. `replicas` holds the partitions and runs their state machines. `produce`,
-//! `read`, `fetch_response`, `metadata`, `maintenance`, `cleaning`, `mirror` and `transactions` each
+//! `read`, `fetch_response`, `metadata`, `maintenance`, `cleaning`, `mirror`, `tier` and `transactions` each
 //! handle one kind of work on them, and `rounds` decides on which thread a round runs.
 
 use rivven_core_types::MonoTime;
@@ -30,6 +30,7 @@ mod replicas;
 pub(super) mod rounds;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod transactions;
 
 pub(crate) struct Shard {
@@ -155,6 +156,8 @@ impl Shard {
                 reply,
             } => maintenance::delete_records(replicas, partition, before, None, deadline, reply),
             Command::Mirror(command) => mirror::handle(replicas, command),
+            Command::Export(export) => tier::export(replicas, export),
+            Command::CheckRetention(partition) => self.retention.bring_forward(replicas, partition),
             Command::NextScrub { reply } => {
                 let _gone = reply.send(self.scrub.next_job(replicas));
             }
@@ -288,6 +291,8 @@ impl Shard {
                 fetch_response::may_block(replicas, *partition, reply)
             }),
             Command::Read(_)
+            | Command::Export(_)
+            | Command::CheckRetention(_)
             | Command::HighestProducer { .. }
             | Command::ListOffset { .. }
             | Command::EpochEnd { .. }

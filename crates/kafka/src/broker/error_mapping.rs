@@ -149,9 +149,10 @@ fn rejection_error(rejection: &Rejection, operation: Operation) -> BrokerError {
         E::AwaitingEligibleReplica { .. } | E::MissingClaim { .. } => {
             BrokerError::EligibleLeadersNotAvailable
         }
-        E::TooManyItems { .. } | E::TooManyBrokers { .. } | E::MirrorRefused { .. } => {
-            BrokerError::PolicyViolation
-        }
+        E::TooManyItems { .. }
+        | E::TooManyBrokers { .. }
+        | E::MirrorRefused { .. }
+        | E::BucketRefused { .. } => BrokerError::PolicyViolation,
         E::LevelTooLow { .. } | E::LevelUnsupported { .. } => BrokerError::UnsupportedVersion,
         E::InvalidClaim { .. } | E::BrokerInUse { .. } | E::LastElectableReplica { .. } => {
             BrokerError::InvalidRequest

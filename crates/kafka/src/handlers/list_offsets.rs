@@ -130,8 +130,16 @@ fn look_up(
         return Box::pin(async { Err(BrokerError::UnknownPartition.code()) });
     };
     let target = match query(version, partition.timestamp) {
+        // An application's own broker has no tiered storage, and may not know these targets.
+        Query::Lookup(OffsetTarget::EarliestLocal) if broker.node().is_none() => {
+            OffsetTarget::Earliest
+        }
+        Query::Lookup(OffsetTarget::LatestTiered | OffsetTarget::EarliestPendingUpload)
+            if broker.node().is_none() =>
+        {
+            return Box::pin(async { Ok(None) });
+        }
         Query::Lookup(target) => target,
-        Query::Nothing => return Box::pin(async { Ok(None) }),
         Query::Unsupported => {
             return Box::pin(async { Err(ResponseError::UnsupportedVersion.code()) });
         }
@@ -159,22 +167,20 @@ fn look_up(
 
 enum Query {
     Lookup(OffsetTarget),
-    Nothing,
     Unsupported,
 }
 
 /// Interprets a request's timestamp. The negative special values are from KIP-79, KIP-734, KIP-405,
-/// KIP-1005 and KIP-1023. Without tiered storage, the earliest local offset is the earliest offset,
-/// and there is no latest tiered offset and no pending upload.
+/// KIP-1005 and KIP-1023.
 const fn query(version: i16, timestamp: i64) -> Query {
     match timestamp {
         0.. => Query::Lookup(OffsetTarget::Timestamp(timestamp)),
         -1 | END_OF_RECORDS => Query::Lookup(OffsetTarget::Latest),
         -2 => Query::Lookup(OffsetTarget::Earliest),
         -3 if version >= 7 => Query::Lookup(OffsetTarget::MaxTimestamp),
-        -4 if version >= 8 => Query::Lookup(OffsetTarget::Earliest),
-        -5 if version >= 9 => Query::Nothing,
-        -6 if version >= 11 => Query::Nothing,
+        -4 if version >= 8 => Query::Lookup(OffsetTarget::EarliestLocal),
+        -5 if version >= 9 => Query::Lookup(OffsetTarget::LatestTiered),
+        -6 if version >= 11 => Query::Lookup(OffsetTarget::EarliestPendingUpload),
         _ => Query::Unsupported,
     }
 }

@@ -67,6 +67,8 @@ pub(crate) struct Cleanup {
     /// The topics whose settings are not the defaults.
     topics: RwLock<BTreeMap<TopicId, CleanupConfig>>,
     cleaner: RwLock<CleanerConfig>,
+    /// `None` until the application sets it, and after the shutdown.
+    pub(crate) tier: RwLock<Option<Arc<dyn crate::RemoteTier>>>,
     is_disk_short: AtomicBool,
     fault: RwLock<Option<CleanerFault>>,
     /// Ends the cleaner's backoff, because its length has changed or the disk has become short.
@@ -74,6 +76,21 @@ pub(crate) struct Cleanup {
 }
 
 impl Cleanup {
+    /// The remote tier, if it is in use.
+    pub(crate) fn tier(&self) -> Option<Arc<dyn crate::RemoteTier>> {
+        self.tier
+            .read()
+            .unpoisoned()
+            .as_ref()
+            .filter(|tier| tier.is_used())
+            .cloned()
+    }
+
+    /// Whether retention and compaction wait for a backup.
+    pub(crate) fn is_held(&self) -> bool {
+        !self.is_disk_short() && self.tier().is_some_and(|tier| tier.holds_logs())
+    }
+
     pub(crate) fn of(&self, topic: TopicId) -> CleanupConfig {
         let topics = self.topics.read().unpoisoned();
         topics.get(&topic).copied().unwrap_or_default()

@@ -18,6 +18,10 @@ use crate::error::ReplicationError;
 /// The minimum pause before re-reading for a consumer that has some records but fewer than
 /// `min_bytes`.
 const READ_AGAIN: Duration = Duration::from_millis(10);
+/// How long a read without `min_bytes` waits for a bucket. Its caller takes no records for the end of the log.
+const REMOTE_WAIT: Duration = Duration::from_secs(2);
+/// The pause before a failed download is tried again.
+const REMOTE_RETRY: Duration = Duration::from_millis(500);
 
 impl ReplicationManager {
     /// Reads committed batches, waiting up to `max_wait` for `min_bytes`. Results are in request
@@ -25,23 +29,41 @@ impl ReplicationManager {
     /// watermark is still below the requested offset keeps waiting.
     ///
     /// A `budget` is asked before each read. Records that it does not allow end the wait, and are
-    /// reported as [`ReadResult::has_more`].
+    /// reported as [`ReadResult::has_more`]. So are records that a bucket has not delivered in time.
+    /// Without `min_bytes`, a read that finds nothing else waits 2 s for those, and then fails with
+    /// [`ReplicationError::OffsetNotAvailable`].
     pub async fn read_batches(
         &self,
         request: &ReadRequest,
         budget: Option<&dyn ReadBudget>,
     ) -> Vec<Result<ReadResult, ReplicationError>> {
-        let deadline = Instant::now() + request.max_wait.min(MAX_WAIT);
+        let began = Instant::now();
         let wake = Arc::new(Notify::new());
         loop {
             let hard_limit = budget.and_then(ReadBudget::reserve);
             let mut responses = read_shards(&self.inner, request, hard_limit, &wake).await;
+            let awaited = self.add_remote_records(request, hard_limit, &mut responses, &wake);
             let bytes: usize = responses.values().map(record_bytes).sum();
+            let insists = bytes == 0 && request.min_bytes == 0 && !awaited.is_empty();
+            let mut deadline = began
+                + if insists {
+                    REMOTE_WAIT
+                } else {
+                    request.max_wait.min(MAX_WAIT)
+                };
             let complete = responses.len() == request.partitions.len();
             let waits = complete && responses.values().all(may_wait);
             // A response is limited to `max_bytes`, so waiting for more is pointless.
-            let enough = bytes >= request.min_bytes.min(request.max_bytes.max(1));
+            let enough = !insists && bytes >= request.min_bytes.min(request.max_bytes.max(1));
             if !waits || enough || Instant::now() >= deadline {
+                for index in awaited {
+                    match responses.get_mut(&index) {
+                        Some(Ok(read)) if !insists => read.has_more = true,
+                        _ => {
+                            drop(responses.insert(index, Err(ReplicationError::OffsetNotAvailable)))
+                        }
+                    }
+                }
                 // A stopped shard returns no result.
                 let take = |index| {
                     responses
@@ -60,6 +82,9 @@ impl ReplicationManager {
                 // Without this pause, each new record would cause all available records to be read
                 // again.
                 tokio::time::sleep_until(deadline.min(Instant::now() + READ_AGAIN)).await;
+            }
+            if !awaited.is_empty() {
+                deadline = deadline.min(Instant::now() + REMOTE_RETRY);
             }
             // Whether woken or timed out, the next iteration reads and responds as needed.
             let _elapsed = tokio::time::timeout_at(deadline, wake.notified()).await;

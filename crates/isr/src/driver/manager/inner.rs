@@ -230,6 +230,7 @@ impl Inner {
 
     pub(super) fn release_logs(&self) {
         *self.logs.lock().unpoisoned() = None;
+        *self.cleanup.tier.write().unpoisoned() = None;
     }
 
     /// The statuses that the shards have published.

@@ -74,6 +74,8 @@ impl ReplicationManager {
         start: Offset,
         timeout: Duration,
     ) -> Result<(), ReplicationError> {
+        self.trim_remote(partition, Some(start), Some(leader_epoch), timeout)
+            .await?;
         let (deadline, (reply, response)) =
             (self.inner.ports.clock.now() + timeout, oneshot::channel());
         let trim = MirrorCommand::Trim {

@@ -53,6 +53,9 @@ fn with_request<T>(
     act: impl FnOnce(&mut dyn ReplicaLog, &CleaningRequest) -> Option<T>,
 ) -> Option<T> {
     let context = replicas.context();
+    if context.cleanup.is_held() {
+        return None;
+    }
     let (config, cleaner) = (
         context.cleanup.of(partition.topic),
         context.cleanup.cleaner(),

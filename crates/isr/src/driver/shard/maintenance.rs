@@ -106,7 +106,7 @@ impl Retention {
         }
     }
 
-    fn bring_forward(&mut self, replicas: &Replicas, partition: PartitionId) {
+    pub(super) fn bring_forward(&mut self, replicas: &Replicas, partition: PartitionId) {
         self.early.insert(partition);
         self.early_due
             .get_or_insert_with(|| replicas.context().now() + EARLY_DELAY);
@@ -129,6 +129,15 @@ impl Retention {
                 tracing::warn!(%partition, replicas = delayed.len(), "replicas wait for file descriptors or disk space");
             }
             for partition in delayed {
+                let state = replicas
+                    .logs()
+                    .get(partition)
+                    .map(|replica| replica.core.record());
+                if let Some(state) =
+                    state.filter(|state| state.leader == Some(replicas.context().me))
+                {
+                    super::tier::prepare_leader(replicas, partition, state.leader_epoch);
+                }
                 let _open = replicas.drive(partition, |core, log, view, now, out| {
                     core.resume(now, view, log, out);
                 });

@@ -56,6 +56,9 @@ pub(super) fn apply(replicas: &mut Replicas, update: &ShardUpdate) -> ShardUpdat
         });
         let before = following(replicas, partition);
         replicas.check_torn_tail(partition);
+        if record.leader == Some(me) {
+            super::tier::prepare_leader(replicas, partition, record.leader_epoch);
+        }
         let applied = replicas.drive(partition, |core, log, view, now, out| {
             core.apply(now, record, view, log, out);
             *core.record() == **record

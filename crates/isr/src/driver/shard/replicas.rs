@@ -158,7 +158,7 @@ impl Replicas {
         if core.has_copied_producers() {
             for aborted in core.take_over(self.context.clock.wall(), &mut **log, &mut outputs) {
                 let (producer_id, first_offset) = (aborted.producer.id, aborted.first_offset);
-                tracing::warn!(%partition, %producer_id, %first_offset, "a failover has aborted a transaction of the source");
+                tracing::warn!(%partition, %producer_id, %first_offset, "a failover or a restore has aborted a transaction of the source");
             }
         }
         catch_up::record(&*self.context.logs, self.context.me, replica, before);

@@ -11,7 +11,6 @@ use rivven_core_types::{MonoTime, Offset, PartitionId};
 
 use super::Replicas;
 use super::positions::PACED_RETRY;
-use crate::core::deletion::Deletable;
 use crate::driver::command::Command;
 
 /// Maximum jobs of one shard at a time.
@@ -70,14 +69,16 @@ impl Replicas {
     pub(crate) fn apply_retention(&mut self, partition: PartitionId) -> bool {
         let wall = self.context.clock.wall();
         let cleanup = &self.context.cleanup;
-        let deletable = match (cleanup.of(partition.topic).delete, cleanup.is_disk_short()) {
-            (false, _) => Deletable::Nothing,
-            (true, false) => Deletable::Stable,
-            (true, true) => Deletable::Committed,
+        let Some(replica) = self.logs.get(partition) else {
+            return false;
         };
+        let (deletable, expired) = crate::driver::shard::tier::deletable(cleanup, &replica.core);
         let mut has_deleted = false;
         let start = self.drive(partition, |core, log, _view, now, out| {
             if log.background_trim().is_none() {
+                if expired > log.log_start() {
+                    core.trimmed(log.trim_start(expired), log, out);
+                }
                 has_deleted = core.apply_retention_to(deletable, now, wall, log, out);
                 return None;
             }
@@ -85,7 +86,8 @@ impl Replicas {
             let planned = log.background_trim()?.plan_retention(wall, limit);
             let start = planned
                 .map_err(|error| core.on_log_error(&error, out))
-                .ok()?;
+                .ok()?
+                .max(expired);
             (start > log.log_start()).then_some(start)
         });
         if let Ok(Some(start)) = start {

@@ -1,0 +1,140 @@
+//! A partition whose older records are in a bucket (`docs/decisions/0032-history-and-backups-in-a-bucket.md`).
+#![cfg_attr(
+    not(feature = "tokio"),
+    allow(dead_code, reason = "only the driver knows the bucket")
+)]
+
+use bytes::Bytes;
+use rivven_core_types::remote::RemoteLog;
+use rivven_core_types::transaction::AbortedTransaction;
+use rivven_core_types::{LeaderEpoch, LogError, Offset, ReplicaLog, aborted_transactions};
+
+use super::partition::PartitionReplica;
+use super::shortage::Delay;
+use super::types::Output;
+use crate::error::ReplicationError;
+
+/// A read of a leader's local log, for a copy elsewhere. The default reads no batches.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExportRequest {
+    /// The epoch that the leader must be in.
+    pub leader_epoch: LeaderEpoch,
+    /// Where the copy ends. If the log starts later, the batches begin there.
+    pub from: Offset,
+    /// The leader epoch of the copy's last batch, if it is to be compared with the log.
+    pub last_epoch: Option<LeaderEpoch>,
+    /// The end of the batches, at most the high watermark. `None` means the last stable offset.
+    pub to: Option<Offset>,
+    /// Only the first batch may exceed it.
+    pub max_bytes: usize,
+}
+
+/// Checked batches without holes, and the state of their log at that moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Exported {
+    /// The batches.
+    pub bytes: Bytes,
+    /// The aborted transactions with records in them. The list is final below the last stable offset.
+    pub aborted: Vec<AbortedTransaction>,
+    /// Whether the log has other records than the copy, or fewer.
+    pub diverges: bool,
+    /// The start of the local log.
+    pub local_start: Offset,
+    /// The last stable offset.
+    pub stable: Offset,
+    /// The high watermark, once it is at least that of every earlier leader.
+    pub end: Option<Offset>,
+    /// See [`ReplicaLog::cleaned_to`].
+    pub cleaned_to: Offset,
+    /// See [`ReplicaLog::tombstone_horizon`].
+    pub horizon: Offset,
+}
+
+/// Whether a log continues a copy that ends at `end` in `last_epoch`.
+fn continues(log: &dyn ReplicaLog, end: Offset, last_epoch: Option<LeaderEpoch>) -> bool {
+    let has_epoch = |epoch| {
+        log.epoch_end(epoch)
+            .is_some_and(|own| own.epoch == epoch && own.end >= end)
+    };
+    log.log_start() >= end || log.log_end() >= end && last_epoch.is_none_or(has_epoch)
+}
+
+impl PartitionReplica {
+    pub(crate) fn export(
+        &mut self,
+        request: &ExportRequest,
+        log: &dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> Result<Exported, ReplicationError> {
+        let leader = self.check_leader(Some(request.leader_epoch))?;
+        if self.may_be_rolled_back(leader) {
+            return Err(ReplicationError::OffsetNotAvailable);
+        }
+        self.check_restored()?;
+        let mut exported = Exported {
+            bytes: Bytes::new(),
+            aborted: Vec::new(),
+            diverges: !continues(log, request.from, request.last_epoch),
+            local_start: log.log_start(),
+            stable: self.last_stable_offset(log),
+            end: self.knows_end(leader).then_some(self.high_watermark),
+            cleaned_to: log.cleaned_to(),
+            horizon: log.tombstone_horizon(),
+        };
+        let from = request.from.max(log.log_start());
+        let to = request
+            .to
+            .unwrap_or(exported.stable)
+            .min(self.high_watermark);
+        if from < to && request.max_bytes > 0 && !exported.diverges {
+            let read = log.read(from, to, request.max_bytes);
+            let read = read
+                .and_then(|slice| Ok((slice.bytes, aborted_transactions(log, from, slice.next)?)));
+            (exported.bytes, exported.aborted) =
+                read.map_err(|error| self.on_log_error(&error, out))?;
+        }
+        Ok(exported)
+    }
+
+    /// Keeps a designated leader from leading while its log does not continue the remote one, whose
+    /// records are all committed. Returns the offset from which its own records may differ.
+    pub(crate) fn compare_with_remote(
+        &mut self,
+        remote: &RemoteLog,
+        log: &dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> Option<Offset> {
+        self.delay = self.delay.min(Delay::Producers);
+        if self.is_offline()
+            || continues(
+                log,
+                remote.end(),
+                remote.chains.last().map(|chain| chain.last_epoch),
+            )
+        {
+            return None;
+        }
+        self.leave_role(out);
+        self.delay = Delay::Remote;
+        Some(if log.log_end() < remote.end() {
+            self.high_watermark
+        } else {
+            log.log_start()
+        })
+    }
+
+    /// Empties the log, and lets the replica lead from the remote end.
+    pub(crate) fn restart_at(
+        &mut self,
+        remote_end: Offset,
+        log: &mut dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> Result<(), LogError> {
+        log.reset_to(remote_end)
+            .inspect_err(|error| drop(self.delay_or_fail(error, Delay::Remote, log, out)))?;
+        (self.delay, self.high_watermark) = (Delay::Producers, remote_end);
+        Ok(())
+    }
+}

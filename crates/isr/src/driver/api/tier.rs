@@ -1,0 +1,75 @@
+//! The manager's interface to the records that are in a bucket.
+
+use std::task::{Poll, Waker};
+
+use rivven_core_types::remote::{BlobError, RemoteLog};
+use rivven_core_types::{BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, TimestampedOffset};
+
+use crate::{ControllerError, FetchPartition, ReadResult};
+
+/// What the retention of a tiered partition's local log must respect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LocalLimits {
+    /// The records below this offset go, whatever the log's settings.
+    pub expired: Offset,
+    /// Only the records below this offset may go. `None` leaves that to the log's settings.
+    pub uploaded: Option<Offset>,
+    /// From this offset on, the batches that a producer may retry stay while the disk has room.
+    pub recent: Offset,
+}
+
+/// The older records of tiered partitions. See [`crate::ReplicationManager::set_remote_tier`].
+///
+/// No call may block. Each must use metadata at least as new as the last [`crate::MetadataUpdate`].
+pub trait RemoteTier: std::fmt::Debug + Send + Sync + 'static {
+    /// Whether any partition may be tiered or backed up. If not, no other method is called.
+    fn is_used(&self) -> bool;
+
+    /// The committed remote log of a partition, or `None` if it is not tiered.
+    fn log(&self, partition: PartitionId) -> Option<RemoteLog>;
+
+    /// The limits for a log whose settings are those of this leader epoch.
+    fn local_limits(&self, partition: PartitionId, epoch: LeaderEpoch) -> LocalLimits;
+
+    /// Whether retention and compaction should wait for a backup. They do while the disk has room.
+    fn holds_logs(&self) -> bool;
+
+    /// Sets the `bytes` and the `aborted_transactions` of `result`, and returns the offset after the batches.
+    fn poll_read(
+        &self,
+        log: &RemoteLog,
+        read: &FetchPartition,
+        result: &mut ReadResult,
+        waker: &Waker,
+    ) -> Poll<Result<Offset, BlobError>>;
+
+    /// Finds the first record whose timestamp is at least `timestamp`.
+    fn find_time<'a>(
+        &'a self,
+        log: &'a RemoteLog,
+        timestamp: i64,
+    ) -> BoxFuture<'a, Result<Option<TimestampedOffset>, BlobError>>;
+
+    /// Finds the first record with the greatest timestamp, if that is at least `timestamp`.
+    fn find_newest<'a>(
+        &'a self,
+        log: &'a RemoteLog,
+        timestamp: i64,
+    ) -> BoxFuture<'a, Result<Option<TimestampedOffset>, BlobError>>;
+
+    /// The end of the greatest epoch that is not above `asked`, if the remote log has a later epoch.
+    fn epoch_end<'a>(
+        &'a self,
+        log: &'a RemoteLog,
+        asked: LeaderEpoch,
+    ) -> BoxFuture<'a, Result<Option<EpochEnd>, BlobError>>;
+
+    /// Commits a higher start of the remote log, unless the partition has left this leader epoch.
+    fn trim(
+        &self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        start: Offset,
+    ) -> BoxFuture<'_, Result<(), ControllerError>>;
+}
