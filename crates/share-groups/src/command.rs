@@ -81,6 +81,8 @@ pub(crate) enum Action {
     },
     /// Records how many partitions each topic had when the group subscribed, unless that is known.
     Subscribe(Vec<(TopicId, u32)>),
+    /// Like [`Self::Reset`], with all the progress. Version 0.1.6 cannot decode it.
+    Restore(Vec<(PartitionId, Progress)>),
 }
 
 /// A start offset, with its partition's leader epoch if that is known.
@@ -96,6 +98,10 @@ pub(crate) fn size((group, action): &Op) -> usize {
         Action::Leave(member) => member.len(),
         Action::Write { progress, .. } => progress.bytes(),
         Action::WriteWithCounts { progress, .. } => progress.bytes() + 2 * ITEM_BYTES,
+        Action::Restore(all) => all
+            .iter()
+            .map(|(_, progress)| ITEM_BYTES + progress.bytes())
+            .sum(),
         Action::Subscribe(topics) => ITEM_BYTES * topics.len(),
         Action::Reset(offsets) => ITEM_BYTES * offsets.len(),
         Action::ResetInEpochs(starts) => (ITEM_BYTES + EPOCH_BYTES) * starts.len(),

@@ -269,6 +269,39 @@ impl ShareCoordinator {
         self.act_and_subscribe(group, Some(action), &topics).await
     }
 
+    /// Like [`Self::reset_offsets`], with the progress from a backup, which keeps the acknowledgements and
+    /// delivery counts. The logs must have the same records. No node may run version 0.1.6 or earlier.
+    pub async fn restore_progress(
+        &self,
+        group: &str,
+        all: Vec<(PartitionId, Progress)>,
+    ) -> Result<(), ShareError> {
+        const STEP_BYTES: usize = 512 << 10;
+        let topics: BTreeSet<_> = all.iter().map(|(partition, _)| partition.topic).collect();
+        let topics: Vec<_> = topics
+            .into_iter()
+            .map(|id| self.catalog.topic_name(id))
+            .collect();
+        let (mut step, mut bytes) = (Vec::new(), 0);
+        for (partition, mut progress) in all {
+            if bytes >= STEP_BYTES {
+                self.act_and_subscribe(
+                    group,
+                    Some(Action::Restore(std::mem::take(&mut step))),
+                    &[],
+                )
+                .await?;
+                bytes = 0;
+            }
+            // A restored log has other leader epochs.
+            progress.epochs.clear();
+            bytes += progress.bytes();
+            step.push((partition, progress));
+        }
+        self.act_and_subscribe(group, Some(Action::Restore(step)), &topics)
+            .await
+    }
+
     /// Forgets the progress in these topics. The group must have no members.
     pub async fn delete_offsets(
         &self,

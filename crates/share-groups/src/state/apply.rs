@@ -96,6 +96,20 @@ impl ShareState {
                 self.reset(id, &starts, terms, names)?;
             }
             Action::ResetInEpochs(starts) => self.reset(id, &starts, terms, names)?,
+            Action::Restore(all) => {
+                let starts: Vec<Start> = all
+                    .iter()
+                    .map(|(partition, _)| (*partition, 0, None))
+                    .collect();
+                self.reset(id, &starts, terms, names)?;
+                for (partition, progress) in all {
+                    let new = PartitionRecord {
+                        progress: Some(progress),
+                        ..PartitionRecord::default()
+                    };
+                    self.set_record(id, partition, Some(new));
+                }
+            }
             Action::DeleteOffsets(topics) => {
                 self.require_empty(id)?;
                 let topics = BTreeSet::from_iter(topics);

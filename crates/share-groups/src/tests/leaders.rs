@@ -150,6 +150,25 @@ async fn waiting_members_are_served_in_turn_by_appends_closes_and_timeouts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restored_progress_keeps_its_acknowledgements_in_a_log_with_other_epochs() {
+    let (world, mut progress) = (World::new().await, crate::Progress::at(2));
+    progress.runs = [Some(2), None]
+        .map(|deliveries| crate::progress::Run {
+            length: 1,
+            deliveries,
+        })
+        .into();
+    progress.anchor(LeaderEpoch::new(0));
+    world
+        .coordinator
+        .restore_progress("g", vec![(partition(), progress)])
+        .await
+        .unwrap();
+    let session = world.leader(9, &[9; 5]).0.session("g");
+    assert_eq!(fetch(&session, 9).await, [(2, 3, 3), (4, 5, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn partitions_take_turns() {
     let world = World::new().await;
     let all = [0, 1, 2].map(|index| PartitionId::new(TOPIC, index));
