@@ -9,6 +9,7 @@ mod metadata_feed;
 pub(crate) mod partition_events;
 pub(crate) mod producer_ids;
 pub(crate) mod reconciler;
+pub(crate) mod remote_tier;
 pub(crate) mod replicas;
 pub(crate) mod session;
 pub(crate) mod storage_fault;

@@ -5,6 +5,8 @@
 mod admin;
 mod balancer;
 mod broker;
+#[cfg(feature = "tiered-log")]
+pub mod bucket;
 mod client;
 #[cfg(any(test, feature = "record-codecs"))]
 #[doc(hidden)]
@@ -14,6 +16,8 @@ mod config;
 mod context;
 mod controller;
 mod environment;
+#[cfg(any(feature = "mirror", feature = "tiered-log"))]
+mod errands;
 mod error;
 mod formation;
 #[cfg(feature = "fuzzing")]

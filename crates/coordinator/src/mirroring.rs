@@ -170,10 +170,7 @@ pub(crate) fn handle(
     node: ClusterCoordinator,
     request: &RpcRequest,
 ) -> std::result::Result<Reply, RpcError> {
-    let (deadline, request) = (request.deadline, messages::decode(&request.body)?);
-    Ok(Reply::Later(Box::pin(async move {
-        peers::ask_self(&node, request, deadline).await
-    })))
+    crate::errands::handle::<Request>(node, request)
 }
 
 fn serve(node: ClusterCoordinator, request: Request) -> messages::Serving {

@@ -5,6 +5,7 @@
 //! errors, so a misspelt setting is never ignored.
 
 mod addresses;
+mod bucket;
 mod checker;
 mod client_access;
 mod declare;
@@ -35,6 +36,7 @@ use crate::config::ClusterMode;
 
 #[doc(hidden)]
 pub use addresses::{DEFAULT_CLIENT_ADDR, parse_address, parse_peer_address};
+pub use bucket::BucketSettings;
 pub use client_access::{
     AccessSettings, AclMode, AdminSettings, AuditSettings, ClientAuthKind, ListenerProtocol,
     ListenerSettings, OauthSettings, TlsSettings,
@@ -174,6 +176,9 @@ declare::cluster_config! {
         /// The tokens that `rivven-node` accepts. An embedded node ignores it.
         #[serde(skip_serializing_if = "is_default")]
         oauth: OauthSettings;
+        /// The bucket of `rivven-node`. An embedded node ignores it.
+        #[serde(skip_serializing_if = "is_default")]
+        bucket: BucketSettings;
         /// SWIM failure detection.
         swim: SwimSettings;
         /// Raft consensus.

@@ -4,6 +4,8 @@
 mod markers;
 pub(crate) mod messages;
 mod outbox;
+#[cfg(feature = "tiered-log")]
+pub(crate) mod pause;
 mod peers;
 mod ports;
 

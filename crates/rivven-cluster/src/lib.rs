@@ -23,6 +23,8 @@ pub use rivven_raft_store as raft;
 pub use rivven_share_groups as share_groups;
 #[cfg(feature = "swim")]
 pub use rivven_swim as swim;
+#[cfg(feature = "tiered-log")]
+pub use rivven_tiered_log as tiered_log;
 #[cfg(feature = "transactions")]
 pub use rivven_transactions as transactions;
 pub use rivven_transport as transport;

@@ -55,7 +55,11 @@ impl PartitionController for AlterPartitions {
 
     fn mirror_role(&self, partition: PartitionId) -> Option<MirrorRole> {
         let (state, mut role) = (self.state.current(), MirrorRole::default());
-        let record = state.mirrors().partition(partition)?;
+        let Some(record) = state.mirrors().partition(partition) else {
+            let restored = state.bucket().partition(partition)?;
+            (role.is_restore, role.promoted_in) = (true, restored.restored_in);
+            return (restored.download.is_some() || restored.restored_in.is_some()).then_some(role);
+        };
         (role.promoted_in, role.rewind_to) = (record.promoted_in, record.rewind_to);
         Some(role)
     }
@@ -306,9 +310,9 @@ fn update(
         .filter(|b| !b.is_active())
         .map(|b| b.id)
         .collect();
-    let topics = changed.iter().map(|p| p.id.topic);
+    let topics = BTreeSet::from_iter(changed.iter().map(|p| p.id.topic)).into_iter();
     let log_configs = topics
-        .filter_map(|id| Some((id, state.topic_by_id(&id)?.log)))
+        .filter_map(|id| Some((id, state.topic_config(state.topic_by_id(&id)?).local_log())))
         .collect();
     MetadataUpdate {
         local,

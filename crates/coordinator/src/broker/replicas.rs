@@ -16,6 +16,7 @@ use rivven_transactions::TransactionAuthority;
 use super::logs::NodeLogs;
 use super::metadata_feed::{self, AlterPartitions, FedState, FeedProgress};
 use super::reconciler::{Leftovers, Reconciler};
+use super::remote_tier::{Attachment, NodeTier};
 use super::session::BrokerSession;
 use crate::context::NodeContext;
 use crate::load::admission::Copies;
@@ -26,6 +27,7 @@ pub(crate) struct Replicas {
     clock: Arc<dyn Clock>,
     cleaner: CleanerConfig,
     manager: OnceLock<ReplicationManager>,
+    pub(crate) attachment: Arc<Attachment>,
     /// Each [`NodeLogs`] holds a receiver.
     is_stopping: tokio::sync::watch::Sender<bool>,
     feed_progress: watch::Sender<FeedProgress>,
@@ -40,6 +42,7 @@ impl Replicas {
             clock,
             cleaner: CleanerConfig::default(),
             manager: OnceLock::new(),
+            attachment: Arc::default(),
             is_stopping: tokio::sync::watch::Sender::new(false),
             feed_progress: watch::Sender::new(FeedProgress::default()),
             leftovers: Arc::default(),
@@ -96,6 +99,11 @@ impl Replicas {
             tracing::error!(%error, "the log cleaner keeps its default settings");
         }
         manager.set_transaction_authority(authority);
+        manager.set_remote_tier(Arc::new(NodeTier {
+            state: context.state.clone(),
+            proposer: context.proposer.clone(),
+            attachment: Arc::clone(&self.attachment),
+        }));
         drop(self.manager.set(manager.clone()));
         let reconciler = Reconciler {
             logs,

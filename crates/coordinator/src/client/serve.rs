@@ -155,7 +155,7 @@ pub(super) async fn fetch_within(
         max_bytes: max_bytes.clamp(1, MAX_PARTITION_FETCH_BYTES) as usize,
     });
     let request = ReadRequest::new(wanted.collect(), MAX_FETCH_BYTES)
-        .with_wait(1, max_wait.min(MAX_WAIT))
+        .with_wait(usize::from(!max_wait.is_zero()), max_wait.min(MAX_WAIT))
         .with_isolation(isolation);
     let fetched = replication.read_batches(&request, None).await;
     let results = fetched.into_iter().zip(partitions).map(|(read, from)| {

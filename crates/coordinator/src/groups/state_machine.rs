@@ -24,6 +24,8 @@ pub(crate) struct SharedState {
     pub(crate) shares: ShareWatch,
     /// How much of the budget the consumer groups must leave to the other two kinds.
     pub(crate) other_bytes: Arc<AtomicUsize>,
+    /// Held while the three states are published, so that a backup finds them at one index.
+    pub(crate) publishing: Arc<std::sync::Mutex<()>>,
     budget: Budget,
 }
 
@@ -132,6 +134,7 @@ impl StateMachine for Machine {
         let before = self.others_applied();
         let results = batch.iter().map(|entry| self.apply_entry(entry));
         let results = results.collect::<Result<_, _>>()?;
+        let _together = crate::sync::lock(&self.shared.publishing);
         // Publish the offsets first, so that a reader that sees a transaction's decision also sees
         // its offsets.
         if !batch.is_empty() {

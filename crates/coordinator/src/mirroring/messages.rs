@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use rivven_core_types::{
-    BoxFuture, Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, RpcError, RpcResponse, TopicId,
-    limits, wire,
+    BoxFuture, Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, RpcKind, TopicId,
 };
 use rivven_mirror::MirrorError;
 use serde::de::DeserializeOwned;
@@ -12,10 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::settings::LinkSettings;
 
-const VERSION: u8 = 1;
-const MAX_BYTES: usize = limits::MAX_RPC_FRAME_BYTES - limits::MAX_RPC_META_BYTES;
+use crate::errands::{self, Answer, Errand};
 
-pub(super) type Serving = BoxFuture<'static, Result<RpcResponse, RpcError>>;
+pub(super) type Serving = BoxFuture<'static, Answer>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Request {
@@ -99,25 +97,20 @@ pub(super) struct Verdict {
     pub(super) complaint: Option<String>,
 }
 
-pub(super) fn encode<T: Serialize>(message: &T) -> Result<Bytes, RpcError> {
-    wire::encode(VERSION, message, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
+impl Errand for Request {
+    const KIND: RpcKind = RpcKind::MIRROR;
+
+    fn serve(self, node: crate::ClusterCoordinator) -> Serving {
+        super::serve(node, self)
+    }
 }
 
-pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    wire::decode(VERSION, body, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
-}
-
-pub(super) fn response<T: Serialize>(
-    result: Result<T, MirrorError>,
-) -> Result<RpcResponse, RpcError> {
-    let (meta, body) = (Bytes::new(), encode(&result.map_err(|e| e.to_string()))?);
-    Ok(RpcResponse { meta, body })
+pub(super) fn response<T: Serialize>(result: Result<T, MirrorError>) -> Answer {
+    errands::answer(&result.map_err(|e| e.to_string()))
 }
 
 /// Reads what [`response`] has written.
-pub(super) fn result<T: DeserializeOwned>(
-    response: Result<RpcResponse, RpcError>,
-) -> Result<T, MirrorError> {
-    let decoded = response.and_then(|response| decode::<Result<T, String>>(&response.body));
+pub(super) fn result<T: DeserializeOwned>(response: Answer) -> Result<T, MirrorError> {
+    let decoded = errands::read::<Result<T, String>>(response);
     decoded.map_err(MirrorError::new)?.map_err(MirrorError::new)
 }

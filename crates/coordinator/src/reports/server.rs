@@ -189,7 +189,7 @@ fn log_report(replication: &ReplicationManager, id: PartitionId) -> Option<LogRe
     let markers = markers.map_or(0, |markers| markers.end.since(markers.start));
     (status.role == ReplicaRole::Leader).then_some(LogReport {
         leader_epoch: status.leader_epoch,
-        log_start: status.log_start,
+        log_start: replication.log_start_with_remote(id, status.log_start),
         high_watermark: status.high_watermark,
         log_end: status.log_end,
         size_bytes: status.size_bytes,

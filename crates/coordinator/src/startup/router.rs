@@ -130,6 +130,8 @@ impl RpcHandler for Router {
             }
             #[cfg(feature = "mirror")]
             RpcKind::MIRROR => self.handle_client(|node| crate::mirroring::handle(node, &request)),
+            #[cfg(feature = "tiered-log")]
+            RpcKind::BUCKET => self.handle_client(|node| crate::bucket::handle(node, &request)),
             RpcKind::PEER_PING => Reply::Now(crate::messages::response(&())),
             RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
             RpcKind::TRANSACTIONS => {

@@ -26,6 +26,8 @@ pub(super) struct Markers {
     replicas: Arc<Replicas>,
     outbox: Outbox,
     timeout: Duration,
+    /// A backup locks it for writing. No decision reaches a partition meanwhile.
+    pub(super) gate: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl Markers {
@@ -36,6 +38,7 @@ impl Markers {
             metadata: context.rafts.metadata().clone(),
             replicas,
             outbox,
+            gate: Arc::default(),
             timeout: context.config.raft.deadline(ATTEMPT_TIMEOUT),
         }
     }
@@ -70,6 +73,24 @@ impl Markers {
 
 impl MarkerWriter for Markers {
     fn write(
+        &self,
+        marker: Marker,
+        partitions: Vec<PartitionId>,
+    ) -> BoxFuture<'static, Vec<PartitionId>> {
+        if self.gate.try_read().is_ok() {
+            return self.send(marker, partitions);
+        }
+        let this = self.clone();
+        Box::pin(async move {
+            drop(this.gate.read().await);
+            this.send(marker, partitions).await
+        })
+    }
+}
+
+impl Markers {
+    /// Writes a marker past the gate.
+    pub(super) fn send(
         &self,
         marker: Marker,
         partitions: Vec<PartitionId>,

@@ -72,16 +72,14 @@ impl TransactionService {
                 Answer::Missing(self.0.markers.write_here(marker, partitions).await)
             }
             Call::Enlist(asked) => Answer::Enlisted(self.coordinator().await?.enlist(asked).await?),
-            Call::Resolve(asked) => {
-                Answer::Resolved(self.coordinator().await?.resolve(asked).await?)
-            }
+            Call::Resolve(asked) => self.resolve_here(asked).await?,
             Call::EnlistAt(mut asked, log_ends) => {
                 asked.log_ends = log_ends;
                 Answer::Enlisted(self.coordinator().await?.enlist(asked).await?)
             }
             Call::ResolveFrom(mut asked, first_record) => {
                 asked.first_record = Some(first_record);
-                Answer::Resolved(self.coordinator().await?.resolve(asked).await?)
+                self.resolve_here(asked).await?
             }
             Call::Abort(id) => Answer::Aborted(self.coordinator().await?.abort(&id).await?),
             Call::Init(id, timeout) => {
@@ -95,6 +93,13 @@ impl TransactionService {
                 Answer::Producer(self.end(&id, producer, Protocol::V2, outcome).await?)
             }
         })
+    }
+
+    async fn resolve_here(&self, inquiry: rivven_core_types::transaction::Inquiry) -> CallResult {
+        let resolution = self.coordinator().await?.resolve(inquiry).await?;
+        // The leader may write the marker itself.
+        drop(self.0.markers.gate.read().await);
+        Ok(Answer::Resolved(resolution))
     }
 
     async fn locate(&self, target: Target) -> Option<NodeName> {

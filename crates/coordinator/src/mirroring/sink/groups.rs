@@ -1,19 +1,18 @@
 //! The offsets and configs of consumer groups and share groups. Only the group coordinator has them.
 
 use futures_util::{StreamExt as _, stream};
-use rivven_consumer_groups::{Committer, Epoch, GroupId, OffsetToCommit, Op, Request, Response};
+use rivven_consumer_groups::OffsetToCommit;
 use rivven_core_types::Offset;
 use rivven_metadata::{ConfigChange, ConfigResource};
 use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
 use super::NodeSink;
+use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
 use crate::mirroring::shared::{DEADLINE, Result};
 use crate::node::ClusterCoordinator;
 
 /// The most groups whose commits are in flight.
 const CONCURRENT_GROUPS: usize = 64;
-/// The most offsets in one commit. They fit into a command even with the longest metadata.
-const OFFSETS_PER_COMMIT: usize = 512;
 /// The source's leader epochs mean nothing here, and a consumer would wait for a higher one.
 const NO_LEADER_EPOCH: i32 = -1;
 
@@ -123,21 +122,9 @@ async fn store(sink: &NodeSink, group: &Group) -> Result<()> {
                 .map_err(MirrorError::new)?;
             continue;
         }
-        // The coordinator takes a commit without a member only for an empty group.
-        let by = Committer {
-            member: None,
-            instance: None,
-            epoch: Epoch::LEAVE,
-        };
-        let commit = Op::Commit {
-            group: GroupId::new(&group.name).map_err(MirrorError::new)?,
-            by,
-            offsets: part.to_vec(),
-        };
-        match node.groups().call(Request::Propose(commit)).await {
-            Response::Done(result) => result.map_err(MirrorError::new)?,
-            other => return Err(MirrorError::new(format!("unexpected answer {other:?}"))),
-        }
+        commit_offsets(node, &group.name, part)
+            .await
+            .map_err(MirrorError::new)?;
     }
     Ok(())
 }

@@ -55,7 +55,7 @@ pub(in crate::mirroring) async fn of_leader(
             .unwrap_or_default();
         Ok(LedLog {
             leader_epoch: log.leader_epoch,
-            start: log.start,
+            start: manager(node)?.log_start_with_remote(id, log.start),
             stable: log.stable,
             end: log.end,
             checkpoint,
@@ -195,7 +195,7 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
                 (log.log_start, start.min(log.high_watermark))
             }),
         };
-        if log_start < start {
+        if manager.log_start_with_remote(local, log_start) < start {
             trims.push(
                 async move { (id, manager.trim_mirror(local, epoch, start, DEADLINE).await) },
             );

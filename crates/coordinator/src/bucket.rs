@@ -1,0 +1,183 @@
+//! Tiered topics, and backups of the running cluster, in object storage. The formats are those of
+//! [`rivven_tiered_log`], and `docs/decisions/0032-history-and-backups-in-a-bucket.md` has the rules.
+//!
+//! The leader of each partition uploads and downloads its records. The group coordinator directs backups and
+//! restores, and only it deletes objects. All that must survive a restart is in the metadata.
+
+mod backup;
+mod catalog;
+mod copying;
+mod ledger;
+mod messages;
+mod options;
+mod ownership;
+mod restore;
+mod shared;
+mod status;
+mod summary;
+mod sweeping;
+mod tiering;
+mod watching;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_core_types::{BoxFuture, ClusterId, Reply, RpcError, RpcRequest};
+pub use rivven_tiered_log::{BlobError, BlobStore};
+use serde::de::DeserializeOwned;
+
+use self::messages::Request;
+pub use self::options::{BackupKey, BackupSchedule, BucketError, BucketOptions, RestoreOptions};
+use self::shared::{Attached, Result, Shared};
+pub use self::status::{
+    BackupCheck, BackupProgress, BackupSummary, BucketProblem, BucketStatus, ProblemKind,
+    RestorePlan, TopicSize,
+};
+use crate::errands::{self, OPERATOR_DEADLINE};
+use crate::node::{ClusterCoordinator, custody};
+
+/// How often a node checks whether it is the group coordinator.
+const ROLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The bucket of a cluster. Any node takes any call.
+///
+/// Each call has a deadline of its own, and may be cancelled. A change whose call has failed or was
+/// cancelled may still take effect.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Bucket<'a>(&'a ClusterCoordinator);
+
+impl<'a> Bucket<'a> {
+    /// The bucket of the cluster of `node`.
+    pub const fn of(node: &'a ClusterCoordinator) -> Self {
+        Self(node)
+    }
+
+    /// Lets this node use a bucket until it stops. Call it once on every node, right after its start.
+    pub fn start(self, options: BucketOptions) {
+        if let Some(reader) = Shared::attach(self.0, options) {
+            self.0
+                .lifecycle()
+                .spawn_data(async move { reader.run().await });
+            self.0
+                .lifecycle()
+                .spawn_data(run(custody::unowned(Arc::clone(&self.0.inner))));
+        }
+    }
+
+    /// What is in the bucket, what runs and what fails. `None` if the cluster uses no bucket.
+    pub fn status(self) -> BoxFuture<'a, Result<Option<BucketStatus>>> {
+        Box::pin(async move {
+            match self.0.cluster_state().bucket().ledger() {
+                None => Ok(None),
+                Some(_) => {
+                    errands::read(errands::send_to_coordinator(self.0, Request::Status).await)?
+                }
+            }
+        })
+    }
+
+    /// Asks for a backup, which the cluster takes in the background. Its id will be above the returned number.
+    /// A full one uploads all untiered records again.
+    pub fn request_backup(self, is_full: bool) -> BoxFuture<'a, Result<u64>> {
+        self.ask(Request::Backup { is_full })
+    }
+
+    /// Sets or removes the schedule of backups.
+    pub fn schedule(self, schedule: Option<BackupSchedule>) -> BoxFuture<'a, Result<()>> {
+        self.ask(Request::Schedule(schedule))
+    }
+
+    /// The ids of the backups of all clusters in the bucket, oldest first.
+    pub fn backups(self) -> BoxFuture<'a, Result<Vec<(u64, ClusterId)>>> {
+        self.ask(Request::Backups)
+    }
+
+    /// What a backup holds.
+    pub fn describe(self, backup: u64) -> BoxFuture<'a, Result<BackupSummary>> {
+        self.ask(Request::Describe(backup))
+    }
+
+    /// Checks a backup's objects for a few seconds. Start at the default position, and go on at [`BackupCheck::next`].
+    pub fn verify(self, backup: u64, position: (usize, i64)) -> BoxFuture<'a, Result<BackupCheck>> {
+        self.ask(Request::Verify(backup, position))
+    }
+
+    /// Discards all but this cluster's `keep` newest backups, and returns their ids. Their objects go later.
+    pub fn prune(self, keep: usize) -> BoxFuture<'a, Result<Vec<u64>>> {
+        self.ask(Request::Prune(keep))
+    }
+
+    /// Checks a restore, and begins it unless it is a dry run. The cluster completes it in the background.
+    pub fn restore(self, options: RestoreOptions) -> BoxFuture<'a, Result<RestorePlan>> {
+        self.ask(Request::Restore(options))
+    }
+
+    /// Ends a restore, and deletes those of its topics that serve no partition yet.
+    pub fn cancel_restore(self) -> BoxFuture<'a, Result<()>> {
+        self.ask(Request::CancelRestore)
+    }
+
+    /// States that one of [`BucketStatus::twins`] or [`BucketStatus::borrowers`] is gone for good.
+    pub fn forget(self, name: &str) -> BoxFuture<'a, Result<()>> {
+        self.ask(Request::Forget(name.to_owned()))
+    }
+
+    /// Accepts this node's bucket as the cluster's, although it lacks what the cluster has stored so far.
+    pub fn accept(self) -> BoxFuture<'a, Result<()>> {
+        self.ask(Request::Accept)
+    }
+
+    fn ask<T: DeserializeOwned>(self, request: Request) -> BoxFuture<'a, Result<T>> {
+        Box::pin(async move {
+            errands::read(errands::ask_self(self.0, request, OPERATOR_DEADLINE).await)?
+        })
+    }
+}
+
+/// Handles `BUCKET`.
+pub(crate) fn handle(
+    node: ClusterCoordinator,
+    request: &RpcRequest,
+) -> std::result::Result<Reply, RpcError> {
+    errands::handle::<Request>(node, request)
+}
+
+/// Runs until the node stops.
+async fn run(node: ClusterCoordinator) {
+    ledger::create(&node).await;
+    let bucket = loop {
+        match Attached::of(&node) {
+            Ok(bucket) => break bucket,
+            Err(_starting) => tokio::time::sleep(ROLE_INTERVAL / 10).await,
+        }
+    };
+    tokio::join!(
+        Box::pin(tiering::run(bucket)),
+        Box::pin(restore::download::run(bucket)),
+        Box::pin(watching::run(bucket)),
+        Box::pin(coordinate(bucket))
+    );
+}
+
+/// Does the group coordinator's work during each of this node's terms.
+async fn coordinate(bucket: Attached<'_>) {
+    loop {
+        if let Some(term) = bucket.leading_term().await {
+            let lost = async {
+                while bucket.leading_term().await == Some(term) {
+                    tokio::time::sleep(ROLE_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = lost => {}
+                () = Box::pin(sweeping::run(bucket)) => {}
+                () = Box::pin(backup::run(bucket, term)) => {}
+                () = Box::pin(restore::run(bucket)) => {}
+            }
+            bucket.notes().resign();
+        }
+        tokio::time::sleep(ROLE_INTERVAL).await;
+    }
+}

@@ -1,0 +1,155 @@
+//! All that a backup holds besides records. It names no node, so it fits a cluster of any size.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rivven_core_types::{Bytes, PartitionId, ProducerId, TopicId, wire};
+use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
+use rivven_metadata::{ClusterState, ConfigResource, Configs};
+use rivven_share_groups::Progress;
+use serde::{Deserialize, Serialize};
+
+use super::cut::Moment;
+use crate::bucket::ledger::Ledger;
+use crate::bucket::shared::{Attached, Result, failed, refused};
+use crate::bucket::{BackupKey, BackupSchedule};
+use crate::environment::blocking;
+
+const VERSION: u8 = 1;
+const MAX_BYTES: usize = 1 << 31;
+
+pub(in crate::bucket) type Users = BTreeMap<String, Vec<ScramCredential>>;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::bucket) struct SavedState {
+    pub(in crate::bucket) next_producer_id: ProducerId,
+    /// The replication factor and the overrides of each topic.
+    pub(in crate::bucket) topics: BTreeMap<TopicId, (u32, Configs)>,
+    pub(in crate::bucket) defaults: Configs,
+    /// The committed offsets of each consumer group, with their metadata.
+    pub(in crate::bucket) groups: BTreeMap<String, Vec<(PartitionId, i64, String)>>,
+    pub(in crate::bucket) queues: BTreeMap<String, Vec<(PartitionId, Progress)>>,
+    pub(in crate::bucket) rules: Rules,
+}
+
+/// What only the restore of a whole cluster takes.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(in crate::bucket) struct Rules {
+    pub(in crate::bucket) group_configs: BTreeMap<String, Configs>,
+    pub(in crate::bucket) acls: Vec<Acl>,
+    pub(in crate::bucket) quotas: Vec<QuotaChange>,
+    pub(in crate::bucket) user_count: usize,
+    /// The encrypted [`Users`], if there are any.
+    sealed_users: Vec<u8>,
+    pub(in crate::bucket) schedule: Option<BackupSchedule>,
+}
+
+/// The key for so many users, or `None` if there are none.
+pub(super) fn key(bucket: Attached<'_>, users: usize) -> Result<Option<Arc<dyn BackupKey>>> {
+    let missing = || {
+        refused(
+            "a backup holds the users' credentials only encrypted; set bucket.backup_key_file on every node",
+        )
+    };
+    (users > 0)
+        .then(|| bucket.local.options.key.clone().ok_or_else(missing))
+        .transpose()
+}
+
+impl SavedState {
+    pub(super) async fn of(bucket: Attached<'_>, moment: &Moment) -> Result<Self> {
+        let (state, rules) = (&moment.state, Rules::of(bucket, &moment.state).await?);
+        let topics = state.topics().map(|topic| {
+            let factor = state.replication_factor(topic);
+            let min_isr = bucket.node.config().replication.min_isr.min(factor);
+            let mut overrides =
+                state
+                    .configs()
+                    .topic_overrides(topic.id, &state.topic_config(topic), min_isr);
+            overrides.retain(|key, _| !key.ends_with("throttled.replicas"));
+            (topic.id, (factor, overrides))
+        });
+        let groups = moment.groups.groups().map(|group| {
+            let offsets = group
+                .offsets()
+                .map(|(id, committed)| (*id, committed.offset, committed.metadata.to_string()));
+            (group.id().as_str().to_owned(), offsets.collect())
+        });
+        let queues = moment.shares.groups().map(|(name, group)| {
+            (
+                name.to_owned(),
+                group
+                    .partitions()
+                    .map(|(id, progress)| (id, progress.clone()))
+                    .collect(),
+            )
+        });
+        Ok(Self {
+            next_producer_id: state.next_producer_id(),
+            topics: topics.collect(),
+            defaults: state.configs().get(&ConfigResource::Cluster).clone(),
+            groups: groups.collect(),
+            queues: queues.collect(),
+            rules,
+        })
+    }
+
+    pub(super) fn encode(&self) -> Result<Bytes> {
+        Ok(wire::encode(VERSION, self, MAX_BYTES)?)
+    }
+
+    pub(in crate::bucket) fn decode(bytes: &[u8]) -> Result<Self> {
+        Ok(wire::decode(VERSION, bytes, MAX_BYTES)?)
+    }
+}
+
+impl Rules {
+    async fn of(bucket: Attached<'_>, state: &ClusterState) -> Result<Self> {
+        let (security, mut rules) = (state.security(), Self::default());
+        rules.user_count = security.user_count();
+        if let Some(key) = key(bucket, rules.user_count)? {
+            let users: Users = security
+                .users()
+                .map(|user| {
+                    (
+                        user.name().to_owned(),
+                        user.credentials().cloned().collect(),
+                    )
+                })
+                .collect();
+            let plain = wire::encode(VERSION, &users, MAX_BYTES)?.into();
+            let sealed = blocking::run(&bucket.node.ports().io, "rivven-backup", move || {
+                key.seal(plain)
+            })
+            .await?;
+            rules.sealed_users = sealed.ok_or_else(|| failed("cannot encrypt the users"))?;
+        }
+        for (resource, overrides) in state.configs().iter() {
+            if let ConfigResource::Group(name) = resource {
+                rules.group_configs.insert(name.clone(), overrides.clone());
+            }
+        }
+        for (entity, rates) in security.quotas().iter() {
+            rules.quotas.extend(
+                rates
+                    .iter()
+                    .flat_map(|(key, rate)| QuotaChange::new(entity.clone(), key, Some(rate))),
+            );
+        }
+        rules.acls = security.acls().iter().cloned().collect();
+        rules.schedule = Ledger::of(state)?.schedule.map(|(schedule, _)| schedule);
+        Ok(rules)
+    }
+
+    pub(in crate::bucket) async fn users(&self, bucket: Attached<'_>) -> Result<Users> {
+        let (Some(key), sealed) = (key(bucket, self.user_count)?, self.sealed_users.clone()) else {
+            return Ok(Users::new());
+        };
+        let plain = blocking::run(&bucket.node.ports().io, "rivven-backup", move || {
+            key.open(sealed)
+        })
+        .await?;
+        let plain = plain.ok_or_else(|| refused("the backup's users were encrypted with another key than that in bucket.backup_key_file"))?;
+        Ok(wire::decode(VERSION, &plain, MAX_BYTES)?)
+    }
+}

@@ -1,0 +1,107 @@
+//! Copies a range of a led log into the next objects of a chain. Tiering and backups both use it.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rivven_core_types::{BatchHeader, BoxFuture, Offset, PartitionId, RecordBatch};
+use rivven_isr::{ExportRequest, Exported};
+use rivven_tiered_log::{BlobError, Chain, Upload, Writer};
+
+use super::shared::{Attached, Result, failed};
+
+/// The most objects of one call, and how many of them may be in flight.
+const MAX_OBJECTS: usize = 8;
+const CONCURRENT_OBJECTS: usize = 4;
+/// A call begins no further object after this time.
+const MAX_TIME: std::time::Duration = std::time::Duration::from_secs(5);
+
+pub(super) struct Copy<'a> {
+    pub(super) bucket: Attached<'a>,
+    pub(super) id: PartitionId,
+    /// Its `leader_epoch` and `to` apply to each read.
+    pub(super) request: ExportRequest,
+    pub(super) object_bytes: usize,
+    /// An object that is not full is uploaded only if it begins below this offset.
+    pub(super) due_to: Offset,
+    /// Judges each read, given where the chain ends.
+    pub(super) check: &'a (dyn Fn(&Exported, Offset) -> Result<()> + Sync),
+}
+
+/// A writer that continues `chain`, or `None` if its head is lost.
+pub(super) async fn resume(bucket: Attached<'_>, chain: &Chain) -> Result<Option<Writer>> {
+    let mut resumed = bucket.local.reader.resume(chain).await;
+    if matches!(resumed, Err(BlobError::Damaged(_))) {
+        // The damage may have happened on the way.
+        tokio::time::sleep(super::shared::RETRY_PAUSE * 2).await;
+        resumed = bucket.local.reader.resume(chain).await;
+    }
+    match resumed {
+        Err(BlobError::Damaged(_) | BlobError::NotFound(_)) => Ok(None),
+        resumed => Ok(Some(resumed?)),
+    }
+}
+
+impl Copy<'_> {
+    /// Returns the longer chain, if an object was stored. A later object's error then shows in the next call.
+    pub(super) fn run(&self, writer: Writer) -> BoxFuture<'_, Result<Option<Chain>>> {
+        let (bucket, end) = (self.bucket, self.bucket.node.now() + MAX_TIME);
+        let next = move |(mut writer, is_first): (Writer, bool)| async move {
+            let memory = bucket.reserve(self.object_bytes).await;
+            let upload = if is_first || bucket.node.now() < end {
+                self.fill(&mut writer).await?
+            } else {
+                None
+            };
+            let stored = upload.map(|upload| async move {
+                let _memory = memory;
+                Result::Ok(upload.store(bucket.store()).await?)
+            });
+            Result::Ok(stored.map(|stored| (stored, (writer, false))))
+        };
+        let mut uploads = stream::try_unfold((writer, true), next)
+            .take(MAX_OBJECTS)
+            .try_buffered(CONCURRENT_OBJECTS)
+            .boxed();
+        Box::pin(async move {
+            let mut longest = None;
+            loop {
+                match uploads.next().await {
+                    Some(Ok(chain)) => longest = Some(chain),
+                    Some(Err(error)) if longest.is_none() => return Err(error),
+                    Some(Err(_)) | None => return Ok(longest),
+                }
+            }
+        })
+    }
+
+    async fn fill(&self, writer: &mut Writer) -> Result<Option<Upload>> {
+        let (mut request, is_due) = (self.request, writer.end() < self.due_to);
+        (request.max_bytes, request.last_epoch) =
+            (Writer::CHUNK_BYTES.min(self.object_bytes), None);
+        // One further chunk would take the object well beyond its size.
+        while writer.pending_bytes() + request.max_bytes / 2 < self.object_bytes {
+            request.from = writer.end();
+            let exported = self.bucket.logs.export(self.id, request).await?;
+            (self.check)(&exported, request.from)?;
+            let Ok(first) = BatchHeader::parse(&exported.bytes) else {
+                if is_due && writer.pending_bytes() > 0 {
+                    break;
+                }
+                return Ok(None);
+            };
+            let (base, epoch) = first
+                .base()
+                .zip(first.epoch())
+                .ok_or_else(|| failed("a batch has no offset"))?;
+            match RecordBatch::gap(request.from, base) {
+                Some(gap) => writer.push(
+                    gap.restamped(request.from, epoch).bytes().clone(),
+                    Vec::new(),
+                )?,
+                None => writer.push(exported.bytes, exported.aborted)?,
+            }
+        }
+        Ok(Some(writer.seal(
+            self.bucket.wall(),
+            &*self.bucket.node.ports().entropy,
+        )?))
+    }
+}

@@ -1,0 +1,252 @@
+//! Joins the nodes' reports and the metadata into a [`BucketStatus`].
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rivven_metadata::{ClusterState, TopicRecord};
+use rivven_tiered_log::planner;
+use serde::{Deserialize, Serialize};
+
+use super::ledger::Ledger;
+use super::messages::Request;
+use super::shared::{Attached, Result, Shared, named};
+use super::{BucketProblem, BucketStatus, ProblemKind, TopicSize, tiering, watching};
+use crate::{ClusterCoordinator, errands};
+
+/// How long the reports are waited for, and how long they are then used.
+const REPORT_TIME: Duration = Duration::from_millis(400);
+const MAX_LISTED: usize = 100;
+const MAX_DAMAGED: usize = 5;
+
+pub(super) type Reports = Vec<Report>;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Report {
+    has_bucket: bool,
+    problems: Vec<BucketProblem>,
+    pending_bytes: u64,
+    restoring_bytes: u64,
+    pub(super) free_bytes: Option<u64>,
+    seconds_until_full: Option<u64>,
+}
+
+fn problem(node: &ClusterCoordinator, kind: ProblemKind, message: String) -> BucketProblem {
+    BucketProblem {
+        kind,
+        node: node.context().name().to_string(),
+        message,
+        seconds: None,
+    }
+}
+
+pub(super) fn report(node: &ClusterCoordinator) -> Report {
+    let mut report = Report {
+        has_bucket: Shared::of(node).is_attached(),
+        ..Report::default()
+    };
+    let (state, bucket) = match Attached::of(node) {
+        Ok(bucket) => (node.cluster_state(), bucket),
+        Err(_) if report.has_bucket => return report,
+        Err(error) => {
+            return Report {
+                problems: vec![problem(node, ProblemKind::Unreachable, error.to_string())],
+                ..report
+            };
+        }
+    };
+    for (object, error) in watching::damaged(bucket, &state)
+        .into_iter()
+        .take(MAX_DAMAGED)
+    {
+        let user = state
+            .bucket()
+            .partitions()
+            .find(|(_, record)| record.chains().any(|chain| object.is_within(chain)));
+        let (name, id) = (
+            named(&state, user.map_or(object.partition, |(id, _)| id)),
+            object.id,
+        );
+        report.problems.push(problem(
+            node,
+            ProblemKind::Damage,
+            format!(
+                "{name}, offsets {} to {}: {error}",
+                id.start,
+                id.end.get() - 1
+            ),
+        ));
+    }
+    for (id, download) in state
+        .bucket()
+        .partitions()
+        .filter_map(|(id, record)| Some((id, record.download.as_ref()?)))
+    {
+        if let Some(log) = bucket
+            .leads(&state, id)
+            .and_then(|_| bucket.logs.status(id))
+        {
+            let left = download.chains.iter().map(|chain| {
+                planner::estimate(
+                    chain.start.max(log.log_end)..chain.end,
+                    chain.start..chain.end,
+                    chain.bytes(),
+                )
+            });
+            report.restoring_bytes += left.sum::<u64>();
+        }
+    }
+    let notes = bucket.notes();
+    for (kind, (since, message)) in &notes.faults {
+        report.problems.push(BucketProblem {
+            seconds: Some(node.now().since(*since).as_secs()),
+            ..problem(node, *kind, message.clone())
+        });
+    }
+    report.pending_bytes = notes.pending_bytes;
+    // The trend counts from the reading with the most room, which is when the disk began to fill.
+    if let Some(((began, most), (last, free))) = notes
+        .free_bytes
+        .iter()
+        .max_by_key(|(_, free)| *free)
+        .zip(notes.free_bytes.back())
+    {
+        report.free_bytes = Some(*free);
+        let seconds = free
+            .saturating_mul(last.since(*began).as_secs())
+            .checked_div(most - free);
+        report.seconds_until_full = if bucket.logs.takes_records() {
+            seconds
+        } else {
+            Some(0)
+        };
+    }
+    report
+}
+
+/// The reports of the active brokers that respond.
+pub(super) async fn reports(node: &ClusterCoordinator) -> Reports {
+    let mut known = Shared::of(node).reports.lock().await;
+    if let Some((_, reports)) = known
+        .as_ref()
+        .filter(|(at, _)| node.now().since(*at) < REPORT_TIME)
+    {
+        return reports.clone();
+    }
+    let (state, deadline) = (
+        node.cluster_state(),
+        node.config().raft.deadline(REPORT_TIME),
+    );
+    let asked = Vec::from_iter(
+        state
+            .brokers()
+            .filter(|broker| broker.is_active())
+            .map(|broker| errands::send(node, broker.id, Request::Report, deadline)),
+    );
+    let reports = join_all(asked)
+        .await
+        .into_iter()
+        .flat_map(errands::read::<Result<Report>>)
+        .flatten()
+        .collect();
+    known.insert((node.now(), reports)).1.clone()
+}
+
+fn tiered_topics(state: &ClusterState) -> Vec<TopicSize> {
+    let size = |topic: &TopicRecord| TopicSize {
+        name: topic.name.to_string(),
+        partitions: topic.partitions as usize,
+        bytes: topic
+            .partition_ids()
+            .filter_map(|id| state.bucket().partition(id))
+            .map(|record| record.remote.bytes())
+            .sum(),
+    };
+    let mut topics = Vec::from_iter(tiering::topics(state).map(size));
+    topics.sort_by(|a, b| (b.bytes, &a.name).cmp(&(a.bytes, &b.name)));
+    topics
+}
+
+/// Call it on the group coordinator.
+pub(super) async fn status(node: &ClusterCoordinator) -> Result<Option<BucketStatus>> {
+    let reports = reports(node).await;
+    // The caller may just have begun a restore through another node.
+    drop(tokio::time::timeout(REPORT_TIME, node.catch_up_metadata()).await);
+    let (state, now) = (
+        node.cluster_state(),
+        node.ports().clock.wall().0.cast_unsigned(),
+    );
+    let (ledger, topics) = (Ledger::of(&state)?, tiered_topics(&state));
+    if topics.is_empty()
+        && ledger.schedule.is_none()
+        && reports.iter().all(|report| !report.has_bucket)
+        && !Shared::of(node).is_attached()
+    {
+        return Ok(None);
+    }
+    let mut problems = Vec::from_iter(reports.iter().flat_map(|report| report.problems.clone()));
+    let is_stalled = !topics.is_empty()
+        && problems
+            .iter()
+            .any(|problem| problem.kind <= ProblemKind::Upload);
+    problems.extend(
+        ledger
+            .failure
+            .iter()
+            .map(|(_, reason)| problem(node, ProblemKind::BackupFailed, reason.clone())),
+    );
+    if let Some((schedule, since)) = ledger.schedule {
+        let seconds =
+            now.saturating_sub(ledger.newest.unwrap_or(0).max(since.0.cast_unsigned())) / 1000;
+        if seconds > 2 * u64::from(schedule.every_seconds) {
+            problems.push(problem(
+                node,
+                ProblemKind::BackupOverdue,
+                format!("there has been no backup for {} minutes", seconds / 60),
+            ));
+        }
+    }
+    let (running_backup, twins, borrowers) = Attached::of(node)
+        .map(Attached::notes)
+        .map(|notes| (notes.backup, notes.twins.clone(), notes.borrowers.clone()))
+        .unwrap_or_default();
+    if !twins.is_empty() {
+        let message = format!(
+            "nothing is deleted, because another copy of this cluster has used its folder, as {}",
+            twins.join(" and ")
+        );
+        problems.push(problem(node, ProblemKind::Twin, message));
+    }
+    problems.sort_by_key(|problem| problem.kind);
+    let restoring_partitions = state
+        .bucket()
+        .partitions()
+        .filter(|(_, record)| record.download.is_some())
+        .count();
+    Ok(Some(BucketStatus {
+        folder: state
+            .cluster_id()
+            .map(|id| id.to_string())
+            .unwrap_or_default(),
+        tiered_bytes: topics.iter().map(|topic| topic.bytes).sum(),
+        pending_bytes: reports.iter().map(|report| report.pending_bytes).sum(),
+        topics: topics.into_iter().take(MAX_LISTED).collect(),
+        problems,
+        seconds_until_full: reports
+            .iter()
+            .filter_map(|report| report.seconds_until_full)
+            .min()
+            .filter(|_| is_stalled),
+        schedule: ledger.schedule.map(|(schedule, _)| schedule),
+        newest_backup: ledger.newest,
+        newest_backup_age_seconds: ledger.newest.map(|id| now.saturating_sub(id) / 1000),
+        failed_backup: ledger.failure.map(|(id, _)| id),
+        running_backup,
+        is_restoring: ledger.restore.is_some() || restoring_partitions > 0,
+        restoring_partitions,
+        cancelled_restore: ledger.cancelled_restore,
+        restoring_bytes: reports.iter().map(|report| report.restoring_bytes).sum(),
+        twins,
+        borrowers,
+        lenders: ledger.lenders.iter().map(ToString::to_string).collect(),
+    }))
+}

@@ -1,0 +1,164 @@
+//! The requests of a subject that runs partly on the partitions' leaders and partly on the group coordinator.
+//! A request to this node is served like one to any other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_consumer_groups::{Committer, Epoch, GroupId, OffsetToCommit, Op, Request, Response};
+use rivven_core_types::{
+    BoxFuture, BrokerId, Bytes, Lane, Reply, RpcError, RpcKind, RpcRequest, RpcResponse, limits,
+    wire,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::node::{ClusterCoordinator, custody};
+
+const VERSION: u8 = 1;
+const MAX_BYTES: usize = limits::MAX_RPC_FRAME_BYTES - limits::MAX_RPC_META_BYTES;
+/// The deadline of an operator's request, which may need several calls outside the cluster.
+pub(crate) const OPERATOR_DEADLINE: Duration = Duration::from_secs(25);
+/// How long such a request looks for the group coordinator.
+const LOOKUP_DEADLINE: Duration = Duration::from_secs(8);
+const LOOKUP_PAUSE: Duration = Duration::from_millis(200);
+/// The most offsets in one commit. They fit into a command even with the longest metadata.
+pub(crate) const OFFSETS_PER_COMMIT: usize = 512;
+
+pub(crate) type Answer = Result<RpcResponse, RpcError>;
+
+/// The body of a request.
+pub(crate) trait Errand:
+    Clone + Serialize + DeserializeOwned + Send + Sync + 'static
+{
+    const KIND: RpcKind;
+
+    fn serve(self, node: ClusterCoordinator) -> BoxFuture<'static, Answer>;
+}
+
+fn encode<T: Serialize>(message: &T) -> Result<Bytes, RpcError> {
+    wire::encode(VERSION, message, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
+    wire::decode(VERSION, body, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
+}
+
+pub(crate) fn answer<T: Serialize>(message: &T) -> Answer {
+    Ok(RpcResponse {
+        meta: Bytes::new(),
+        body: encode(message)?,
+    })
+}
+
+/// Reads what [`answer`] has written.
+pub(crate) fn read<T: DeserializeOwned>(answer: Answer) -> Result<T, RpcError> {
+    decode(&answer?.body)
+}
+
+/// Handles a peer's request.
+pub(crate) fn handle<E: Errand>(
+    node: ClusterCoordinator,
+    request: &RpcRequest,
+) -> Result<Reply, RpcError> {
+    let (deadline, errand) = (request.deadline, decode::<E>(&request.body)?);
+    Ok(Reply::Later(Box::pin(async move {
+        ask_self(&node, errand, deadline).await
+    })))
+}
+
+/// Serves a request on the data runtime, because the caller's may be the one that runs Raft. The work
+/// ends when the caller or the node does.
+pub(crate) async fn ask_self(
+    node: &ClusterCoordinator,
+    errand: impl Errand,
+    waited: Duration,
+) -> Answer {
+    let (mut reply, response) = tokio::sync::oneshot::channel();
+    let serving = errand.serve(custody::unowned(Arc::clone(&node.inner)));
+    node.lifecycle().spawn_data(async move {
+        tokio::select! {
+            biased;
+            () = reply.closed() => {}
+            served = serving => drop(reply.send(served)),
+        }
+    });
+    let late = |_| RpcError::Timeout {
+        peer: node.context().name().clone(),
+        waited,
+    };
+    tokio::time::timeout(waited, response)
+        .await
+        .map_err(late)?
+        .unwrap_or(Err(RpcError::Shutdown))
+}
+
+pub(crate) async fn send<E: Errand>(
+    node: &ClusterCoordinator,
+    to: BrokerId,
+    errand: E,
+    deadline: Duration,
+) -> Answer {
+    let peer = node.cluster_state().broker(to).map(|b| b.info.name.clone());
+    let peer = peer.ok_or_else(|| RpcError::Refused(format!("broker {to} is unknown")))?;
+    if peer == *node.context().name() {
+        return ask_self(node, errand, deadline).await;
+    }
+    let request = RpcRequest {
+        kind: E::KIND,
+        lane: Lane::Rpc,
+        meta: Bytes::new(),
+        body: encode(&errand)?,
+        deadline,
+    };
+    node.context().rpc().call(&peer, request).await
+}
+
+pub(crate) async fn send_to_coordinator(node: &ClusterCoordinator, errand: impl Errand) -> Answer {
+    let began = node.now();
+    loop {
+        let answer = match node.group_coordinator().await {
+            Some(to) => {
+                send(
+                    node,
+                    to,
+                    errand.clone(),
+                    OPERATOR_DEADLINE.saturating_sub(node.now().since(began)),
+                )
+                .await
+            }
+            None => Err(RpcError::Refused(
+                "this node knows no group coordinator".to_owned(),
+            )),
+        };
+        if answer.is_ok() || node.now().since(began) >= LOOKUP_DEADLINE {
+            return answer;
+        }
+        tokio::time::sleep(LOOKUP_PAUSE).await;
+    }
+}
+
+/// Commits offsets on the group coordinator, which takes them only if the group has no members.
+pub(crate) async fn commit_offsets(
+    node: &ClusterCoordinator,
+    group: &str,
+    offsets: &[OffsetToCommit],
+) -> Result<(), String> {
+    let by = Committer {
+        member: None,
+        instance: None,
+        epoch: Epoch::LEAVE,
+    };
+    let group = GroupId::new(group).map_err(|error| error.to_string())?;
+    match node
+        .groups()
+        .call(Request::Propose(Op::Commit {
+            group,
+            by,
+            offsets: offsets.to_vec(),
+        }))
+        .await
+    {
+        Response::Done(result) => result.map_err(|error| error.to_string()),
+        other => Err(format!("unexpected answer {other:?}")),
+    }
+}
