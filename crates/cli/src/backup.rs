@@ -18,7 +18,8 @@ use super::failure::Failure;
 /// Back up and restore the data directory of a node
 ///
 /// A backup of a cluster is one backup of each node. Take them one node at a time, and the cluster
-/// keeps serving. docs/operate/disaster-recovery.md has the procedures.
+/// keeps serving. docs/operate/disaster-recovery.md has the procedures. With a bucket,
+/// `rivven-node bucket backup` stores the whole running cluster in one step instead.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   rivven-node backup create backups/node-1 --config node.yaml

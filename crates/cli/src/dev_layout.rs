@@ -67,6 +67,8 @@ pub(super) fn withheld_variables() -> impl Iterator<Item = String> {
     Key::all()
         .iter()
         .filter(is_withheld)
+        // Each cluster has its own folder in a bucket.
+        .filter(|key| !key.name.starts_with("bucket."))
         .map(Key::variable)
         .chain(others.map(str::to_owned))
 }
@@ -147,11 +149,15 @@ impl Layout {
             1 => "mode: standalone".to_owned(),
             _ => format!("seeds: {seeds:?}\n  security: {{ mode: insecure_dev }}"),
         };
+        let bucket = match std::env::var_os("RIVVEN_BUCKET_URL") {
+            Some(_) => "",
+            None => "  bucket: { directory: ../bucket }\n",
+        };
         format!(
             "# `rivven-node dev` rewrites this file at every start.\n\
              cluster:\n  node_id: {}\n  data_dir: data\n  client_addr: {}\n  cluster_addr: {}\n  \
              admin_addr: {}\n  admin: {{ records: true }}\n  {peers}\n  \
-             topic_defaults: {{ replication_factor: {}, auto_create: true }}\n",
+             topic_defaults: {{ replication_factor: {}, auto_create: true }}\n{bucket}",
             node.name,
             node.kafka,
             node.peers,

@@ -6,6 +6,7 @@ mod admin_client;
 mod arguments;
 mod backup;
 mod balancer;
+mod bucket;
 pub mod certs;
 mod cluster;
 mod codecs;
@@ -78,6 +79,7 @@ Use and watch a running cluster:
   group            List, describe, reset and delete consumer groups and share groups
   transaction      List, describe and abort transactions, and delete their ids
   cluster          List the nodes, remove one, or move the controller
+  bucket           Back up the running cluster, restore it or one topic, and watch tiered topics
   mirror           Move from Kafka, or keep a copy of another cluster, with every offset unchanged
 
 Control access:

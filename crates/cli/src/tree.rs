@@ -53,6 +53,7 @@ pub(super) enum Command {
     #[command(arg_required_else_help = false)]
     Quota(quota::QuotaArgs),
     #[command(arg_required_else_help = false)]
+    Bucket(crate::bucket::BucketArgs),
     Mirror(crate::mirror::MirrorArgs),
     Balancer(crate::balancer::BalancerArgs),
     #[command(flatten)]
@@ -104,6 +105,7 @@ impl Cli {
             Command::User(args) => user::run(args, console),
             Command::Acl(args) => acl::run(args, console),
             Command::Quota(args) => quota::run(args, console),
+            Command::Bucket(args) => crate::bucket::run(args, console),
             Command::Mirror(args) => crate::mirror::run(args, console),
             Command::Balancer(args) => crate::balancer::run(&args, console),
             Command::Placement(args) => placement::execute(args, console),

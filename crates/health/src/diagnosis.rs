@@ -3,6 +3,7 @@
 
 mod access;
 pub(super) mod balancer;
+mod bucket;
 mod cluster;
 mod faults;
 mod listeners;
@@ -59,6 +60,7 @@ pub(super) struct Facts<'a> {
     pub(super) stuck: &'a [Stuck],
     pub(super) balancer: Option<&'a BalancerStatus>,
     pub(super) mirrors: &'a [LinkStatus],
+    pub(super) bucket: Option<&'a crate::model::BucketStatus>,
     pub(super) transactions: &'a [Transaction],
     /// Whether an ordinary topic is named `__consumer_offsets`.
     pub(super) hides_offsets_topic: bool,
@@ -320,6 +322,7 @@ fn with_effects(facts: &Facts<'_>, found: Vec<Root<'_>>) -> Vec<Finding> {
     }
     findings.extend(balancer::stuck(facts));
     findings.extend(facts.mirrors.iter().flat_map(mirrors::findings));
+    findings.extend(facts.bucket.into_iter().flat_map(bucket::findings));
     findings.extend(lag(facts.groups));
     findings.extend(
         facts

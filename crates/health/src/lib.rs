@@ -26,6 +26,7 @@ mod transactions;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rivven_cluster::coordinator::bucket::Bucket;
 use rivven_cluster::coordinator::mirroring::Mirroring;
 use rivven_cluster::coordinator::reports::{
     ClientPortReport, Evidence, FaultReport, ReportCollector,
@@ -218,18 +219,21 @@ impl Monitor {
             }
             let asked = Instant::now();
             let balancing = Balancing::of(&self.coordinator);
-            let (report, balancer, mirrors) = tokio::join!(
+            let (report, balancer, mirrors, bucket) = tokio::join!(
                 collector.collect(REPORT_DEADLINE),
                 balancing.status(REPORT_DEADLINE),
-                tokio::time::timeout(REPORT_DEADLINE, Mirroring::of(&self.coordinator).links())
+                tokio::time::timeout(REPORT_DEADLINE, Mirroring::of(&self.coordinator).links()),
+                tokio::time::timeout(REPORT_DEADLINE, Bucket::of(&self.coordinator).status())
             );
             let mirrors = mirrors.ok().and_then(Result::ok).unwrap_or_default();
+            let bucket = bucket.ok().and_then(Result::ok).flatten();
             let peers = contacts.update(&report.nodes, asked).await;
             let rounds = u32::try_from(peers.len().div_ceil(NODES_PER_INTERVAL));
             let interval = INTERVAL * rounds.unwrap_or(1).max(1);
             let observed = tokio::task::spawn_blocking(move || {
                 let started = Instant::now();
-                let snapshot = observer.observe(report, peers, balancer.ok(), mirrors, now_ms());
+                let snapshot =
+                    observer.observe(report, peers, balancer.ok(), mirrors, bucket, now_ms());
                 (observer, snapshot, started.elapsed())
             });
             // If this fails, the last snapshot expires.

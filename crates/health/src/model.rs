@@ -12,6 +12,7 @@ mod groups;
 pub use causes::Cause;
 pub use explanation::Explanation;
 pub use groups::{Activity, Group, PartitionLag, QueueCounts, TopicLag};
+pub use rivven_cluster::coordinator::bucket::BucketStatus;
 pub use rivven_cluster::coordinator::mirroring::{LinkState, LinkStatus};
 pub use rivven_cluster::coordinator::{BalancerMove, BalancerStatus, BalancerWait, SlowNode};
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,8 @@ pub struct Overview {
     /// The mirror links, without their topics. It is empty if the group coordinator has not responded.
     #[serde(default)]
     pub mirrors: Vec<LinkStatus>,
+    /// `None` without a bucket, or if the group coordinator has not responded.
+    pub bucket: Option<BucketStatus>,
     /// The transaction that has been in progress for longest.
     pub oldest_transaction: Option<Transaction>,
 }

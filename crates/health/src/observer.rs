@@ -21,8 +21,8 @@ use super::incidents::fault;
 use super::lag::LagTrend;
 use super::lasting::Lasting;
 use super::model::{
-    BalancerStatus, Cause, Group, LinkStatus, MAX_NUMBER, Node, Overview, QueueCounts, Severity,
-    Staleness, Topic, Totals,
+    BalancerStatus, BucketStatus, Cause, Group, LinkStatus, MAX_NUMBER, Node, Overview,
+    QueueCounts, Severity, Staleness, Topic, Totals,
 };
 use super::moves::{Progress, Stuck};
 use super::offsets::{Stray, Strays};
@@ -80,6 +80,7 @@ impl Observer {
         peers: Vec<Peer>,
         balancer: Option<BalancerStatus>,
         mirrors: Vec<LinkStatus>,
+        bucket: Option<BucketStatus>,
         time_ms: u64,
     ) -> Snapshot {
         self.update_tables(&report, &peers, time_ms);
@@ -136,6 +137,7 @@ impl Observer {
             stuck: &stuck,
             balancer: balancer.as_ref(),
             mirrors: &mirrors,
+            bucket: bucket.as_ref(),
             transactions: &transactions,
             hides_offsets_topic: state.topic(&offsets_topic::NAME).is_some(),
         };
@@ -160,6 +162,7 @@ impl Observer {
             moves: tables::moves(&self.sources),
             balancer,
             mirrors,
+            bucket,
             oldest_transaction: transactions.first().cloned(),
         };
         Snapshot {

@@ -14,6 +14,8 @@ mod admin_login;
 mod alerts;
 #[path = "operator/backup.rs"]
 mod backup;
+#[path = "operator/bucket.rs"]
+mod bucket;
 #[path = "operator/certificates.rs"]
 mod certificates;
 #[path = "operator/checksums.rs"]

@@ -6,6 +6,7 @@
 mod access;
 mod api;
 mod balancer;
+mod bucket;
 mod cluster;
 mod connections;
 mod details;

@@ -6,6 +6,7 @@
 
 mod access;
 pub mod admin_user;
+mod bucket;
 mod effective;
 mod environment;
 mod error;
@@ -130,6 +131,7 @@ pub struct Loaded {
     pub(crate) resolved: Resolved,
     pub(crate) kafka: KafkaConfig,
     pub(crate) access: ClientAccess,
+    pub(crate) bucket: Option<rivven_coordinator::bucket::BucketOptions>,
     pub(crate) log_format: LogFormat,
     /// The bound on the series of one metric that are labelled with a topic or a group.
     pub(crate) max_labelled_series: usize,

@@ -2,6 +2,7 @@
 #![deny(clippy::print_stdout)]
 
 mod admin;
+mod bucket;
 pub mod client_settings;
 pub mod compat;
 pub mod config;

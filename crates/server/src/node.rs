@@ -86,6 +86,9 @@ async fn serve(
     });
     let coordinator = started.await.map_err(NodeError::of_start)?;
     Mirroring::of(&coordinator).start(Arc::new(crate::mirror_source::open));
+    if let Some(bucket) = loaded.bucket {
+        rivven_coordinator::bucket::Bucket::of(&coordinator).start(bucket);
+    }
     if let Some(tokens) = access.tokens.clone() {
         // It ends with that runtime.
         data.spawn(tokens.keep_current(

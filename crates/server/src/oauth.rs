@@ -6,7 +6,7 @@ mod blame;
 mod keys;
 mod rules;
 mod signatures;
-mod source;
+pub(crate) mod source;
 #[cfg(test)]
 pub(crate) mod tests;
 

@@ -270,6 +270,13 @@ fn totals(overview: &Overview) -> String {
             crate::mirror::output::headline(link)
         );
     }
+    text.extend(
+        overview
+            .bucket
+            .iter()
+            .flat_map(crate::bucket::output::activities)
+            .map(|line| line + "\n"),
+    );
     let balancer = overview.balancer.as_ref();
     // The other waits are findings or notices already.
     let is_remark = |wait: &&BalancerWait| {

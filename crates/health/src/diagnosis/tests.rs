@@ -89,6 +89,7 @@ impl Scene {
             stuck: &self.stuck,
             balancer: Some(&self.balancer),
             mirrors: &[],
+            bucket: None,
             transactions: &self.transactions,
             hides_offsets_topic: false,
         }

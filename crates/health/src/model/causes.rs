@@ -435,4 +435,44 @@ causes! {
         "If the records are behind, raise the link's `--max-rate`, or its quota at the source.",
         "If only the offsets are behind, end the transaction that is open in the partition that they wait for.",
     ], see "operate/mirroring.md";
+    /// For 15 s, a node has not reached the bucket, or its uploads or deletions have failed or lagged.
+    ///
+    /// Tiered topics keep their new records on the disks meanwhile, and reads of older ones may wait. The finding is
+    /// critical if a disk will be full within an hour.
+    BucketFailing = "bucket_failing", [
+        "Run `rivven-node bucket status` to see the reason on each node.",
+        "Mend the bucket, the network or the credentials. The nodes then catch up by themselves.",
+        "If the bucket lacks the cluster's marker, correct that node's `bucket` settings.",
+    ], see "operate/bucket.md";
+    /// An object with records is missing or damaged.
+    ///
+    /// A consumer that reaches it waits there. It is never served, and never skipped.
+    BucketDamaged = "bucket_damaged", [
+        "If the bucket keeps versions or has a replica, put the object back. The finding then ends by itself.",
+        "Otherwise move the groups past its offsets, or give up all records up to its end with \
+         `rivven-node topic delete-records`.",
+    ], see "operate/bucket.md";
+    /// Another copy of this cluster has used the cluster's folder, so nothing is deleted there.
+    ///
+    /// This is expected after a restore of data directories and after `recover-quorum`. The cluster cannot know that
+    /// the original is gone.
+    BucketShared = "bucket_shared", [
+        "Make sure that no other nodes run on copies of this cluster's data directories.",
+        "Then run `rivven-node bucket forget NAME` for each name in the finding.",
+    ], see "operate/bucket.md";
+    /// The last backup has failed. The earlier ones are intact.
+    BackupFailed = "backup_failed", [
+        "Mend the cause that the finding quotes. A backup needs the bucket, and a leader for every partition.",
+        "Run `rivven-node bucket backup`. A schedule tries again after a minute.",
+    ], see "operate/backups.md";
+    /// The newest backup is older than two periods of the schedule.
+    BackupTooOld = "backup_too_old", [
+        "Run `rivven-node bucket status`. It shows why the last backup has failed, or how far the current one is.",
+        "If a backup takes longer than the period, raise that with `rivven-node bucket schedule`.",
+    ], see "operate/backups.md";
+    /// A step of a restore has failed for 15 s. The cluster keeps trying.
+    RestoreStalled = "restore_stalled", [
+        "Stop the clients that have joined a group or created a topic of the backup. If a disk is full, make room.",
+        "If the backup is damaged, run `rivven-node bucket cancel-restore`, and restore another one.",
+    ], see "operate/backups.md";
 }

@@ -8,7 +8,7 @@ use crate::admin_http::standalone_with;
 use crate::topics::{LIMIT, NODE, assert_fails, run, success};
 use crate::transactions::{create_topic, served};
 
-fn on(cluster: &ProcessCluster, line: &str, input: &str) -> Output {
+pub(crate) fn on(cluster: &ProcessCluster, line: &str, input: &str) -> Output {
     let mut command = Command::new(NODE);
     command.env("RIVVEN_ADMIN", cluster.node(0).ports.admin.to_string());
     command.env("RIVVEN_BOOTSTRAP", cluster.bootstrap()[0].to_string());

@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 
 use super::reply::{Reply, render};
 use super::{
-    Admin, api, balancer, cluster, details, guard, mirrors, page, placement, plan, probes, records,
-    replication_factor, security,
+    Admin, api, balancer, bucket, cluster, details, guard, mirrors, page, placement, plan, probes,
+    records, replication_factor, security,
 };
 
 /// The paths that need no right.
@@ -150,10 +150,22 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         /// | `problems`, `stalled_seconds`, `notes` | What needs an operator, each with `code` and `message`, for how long, and what else is left out |
         /// | `topics` | Each with `name`, `partitions`, the two lags, the `stopped` partitions and the `cut_over` offsets |
         get "/mirrors" => mirrors::show;
+        /// Returns the state of the bucket as JSON, or `null` if the cluster has none.
+        ///
+        /// | Fields | Meaning |
+        /// |:--|:--|
+        /// | `folder`, `tiered_bytes`, `pending_bytes`, `topics` | The cluster's folder, what is tiered, and an estimate of what is not yet |
+        /// | `problems`, `seconds_until_full` | Each with `kind`, `node`, `message` and `seconds`, and the time that the disks then last |
+        /// | `schedule`, `newest_backup`, `newest_backup_age_seconds`, `failed_backup`, `running_backup` | The backups |
+        /// | `is_restoring`, `restoring_partitions`, `restoring_bytes` | What a restore has left to do |
+        /// | `twins`, `borrowers`, `lenders` | The other clusters that share objects with this one |
+        get "/bucket" => bucket::show;
+        /// Returns the ids of the backups of all clusters in the bucket. With `backup=ID` it describes that one.
+        get "/bucket/backups" => bucket::backups;
         /// Returns the caller's `principal`, which is `null` without a login, and whether it `may_change` the cluster.
         get "/api/whoami" => guard::whoami;
         /// Returns what `rivven-node status` shows: `verdict`, `stale`, `findings`, `notices`, `totals`, `nodes`,
-        /// `moves`, `balancer`, `mirrors` and `oldest_transaction`.
+        /// `moves`, `balancer`, `mirrors`, `bucket` and `oldest_transaction`.
         get "/api/overview" => api::overview;
         /// Returns `samples` of the throughput and the lag in the last 10 minutes.
         get "/api/history" => api::history;
@@ -312,6 +324,25 @@ pub(super) fn changes() -> Vec<Route> {
         /// Takes any number as `run`, and compares both sides for a few seconds. Repeat it with the same number until
         /// `done` equals `partitions`. It also returns `compared_records`, `missing_records` and `differences`.
         post "/mirrors/verify" => mirrors::verify;
+        /// Begins a backup, with `full=true` a full one. It has ended when `newest_backup` or `failed_backup` of
+        /// `/bucket` exceeds the returned `after`. Every route below `/bucket` responds with JSON, and takes no `format`.
+        post "/bucket/take-backup" => bucket::back_up;
+        /// Takes `every_seconds` and `keep`. `every_seconds=0` removes the schedule.
+        post "/bucket/schedule" => bucket::schedule;
+        /// Takes `backup=ID`, checks its objects for a few seconds, and returns `bytes` and `problems`. Pass the two
+        /// numbers of `next` as `chain` and `offset`, until it is `null`.
+        post "/bucket/verify" => bucket::verify;
+        /// Takes `keep`, discards up to 512 older backups of this cluster, and returns their ids.
+        post "/bucket/prune" => bucket::prune;
+        /// Takes `dry_run=true` or `dry_run=false`, and begins a restore. Optional are `backup`, `topic`, `as`,
+        /// `offsets=true`, and `configs` as a JSON object.
+        post "/bucket/restore" => bucket::restore;
+        /// Ends a restore, and deletes those of its topics that serve no partition yet.
+        post "/bucket/cancel-restore" => bucket::cancel_restore;
+        /// Takes the `name` of a twin or a borrower that is gone for good.
+        post "/bucket/forget" => bucket::forget;
+        /// Makes this node's bucket the cluster's, although it lacks the cluster's marker.
+        post "/bucket/accept" => bucket::accept;
     }
 }
 

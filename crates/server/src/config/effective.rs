@@ -135,6 +135,7 @@ fn with_defaults(loaded: &Loaded) -> ClusterConfig {
             .get_or_insert(GossipEncryptionKind::Off);
     }
     config.oauth = super::oauth::with_defaults(&config.oauth).unwrap_or_default();
+    config.bucket = super::bucket::with_defaults(&config.bucket, resolved);
     config.access.acls = Some(access.acls);
     let has_admin_port = resolved.admin_listen.is_some();
     config.admin.login = has_admin_port.then_some(access.admin.requires_login);

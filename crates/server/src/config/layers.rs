@@ -47,7 +47,7 @@ fn invisible_character(node: &YamlNode) -> Option<((u64, u64), String)> {
 
 /// The settings of all layers, and what is wrong with them.
 pub(super) struct Layers<'a> {
-    input: &'a Input,
+    pub(super) input: &'a Input,
     pub(super) settings: BTreeMap<&'static str, Setting>,
     pub(super) secrets: SecretVariables,
     /// The secrets that are taken from variables.

@@ -31,6 +31,18 @@ pub(super) fn resolve(mut layers: Layers<'_>, memory: Option<u64>) -> Result<Loa
         .map_err(|error| report(&mut layers, error))
         .ok()
         .flatten();
+    let bucket = resolved.as_ref().map_or(Ok(None), |resolved| {
+        super::bucket::build(
+            &config.bucket,
+            resolved,
+            &layers.input.environment,
+            &mut layers.notices,
+        )
+    });
+    let bucket = bucket.unwrap_or_else(|(key, reason)| {
+        layers.errors.push(invalid(&layers, key, reason));
+        None
+    });
     let Some((resolved, access)) = resolved.zip(access).filter(|_| layers.errors.is_empty()) else {
         return Err(ConfigError::all(layers.errors, &layers.notices));
     };
@@ -43,6 +55,7 @@ pub(super) fn resolve(mut layers: Layers<'_>, memory: Option<u64>) -> Result<Loa
         kafka: limits::kafka(&config.clients, resolved.memory_bytes),
         resolved,
         access,
+        bucket,
         log_format: match config.log_format {
             Some(LogFormatKind::Json) => LogFormat::Json,
             _ => LogFormat::Text,

@@ -71,11 +71,11 @@ impl Source {
             return get(Box::new(stream), &url).await;
         }
         // The CAs are read each time, so that they can be replaced too.
-        let tls = spawn_blocking(move || connector(ca_file.as_deref()))
+        let tls = spawn_blocking(move || tls_config(ca_file.as_deref()))
             .await
             .map_err(failed)??;
         let name = ServerName::try_from(host.to_owned()).map_err(failed)?;
-        let stream = tls
+        let stream = TlsConnector::from(Arc::new(tls))
             .connect(name, stream)
             .await
             .map_err(|e| format!("TLS: {e}; see oauth.ca_file"))?;
@@ -83,7 +83,8 @@ impl Source {
     }
 }
 
-fn connector(ca_file: Option<&Path>) -> Result<TlsConnector, String> {
+/// TLS that trusts the CAs in a file, or else those of the system.
+pub(crate) fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match ca_file {
         Some(path) => read_certificates(path).map_err(failed)?,
@@ -94,7 +95,7 @@ fn connector(ca_file: Option<&Path>) -> Result<TlsConnector, String> {
     let builder = builder
         .with_safe_default_protocol_versions()
         .map_err(failed)?;
-    Ok(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()).into())
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
 async fn get(stream: Box<dyn Stream>, url: &Uri) -> Result<String, String> {

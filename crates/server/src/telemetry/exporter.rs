@@ -57,6 +57,9 @@ impl Exporter {
         let mut folded_lags = 0;
         if overview.controller.as_ref() == Some(&overview.node) {
             series::mirrors(&mut text, &overview.mirrors);
+            if let Some(bucket) = &overview.bucket {
+                series::bucket(&mut text, bucket);
+            }
             series::sizes(&mut text, snapshot.topics(), self.max_series);
             folded_lags = series::lags(&mut text, snapshot.groups(), self.max_series)
                 + series::queues(&mut text, snapshot.groups(), self.max_series);

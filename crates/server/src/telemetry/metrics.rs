@@ -46,6 +46,12 @@ declare_metrics! {
     TOPIC_SIZE_BYTES: Gauge = "rivven_topic_size_bytes", [Label::open("topic")],
         "Size of the leaders' logs, to be multiplied by the replication factor for the disk space; \
          only on the controller";
+    BUCKET_TIERED_BYTES: Gauge = "rivven_bucket_tiered_bytes", [],
+        "Size of the tiered records in the bucket; only on the controller";
+    BUCKET_PENDING_BYTES: Gauge = "rivven_bucket_pending_bytes", [],
+        "Estimate of what tiered topics have yet to upload; only on the controller";
+    BUCKET_BACKUP_AGE_SECONDS: Gauge = "rivven_bucket_backup_age_seconds", [],
+        "Age of the newest backup, if there is one; only on the controller";
     MIRROR_LAG_RECORDS: Gauge = "rivven_mirror_lag_records", [Label::open("link")],
         "Offsets that a link lacked when its source last answered; only on the controller";
     MIRROR_LAG_SECONDS: Gauge = "rivven_mirror_lag_seconds", [Label::open("link")],

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use rivven_cluster::types::TopicId;
 use rivven_core_types::metrics::Metric;
-use rivven_health::model::{Finding, Group, LinkStatus, SubjectKind, Topic};
+use rivven_health::model::{BucketStatus, Finding, Group, LinkStatus, SubjectKind, Topic};
 
 use super::exposition::{Labels, write};
 use super::metrics;
@@ -93,6 +93,26 @@ pub(super) fn lags(text: &mut String, groups: &[Group], max: usize) -> usize {
         series.map(|(lag, group, topic)| (vec![("group", group), ("topic", topic)], lag.0));
     write(text, metrics::CONSUMER_LAG_RECORDS.metric(), series);
     folded.len()
+}
+
+/// Writes the bucket's sizes, and the age of its newest backup.
+pub(super) fn bucket(text: &mut String, status: &BucketStatus) {
+    for (metric, value) in [
+        (
+            metrics::BUCKET_TIERED_BYTES.metric(),
+            Some(status.tiered_bytes),
+        ),
+        (
+            metrics::BUCKET_PENDING_BYTES.metric(),
+            Some(status.pending_bytes),
+        ),
+        (
+            metrics::BUCKET_BACKUP_AGE_SECONDS.metric(),
+            status.newest_backup_age_seconds,
+        ),
+    ] {
+        write(text, metric, value.map(|value| (Vec::new(), value)));
+    }
 }
 
 /// Writes the lags and rates of the links that have not ended.

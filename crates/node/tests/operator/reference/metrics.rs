@@ -44,7 +44,7 @@ const SECTIONS: [Section; 11] = [
     ),
     section(
         "Cluster and broker",
-        "build_ health_ cluster_ partition unclean_ controller_ broker_ disk_ placement_ balancer_ mirror_ peer_ cpu_",
+        "build_ health_ cluster_ partition unclean_ controller_ broker_ disk_ placement_ balancer_ mirror_ bucket_ peer_ cpu_",
         "`promtool check metrics` objects to the four gauges that end in `_count`. They keep their \
          names, because releases have them.",
     ),

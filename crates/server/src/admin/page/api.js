@@ -16,6 +16,7 @@
  * @property {{rebalancing: boolean, count: number, running: Move[]}} moves
  * @property {Balancer | null} [balancer]
  * @property {Link[]} [mirrors]
+ * @property {Bucket | null} [bucket]
  */
 
 /**
@@ -161,4 +162,9 @@ export async function get(path, timeoutMs = TIMEOUT_MS) {
 /**
  * @typedef {{name: string, state: string, topic_count: number, lag_records: number | null, lag_seconds: number | null,
  *   offsets_age_seconds: number | null, bytes_per_second: number, seconds_left: number | null}} Link
+ */
+
+/**
+ * @typedef {{folder: string, tiered_bytes: number, pending_bytes: number, newest_backup_age_seconds: number | null,
+ *   restoring_partitions: number}} Bucket
  */

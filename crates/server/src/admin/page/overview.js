@@ -9,7 +9,7 @@ import { figure } from "./plot.js";
 import { href } from "./route.js";
 import { empty, table } from "./table.js";
 
-/** @import { Balancer, BalancerMove, ClusterNode, Finding, Group, Link, Move, Overview, Page, Sample, Topic } from "./api.js" */
+/** @import { Balancer, BalancerMove, Bucket, ClusterNode, Finding, Group, Link, Move, Overview, Page, Sample, Topic } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { View } from "./main.js" */
 /** @import { Plot } from "./plot.js" */
@@ -92,6 +92,25 @@ const movesLayout = (overview) => ({
 
 /** @type {(value: number | null) => string} */
 const seconds = (value) => (value === null ? UNKNOWN : duration(value * 1000));
+
+/** @type {Layout<Bucket>} */
+const BUCKET = {
+  label: "Bucket",
+  key: (bucket) => bucket.folder,
+  columns: [
+    { title: "Folder", cell: (bucket) => bucket.folder },
+    { title: "Tiered", isNumber: true, cell: (bucket) => bytes(bucket.tiered_bytes) },
+    { title: "To upload", isNumber: true, cell: (bucket) => bytes(bucket.pending_bytes) },
+    { title: "Age of backup", isNumber: true, cell: (bucket) => seconds(bucket.newest_backup_age_seconds) },
+    { title: "Partitions to restore", isNumber: true, cell: (bucket) => count(bucket.restoring_partitions) },
+  ],
+};
+
+/** @type {(bucket?: Bucket | null) => Child} */
+const bucketCard = (bucket) =>
+  !!bucket &&
+  (bucket.tiered_bytes + bucket.pending_bytes + bucket.restoring_partitions > 0 || bucket.newest_backup_age_seconds !== null) &&
+  card("Bucket", false, table(BUCKET, [bucket]));
 
 /** @type {Layout<Link>} */
 const LINKS = {
@@ -278,6 +297,7 @@ export async function overview() {
     totals(overview),
     nodeCard(overview),
     !!overview.mirrors?.length && card("Mirrors", false, table(LINKS, overview.mirrors)),
+    bucketCard(overview.bucket),
     balancer(overview),
     overview.moves.count > 0 && moves(overview),
     h("div", { class: "plots" }, PLOTS.map((plot) => figure(plot, samples))),

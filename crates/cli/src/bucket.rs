@@ -1,0 +1,359 @@
+//! `rivven-node bucket`: backups of the running cluster, restores, and the state of tiered topics.
+
+mod args;
+pub(crate) mod output;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytesize::ByteSize;
+use hyper::StatusCode;
+use rivven_coordinator::bucket::{
+    BackupCheck, BackupSchedule, BackupSummary, BucketStatus, ProblemKind, RestorePlan,
+};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+pub(crate) use self::args::BucketArgs;
+use self::args::{Action, Change, Restore};
+use crate::admin_client::{AdminArgs, AdminClient, AdminError};
+use crate::console::{Console, counted};
+use crate::failure::Failure;
+
+/// How long a command that waits bears with errors, as during an election.
+const PATIENCE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time between two lines about the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const DAMAGED: Failure = Failure::Status(3);
+
+struct Bucket {
+    client: AdminClient,
+    console: Console,
+}
+
+pub(crate) fn run(args: BucketArgs, console: Console) -> Result<(), Failure> {
+    let of = |admin: &AdminArgs| admin.client().map(|client| Bucket { client, console });
+    let confirmed = |change: Change, effect: &str| {
+        change.confirm.require(
+            console,
+            &format!("This {effect}. Go on?"),
+            &format!("this {effect}"),
+        )?;
+        of(&change.admin)
+    };
+    match args.action {
+        Action::Status { admin } => of(&admin)?
+            .status()
+            .map(|status| console.print(&status, || output::status(&status))),
+        Action::Backup { full, admin } => of(&admin)?.back_up(full),
+        Action::Schedule {
+            every, keep, admin, ..
+        } => of(&admin)?.schedule(every.zip(keep)),
+        Action::List {
+            backup: None,
+            admin,
+        } => of(&admin)?.list(),
+        Action::List {
+            backup: Some(id),
+            admin,
+        } => of(&admin)?.describe(id).map(|backup| {
+            console.print(&backup, || {
+                format!(
+                    "The {}\n\n{}",
+                    output::contents(&backup),
+                    output::topics(&backup.topics)
+                )
+            })
+        }),
+        Action::Verify { backup, admin } => of(&admin)?.verify(backup),
+        Action::Prune { keep, change } => confirmed(
+            change,
+            &format!("deletes the cluster's backups except for the newest {keep}"),
+        )?
+        .prune(keep),
+        Action::Restore(restore) => of(&restore.admin)?.restore(restore),
+        Action::CancelRestore(change) => {
+            confirmed(change, "deletes the restored topics that are not open yet")?
+                .change("cancel-restore", &[])
+        }
+        Action::Forget { names, change } => {
+            let bucket = confirmed(
+                change,
+                "lets the cluster delete objects that the other one would need if it ran",
+            )?;
+            names
+                .into_iter()
+                .try_for_each(|name| bucket.change("forget", &[("name", name)]))
+        }
+        Action::Accept(change) => confirmed(
+            change,
+            "gives up the tiered records and the backups that this bucket lacks",
+        )?
+        .change("accept", &[]),
+    }
+}
+
+fn explain(error: AdminError) -> Failure {
+    match error {
+        AdminError::Refused {
+            status: StatusCode::NOT_FOUND,
+            ..
+        } => Failure::Failed("that node runs a version without buckets".to_owned()),
+        error => error.into(),
+    }
+}
+
+/// Repeats a request that changes nothing while it fails.
+fn patiently<T>(request: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+    let began = Instant::now();
+    loop {
+        match request() {
+            Err(Failure::Failed(_)) if began.elapsed() < PATIENCE => {
+                std::thread::park_timeout(POLL_INTERVAL)
+            }
+            result => return result,
+        }
+    }
+}
+
+impl Bucket {
+    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.client.get_json(path).map_err(explain)
+    }
+
+    fn post<T: DeserializeOwned>(
+        &self,
+        route: &str,
+        parameters: &[(&str, String)],
+    ) -> Result<T, Failure> {
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(parameters)
+            .finish();
+        let body = self
+            .client
+            .post(&format!("/bucket/{route}?{query}"))
+            .map_err(explain)?;
+        serde_json::from_str(&body)
+            .map_err(|error| Failure::Failed(format!("cannot read the response: {error}")))
+    }
+
+    fn change(&self, route: &str, parameters: &[(&str, String)]) -> Result<(), Failure> {
+        let done: Value = self.post(route, parameters)?;
+        self.console.print(&done, || {
+            done["message"].as_str().unwrap_or_default().to_owned()
+        });
+        Ok(())
+    }
+
+    fn status(&self) -> Result<BucketStatus, Failure> {
+        self.get::<Option<_>>("/bucket")?.ok_or_else(|| Failure::BadInput("the cluster has no bucket; every node needs this version, and bucket.url or bucket.directory".to_owned()))
+    }
+
+    fn describe(&self, id: u64) -> Result<BackupSummary, Failure> {
+        self.get(&format!("/bucket/backups?backup={id}"))
+    }
+
+    /// Shows the progress until `outcome` has one.
+    fn wait<T>(
+        &self,
+        outcome: impl Fn(&BucketStatus) -> Option<Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let mut shown = Instant::now();
+        loop {
+            let lost = |error: Failure| {
+                Failure::Failed(format!(
+                    "{}; the cluster goes on, and `rivven-node bucket status` shows the outcome",
+                    error.into_message()
+                ))
+            };
+            let status = patiently(|| self.status()).map_err(lost)?;
+            if let Some(outcome) = outcome(&status) {
+                return outcome;
+            }
+            if shown.elapsed() >= PROGRESS_INTERVAL {
+                let problem = status.problems.iter().find(|problem| {
+                    problem.seconds.is_some() || problem.kind == ProblemKind::Unreachable
+                });
+                let reason = problem
+                    .map(|problem| format!("; {}", problem.message))
+                    .unwrap_or_default();
+                self.console.note(
+                    &(output::progress(&status)
+                        .unwrap_or_else(|| "Waiting for all partitions".to_owned())
+                        + &reason),
+                );
+                shown = Instant::now();
+            }
+            std::thread::park_timeout(POLL_INTERVAL);
+        }
+    }
+
+    fn back_up(&self, is_full: bool) -> Result<(), Failure> {
+        let after =
+            self.post::<Value>("take-backup", &[("full", is_full.to_string())])?["after"].as_u64();
+        let id = self.wait(|status| {
+            let problem = status.problems.iter().find(|problem| {
+                problem.kind == ProblemKind::BackupFailed && status.failed_backup > after
+            });
+            let failure = problem.map(|problem| {
+                Err(Failure::Failed(format!(
+                    "the backup has failed: {}",
+                    problem.message
+                )))
+            });
+            status
+                .newest_backup
+                .filter(|id| Some(*id) > after)
+                .map(Ok)
+                .or(failure)
+        })?;
+        let backup = patiently(|| self.describe(id))?;
+        self.console.print(&backup, || {
+            format!(
+                "Took the {}. It added {}.",
+                output::contents(&backup),
+                ByteSize(backup.added_bytes)
+            )
+        });
+        Ok(())
+    }
+
+    fn schedule(&self, schedule: Option<(Duration, u32)>) -> Result<(), Failure> {
+        let schedule = schedule.map(|(every, keep)| {
+            BackupSchedule::new(every.as_secs().max(1).try_into().unwrap_or(u32::MAX), keep)
+        });
+        let (seconds, keep) =
+            schedule.map_or((0, 0), |schedule| (schedule.every_seconds, schedule.keep));
+        let done: Value = self.post(
+            "schedule",
+            &[
+                ("every_seconds", seconds.to_string()),
+                ("keep", keep.to_string()),
+            ],
+        )?;
+        self.console.print(&done, || output::schedule(schedule));
+        Ok(())
+    }
+
+    fn list(&self) -> Result<(), Failure> {
+        let (mut backups, mut outcome) = (Vec::new(), Ok(()));
+        for id in self.get::<Vec<u64>>("/bucket/backups")? {
+            match self.describe(id) {
+                Ok(backup) => backups.push(backup),
+                Err(Failure::BadInput(_pruned_meanwhile)) => {}
+                Err(error) => {
+                    self.console.note(&format!(
+                        "cannot read the backup {id}: {}",
+                        error.into_message()
+                    ));
+                    outcome = Err(DAMAGED);
+                }
+            }
+        }
+        let own = self.status().ok().map(|status| status.folder);
+        self.console.print(&json!({"backups": backups}), || {
+            output::backups(&backups, own.as_deref())
+        });
+        outcome
+    }
+
+    fn verify(&self, backup: Option<u64>) -> Result<(), Failure> {
+        let id = backup
+            .or(self.status()?.newest_backup)
+            .or(self.get::<Vec<u64>>("/bucket/backups")?.pop());
+        let id = id.ok_or_else(|| Failure::BadInput("the bucket has no backups".to_owned()))?;
+        let (mut next, mut bytes, mut problems) = (Some((0, 0)), 0, Vec::new());
+        while let Some((chain, offset)) = next {
+            let step: BackupCheck = patiently(|| {
+                self.post(
+                    "verify",
+                    &[
+                        ("backup", id.to_string()),
+                        ("chain", chain.to_string()),
+                        ("offset", offset.to_string()),
+                    ],
+                )
+            })?;
+            (next, bytes) = (step.next, bytes + step.bytes);
+            problems.extend(step.problems);
+            next.inspect(|_| self.console.note(&format!("Checked {}", ByteSize(bytes))));
+        }
+        self.console.print(
+            &json!({"id": id, "bytes": bytes, "problems": problems}),
+            || match problems[..] {
+                [] => format!("The backup {id} is intact: checked {}", ByteSize(bytes)),
+                _ => format!(
+                    "The backup {id} cannot be restored whole:\n  {}",
+                    problems.join("\n  ")
+                ),
+            },
+        );
+        problems.is_empty().then_some(()).ok_or(DAMAGED)
+    }
+
+    fn prune(&self, keep: usize) -> Result<(), Failure> {
+        let mut pruned = Vec::<u64>::new();
+        while let Some(more) = Some(self.post::<Vec<u64>>("prune", &[("keep", keep.to_string())])?)
+            .filter(|more| more.iter().any(|id| !pruned.contains(id)))
+        {
+            pruned.extend(more);
+        }
+        self.console.print(&json!({"pruned": pruned}), || {
+            format!("Pruned {}", counted(pruned.len(), "backup"))
+        });
+        Ok(())
+    }
+
+    fn restore(&self, restore: Restore) -> Result<(), Failure> {
+        let mut parameters = vec![
+            ("dry_run", restore.dry_run.to_string()),
+            ("offsets", restore.offsets.to_string()),
+            (
+                "configs",
+                json!(BTreeMap::from_iter(restore.set)).to_string(),
+            ),
+        ];
+        parameters.extend(restore.backup.map(|id| ("backup", id.to_string())));
+        parameters.extend(restore.topic.map(|name| ("topic", name.to_string())));
+        parameters.extend(restore.new_name.map(|name| ("as", name.to_string())));
+        let plan: RestorePlan = self.post("restore", &parameters)?;
+        plan.notes
+            .iter()
+            .for_each(|note| self.console.note(&format!("note: {note}")));
+        if !restore.dry_run {
+            self.wait(|status| {
+                let stalled = status.problems.iter().find(|problem| {
+                    problem.kind >= ProblemKind::Restore
+                        && problem.seconds > Some(PATIENCE.as_secs())
+                });
+                let failure = stalled.map(|problem| {
+                    format!(
+                        "the restore is stalled, and goes on once this is mended: {}",
+                        problem.message
+                    )
+                });
+                let failure = failure.or_else(|| {
+                    (status.cancelled_restore == Some(plan.id))
+                        .then(|| "the restore was cancelled".to_owned())
+                });
+                failure
+                    .map(|text| Err(Failure::Failed(text)))
+                    .or_else(|| (!status.is_restoring).then_some(Ok(())))
+            })?;
+        }
+        let (done, verb) = if restore.dry_run {
+            ("Would restore", "would download")
+        } else {
+            ("Restored", "downloaded")
+        };
+        self.console.print(&plan, || {
+            format!(
+                "{done} from the {}. The nodes {verb} {}.",
+                output::contents(&plan.backup),
+                ByteSize(plan.download_bytes)
+            )
+        });
+        Ok(())
+    }
+}

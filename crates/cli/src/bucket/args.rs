@@ -1,0 +1,135 @@
+//! The arguments of `rivven-node bucket`.
+
+use std::time::Duration;
+
+use rivven_coordinator::TopicName;
+
+use crate::admin_client::AdminArgs;
+use crate::confirm::Confirm;
+
+/// Back up the running cluster, restore it or one topic, and watch tiered topics
+///
+/// The nodes need the same bucket.url or bucket.directory. The cluster does the work, so a backup or a
+/// restore goes on if its command is interrupted. docs/operate/backups.md has the procedures.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  rivven-node bucket status
+  rivven-node bucket backup
+  rivven-node bucket schedule --every 1h --keep 48
+  rivven-node bucket list
+  rivven-node bucket verify
+  rivven-node bucket prune --keep 10
+  rivven-node bucket restore
+  rivven-node bucket restore 1798713060000 --topic orders --as orders-before
+  rivven-node bucket cancel-restore
+  rivven-node bucket forget 5be1f0c2a97d3e48
+  rivven-node bucket accept")]
+pub(crate) struct BucketArgs {
+    #[command(subcommand)]
+    pub(super) action: Action,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Action {
+    /// Show what is tiered, the backups' schedule, and all problems
+    Status {
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Store the cluster as it is now, and wait until that is done
+    Backup {
+        /// Upload all untiered records again, instead of continuing the last backup
+        #[arg(long)]
+        full: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Let the cluster take and prune backups by itself
+    Schedule {
+        /// The time between two backups, at least 1m
+        #[arg(long, value_name = "DURATION", value_parser = crate::time::duration, requires = "keep", required_unless_present = "off")]
+        every: Option<Duration>,
+        /// How many of the newest backups stay, including those that were taken by hand
+        #[arg(long, value_name = "COUNT")]
+        keep: Option<u32>,
+        /// Remove the schedule, and keep the backups
+        #[arg(long, conflicts_with_all = ["every", "keep"])]
+        off: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// List the backups of all clusters in the bucket, or the topics of one backup
+    List {
+        /// The backup's id
+        backup: Option<u64>,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Download and check all that a backup needs; exit status 3 if it is damaged
+    Verify {
+        /// The backup's id; the default is this cluster's newest, or else the newest of any
+        backup: Option<u64>,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Delete this cluster's older backups, and the records that only they need
+    Prune {
+        /// How many of the newest backups stay
+        #[arg(long, value_name = "COUNT")]
+        keep: usize,
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Fill a new cluster from a backup, or add one topic to a running cluster
+    Restore(Restore),
+    /// End a restore, and delete those of its topics that serve no partition yet
+    CancelRestore(Change),
+    /// Stop keeping objects for a twin or a borrower that is gone for good
+    Forget {
+        /// Their names, as `bucket status` shows them
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Go on with a new, empty bucket, because the old one is lost
+    Accept(Change),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(about = None, long_about = None)]
+pub(super) struct Change {
+    #[command(flatten)]
+    pub(super) confirm: Confirm,
+    #[command(flatten)]
+    pub(super) admin: AdminArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Restore {
+    /// The backup's id; the default is the newest, or with --topic the newest that has the topic
+    pub(super) backup: Option<u64>,
+    /// Restore only this topic, and no users, ACLs or offsets
+    #[arg(long)]
+    pub(super) topic: Option<TopicName>,
+    /// Give that topic another name
+    #[arg(long = "as", value_name = "NAME", requires = "topic")]
+    pub(super) new_name: Option<TopicName>,
+    /// Also restore the groups' offsets in that topic; those groups must have no members
+    #[arg(long, requires = "topic")]
+    pub(super) offsets: bool,
+    /// Replace a config of the restored topics, such as retention.ms=-1
+    #[arg(long, value_name = "KEY=VALUE", value_parser = config)]
+    pub(super) set: Vec<(String, String)>,
+    /// Only check the restore, and show what it would do
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    #[command(flatten)]
+    pub(super) admin: AdminArgs,
+}
+
+fn config(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=')
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .ok_or("expected KEY=VALUE")
+}

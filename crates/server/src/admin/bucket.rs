@@ -1,0 +1,112 @@
+//! `/bucket`: tiered topics, backups and restores.
+
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use rivven_coordinator::bucket::{BackupSchedule, Bucket, BucketError, RestoreOptions};
+use serde_json::json;
+
+use super::Admin;
+use super::parameters::Parameters;
+use super::reply::{Refusal, Reply, done, json};
+
+impl From<BucketError> for Refusal {
+    fn from(error: BucketError) -> Self {
+        match error {
+            BucketError::Refused(_) => Self::bad(error),
+            _ => Self::new(StatusCode::CONFLICT, error),
+        }
+    }
+}
+
+/// `GET /bucket`.
+pub(super) async fn show(State(admin): State<Admin>) -> Reply {
+    json(&Bucket::of(&admin.coordinator).status().await?)
+}
+
+/// `GET /bucket/backups`.
+pub(super) async fn backups(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let bucket = Bucket::of(&admin.coordinator);
+    match Parameters::lenient(&uri)?.optional("backup")? {
+        Some(id) => json(&bucket.describe(id).await?),
+        None => json(&Vec::from_iter(
+            bucket.backups().await?.into_iter().map(|(id, _)| id),
+        )),
+    }
+}
+
+/// `POST /bucket/take-backup`.
+pub(super) async fn back_up(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let is_full = Parameters::strict(&uri, &["full"])?
+        .optional("full")?
+        .unwrap_or(false);
+    json(&json!({"after": Bucket::of(&admin.coordinator).request_backup(is_full).await?}))
+}
+
+/// `POST /bucket/schedule`.
+pub(super) async fn schedule(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let parameters = Parameters::strict(&uri, &["every_seconds", "keep"])?;
+    let schedule = match parameters.required("every_seconds")? {
+        0 => None,
+        seconds => Some(BackupSchedule::new(seconds, parameters.required("keep")?)),
+    };
+    Bucket::of(&admin.coordinator).schedule(schedule).await?;
+    json(&json!({"schedule": schedule}))
+}
+
+/// `POST /bucket/verify`.
+pub(super) async fn verify(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let parameters = Parameters::strict(&uri, &["backup", "chain", "offset"])?;
+    let position = (
+        parameters.optional("chain")?.unwrap_or(0),
+        parameters.optional("offset")?.unwrap_or(0),
+    );
+    json(
+        &Bucket::of(&admin.coordinator)
+            .verify(parameters.required("backup")?, position)
+            .await?,
+    )
+}
+
+/// `POST /bucket/prune`.
+pub(super) async fn prune(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let keep = Parameters::strict(&uri, &["keep"])?.required("keep")?;
+    json(&Bucket::of(&admin.coordinator).prune(keep).await?)
+}
+
+/// `POST /bucket/restore`.
+pub(super) async fn restore(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let parameters = Parameters::strict(
+        &uri,
+        &["backup", "topic", "as", "offsets", "configs", "dry_run"],
+    )?;
+    let mut options = RestoreOptions::default();
+    options.backup = parameters.optional("backup")?;
+    (options.topic, options.new_name) = (parameters.optional("topic")?, parameters.optional("as")?);
+    options.has_offsets = parameters.optional("offsets")?.unwrap_or(false);
+    options.is_dry_run = parameters.required("dry_run")?;
+    let configs = serde_json::from_str(parameters.get("configs").unwrap_or("{}"));
+    options.configs =
+        configs.map_err(|_| Refusal::bad("configs must be a JSON object of strings"))?;
+    json(&Bucket::of(&admin.coordinator).restore(options).await?)
+}
+
+/// `POST /bucket/cancel-restore`.
+pub(super) async fn cancel_restore(State(admin): State<Admin>, uri: Uri) -> Reply {
+    Parameters::strict(&uri, &[])?;
+    Bucket::of(&admin.coordinator).cancel_restore().await?;
+    done(true, "cancelled the restore")
+}
+
+/// `POST /bucket/forget`.
+pub(super) async fn forget(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let name: String = Parameters::strict(&uri, &["name"])?.required("name")?;
+    Bucket::of(&admin.coordinator).forget(&name).await?;
+    done(true, format!("forgot {name}"))
+}
+
+/// `POST /bucket/accept`.
+pub(super) async fn accept(State(admin): State<Admin>, uri: Uri) -> Reply {
+    Parameters::strict(&uri, &[])?;
+    Bucket::of(&admin.coordinator).accept().await?;
+    done(true, "the cluster uses this node's bucket from now on")
+}
