@@ -18,10 +18,12 @@
 //! | `checks` | the invariants that are checked during a run and at its end |
 //! | `clients` | producers, consumers, group members, transactions, an administrator and an operator |
 //! | `faults` | the fault schedule and each kind of fault |
+//! | `buckets` | a faulty bucket, backups, and their restores into new clusters |
 //! | `mirrors` | a link from a faulty source, with its operator and its checks |
 //! | `restores` | the scenario of backups and restores, with its own clients and checks |
 //! | `healing` | the scenarios in which the cluster repairs and balances itself |
 
+mod buckets;
 mod checks;
 mod clients;
 mod faults;

@@ -48,6 +48,7 @@ pub(crate) const COMMAND: Command = Command {
         The bench queues needs what kafka needs. It takes --systems, --turns (2), --seconds (5), --warm-up (120) and --dir.\n\
         The bench healing needs what kafka needs, and a C compiler. It takes --parts (moves, slow-disk),\n\
         --systems (rivven, kafka-fsync, kafka), --seconds (20), --throttle (10MiB) and --dir.\n\
+        The bench bucket needs SeaweedFS and curl. It takes --mib (1024), --seconds (12) and --delay-ms (30).\n\
         The bench mirror needs what kafka needs. It takes --parts (backlog, lag, promote), --records (3000000),\n\
         --turns (3), --seconds (30) and --dir.\n\
         The bench install takes --only build|speed, --turns (6), --seconds (2) and --dir. It also compares\n\
@@ -93,7 +94,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 17] = [
+const BENCHES: [Bench; 18] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -208,6 +209,13 @@ const BENCHES: [Bench; 17] = [
         about: "a link from Kafka beside MirrorMaker 2: throughput, memory, lag, and the time of a promotion",
         subject: "rivven-bench",
         target: Target::Module("mirror_bench"),
+        peer: Peer::None,
+    },
+    Bench {
+        name: "bucket",
+        about: "tiering, backups and a restore on SeaweedFS, with 30 ms added to each request",
+        subject: "rivven-bench",
+        target: Target::Module("bucket_bench"),
         peer: Peer::None,
     },
     Bench {

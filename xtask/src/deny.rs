@@ -27,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
 const INSTALL: &str = "cargo install cargo-deny --locked --version 0.19.0";
 
 /// The crates that promise to need no C compiler, without default features and with them.
-const PURE: [&str; 12] = [
+const PURE: [&str; 13] = [
     "rivven-core-types",
     "rivven-auth",
     "rivven-swim",
@@ -38,6 +38,7 @@ const PURE: [&str; 12] = [
     "rivven-share-groups",
     "rivven-transactions",
     "rivven-mirror",
+    "rivven-tiered-log",
     "rivven-metadata",
     "rivven-segment-log",
 ];
@@ -53,6 +54,7 @@ const NOT_BY_DEFAULT: [(&str, &[&str]); 2] = [
             "quinn",
             "rivven-coordinator",
             "rivven-mirror",
+            "rivven-tiered-log",
             "rivven-segment-log",
             "serde-saphyr",
             "hyper",

@@ -29,6 +29,8 @@ TOOLS = {
     "npm": "npm",
     "kcat": "kcat",
     "openssl": "OpenSSL 3",
+    "weed": "SeaweedFS",
+    "curl": "curl",
 }
 
 
@@ -105,6 +107,11 @@ def flink_class_path() -> str:
 def oldest_class_path() -> str:
     require("Apache Kafka", "java", "mvn")
     return f"{_jars('oldest-', SOURCES / 'oldest/pom.xml')}/*"
+
+
+@functools.cache
+def tiered_class_path() -> str:
+    return f"{class_path()}{os.pathsep}{_jars('tiered-', SOURCES / 'tiered/pom.xml')}/*"
 
 
 def java(

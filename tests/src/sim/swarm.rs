@@ -210,9 +210,12 @@ async fn exercise(
     } else {
         None
     };
+    let archive = options
+        .buckets
+        .then(|| super::buckets::Archive::start(ctx, partitions, actors));
     let mut written = partitions.to_vec();
     if options.transactions {
-        let outputs = start_transactions(ctx, seed, partitions, actors).await;
+        let outputs = start_transactions(ctx, seed, partitions, options.buckets, actors).await;
         written.extend(outputs.unwrap_or_default());
     } else {
         start_clients(ctx, partitions, options, &mut JoinSet::new(), actors);
@@ -282,6 +285,9 @@ async fn exercise(
         operator.check_at_end().await;
     }
     convergence::eventually(ctx, || convergence::check(ctx)).await;
+    if let Some(archive) = archive {
+        archive.check_at_end(actors).await;
+    }
     recovery_millis
 }
 

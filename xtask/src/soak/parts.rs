@@ -53,7 +53,7 @@ pub(super) struct Part {
 }
 
 /// In each lane, the parts that cannot be shortened come first.
-pub(super) const PARTS: [Part; 25] = [
+pub(super) const PARTS: [Part; 26] = [
     Part {
         name: "endurance",
         about: "45 minutes of ordinary operation on real processes; fails on loss and on leaks",
@@ -221,6 +221,13 @@ pub(super) const PARTS: [Part; 25] = [
         lane: Lane::Seeds,
         minutes: 0,
         run: seeds::mirrors,
+    },
+    Part {
+        name: "buckets",
+        about: "200 fresh seeds of the simulated cluster with tiering, backups and restores",
+        lane: Lane::Seeds,
+        minutes: 0,
+        run: seeds::buckets,
     },
     Part {
         name: "boundaries",

@@ -96,11 +96,19 @@ pub(super) fn healing(options: Options) -> Result<Report, Failure> {
 }
 
 pub(super) fn mirrors(options: Options) -> Result<Report, Failure> {
+    fresh_seeds(options, "--secs 40 --mirrors --members")
+}
+
+pub(super) fn buckets(options: Options) -> Result<Report, Failure> {
+    fresh_seeds(options, "--secs 30 --buckets --members")
+}
+
+fn fresh_seeds(options: Options, mode: &str) -> Result<Report, Failure> {
     let sim = Simulator::build()?;
     let block = block(options);
     Budget::start(options.minutes).repeat(200 / block, |round, report| {
         let seeds = (options.seed + round * block, block);
-        play(&sim, seeds, "--secs 40 --mirrors --members", report)
+        play(&sim, seeds, mode, report)
     })
 }
 

@@ -13,7 +13,7 @@ const CORE: &str = "rivven-core-types";
 const AUTH: &str = "rivven-auth";
 /// The Prometheus recorder, which joins the metrics of the libraries.
 const METRICS: &str = "rivven-metrics";
-const SIBLINGS: [&str; 11] = [
+const SIBLINGS: [&str; 12] = [
     "rivven-transport",
     "rivven-swim",
     "rivven-raft-store",
@@ -23,6 +23,7 @@ const SIBLINGS: [&str; 11] = [
     "rivven-share-groups",
     "rivven-transactions",
     "rivven-mirror",
+    "rivven-tiered-log",
     "rivven-metadata",
     "rivven-segment-log",
 ];

@@ -12,7 +12,7 @@ from .link import Link, Side, expect, numbered
 ELECTIONS = 20
 
 
-def _read_with_java(side: Side, tool: str, name: str, count: int) -> list[str]:
+def read_with_java(side: Side, tool: str, name: str, count: int) -> list[str]:
     """Reads the topic `name` in the group of that name."""
     options = f"--topic {name} --group {name} --max-messages {count} --timeout-ms 90000".split()
     main = f"org.apache.kafka.tools.consumer.{tool}"
@@ -62,9 +62,9 @@ def epochs(link: Link) -> None:
         elect(2 + number % 2)
         source.write(numbered(topic, range(5 * number, 5 * number + 5)))
     source.commit(topic, {(topic, 0): 0})
-    expect("the first part", _read_with_java(source, "ConsoleConsumer", topic, 95), _values(0, 95))
+    expect("the first part", read_with_java(source, "ConsoleConsumer", topic, 95), _values(0, 95))
     link.promote()
-    expect("the rest", _read_with_java(link.target, "ConsoleConsumer", topic, 5), _values(95, 100))
+    expect("the rest", read_with_java(link.target, "ConsoleConsumer", topic, 5), _values(95, 100))
 
 
 def queue(link: Link) -> None:
@@ -73,15 +73,13 @@ def queue(link: Link) -> None:
     source.create(name, 1)
     source.set_config("group", name, "share.auto.offset.reset", "earliest")
     source.write(numbered(name, range(5)))
-    expect(
-        "the first jobs", _read_with_java(source, "ConsoleShareConsumer", name, 5), _values(0, 5)
-    )
+    expect("the first jobs", read_with_java(source, "ConsoleShareConsumer", name, 5), _values(0, 5))
     source.write(numbered(name, range(5, 10)))
     link.add()
     link.promote()
     expect(
         "the pending jobs",
-        _read_with_java(link.target, "ConsoleShareConsumer", name, 5),
+        read_with_java(link.target, "ConsoleShareConsumer", name, 5),
         _values(5, 10),
     )
     expect(

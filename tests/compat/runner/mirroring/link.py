@@ -26,6 +26,27 @@ def numbered(topic: str, numbers: Iterable[int], text: bytes = b"record") -> lis
     return [Record(topic, b"%d" % n, b"%s-%d" % (text, n), partition=0) for n in numbers]
 
 
+def command(
+    cluster: Rivven, *words: str, exits: Iterable[int] = (0,)
+) -> subprocess.CompletedProcess[str]:
+    admin = ",".join(cluster.admin_addresses.values())
+    variables = {"RIVVEN_ADMIN": admin, "RIVVEN_BOOTSTRAP": cluster.bootstrap}
+    done = subprocess.run(
+        [cluster.program, *words],
+        env=variables,
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=2 * STEP_SECONDS,
+    )
+    shown = f"$ {' '.join(words)}\n{done.stdout}{done.stderr}"
+    with (cluster.folder / "commands.log").open("a") as log:
+        log.write(shown)
+    if done.returncode not in exits:
+        raise Failure(f"a command exits with {done.returncode}:\n{shown}")
+    return done
+
+
 class Side(Client):
     """A cluster with its client."""
 
@@ -105,22 +126,7 @@ class Link:
 
     def command(self, *words: str, exits: Iterable[int] = (0,)) -> subprocess.CompletedProcess[str]:
         """Runs any command against the target."""
-        admin = ",".join(self.cluster.admin_addresses.values())
-        variables = {"RIVVEN_ADMIN": admin, "RIVVEN_BOOTSTRAP": self.cluster.bootstrap}
-        done = subprocess.run(
-            [self.cluster.program, *words],
-            env=variables,
-            input="",
-            capture_output=True,
-            text=True,
-            timeout=2 * STEP_SECONDS,
-        )
-        shown = f"$ {' '.join(words)}\n{done.stdout}{done.stderr}"
-        with (self.cluster.folder / "commands.log").open("a") as log:
-            log.write(shown)
-        if done.returncode not in exits:
-            raise Failure(f"a command exits with {done.returncode}:\n{shown}")
-        return done
+        return command(self.cluster, *words, exits=exits)
 
     def run(self, action: str, *options: str, says: str = "", exits: int = 0) -> None:
         done = self.command("mirror", action, self.name, *options, exits=[exits])

@@ -67,3 +67,15 @@ def move(address: str, topic: str, broker: int) -> None:
         0,
         struct.pack(">xib", 4000, 2) + name + struct.pack(">bibixxx", 2, 0, 2, broker),
     )
+
+
+def list_offset(address: str, topic: str, timestamp: int) -> int:
+    """The offset for a timestamp, which may be any of the special ones."""
+    name = bytes([len(topic) + 1]) + topic.encode()
+    body = (
+        struct.pack(">xibb", -1, 0, 2) + name + struct.pack(">biiqxxix", 2, 0, -1, timestamp, 4000)
+    )
+    code, _, offset = struct.unpack_from(">hqq", _ask(address, 2, 11, body), 11 + len(name))
+    if code:
+        raise Failure(f"the lookup of {timestamp} in {topic} has the code {code}")
+    return int(offset)

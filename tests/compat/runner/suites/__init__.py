@@ -28,6 +28,9 @@ class Stage:
         self.folder = folder
         self.processes = stack.enter_context(Processes())
 
+    def at_end(self, clean_up: Callable[[], None]) -> None:
+        self._stack.callback(clean_up)
+
     def start(self, cluster: Some) -> Some:
         """Runs a further cluster until the scenario ends."""
         self._stack.enter_context(cluster)

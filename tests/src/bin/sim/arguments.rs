@@ -73,6 +73,9 @@ pub(crate) struct Arguments {
     /// A link copies from a faulty source, and is promoted or fails over; --marks then asks for its marks
     #[arg(long, conflicts_with_all = ["compaction", "transactions", "queues", "restores", "healing"])]
     mirrors: bool,
+    /// As --queues, with tiered topics and backups in a faulty bucket, which are restored at the end
+    #[arg(long, conflicts_with_all = ["compaction", "mirrors", "restores", "healing"])]
+    buckets: bool,
     /// The nodes, or one of them, are 80 ms of round trip apart, or 300 ms with the wan preset
     #[arg(long)]
     distance: bool,
@@ -162,6 +165,7 @@ impl Arguments {
             (self.options.transactions, " --transactions"),
             (self.options.queues, " --queues"),
             (self.options.mirrors, " --mirrors"),
+            (self.options.buckets, " --buckets"),
             (self.options.distance, " --distance"),
             (!self.options.faults, " --calm"),
         ];
@@ -188,8 +192,9 @@ impl Arguments {
             members: this.members,
             moves: this.moves,
             compaction: this.compaction,
-            transactions: this.transactions || this.queues,
-            queues: this.queues,
+            transactions: this.transactions || this.queues || this.buckets,
+            queues: this.queues || this.buckets,
+            buckets: this.buckets,
             mirrors: this.mirrors,
             distance: this.distance,
             kinds: this.faults.take(),

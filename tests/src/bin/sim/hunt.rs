@@ -181,7 +181,8 @@ fn play(bug: PlantedBug, seed: u64, arguments: &Arguments) -> Result<Option<Stri
     }
     let mut options = arguments.options.clone();
     options.mirrors = bug.name.starts_with("mirror.");
-    options.queues = bug.name.starts_with("share-groups.");
+    options.buckets = bug.name.starts_with("tiered-log.");
+    options.queues = options.buckets || bug.name.starts_with("share-groups.");
     if options.queues || bug.name.starts_with("transactions.") {
         (options.transactions, options.compaction) = (true, false);
     } else if COMPACTION_BUGS.contains(&bug.name) {

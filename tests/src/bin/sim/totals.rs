@@ -70,6 +70,8 @@ impl Totals {
         let of_members = Mark::OF_MEMBERS.into_iter().filter(|_| options.members);
         let basic: &[Mark] = if options.compaction {
             &Mark::OF_COMPACTION
+        } else if options.buckets {
+            &Mark::OF_BUCKETS
         } else if options.transactions {
             &Mark::OF_TRANSACTIONS
         } else if options.mirrors {

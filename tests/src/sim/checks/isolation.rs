@@ -38,12 +38,21 @@ impl CommittedRead {
         node: &ClusterCoordinator,
         partition: PartitionId,
     ) -> Result<Self, String> {
+        Self::from_offset(node, partition, None).await
+    }
+
+    /// Like [`Self::of_replica`]. A `start` may lie in the bucket.
+    pub(crate) async fn from_offset(
+        node: &ClusterCoordinator,
+        partition: PartitionId,
+        start: Option<Offset>,
+    ) -> Result<Self, String> {
         let replication = node.replication().ok_or("replication has not started")?;
         let local = node.session().local.ok_or("the node is not registered")?;
         let status = replication
             .status(partition)
             .ok_or("the replica is missing")?;
-        let mut read = Self::at(status.log_start);
+        let mut read = Self::at(start.unwrap_or(status.log_start));
         loop {
             let wanted = FetchPartition {
                 partition,

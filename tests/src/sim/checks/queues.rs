@@ -85,7 +85,11 @@ async fn check_records(
     for node in ctx.running() {
         let read = timeout(
             READ_TIMEOUT,
-            CommittedRead::of_replica(&node.coordinator, partition),
+            CommittedRead::from_offset(
+                &node.coordinator,
+                partition,
+                (kind == Output::Tiered).then_some(rivven_core_types::Offset::ZERO),
+            ),
         )
         .await;
         log = log.or_else(|| read.ok()?.ok().filter(|read| read.next >= end));
@@ -99,14 +103,14 @@ async fn check_records(
     for (offset, (key, value)) in &log {
         if let Some(value) = value
             .as_ref()
-            .filter(|_| kind == Output::Plain || last[key] == offset)
+            .filter(|_| kind != Output::Compacted || last[key] == offset)
         {
             history.check_passed((partition, *offset), value, DELIVERY_LIMIT)?;
         }
     }
     let stray = history
         .offsets(partition)
-        .find(|offset| kind == Output::Plain && !log.contains_key(offset));
+        .find(|offset| kind != Output::Compacted && !log.contains_key(offset));
     stray.map_or(Ok(()), |offset| {
         Err((
             "only committed records are delivered",

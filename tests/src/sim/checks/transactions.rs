@@ -161,21 +161,32 @@ async fn read_replicas(
                 format!("{partition} on node {}: {detail}", node.number + 1),
             )
         };
+        // Only the leader serves the records in the bucket.
+        let leads = node
+            .coordinator
+            .replication()
+            .and_then(|logs| logs.status(partition))
+            .is_some_and(|log| log.role == rivven_isr::ReplicaRole::Leader);
+        let is_whole = output.starts_at_zero() && (leads || output != Output::Tiered);
         let read = timeout(
             READ_TIMEOUT,
-            CommittedRead::of_replica(&node.coordinator, partition),
+            CommittedRead::from_offset(
+                &node.coordinator,
+                partition,
+                (is_whole && output == Output::Tiered).then_some(Offset::ZERO),
+            ),
         )
         .await;
         let read = read.map_err(|e| e.to_string()).flatten().map_err(broken)?;
         on_read(ctx, &node, partition, &read);
         note(ctx, |history| history.check_missed(partition));
-        if read.next < end || output.starts_at_zero() && read.from > Offset::ZERO {
+        if read.next < end || is_whole && read.from > Offset::ZERO {
             return Err(broken(format!(
                 "it has {}..{} of {end}",
                 read.from, read.next
             )));
         }
-        if output.starts_at_zero() {
+        if is_whole {
             let found = table_of(read.records.into_values());
             let expected = ctx.history().transactions.table(partition);
             let mut keys = found.keys().chain(expected.keys());

@@ -21,7 +21,14 @@ use crate::sim::checks::queues::{DELIVERY_LIMIT, GROUP};
 use crate::sim::state::context::{Node, RunContext};
 
 const MEMBERS: u64 = 5;
-const TOPICS: [&str; 5] = ["topic-0", "plain", "table", "trimmed", "recreated"];
+const TOPICS: [&str; 6] = [
+    "topic-0",
+    "plain",
+    "table",
+    "trimmed",
+    "recreated",
+    "tiered",
+];
 const LOCK_MILLIS: u64 = 1_000;
 const MAX_WAIT: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -37,6 +37,7 @@ pub(crate) async fn start(
     ctx: &Arc<RunContext>,
     seed: u64,
     inputs: &[PartitionId],
+    has_bucket: bool,
     actors: &mut JoinSet<()>,
 ) -> Option<Vec<PartitionId>> {
     let compaction = CompactionPlan::draw(seed);
@@ -44,12 +45,28 @@ pub(crate) async fn start(
     actors.spawn(configure_cleaners(Arc::clone(ctx), compaction.cleaner()));
     actors.spawn(compare_states(Arc::clone(ctx)));
     let short_segments = configs(&[("segment.ms", "2000")]);
+    let tiered = configs(&[
+        ("segment.ms", "1000"),
+        ("remote.storage.enable", "true"),
+        ("local.retention.ms", "500"),
+    ]);
     let mut outputs = Vec::new();
     for (name, output, configs) in [
         ("plain", Output::Plain, &short_segments),
         ("table", Output::Compacted, &compaction.topic_configs()),
-        ("trimmed", Output::Trimmed, &short_segments),
-    ] {
+        (
+            "trimmed",
+            Output::Trimmed,
+            if has_bucket && seed % 2 == 1 {
+                &tiered
+            } else {
+                &short_segments
+            },
+        ),
+    ]
+    .into_iter()
+    .chain(has_bucket.then_some(("tiered", Output::Tiered, &tiered)))
+    {
         let mut topic = SimCluster::topic(name, 1).ok()?;
         topic.durability = ctx.durability;
         let partition = PartitionId::new(create_topic_with(ctx, &topic, Some(configs)).await?, 0);

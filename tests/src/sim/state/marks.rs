@@ -157,6 +157,16 @@ pub enum Mark {
     DivergedCopyResynced,
     /// A compacted mirror was copied again, because it may have missed tombstones.
     StaleCopyResynced,
+    /// A consumer received records that were only in the bucket.
+    ReadFromBucket,
+    /// A backup was pruned during the faults.
+    BackupPruned,
+    /// A backup other than the last one was restored.
+    EarlierBackupRestored,
+    /// A restored cluster served records from the folder of the destroyed one.
+    HistoryReadInPlace,
+    /// A node was killed while a restore was downloading.
+    KilledDuringDownload,
 }
 
 impl Mark {
@@ -251,6 +261,15 @@ impl Mark {
         Self::AbortedAtFailover,
         Self::DivergedCopyResynced,
         Self::StaleCopyResynced,
+    ];
+
+    /// The marks that a campaign with a bucket must hit, instead of [`Self::ALL`].
+    pub const OF_BUCKETS: [Self; 5] = [
+        Self::ReadFromBucket,
+        Self::BackupPruned,
+        Self::EarlierBackupRestored,
+        Self::HistoryReadInPlace,
+        Self::KilledDuringDownload,
     ];
 
     /// Its name among the counters of a run.

@@ -17,6 +17,8 @@ use crate::compacted::Broken;
 pub(crate) enum Output {
     Plain,
     Compacted,
+    /// Only from the disks.
+    Tiered,
     /// By DeleteRecords.
     Trimmed,
     /// By retention, and by being deleted and recreated.
@@ -25,7 +27,7 @@ pub(crate) enum Output {
 
 impl Output {
     pub(crate) const fn starts_at_zero(self) -> bool {
-        matches!(self, Self::Plain | Self::Compacted)
+        matches!(self, Self::Plain | Self::Compacted | Self::Tiered)
     }
 }
 
@@ -242,6 +244,22 @@ impl TransactionHistory {
             transaction.learn(number, outcome, Evidence::Offsets)?;
         }
         Ok(())
+    }
+
+    /// The records of exactly those transactions that lead to these offsets.
+    pub(crate) fn records_up_to(
+        &self,
+        positions: &[Position],
+        partition: PartitionId,
+    ) -> BTreeMap<i64, Content> {
+        let ancestors = |last: &Position| {
+            std::iter::successors(last.transaction, |number| self.transactions[*number].parent)
+        };
+        let chain = BTreeSet::from_iter(positions.iter().flat_map(ancestors));
+        let log = self.logs.get(&partition).into_iter().flatten();
+        log.filter(|(_, written)| chain.contains(&written.transaction))
+            .map(|(offset, written)| (*offset, written.content.clone()))
+            .collect()
     }
 
     fn committed(&self, partition: PartitionId) -> impl DoubleEndedIterator<Item = &Written> {

@@ -31,6 +31,8 @@ pub struct SwarmOptions {
     /// Whether a link copies from a faulty source. Such a run has no group members, and is not extended
     /// for too little activity.
     pub mirrors: bool,
+    /// Whether outputs are tiered, and the cluster is backed up and restored. It needs `transactions`.
+    pub buckets: bool,
     /// Whether the round trip exceeds the Raft heartbeat interval. Such a run is not extended for
     /// too little activity.
     pub distance: bool,
@@ -53,6 +55,7 @@ impl Default for SwarmOptions {
             transactions: false,
             queues: false,
             mirrors: false,
+            buckets: false,
             distance: false,
             kinds: None,
         }

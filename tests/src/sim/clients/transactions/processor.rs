@@ -260,7 +260,7 @@ impl Processor {
     ) -> Option<()> {
         let mut outputs = self.ctx.history().transactions.outputs.clone();
         outputs.retain(|_, output| match output {
-            Output::Plain => true,
+            Output::Plain | Output::Tiered => true,
             Output::Compacted => self.rng.below(4) > 0,
             Output::Trimmed | Output::Expiring => self.rng.below(3) == 0,
         });

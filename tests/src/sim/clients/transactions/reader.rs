@@ -126,6 +126,16 @@ impl Reader {
             return self.violate(node, "a fetch returns whole batches", &detail);
         }
         on_read(&self.ctx, node, self.partition, &read);
+        let local = node
+            .coordinator
+            .replication()
+            .and_then(|logs| logs.status(self.partition));
+        if self.output == Output::Tiered
+            && !read.records.is_empty()
+            && local.is_some_and(|log| self.position < log.log_start)
+        {
+            self.ctx.mark(Mark::ReadFromBucket);
+        }
         self.position = read.next;
         let (stable, end) = (fetched.last_stable_offset, fetched.high_watermark);
         if stable > end || read.records.range(stable.get()..).next().is_some() {

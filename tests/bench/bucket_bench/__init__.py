@@ -1,0 +1,1 @@
+"""Tiering, backups and a restore on SeaweedFS. See docs/internals/benchmarks.md."""

@@ -1,0 +1,12 @@
+"""Tiering and backups with SeaweedFS, and beside Kafka's tiering. See the package `buckets`."""
+
+from .frameworks import scenario
+
+SCENARIOS = {
+    "like-kafka": scenario("comparison", "run", "buckets"),
+    "outage": scenario("failures", "outage", "buckets"),
+    "unclean": scenario("failures", "unclean", "buckets"),
+    "twin": scenario("failures", "twin", "buckets"),
+    "mirror": scenario("failures", "mirror", "buckets"),
+    "disaster": scenario("disaster", "run", "buckets"),
+}
