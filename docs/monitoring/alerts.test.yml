@@ -73,6 +73,18 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="balancer_advice",node="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="bucket_failing",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="bucket_damaged",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="bucket_shared",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="backup_failed",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="backup_too_old",node="c"}'
+        values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="restore_stalled",node="c"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="mirror_stalled",link="l"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="mirror_needs_resync",link="l"}'
@@ -157,6 +169,12 @@ tests:
           - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenNodeSlow", cause="node_slow", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenBalancerAdvice", cause="balancer_advice", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenBucketFailing", cause="bucket_failing"}', value: 1 }
+          - { labels: '{alertname="RivvenBucketDamaged", cause="bucket_damaged"}', value: 1 }
+          - { labels: '{alertname="RivvenBucketShared", cause="bucket_shared"}', value: 1 }
+          - { labels: '{alertname="RivvenBackupFailed", cause="backup_failed"}', value: 1 }
+          - { labels: '{alertname="RivvenBackupTooOld", cause="backup_too_old"}', value: 1 }
+          - { labels: '{alertname="RivvenRestoreStalled", cause="restore_stalled"}', value: 1 }
           - { labels: '{alertname="RivvenMirrorStalled", cause="mirror_stalled", link="l"}', value: 1 }
           - { labels: '{alertname="RivvenMirrorNeedsResync", cause="mirror_needs_resync", link="l"}', value: 1 }
           - { labels: '{alertname="RivvenMirrorLeftBehind", cause="mirror_left_behind", link="l"}', value: 1 }

@@ -337,6 +337,66 @@ groups:
           explain: rivven-node explain node_slow
           runbook: docs/reference/findings.md#node_slow
 
+      - alert: RivvenBucketFailing
+        expr: max by (job, cause) (rivven_health_finding{cause="bucket_failing"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The bucket fails"
+          description: "`rivven-node status` says when the first disk will be full."
+          explain: rivven-node explain bucket_failing
+          runbook: docs/reference/findings.md#bucket_failing
+
+      - alert: RivvenBucketDamaged
+        expr: max by (job, cause) (rivven_health_finding{cause="bucket_damaged"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "An object with records is missing or damaged"
+          description: "Consumers wait in front of it."
+          explain: rivven-node explain bucket_damaged
+          runbook: docs/reference/findings.md#bucket_damaged
+
+      - alert: RivvenBucketShared
+        expr: max by (job, cause) (rivven_health_finding{cause="bucket_shared"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Another copy of the cluster has used its bucket"
+          description: "No object is deleted meanwhile."
+          explain: rivven-node explain bucket_shared
+          runbook: docs/reference/findings.md#bucket_shared
+
+      - alert: RivvenBackupFailed
+        expr: max by (job, cause) (rivven_health_finding{cause="backup_failed"})
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup has failed"
+          description: "`rivven-node bucket status` says why."
+          explain: rivven-node explain backup_failed
+          runbook: docs/reference/findings.md#backup_failed
+
+      - alert: RivvenBackupTooOld
+        expr: max by (job, cause) (rivven_health_finding{cause="backup_too_old"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backups are behind their schedule"
+          description: "The newest one is older than two periods."
+          explain: rivven-node explain backup_too_old
+          runbook: docs/reference/findings.md#backup_too_old
+
+      - alert: RivvenRestoreStalled
+        expr: max by (job, cause) (rivven_health_finding{cause="restore_stalled"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A restore makes no progress"
+          description: "`rivven-node bucket status` says why. The cluster keeps trying."
+          explain: rivven-node explain restore_stalled
+          runbook: docs/reference/findings.md#restore_stalled
+
       - alert: RivvenMirrorStalled
         expr: max by (job, cause, link) (rivven_health_finding{cause="mirror_stalled"})
         for: 5m
