@@ -358,6 +358,12 @@ pub trait ReplicaLog: Debug + Send {
         None
     }
 
+    /// Returns a job to run after such a read, if that is part of a single pass through the log. It frees
+    /// the memory of the data that the pass has left behind, unless that is near the log end.
+    fn evict_behind(&self, _from: Offset, _max_bytes: usize) -> Option<ReadAheadJob> {
+        None
+    }
+
     /// Finds the first record below `limit` whose timestamp is at least `timestamp` (Unix
     /// milliseconds).
     fn offset_for_timestamp(

@@ -248,6 +248,20 @@ impl ReplicaLog for SegmentLog {
         )
     }
 
+    fn evict_behind(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
+        let (_, segment) = self.segments.find(from)?;
+        let start = self
+            .hints
+            .scan_start(self.dir.files(), segment, from)?
+            .position;
+        let mut eviction = super::write::eviction::Eviction::behind(
+            &self.segments,
+            segment,
+            start..start.saturating_add(max_bytes as u64),
+        )?;
+        Some(Box::new(move || eviction.run()))
+    }
+
     fn offset_for_timestamp(
         &self,
         timestamp: i64,

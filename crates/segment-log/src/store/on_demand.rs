@@ -496,6 +496,13 @@ impl ReplicaLog for LogOnDemand {
         self.load_for_reading().ok()?.read_ahead(from, max_bytes)
     }
 
+    fn evict_behind(&self, from: Offset, max_bytes: usize) -> Option<ReadAheadJob> {
+        if self.has_nothing_at(from) {
+            return None;
+        }
+        self.load_for_reading().ok()?.evict_behind(from, max_bytes)
+    }
+
     fn scan(
         &self,
         from: Offset,

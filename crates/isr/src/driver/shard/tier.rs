@@ -35,13 +35,22 @@ pub(super) fn export(replicas: &mut Replicas, mut export: Box<Export>) {
     let replica = replicas
         .logs()
         .get(partition)
-        .filter(|_| request.max_bytes > 0 && !export.is_read_ahead);
-    let Some(job) =
-        replica.and_then(|replica| replica.log.read_ahead(request.from, request.max_bytes))
+        .filter(|_| request.max_bytes > 0);
+    let Some(job) = replica
+        .filter(|_| !export.is_read_ahead)
+        .and_then(|replica| replica.log.read_ahead(request.from, request.max_bytes))
     else {
+        let eviction =
+            replica.and_then(|replica| replica.log.evict_behind(request.from, request.max_bytes));
         let exported = replicas.drive(partition, |core, log, _view, _now, out| {
             core.export(&request, log, out)
         });
+        if let Some(evict) = eviction {
+            replicas
+                .context()
+                .disk
+                .spawn("isr-read", Box::pin(async move { evict() }));
+        }
         return drop(export.reply.send(exported.flatten()));
     };
     export.is_read_ahead = true;

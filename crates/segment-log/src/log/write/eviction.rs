@@ -1,4 +1,4 @@
-//! Evicts unread follower data from the page cache.
+//! Evicts unread follower data, and uploaded data, from the page cache.
 //!
 //! With three replicas, two thirds of a node's writes are follower data. The operating system would
 //! let it displace the records of the partitions that the node leads, which are the ones that
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use rivven_core_types::VfsFile;
 use serde::{Deserialize, Serialize};
 
+use crate::segment::Segment;
 use crate::segment::list::SegmentList;
 
 /// This many bytes at the log end stay cached, because consumers resume there if this replica
@@ -27,6 +28,25 @@ const STEP_BYTES: u64 = 4 << 20;
 pub(crate) struct Eviction(Vec<(Arc<dyn VfsFile>, Range<u64>)>);
 
 impl Eviction {
+    /// The step before a `read` of `segment`, and after its last read the rest.
+    pub(crate) fn behind(
+        segments: &SegmentList,
+        segment: &Segment,
+        read: Range<u64>,
+    ) -> Option<Self> {
+        let step = read.start / STEP_BYTES * STEP_BYTES;
+        let end = if read.end < segment.length {
+            step
+        } else {
+            segment.length
+        };
+        (end > 0 && segment.before + end + KEPT_BYTES <= segments.end_position()).then_some(())?;
+        Some(Self(vec![(
+            segment.file.opened().ok()?,
+            step.saturating_sub(STEP_BYTES)..end,
+        )]))
+    }
+
     pub(crate) fn run(&mut self) {
         for (file, bytes) in self.0.drain(..) {
             file.evict(bytes);
