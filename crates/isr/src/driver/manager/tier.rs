@@ -104,7 +104,11 @@ impl ReplicationManager {
                 ..found
             }),
             OffsetTarget::LatestTiered => near_end(1),
-            OffsetTarget::EarliestPendingUpload => near_end(0),
+            // As in Kafka, there is none while all records are uploaded.
+            OffsetTarget::EarliestPendingUpload => near_end(0).filter(|first| {
+                self.status(partition)
+                    .is_some_and(|log| first.offset < log.high_watermark)
+            }),
             OffsetTarget::Timestamp(time) => {
                 looked_up(tier.find_time(&remote, time)).await?.or(local)
             }
