@@ -20,7 +20,7 @@ mod tests;
 mod topic_options;
 
 pub use command::balancer::BalancerCommand;
-pub use command::bucket::{BucketCommand, RemoteChange};
+pub use command::bucket::{BucketCommand, BucketPartition, Download, RemoteChange};
 pub use command::counters::Counters;
 pub use command::levels::{LevelCommand, MinIsrReport, Registration, Settlement};
 pub use command::mirror::{AdoptedTopic, LinkAction, MirrorCommand};
@@ -45,7 +45,7 @@ pub use rivven_core_types::{
     NodeName, Offset, OsEntropy, PartitionEpoch, PartitionId, PartitionState, ProducerId, RackId,
     RaftNodeId, RecoveryState, StateMachine, Term, TopicId, TopicName, UnixMillis,
 };
-pub use state::bucket::{BucketPartition, BucketState, Download};
+pub use state::bucket::BucketState;
 pub use state::mirrors::{MirrorLink, MirrorPartition, MirrorState, MirrorTopic};
 pub use state::unsettled::keeping_records;
 pub use state::{ClusterState, MAX_PARTITIONS, Publisher};

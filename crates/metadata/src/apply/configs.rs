@@ -40,7 +40,12 @@ impl TopicSpec {
         let new = state
             .configs()
             .changed(&ConfigResource::Topic(self.id), implied, &change)?;
-        state.check_tiering_change(self.id, &new, &change)?;
+        state.configs().check_tiering_change(
+            self.id,
+            &new,
+            &change,
+            state.bucket().ledger().is_some(),
+        )?;
         Ok(new)
     }
 }
@@ -170,7 +175,7 @@ fn plan(
             let begins = begins_to_follow(state, change);
             let topic = Current::of(state, *id, default_min_isr, begins)?;
             let new = store.changed(resource, topic.overrides.clone(), change)?;
-            state.check_tiering_change(*id, &new, change)?;
+            store.check_tiering_change(*id, &new, change, state.bucket().ledger().is_some())?;
             plan.note(&topic, store.resolve(&new, topic.default_min_isr));
             new
         }

@@ -1,10 +1,10 @@
 //! The commands of tiered topics, backups and restores.
 
-use rivven_core_types::remote::{Chain, ObjectId};
+use rivven_core_types::remote::{Chain, ObjectId, RemoteLog};
 use rivven_core_types::{Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
-use crate::{BucketPartition, Configs, TopicSpec};
+use crate::{Configs, TopicSpec};
 
 /// The argument of [`crate::Command::Bucket`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,4 +46,38 @@ pub enum RemoteChange {
     Trim(Offset, u64),
     /// All records of the backup are committed. The partition serves clients from its next leader epoch.
     Downloaded,
+}
+
+/// A partition that is tiered, or was restored from a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BucketPartition {
+    /// Its tiered records.
+    pub remote: RemoteLog,
+    /// What its leader must download before it serves clients.
+    pub download: Option<Download>,
+    /// The first leader epoch after that download.
+    pub restored_in: Option<LeaderEpoch>,
+}
+
+/// The records of a backup that go into a partition's local log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Download {
+    /// Identifies the restore that has created the partition.
+    pub restore: u64,
+    /// The records. They end at `end`.
+    pub chains: Vec<Chain>,
+    /// The log end offset afterwards.
+    pub end: Offset,
+}
+
+impl BucketPartition {
+    /// All chains that the partition reads.
+    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
+        self.remote
+            .chains
+            .iter()
+            .chain(self.download.iter().flat_map(|download| &download.chains))
+    }
 }

@@ -3,7 +3,7 @@
 use rivven_core_types::{LogConfig, TopicId};
 
 use super::{ConfigChange, ConfigResource, ConfigStore, Configs, TopicConfig, invalid};
-use crate::{ClusterState, Rejection};
+use crate::Rejection;
 
 const ENABLE: &str = "remote.storage.enable";
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
@@ -125,7 +125,7 @@ impl TopicConfig {
     }
 }
 
-impl ClusterState {
+impl ConfigStore {
     /// Checks a change that leaves a topic with the overrides `new`. Only the change itself can consent to a
     /// deletion, because earlier releases stored the consent as a config without effect.
     pub(crate) fn check_tiering_change(
@@ -133,6 +133,7 @@ impl ClusterState {
         topic: TopicId,
         new: &Configs,
         change: &ConfigChange,
+        has_bucket: bool,
     ) -> Result<(), Rejection> {
         let consents = is_true(new, DELETE_ON_DISABLE)
             && change
@@ -140,10 +141,10 @@ impl ClusterState {
                 .iter()
                 .any(|(key, _)| key == DELETE_ON_DISABLE);
         match (
-            self.configs().tiering(topic) != TieringMode::Off,
+            self.tiering(topic) != TieringMode::Off,
             is_true(new, ENABLE),
         ) {
-            (false, true) if self.bucket().ledger().is_none() => Err(invalid(format!(
+            (false, true) if !has_bucket => Err(invalid(format!(
                 "{ENABLE}=true needs a bucket; set bucket.url or bucket.directory on every node"
             ))),
             (true, false) if !consents => Err(invalid(format!(

@@ -1,37 +1,12 @@
 //! What the metadata knows of the bucket. It has one record for each partition, and none for an object.
 
-use rivven_core_types::remote::{Chain, RemoteLog};
-use rivven_core_types::{Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
+use rivven_core_types::{Bytes, LogIndex, PartitionId, TopicId};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use super::digest::Kind;
-use crate::TopicRecord;
-
-/// A partition that is tiered, or was restored from a backup.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct BucketPartition {
-    /// Its tiered records.
-    pub remote: RemoteLog,
-    /// What its leader must download before it serves clients.
-    pub download: Option<Download>,
-    /// The first leader epoch after that download.
-    pub restored_in: Option<LeaderEpoch>,
-}
-
-/// The records of a backup that go into a partition's local log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Download {
-    /// Identifies the restore that has created the partition.
-    pub restore: u64,
-    /// The records. They end at `end`.
-    pub chains: Vec<Chain>,
-    /// The log end offset afterwards.
-    pub end: Offset,
-}
+use crate::{BucketPartition, TopicRecord};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ledger {
@@ -55,16 +30,6 @@ pub struct BucketState {
     pub(crate) ledger: Option<Ledger>,
     partitions: RedBlackTreeMapSync<PartitionId, BucketPartition>,
     deleted: RedBlackTreeSetSync<TopicId>,
-}
-
-impl BucketPartition {
-    /// All chains that the partition reads.
-    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
-        self.remote
-            .chains
-            .iter()
-            .chain(self.download.iter().flat_map(|download| &download.chains))
-    }
 }
 
 impl BucketState {
