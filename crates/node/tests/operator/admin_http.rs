@@ -51,7 +51,10 @@ pub(crate) async fn standalone() -> ProcessCluster {
 
 /// Like [`standalone`], with a further line in the section `cluster`.
 pub(crate) async fn standalone_with(line: &str) -> ProcessCluster {
-    let mut options = ClusterOptions::with_long_timeouts();
+    standalone_of(ClusterOptions::with_long_timeouts(), line).await
+}
+
+pub(crate) async fn standalone_of(mut options: ClusterOptions, line: &str) -> ProcessCluster {
     options.nodes = 1;
     let mut cluster = ProcessCluster::prepare(options).await.unwrap();
     let yaml = cluster.yaml(cluster.node(0));

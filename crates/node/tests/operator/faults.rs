@@ -25,7 +25,7 @@ use witness::{Witness, node_command, status};
 const LIMIT: Duration = Duration::from_secs(120);
 /// Runs a node with its data directory on a small file system of its own. The script's arguments are
 /// the binary, `--config` and the file.
-const SMALL_DISK: [&str; 6] = [
+pub(crate) const SMALL_DISK: [&str; 6] = [
     "unshare",
     "--map-root-user",
     "--mount",

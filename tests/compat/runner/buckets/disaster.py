@@ -37,6 +37,7 @@ def _job(operator: Operator, stop: threading.Event) -> None:
 def run(stage: Stage) -> None:
     store = Seaweed(stage)
     old = Operator(stage, "old", store.port)
+    old.add_admin("secret-name")
     for topic, configs in (OUTPUTS | {"history": TIERED, "jobs": {}, "bulk": {}}).items():
         old.create(topic, 1, configs)
     old.write(
@@ -46,7 +47,6 @@ def run(stage: Stage) -> None:
     old.set_config("group", "jobs", "share.auto.offset.reset", "earliest")
     read_with_java(old, "ConsoleShareConsumer", "jobs", 5)
     old.write(numbered("jobs", range(5, 10)))
-    old.run("user create secret-name --generate")
     old.run("acl add --principal reader --consumer --topic history --group job")
     wait_until_tiered(old, "history")
     expect(
@@ -88,8 +88,7 @@ def run(stage: Stage) -> None:
     )
     for node in old.ours.nodes:
         old.ours.kill(node)
-    new.ours.kill(1)
-    new.revive(1)
+    new.add_admin("another")
     _check(new)
 
 

@@ -95,7 +95,7 @@ def twin(stage: Stage) -> None:
     original.run(f"backup create {stage.folder}/files --data-dir {original.ours.folder}/data-1")
     copy.run(f"backup restore {stage.folder}/files --data-dir {copy.ours.folder}/data-1")
     for operator, first in ((original, 1000), (copy, 2000)):
-        operator.revive(1)
+        operator.restart_with_client()
         operator.write(large(TOPIC, range(first, first + 200)))
         wait_until_tiered(operator, TOPIC)
     expect(

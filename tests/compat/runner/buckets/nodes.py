@@ -72,6 +72,10 @@ class Nodes(Rivven):
             f"[default]\naws_access_key_id={KEY_ID}\naws_secret_access_key={secret}\n"
         )
 
+    def configure(self, node: int, line: str) -> None:
+        with self._file(node).open("a") as file:
+            file.write(f"  {line}\n")
+
     def pids(self) -> list[int]:
         return [process.pid for process in self._running.values()]
 
@@ -87,6 +91,28 @@ class Operator(Side):
         if says not in done.stdout + done.stderr:
             raise Failure(f"{line} does not say {says!r}:\n{done.stdout}{done.stderr}")
         return done.stdout
+
+    def add_admin(self, name: str) -> None:
+        """Also turns ACLs on. The client stays anonymous, and keeps all rights."""
+        self.run(f"user credentials {name} --generate --out {self.ours.folder}/admin")
+        access = (
+            'access: { admin_user_file: admin, acls: enforce, super_users: ["User:ANONYMOUS"] }'
+        )
+        for node in self.ours.nodes:
+            self.ours.configure(node, access)
+            self.ours.configure(node, "admin: { login: false }")
+            self.ours.kill(node)
+            self.ours.start(node)
+        self.recover()
+
+    def restart_with_client(self) -> None:
+        """Starts the only node. Until it has registered, it names the address in its data."""
+        self.ours.start(1)
+        self.until(
+            "the node has registered",
+            lambda: self.ours.address(1) in self.run("status --json", exits=range(4)),
+        )
+        super().__init__(self.ours)
 
     def json(self, line: str) -> Any:
         return json.loads(self.run(f"{line} --json"))
