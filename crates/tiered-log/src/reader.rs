@@ -49,7 +49,7 @@ pub struct Slice {
 }
 
 impl Reader {
-    /// A reader that holds at most `memory_bytes`, or one chunk if that is larger.
+    /// A reader that holds at most `memory_bytes`, or what one read needs if that is more.
     pub fn new(store: Arc<dyn BlobStore>, memory_bytes: usize) -> Self {
         let mut cache = Cache::default();
         cache.max_bytes = memory_bytes;
@@ -117,12 +117,17 @@ impl Reader {
             .find(|chain| (chain.start..chain.end).contains(&offset))
             .ok_or_else(|| outside(offset))?;
         let (mut cache, demand) = (self.cache(), Demand::Reader(waker));
-        let header = ready!(search::locate(&mut cache, chain, offset, demand))?;
+        let header = match cache.shortcut(chain, offset) {
+            Some(header) => header,
+            None => ready!(search::locate(&mut cache, chain, offset, demand))?,
+        };
         let (object, index) = (
             StoredObject::of(chain, header.own.last),
             header.chunk_at(offset),
         );
-        let (header, bytes) = ready!(cache.get(object, Part::Chunk(header, index), demand))?;
+        let loaded = cache.get(object, Part::Chunk(header, index), demand);
+        cache.found((object, Some(index)), chain.head);
+        let (header, bytes) = ready!(loaded)?;
         let chunk = &header.chunks[index];
         let (range, next) =
             select(&bytes, offset..chain.end, max_bytes).ok_or_else(|| outside(offset))?;

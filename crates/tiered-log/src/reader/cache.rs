@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::object::Header;
 use crate::{BlobError, BlobStore, Bytes, StoredObject};
+use crate::{Chain, ObjectId, Offset};
 
 /// How long a downloaded chunk is kept for the reader that has yet to come for it.
 const RESERVED_FOR: Duration = Duration::from_secs(2);
@@ -21,6 +22,8 @@ const MAX_IDLE: Duration = Duration::from_secs(60);
 const MIN_BYTES: usize = 32 << 10;
 /// A decoded header takes about so many times its size.
 const HEADER_FACTOR: usize = 3;
+/// More headers than one search reads.
+const SEARCH_HEADERS: usize = 8;
 /// Further readers that wait for the same thing wake the earlier ones, which may be gone.
 const MAX_WAITING: usize = 4096;
 
@@ -51,15 +54,20 @@ struct Entry {
     waiting: Vec<Waker>,
     bytes: usize,
     used_at: Instant,
+    /// Orders the entries by their last use.
+    turn: u64,
     is_claimed: bool,
     is_finished: bool,
     window: usize,
+    /// The head of the chain in which a reader has found this chunk.
+    head: Option<ObjectId>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     pub(super) max_bytes: usize,
     entries: BTreeMap<Key, Entry>,
+    turns: u64,
     /// The downloads to start, and the task that does so.
     pub(super) queue: Vec<(StoredObject, Part)>,
     pub(super) driver: Option<Waker>,
@@ -133,6 +141,7 @@ impl Cache {
         demand: Demand<'_>,
     ) -> Poll<Loaded> {
         let (key, now) = (part.key(object), Instant::now());
+        self.turns += 1;
         match self.entries.get_mut(&key) {
             Some(Entry {
                 loaded: None,
@@ -146,9 +155,10 @@ impl Cache {
                 loaded: Some(Ok(loaded)),
                 used_at,
                 is_claimed,
+                turn,
                 ..
             }) => {
-                *used_at = now;
+                (*used_at, *turn) = (now, self.turns);
                 *is_claimed |= key.1.is_none() || matches!(demand, Demand::Reader(_));
                 return Poll::Ready(Ok(loaded.clone()));
             }
@@ -161,14 +171,12 @@ impl Cache {
             }
             _ => drop(self.entries.remove(&key)),
         }
-        // Reading ahead leaves half of the memory to readers, and chunks leave some of it to headers.
-        let (limit, window) = match (demand, &part) {
-            (Demand::Ahead(window), _) => (self.max_bytes / 2, window),
-            (Demand::Reader(_), Part::Chunk(..)) => (self.max_bytes - self.max_bytes / 8, 0),
-            (Demand::Reader(_), Part::Header { .. }) => (self.max_bytes, 0),
+        let window = match demand {
+            Demand::Ahead(window) => window,
+            Demand::Reader(_) => 0,
         };
         let (bytes, mut waiting) = (part.memory(), Vec::new());
-        if self.make_room(bytes, limit, now) {
+        if self.make_room(&part, window > 0, now) {
             enlist(&mut waiting, demand);
             self.entries.insert(
                 key,
@@ -177,7 +185,9 @@ impl Cache {
                     waiting,
                     bytes,
                     used_at: now,
-                    is_claimed: false,
+                    turn: self.turns,
+                    is_claimed: key.1.is_none() && window > 0,
+                    head: None,
                     is_finished: false,
                     window,
                 },
@@ -190,40 +200,71 @@ impl Cache {
         Poll::Pending
     }
 
-    /// Evicts entries for a new one, unless the reserved ones would then exceed `limit`.
-    fn make_room(&mut self, bytes: usize, limit: usize, now: Instant) -> bool {
-        let reserved = self.entries.values().filter(|entry| entry.is_reserved(now));
-        let reserved: usize = reserved.map(|entry| entry.bytes).sum();
-        if reserved > 0 && reserved + bytes > limit {
+    /// Evicts entries for a new one, unless too many are reserved. Headers and chunks have separate shares,
+    /// so that no step of a read takes the memory of its other steps.
+    fn make_room(&mut self, part: &Part, is_ahead: bool, now: Instant) -> bool {
+        let (is_header, bytes, quarter) = (
+            matches!(part, Part::Header { .. }),
+            part.memory(),
+            self.max_bytes / 4,
+        );
+        let (share, reservable, least) = if is_header {
+            (quarter, quarter / SEARCH_HEADERS, SEARCH_HEADERS)
+        } else {
+            (3 * quarter, 3 * quarter, 0)
+        };
+        let (mut reserved, mut used, mut free) = (0, bytes, Vec::new());
+        for (key, entry) in self
+            .entries
+            .iter()
+            .filter(|(key, _)| key.1.is_none() == is_header)
+        {
+            used += entry.bytes;
+            if entry.is_reserved(now) {
+                reserved += entry.bytes;
+            } else {
+                free.push((!entry.is_finished, entry.turn, *key));
+            }
+        }
+        // Reading ahead leaves a third to readers.
+        if (reserved > 0 || is_ahead)
+            && reserved + bytes > reservable - usize::from(is_ahead) * (reservable / 3)
+        {
             return false;
         }
-        // Headers go last while they fit into their share, because each read needs several.
-        let sum = |is_header| {
-            self.entries
-                .iter()
-                .filter(|(key, _)| key.1.is_none() == is_header)
-                .map(|(_, entry)| entry.bytes)
-                .sum::<usize>()
-        };
-        let (spares_headers, mut used) = (sum(true) <= self.max_bytes / 4, sum(true) + sum(false));
-        while used + bytes > self.max_bytes {
-            let free = self
+        while used > share
+            && free.len() > least
+            && let Some(oldest) = (0..free.len()).min_by_key(|index| &free[*index])
+        {
+            used -= self
                 .entries
-                .iter()
-                .filter(|(_, entry)| !entry.is_reserved(now));
-            let Some((&key, entry)) = free.min_by_key(|(key, entry)| {
-                (
-                    !entry.is_finished,
-                    spares_headers && key.1.is_none(),
-                    entry.used_at,
-                )
-            }) else {
-                break;
-            };
-            used -= entry.bytes;
-            self.entries.remove(&key);
+                .remove(&free.swap_remove(oldest).2)
+                .map_or(0, |entry| entry.bytes);
         }
         true
+    }
+
+    /// Notes that a search from `head` has led to this chunk.
+    pub(super) fn found(&mut self, key: Key, head: ObjectId) {
+        self.entries
+            .entry(key)
+            .and_modify(|entry| entry.head = Some(head));
+    }
+
+    /// The header of such a chunk with `offset`. Those of the search may have been evicted during its download.
+    pub(super) fn shortcut(&self, chain: &Chain, offset: Offset) -> Option<Arc<Header>> {
+        let mut next = ObjectId::default();
+        next.start = offset.checked_add(1)?;
+        let before = self
+            .entries
+            .range(..(StoredObject::of(chain, next), None))
+            .rev();
+        let mut same =
+            before.take_while(|((object, _), _)| object.is_within(chain) && offset < object.id.end);
+        same.find_map(|(_, entry)| match &entry.loaded {
+            Some(Ok((header, _))) if entry.head == Some(chain.head) => Some(Arc::clone(header)),
+            _ => None,
+        })
     }
 
     /// Notes that a reader has read from a chunk. Returns the window with which that was read ahead.

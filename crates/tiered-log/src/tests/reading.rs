@@ -185,5 +185,27 @@ async fn the_formats_are_those_of_version_1() {
     let name = Layout::of(CLUSTER).backup(7);
     save(&*bucket.store, &name, &manifest).await.unwrap();
     assert_eq!(load(&*bucket.store, &name).await, Ok(manifest));
-    assert_eq!(rivven_core_types::wire::hash(0, &bucket.store.objects()), 0);
+    assert_eq!(
+        rivven_core_types::wire::hash(0, &bucket.store.objects()),
+        13_772_546_620_272_413_863
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_in_lockstep_finish_with_any_amount_of_memory() {
+    let bucket = Bucket::with(0..4000).await;
+    for (memory, max_delay_millis) in [(0, 0), (0, 30), (1 << 19, 0), (1 << 19, 30)] {
+        bucket.store.set_faults(Faults {
+            max_delay_millis,
+            ..Faults::default()
+        });
+        let reader = Reader::new(bucket.store.clone(), memory);
+        let reads =
+            join_all((0..40).map(|number| reader.read(&bucket.log.chains, at(number * 100), 1)));
+        tokio::select! {
+            biased;
+            all = tokio::time::timeout(Duration::from_secs(60), reads) => assert!(all.unwrap().iter().all(Result::is_ok)),
+            () = reader.run() => unreachable!(),
+        }
+    }
 }
