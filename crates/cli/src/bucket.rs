@@ -216,7 +216,17 @@ impl Bucket {
                 ByteSize(backup.added_bytes)
             )
         });
-        Ok(())
+        let problems = patiently(|| self.status())?.problems;
+        let damage = problems
+            .iter()
+            .find(|problem| problem.kind == ProblemKind::Damage);
+        damage.map_or(Ok(()), |damage| {
+            self.console.note(&format!(
+                "warning: it shares damaged history: {}",
+                damage.message
+            ));
+            Err(DAMAGED)
+        })
     }
 
     fn schedule(&self, schedule: Option<(Duration, u32)>) -> Result<(), Failure> {
@@ -311,7 +321,13 @@ impl Bucket {
             ("offsets", restore.offsets.to_string()),
             (
                 "configs",
-                json!(BTreeMap::from_iter(restore.set)).to_string(),
+                json!(BTreeMap::from_iter(
+                    restore
+                        .set
+                        .into_iter()
+                        .map(|setting| (setting.key, setting.value))
+                ))
+                .to_string(),
             ),
         ];
         parameters.extend(restore.backup.map(|id| ("backup", id.to_string())));

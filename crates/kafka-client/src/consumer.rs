@@ -435,7 +435,10 @@ impl Consumer {
                 cursor.failing_since = None;
                 return Ok(cursor.at.next > before);
             }
-            self.retry(key, &format!("the leader has no batch at {before}"))?;
+            self.retry(
+                key,
+                &format!("the leader has no batch at {before}, or waits for its bucket"),
+            )?;
         } else if code == ResponseError::OffsetOutOfRange.code() {
             if !self.move_into_log(&[key], sink)? {
                 self.retry(key, "the offset is out of range")?;

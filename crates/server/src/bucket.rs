@@ -13,6 +13,7 @@ use futures_util::TryStreamExt as _;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode};
+use rivven_cluster::tiered_log::Layout;
 use rivven_core_types::remote::{BlobError, BlobStore};
 use rivven_core_types::{BoxFuture, Bytes};
 
@@ -119,7 +120,7 @@ impl Store {
         }
     }
 
-    /// The first upload creates the [`normalized`] `directory`.
+    /// A cluster's marker creates the [`normalized`] `directory`.
     pub(crate) fn in_directory(directory: PathBuf) -> Result<Self, object_store::path::Error> {
         let files = LocalFileSystem::new()
             .with_fsync(true)
@@ -149,6 +150,20 @@ impl BlobStore for Store {
             name,
             parts.iter().map(|part| part.len() as u64).sum(),
             async move {
+                // Nothing may be written in the place of a file system that is not mounted.
+                if let Some(directory) = self
+                    .directory
+                    .as_ref()
+                    .filter(|_| !name.starts_with(Layout::CLUSTERS))
+                {
+                    let markers = directory.join(Layout::CLUSTERS);
+                    if !tokio::task::spawn_blocking(move || markers.is_dir()).await? {
+                        return Err(Error::Generic {
+                            store: "directory",
+                            source: format!("{} is gone", directory.display()).into(),
+                        });
+                    }
+                }
                 match self
                     .inner
                     .put_opts(
@@ -252,6 +267,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let store =
             Store::in_directory(normalized(&root.path().join("x/../a b%")).unwrap()).unwrap();
+        assert!(store.create("c/d/e", vec![]).await.is_err());
+        store.create("clusters/c", vec![]).await.unwrap();
         for content in ["first", "second"] {
             store
                 .create("c/d/e", vec![content.into(), "!".into()])

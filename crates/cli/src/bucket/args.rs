@@ -36,7 +36,7 @@ pub(super) enum Action {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Store the cluster as it is now, and wait until that is done
+    /// Store the cluster as it is now, and wait until that is done; exit status 3 if it shares damaged objects
     Backup {
         /// Upload all untiered records again, instead of continuing the last backup
         #[arg(long)]
@@ -119,17 +119,11 @@ pub(super) struct Restore {
     #[arg(long, requires = "topic")]
     pub(super) offsets: bool,
     /// Replace a config of the restored topics, such as retention.ms=-1
-    #[arg(long, value_name = "KEY=VALUE", value_parser = config)]
-    pub(super) set: Vec<(String, String)>,
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::configs::setting)]
+    pub(super) set: Vec<crate::configs::Setting>,
     /// Only check the restore, and show what it would do
     #[arg(long)]
     pub(super) dry_run: bool,
     #[command(flatten)]
     pub(super) admin: AdminArgs,
-}
-
-fn config(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=')
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .ok_or("expected KEY=VALUE")
 }

@@ -1,7 +1,7 @@
 //! Shows the remote logs in the metadata to replication. A node without a bucket needs this too, so that it
 //! deletes nothing that is not uploaded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
@@ -23,6 +23,8 @@ pub(crate) struct Attachment {
     pub(crate) reader: OnceLock<Arc<Reader>>,
     /// [`LocalLimits::recent`] of each tiered replica.
     pub(crate) recent: Mutex<BTreeMap<PartitionId, Offset>>,
+    /// The partitions whose local records may be the only intact copy.
+    pub(crate) held: Mutex<BTreeSet<PartitionId>>,
 }
 
 pub(super) struct NodeTier {
@@ -77,8 +79,13 @@ impl RemoteTier for NodeTier {
             return limits;
         }
         limits.expired = remote.start;
-        limits.uploaded =
-            (state.configs().tiering(id.topic) == TieringMode::On).then(|| remote.end());
+        limits.uploaded = (state.configs().tiering(id.topic) == TieringMode::On).then(|| {
+            if lock(&self.attachment.held).contains(&id) {
+                Offset::ZERO
+            } else {
+                remote.end()
+            }
+        });
         limits.recent = lock(&self.attachment.recent)
             .get(&id)
             .copied()

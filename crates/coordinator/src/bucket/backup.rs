@@ -33,7 +33,9 @@ pub(super) async fn request(bucket: Attached<'_>, is_full: bool) -> Result<u64> 
     check(bucket).await?;
     let request = |ledger: &mut Ledger| {
         if restore::unfinished(&bucket.node.cluster_state()).is_some() {
-            return Err(failed("a restore is running; wait for its end"));
+            return Err(failed(
+                "a restore is running; wait for its end, or run `bucket cancel-restore`",
+            ));
         }
         ledger.requested = ledger.requested.max(Some(if is_full {
             Extent::Full
@@ -215,7 +217,8 @@ async fn take(bucket: Attached<'_>, term: Term, ledger: &Ledger) -> Result<()> {
     manifest.added_bytes = bucket.notes().backup.unwrap_or_default().added_bytes;
     let name = bucket.layout().backup(ledger.last_attempt);
     patiently(bucket, || async {
-        Ok(save(bucket.store(), &name, &manifest).await?)
+        save(bucket.store(), &name, &manifest).await?;
+        ownership::read_marker(bucket).await
     })
     .await
 }

@@ -86,6 +86,7 @@ async fn kept(bucket: Attached<'_>, cluster: ClusterId) -> Result<Vec<u64>> {
 }
 
 pub(super) async fn list(bucket: Attached<'_>) -> Result<Vec<(u64, ClusterId)>> {
+    super::ownership::read_marker(bucket).await?;
     let mut all = Vec::new();
     for name in bucket.list(Layout::CLUSTERS).await? {
         if let Ok(cluster) = name.parse() {

@@ -19,6 +19,8 @@ pub(super) struct Copy<'a> {
     /// Its `leader_epoch` and `to` apply to each read.
     pub(super) request: ExportRequest,
     pub(super) object_bytes: usize,
+    /// Whether the rate limit of backups applies.
+    pub(super) is_paced: bool,
     /// An object that is not full is uploaded only if it begins below this offset.
     pub(super) due_to: Offset,
     /// Judges each read, given where the chain ends.
@@ -44,13 +46,29 @@ impl Copy<'_> {
     pub(super) fn run(&self, writer: Writer) -> BoxFuture<'_, Result<Option<Chain>>> {
         let (bucket, end) = (self.bucket, self.bucket.node.now() + MAX_TIME);
         let next = move |(mut writer, is_first): (Writer, bool)| async move {
+            let mut turn = if self.is_paced {
+                Some(bucket.local.backup_turn.lock().await)
+            } else {
+                None
+            };
+            if let Some(turn) = turn.as_deref().filter(|turn| **turn > bucket.node.now()) {
+                tokio::time::sleep(turn.since(bucket.node.now())).await;
+            }
+            let began = bucket.node.now();
             let memory = bucket.reserve(self.object_bytes).await;
             let upload = if is_first || bucket.node.now() < end {
                 self.fill(&mut writer).await?
             } else {
                 None
             };
-            let stored = upload.map(|upload| async move {
+            if let Some((turn, (_, bytes))) = turn.as_deref_mut().zip(upload.as_ref()) {
+                *turn = began
+                    + std::time::Duration::from_micros(
+                        *bytes as u64 * 1_000_000
+                            / bucket.local.options.backup_bytes_per_second.max(1),
+                    );
+            }
+            let stored = upload.map(|(upload, _)| async move {
                 let _memory = memory;
                 Result::Ok(upload.store(bucket.store()).await?)
             });
@@ -72,7 +90,8 @@ impl Copy<'_> {
         })
     }
 
-    async fn fill(&self, writer: &mut Writer) -> Result<Option<Upload>> {
+    /// Returns the next object with its size.
+    async fn fill(&self, writer: &mut Writer) -> Result<Option<(Upload, usize)>> {
         let (mut request, is_due) = (self.request, writer.end() < self.due_to);
         (request.max_bytes, request.last_epoch) =
             (Writer::CHUNK_BYTES.min(self.object_bytes), None);
@@ -99,9 +118,10 @@ impl Copy<'_> {
                 None => writer.push(exported.bytes, exported.aborted)?,
             }
         }
-        Ok(Some(writer.seal(
-            self.bucket.wall(),
-            &*self.bucket.node.ports().entropy,
-        )?))
+        let bytes = writer.pending_bytes();
+        Ok(Some((
+            writer.seal(self.bucket.wall(), &*self.bucket.node.ports().entropy)?,
+            bytes,
+        )))
     }
 }

@@ -67,6 +67,6 @@ async fn dispatch(node: &ClusterCoordinator, request: Request) -> Result<Answer>
         }
         Request::CancelRestore => answer(&restore::cancel(bucket?).await),
         Request::Forget(name) => answer(&ownership::forget(bucket?, &name).await),
-        Request::Accept => answer(&ownership::mark(bucket?).await),
+        Request::Accept => answer(&ownership::accept(bucket?).await),
     })
 }

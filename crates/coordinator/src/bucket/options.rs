@@ -30,6 +30,8 @@ pub struct BucketOptions {
     pub key: Option<Arc<dyn BackupKey>>,
     /// The memory for records on their way, half of it for each direction. Default 128 MiB.
     pub memory_bytes: usize,
+    /// The most that this node uploads for a backup. Default 100 MiB.
+    pub backup_bytes_per_second: u64,
     /// How long a producer's last batches stay local, so that new replicas recognize its retries. Default 5 minutes.
     pub retry_window: Duration,
     /// The pause between two searches for objects to delete. The other checks take multiples of it. Default 5 s.
@@ -43,6 +45,7 @@ impl BucketOptions {
             store,
             key: None,
             memory_bytes: 128 << 20,
+            backup_bytes_per_second: 100 << 20,
             retry_window: Duration::from_secs(300),
             interval: Duration::from_secs(5),
         }

@@ -35,24 +35,52 @@ pub(super) async fn mark(bucket: Attached<'_>) -> Result<()> {
     ledger::update(bucket, &marked).await.map(drop)
 }
 
-/// Fails unless this node has just seen the marker.
+/// Marks a bucket that lacks what the cluster has stored so far.
+pub(super) async fn accept(bucket: Attached<'_>) -> Result<()> {
+    match read_marker(bucket).await {
+        Ok(()) => return Err(refused("this is the cluster's bucket already")),
+        Err(error) if !bucket.notes().lacks_marker => return Err(error),
+        Err(_) => {}
+    }
+    let stored = bucket.list(&bucket.layout().backups()).await?;
+    let forget_lost_backups = |ledger: &mut Ledger| {
+        ledger
+            .newest
+            .take_if(|id| !stored.contains(&id.to_string()));
+        Ok(())
+    };
+    ledger::update(bucket, &forget_lost_backups).await?;
+    mark(bucket).await
+}
+
+/// Fails unless this node has seen the marker within the last interval, or sees it now.
 pub(super) async fn check_marker(bucket: Attached<'_>) -> Result<()> {
-    let (now, marker) = (bucket.node.now(), bucket.layout().marker());
-    if bucket
-        .notes()
-        .marker_seen_at
-        .is_some_and(|at| now.since(at) < bucket.intervals(1))
-    {
+    let is_recent = |at| bucket.node.now().since(at) < bucket.intervals(1);
+    if bucket.notes().marker_seen_at.is_some_and(is_recent) {
         return Ok(());
     }
+    read_marker(bucket).await
+}
+
+pub(super) async fn read_marker(bucket: Attached<'_>) -> Result<()> {
+    let (now, marker) = (bucket.node.now(), bucket.layout().marker());
     let is_marked = bucket
         .wait_for(DEADLINE / 2, &|state| {
             Ledger::of(state).is_ok_and(|ledger| ledger.is_marked)
         })
         .await;
-    let seen = bucket.store().read(&marker, None).await.map(drop).map_err(|error| match error {
-        BlobError::NotFound(_) if is_marked => failed(format!("the bucket lacks {marker}, so it is not the one that this cluster has used; all nodes need the same bucket")),
-        BlobError::NotFound(_) => failed("the cluster has not yet been able to write to the bucket; does that exist?"),
+    let seen = bucket.store().read(&marker, None).await.map(drop);
+    if !matches!(seen, Err(BlobError::Unavailable(_))) {
+        bucket.notes().lacks_marker = seen.is_err();
+    }
+    let seen = seen.map_err(|error| match error {
+        BlobError::NotFound(_) if is_marked => failed(format!(
+            "the bucket lacks {marker}, so it is not the one that this cluster has used; correct \
+             the settings, or run `bucket accept` if that one is lost"
+        )),
+        BlobError::NotFound(_) => {
+            failed("the cluster has not yet been able to write to the bucket; does that exist?")
+        }
         error => error.into(),
     });
     bucket.notes().marker_seen_at = seen.is_ok().then_some(now);

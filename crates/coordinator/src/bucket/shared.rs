@@ -46,6 +46,8 @@ pub(super) struct Local {
     /// A permit for each KiB of whole objects in memory.
     memory: Semaphore,
     notes: Mutex<Notes>,
+    /// When a backup may begin its next object.
+    pub(super) backup_turn: tokio::sync::Mutex<MonoTime>,
     /// Says that [`Notes::wanted`] has changed.
     pub(super) hurry: Notify,
 }
@@ -55,6 +57,8 @@ pub(super) struct Notes {
     /// Each with the time at which it began.
     pub(super) faults: BTreeMap<ProblemKind, (MonoTime, String)>,
     pub(super) marker_seen_at: Option<MonoTime>,
+    /// Whether the bucket has last answered that it has no marker.
+    pub(super) lacks_marker: bool,
     /// The offsets up to which a backup waits for uploads.
     pub(super) wanted: BTreeMap<PartitionId, Offset>,
     pub(super) pending_bytes: u64,
@@ -100,6 +104,7 @@ impl Shared {
             options,
             reader: Arc::clone(&reader),
             notes: Mutex::default(),
+            backup_turn: tokio::sync::Mutex::default(),
             hurry: Notify::new(),
         };
         Self::of(node).local.set(local).ok().map(|()| reader)

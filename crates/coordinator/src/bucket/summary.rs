@@ -58,21 +58,20 @@ pub(super) fn report(node: &ClusterCoordinator) -> Report {
         .into_iter()
         .take(MAX_DAMAGED)
     {
-        let user = state
-            .bucket()
-            .partitions()
-            .find(|(_, record)| record.chains().any(|chain| object.is_within(chain)));
-        let (name, id) = (
-            named(&state, user.map_or(object.partition, |(id, _)| id)),
-            object.id,
-        );
+        let user = state.bucket().partitions().find_map(|(id, record)| {
+            Some((
+                id,
+                record.chains().find(|chain| object.is_within(chain))?.end,
+            ))
+        });
+        let (id, end) = user.unwrap_or((object.partition, object.id.end));
         report.problems.push(problem(
             node,
             ProblemKind::Damage,
             format!(
-                "{name}, offsets {} to {}: {error}",
-                id.start,
-                id.end.get() - 1
+                "{}, before offset {}: {error}",
+                named(&state, id),
+                end.min(object.id.end)
             ),
         ));
     }

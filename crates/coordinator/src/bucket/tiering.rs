@@ -1,5 +1,6 @@
 //! Finds the tiered partitions that are due for an upload or for retention, and commits the results in batches.
 
+mod repair;
 mod work;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,6 +38,8 @@ struct Memo {
     /// Since when the upload of the records below this offset has been due.
     due: Option<(MonoTime, Offset)>,
     retained: Option<Retained>,
+    /// Whether the bucket has lacked its marker since the objects of the local records were last checked.
+    is_in_doubt: bool,
     tried_at: MonoTime,
     error: Option<String>,
 }
@@ -83,6 +86,11 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
     );
     let (mut all, mut recent, mut fault, mut pending_bytes) =
         (Vec::new(), BTreeMap::new(), None, 0);
+    let (damaged, mut held, lacks_marker) = (
+        bucket.local.reader.damaged(|_| true),
+        std::collections::BTreeSet::new(),
+        bucket.notes().lacks_marker,
+    );
     for topic in topics(&state) {
         let config = state.topic_config(topic);
         for log in topic
@@ -97,13 +105,20 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
                 id,
                 memo.mark(now, log.log_end, bucket.local.options.retry_window),
             );
-            let Some(work) = memo.plan(bucket, &state, &config, &log) else {
+            let Some(mut work) = memo.plan(bucket, &state, &config, &log) else {
                 *memo = Memo {
                     marks: std::mem::take(&mut memo.marks),
                     ..Memo::default()
                 };
                 continue;
             };
+            memo.is_in_doubt |= lacks_marker;
+            work.suspect = memo
+                .is_in_doubt
+                .then_some(log.log_start)
+                .or_else(|| repair::first_damage(&work.remote, log.log_start, &damaged))
+                .filter(|_| work.uploads);
+            held.extend(work.suspect.map(|_| id));
             pending_bytes += work.pending_bytes;
             memo.error.take_if(|_| !work.is_due());
             let lags = memo
@@ -124,6 +139,13 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
         }
     }
     *lock(&bucket.node.replicas().attachment.recent) = recent;
+    let was_held = std::mem::replace(
+        &mut *lock(&bucket.node.replicas().attachment.held),
+        held.clone(),
+    );
+    was_held
+        .difference(&held)
+        .for_each(|id| bucket.logs.check_retention(*id));
     bucket.note(ProblemKind::Upload, fault);
     let mut notes = bucket.notes();
     notes.pending_bytes = pending_bytes;
@@ -190,14 +212,20 @@ impl Memo {
                 .filter(|(_, end)| *end == from)
                 .unwrap_or((now, from))
         });
+        let superseded = state
+            .bucket()
+            .partition(id)
+            .map(|record| record.superseded.clone())
+            .unwrap_or_default();
         let (object_bytes, has_hole) = (
             planner::object_bytes(&local),
-            !remote.chains.is_empty() && remote.end() < from,
+            (!remote.chains.is_empty() || !superseded.is_empty()) && remote.end() < from,
         );
         let is_urgent = self
             .waiting
             .is_some_and(|(since, _)| now.since(since) >= planner::patience(&local))
-            || !bucket.logs.takes_records();
+            || !bucket.logs.takes_records()
+            || !superseded.is_empty();
         let wanted = bucket.notes().wanted.get(&id).copied().unwrap_or_default();
         let first = if pending_bytes >= object_bytes as u64 {
             from.checked_add(1)?
@@ -228,6 +256,8 @@ impl Memo {
             id,
             epoch,
             remote,
+            superseded,
+            suspect: None,
             uploads,
             pending_bytes,
             object_bytes,
@@ -254,6 +284,9 @@ async fn round(bucket: Attached<'_>, due: Vec<Work>, memos: &mut Memos) -> bool 
         let changed = Vec::from_iter(changes.iter().map(|(id, ..)| *id));
         let committed = if changes.is_empty() {
             Ok(())
+        } else if let Err(error) = ownership::read_marker(bucket).await {
+            // The objects may have gone into another bucket.
+            Err(error)
         } else {
             bucket.commit(BucketCommand::Change(changes)).await
         };
@@ -270,6 +303,7 @@ async fn round(bucket: Attached<'_>, due: Vec<Work>, memos: &mut Memos) -> bool 
                 .map(|error| error.to_string());
             (memo.tried_at, memo.retained) =
                 (bucket.node.now(), outcome.retained.or(memo.retained));
+            memo.is_in_doubt &= !outcome.has_checked || memo.error.is_some();
             failures += usize::from(memo.error.is_some());
         }
     }

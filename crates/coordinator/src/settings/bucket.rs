@@ -29,6 +29,9 @@ section! {
         use_metadata_service: Option<bool>, Switch, "Whether credentials may come from the cloud";
         /// A file with a secret of at least 32 characters, which encrypts the users in backups.
         backup_key_file: Option<PathBuf>, Path, "A file with the secret that encrypts users in backups";
+        /// The most that this node uploads for a backup. It does not limit tiering.
+        backup_bytes_per_second: Option<u64>, Bytes, "The most that a node uploads for a backup",
+            within 1 << 20..=1 << 40;
         /// The memory for uploads and for reads from the bucket. Default: an eighth of the memory limit,
         /// and at most 128 MiB.
         memory_bytes: Option<u64>, Bytes, "Memory for uploads and for reads from the bucket",

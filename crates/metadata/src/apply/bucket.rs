@@ -114,8 +114,23 @@ fn change_partition(
         (RemoteChange::Downloaded, _) if record.download.is_some() => {
             (record.download, record.restored_in) = (None, mirror::begin_epoch(state, index, id));
         }
+        (RemoteChange::Rewind(head, kept), TieringMode::On)
+            if record
+                .remote
+                .chains
+                .last()
+                .is_some_and(|last| last.head == head) =>
+        {
+            record
+                .superseded
+                .extend(std::mem::replace(&mut record.remote.chains, kept));
+            record.remote.trim(record.remote.start, 0);
+        }
         _ => {}
     }
+    record
+        .superseded
+        .retain(|chain| chain.end > record.remote.end());
     if fits(&record) {
         state.set_bucket_partition(id, record);
     }
@@ -141,6 +156,7 @@ pub(super) fn change_mode(state: &mut ClusterState, index: LogIndex, id: Partiti
             id,
             BucketPartition {
                 remote: RemoteLog::default(),
+                superseded: Vec::new(),
                 ..old
             },
         );

@@ -46,6 +46,9 @@ pub enum RemoteChange {
     Trim(Offset, u64),
     /// All records of the backup are committed. The partition serves clients from its next leader epoch.
     Downloaded,
+    /// Shortens the remote log to these chains, if it still ends with this object. The leader has found
+    /// damage, and uploads the rest again.
+    Rewind(ObjectId, Vec<Chain>),
 }
 
 /// A partition that is tiered, or was restored from a backup.
@@ -58,6 +61,9 @@ pub struct BucketPartition {
     pub download: Option<Download>,
     /// The first leader epoch after that download.
     pub restored_in: Option<LeaderEpoch>,
+    /// The chains from before a [`RemoteChange::Rewind`], until the remote log has passed them. A later leader
+    /// may need them, because its log may start later.
+    pub superseded: Vec<Chain>,
 }
 
 /// The records of a backup that go into a partition's local log.
@@ -79,5 +85,6 @@ impl BucketPartition {
             .chains
             .iter()
             .chain(self.download.iter().flat_map(|download| &download.chains))
+            .chain(&self.superseded)
     }
 }

@@ -219,3 +219,30 @@ fn a_million_objects_in_a_thousand_partitions_add_under_150_kilobytes_to_a_snaps
     let growth = c.image().len() - before;
     assert!(growth < 150_000, "{growth}");
 }
+
+#[test]
+fn a_rewind_keeps_the_old_objects_until_they_are_replaced_and_happens_once() {
+    let mut c = after(3);
+    let (whole, kept) = (chain(TIERED, 2), chain(TIERED, 1));
+    let rewind = change(&c, TIERED, RemoteChange::Rewind(whole.head, vec![kept]));
+    let needed = |c: &Cluster| {
+        Vec::from_iter(
+            c.state()
+                .bucket()
+                .partition(TIERED)
+                .unwrap()
+                .chains()
+                .copied(),
+        )
+    };
+    c.ok(&rewind);
+    assert_eq!(
+        (remote(&c).unwrap().end(), needed(&c)),
+        (kept.end, vec![kept, whole])
+    );
+    let mut new = whole.from(kept.end).unwrap();
+    (new.id, new.head.nonce) = (1, 1);
+    c.ok(&change(&c, TIERED, RemoteChange::Extend(kept.head, new)));
+    c.ok(&rewind);
+    assert_eq!(needed(&c), [kept, new]);
+}

@@ -103,3 +103,59 @@ async fn an_outage_that_fills_the_disk_loses_nothing_and_ends_by_itself() {
     let read = ok("topic consume orders --from-beginning --count 300");
     assert!(read.split_inclusive('\n').eq((0..300).map(record)));
 }
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn local_records_are_uploaded_again_after_damage_and_after_the_loss_of_the_bucket() {
+    let folder = tempfile::tempdir().unwrap();
+    let bucket = folder.path().join("bucket");
+    let mut node = standalone_with(&format!(
+        "bucket: {{directory: {}, retry_window_secs: 0}}",
+        bucket.display()
+    ))
+    .await;
+    let ok = |node: &ProcessCluster, line: &str| success(on(node, line, ""));
+    let heals = async |node: &mut ProcessCluster| {
+        let healed = node.until("a new backup is intact", LIMIT, async |node| {
+            let is_intact = ["bucket backup", "bucket verify"]
+                .map(|line| on(node, line, "").status.success())
+                == [true; 2];
+            is_intact
+                .then_some(())
+                .ok_or_else(|| rivven_harness::Failure::new(ok(node, "bucket status")))
+        });
+        healed.await.unwrap();
+    };
+    create_topic(&node).await;
+    ok(&node, "bucket backup");
+    ok(&node, "topic alter orders --set remote.storage.enable=true");
+    for line in ["a\n", "b\n", "c\n"] {
+        success(on(&node, "topic produce orders", line));
+        ok(&node, "bucket backup");
+    }
+    assert_fails(&on(&node, "bucket accept --yes", ""), 2, "already");
+    let mut find = std::process::Command::new("find");
+    let second = success(
+        find.arg(&bucket)
+            .args(["-name", "*-0*01-0*02-*"])
+            .output()
+            .unwrap(),
+    );
+    std::fs::write(second.trim(), "damaged").unwrap();
+    assert_eq!(on(&node, "bucket verify", "").status.code(), Some(3));
+    heals(&mut node).await;
+
+    std::fs::remove_dir_all(&bucket).unwrap();
+    assert_fails(&on(&node, "bucket list", ""), 1, "bucket accept");
+    success(on(&node, "topic produce orders", "d\n"));
+    served(node.node(0).ports.admin, "/api/overview", "bucket_failing").await;
+    ok(&node, "topic alter orders --set local.retention.ms=1");
+    assert!(!bucket.exists());
+    ok(&node, "bucket accept --yes");
+    heals(&mut node).await;
+    ok(&node, "bucket restore --topic orders --as again");
+    assert_eq!(
+        ok(&node, "topic consume again --from-beginning --count 4"),
+        "a\nb\nc\nd\n"
+    );
+}

@@ -94,19 +94,19 @@ pub(super) async fn restore(State(admin): State<Admin>, uri: Uri) -> Reply {
 pub(super) async fn cancel_restore(State(admin): State<Admin>, uri: Uri) -> Reply {
     Parameters::strict(&uri, &[])?;
     Bucket::of(&admin.coordinator).cancel_restore().await?;
-    done(true, "cancelled the restore")
+    done(true, "Cancelled the restore")
 }
 
 /// `POST /bucket/forget`.
 pub(super) async fn forget(State(admin): State<Admin>, uri: Uri) -> Reply {
     let name: String = Parameters::strict(&uri, &["name"])?.required("name")?;
     Bucket::of(&admin.coordinator).forget(&name).await?;
-    done(true, format!("forgot {name}"))
+    done(true, format!("Forgot {name}"))
 }
 
 /// `POST /bucket/accept`.
 pub(super) async fn accept(State(admin): State<Admin>, uri: Uri) -> Reply {
     Parameters::strict(&uri, &[])?;
     Bucket::of(&admin.coordinator).accept().await?;
-    done(true, "the cluster uses this node's bucket from now on")
+    done(true, "The cluster uses this node's bucket from now on")
 }

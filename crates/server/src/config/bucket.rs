@@ -40,6 +40,7 @@ pub(super) fn with_defaults(given: &BucketSettings, resolved: &Resolved) -> Buck
     settings
         .memory_bytes
         .get_or_insert_with(|| (memory / 8).clamp(32 << 20, 128 << 20));
+    settings.backup_bytes_per_second.get_or_insert(100 << 20);
     settings.retry_window_secs.get_or_insert(300);
     settings.use_metadata_service.get_or_insert(false);
     settings
@@ -82,6 +83,7 @@ pub(super) fn build(
         .unwrap_or_default()
         .try_into()
         .unwrap_or(usize::MAX);
+    options.backup_bytes_per_second = settings.backup_bytes_per_second.unwrap_or_default();
     options.retry_window = Duration::from_secs(settings.retry_window_secs.unwrap_or_default());
     Ok(Some(options))
 }

@@ -126,6 +126,7 @@ pub(in crate::bucket) async fn on_leader(bucket: Attached<'_>, mut step: Step) -
     if log.copy.map_or(from, |copy| copy.end) < cut.end {
         request.to = Some(cut.end);
         step.added_bytes = upload(bucket, id, request, from, log).await?;
+        ownership::read_marker(bucket).await?;
     }
     step.is_done = log.copy.map_or(from, |copy| copy.end) == cut.end;
     Ok(step)
@@ -191,6 +192,7 @@ async fn upload(
         id,
         request,
         object_bytes: planner::OBJECT_BYTES,
+        is_paced: true,
         due_to: cut.end,
         check,
     }

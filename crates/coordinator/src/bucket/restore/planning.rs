@@ -14,7 +14,7 @@ use crate::NewTopic;
 use crate::bucket::catalog::{self, Backup};
 use crate::bucket::ledger::{self, Ledger, Restore};
 use crate::bucket::shared::{Attached, Result, failed, refused};
-use crate::bucket::{RestoreOptions, RestorePlan, ownership, summary};
+use crate::bucket::{RestoreOptions, RestorePlan, summary};
 
 /// The most names in a note.
 const MAX_NAMED: usize = 5;
@@ -210,7 +210,13 @@ pub(in crate::bucket) async fn begin(
     if options.topic.is_none() && options.new_name.is_some() {
         return Err(refused("only one topic can get a new name"));
     }
-    ownership::check_marker(bucket).await?;
+    if options
+        .new_name
+        .as_ref()
+        .is_some_and(|name| name.as_str().starts_with("__"))
+    {
+        return Err(refused("a name that begins with __ is for internal topics"));
+    }
     let (mut backup, state) = (choose(bucket, &options).await?, bucket.current().await?);
     if super::unfinished(&state).is_some() {
         return Err(refused(BUSY));
@@ -250,7 +256,15 @@ pub(in crate::bucket) async fn begin(
     let shrunk = topics
         .iter()
         .filter(|topic| topic.new.replication_factor < Some(topic.saved_factor));
+    let is_sparse = |topic: &&Planned| topic.saved_factor == 1 && state.broker_count() > 1;
     let notes = [
+        note(
+            "these topics have one replica, which `topic set-replicas` changes",
+            topics
+                .iter()
+                .filter(is_sparse)
+                .map(|topic| topic.new.name.as_str()),
+        ),
         note(
             "these topics get fewer replicas, because fewer nodes are active",
             shrunk.map(|topic| topic.new.name.as_str()),
@@ -292,6 +306,12 @@ pub(in crate::bucket) async fn begin(
 /// Checks the topics' names, the limit on partitions, and the disks.
 async fn check_room(bucket: Attached<'_>, topics: &[Planned]) -> Result<()> {
     for topic in topics {
+        if bucket.node.cluster_state().topic(&topic.new.name).is_some() {
+            return Err(refused(format!(
+                "the topic {} exists; delete it, or choose another name with --as",
+                topic.new.name
+            )));
+        }
         bucket
             .node
             .validate_topic_with_configs(topic.new.clone(), topic.configs.clone())

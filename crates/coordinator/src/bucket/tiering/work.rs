@@ -3,8 +3,9 @@
 use rivven_core_types::{BoxFuture, LeaderEpoch, Offset, PartitionId};
 use rivven_isr::{ExportRequest, Exported, ReplicationError};
 use rivven_metadata::RemoteChange;
-use rivven_tiered_log::{RemoteLog, Retained, Retention, Writer};
+use rivven_tiered_log::{Chain, RemoteLog, Retained, Retention, Writer};
 
+use super::repair;
 use crate::bucket::copying::{self, Copy};
 use crate::bucket::shared::{Attached, Result, failed, named};
 
@@ -12,6 +13,10 @@ pub(super) struct Work {
     pub(super) id: PartitionId,
     pub(super) epoch: LeaderEpoch,
     pub(super) remote: RemoteLog,
+    /// See [`rivven_metadata::BucketPartition::superseded`].
+    pub(super) superseded: Vec<Chain>,
+    /// A local offset whose object may be damaged. A turn that checks it does nothing else.
+    pub(super) suspect: Option<Offset>,
     /// It is false with `remote.log.copy.disable`.
     pub(super) uploads: bool,
     pub(super) pending_bytes: u64,
@@ -26,12 +31,13 @@ pub(super) struct Outcome {
     pub(super) id: PartitionId,
     pub(super) changes: Vec<(PartitionId, LeaderEpoch, RemoteChange)>,
     pub(super) retained: Option<Retained>,
+    pub(super) has_checked: bool,
     pub(super) result: Result<()>,
 }
 
 impl Work {
     pub(super) const fn is_due(&self) -> bool {
-        self.due_to.is_some() || self.retention.is_some()
+        self.due_to.is_some() || self.retention.is_some() || self.suspect.is_some()
     }
 
     /// A failure of one of the two parts does not stop the other.
@@ -55,13 +61,14 @@ impl Work {
                 id: self.id,
                 changes,
                 retained,
+                has_checked: self.suspect.is_some(),
                 result: uploaded.and(expired).map(drop),
             }
         })
     }
 
     async fn expire(&self, bucket: Attached<'_>) -> Result<Option<Retained>> {
-        let Some(retention) = self.retention else {
+        let Some(retention) = self.retention.filter(|_| self.suspect.is_none()) else {
             return Ok(None);
         };
         let retained = bucket
@@ -81,7 +88,7 @@ impl Work {
     }
 
     async fn upload(&self, bucket: Attached<'_>) -> Result<Option<RemoteChange>> {
-        let Some(due_to) = self.due_to else {
+        let Some(due_to) = self.due_to.or(self.suspect) else {
             return Ok(None);
         };
         let (id, last, mut request) =
@@ -96,14 +103,29 @@ impl Work {
                 return Err(failed("the leader's log differs from the bucket's"));
             }
             Ok(log) => log.local_start,
-            Err(ReplicationError::OffsetNotAvailable) => return Ok(None),
+            Err(ReplicationError::OffsetNotAvailable) if self.suspect.is_none() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
+        if let Some(suspect) = self.suspect {
+            let rewind =
+                Box::pin(repair::rewind(bucket, &self.remote, local_start, suspect)).await?;
+            return Ok(rewind.inspect(|_| tracing::warn!(partition = named(&bucket.node.cluster_state(), id), offset = %suspect, "an object is damaged or missing, and its records are uploaded again")));
+        }
         if !self.uploads {
             // Retention has deleted local records, and the remote ones are older.
             return Ok(Some(RemoteChange::Trim(local_start, 0)));
         }
-        let own = last.filter(|last| (last.cluster, last.partition) == (bucket.cluster, id));
+        if self.remote.end() < local_start
+            && let undone @ Some(_) = repair::undo(&self.remote, &self.superseded)
+        {
+            return Ok(undone);
+        }
+        let is_whole = |last: &&Chain| {
+            last.end == last.head.end && self.superseded.iter().all(|old| old.id != last.id)
+        };
+        let own = last
+            .filter(|last| (last.cluster, last.partition) == (bucket.cluster, id))
+            .filter(is_whole);
         if let Some(chain) = last.filter(|last| last.end < local_start) {
             if own.is_some()
                 && let Some(longer) = bucket.local.reader.recover(chain, local_start).await?
@@ -131,6 +153,7 @@ impl Work {
             id,
             request,
             object_bytes: self.object_bytes,
+            is_paced: false,
             due_to,
             check,
         }

@@ -16,9 +16,9 @@ const SOURCES: &str = "crates/coordinator/src/settings";
 const HEADER: [&str; 4] = ["Key", "Meaning", "Default", "Values"];
 
 pub(super) fn page() -> String {
-    let files = [".rs", "/sections.rs", "/client_access.rs"];
-    let [top, sections, access] = files.map(|file| documented(&format!("{SOURCES}{file}")));
-    let declared: Vec<_> = sections.into_iter().chain(access).collect();
+    let files = [".rs", "/sections.rs", "/client_access.rs", "/bucket.rs"];
+    let [top, sections, access, bucket] = files.map(|file| documented(&format!("{SOURCES}{file}")));
+    let declared: Vec<_> = sections.into_iter().chain(access).chain(bucket).collect();
     let defaults = effective("lan");
     let mut text = INTRODUCTION.to_owned();
     for keys in Key::all().chunk_by(|a, b| parts(a).0 == parts(b).0) {

@@ -39,3 +39,16 @@ fn only_old_unread_follower_data_is_evicted() {
     });
     assert_eq!(read, [true; 6]);
 }
+
+#[test]
+fn an_upload_evicts_only_what_is_far_from_the_log_end() {
+    let uploaded = cached(|log, batch| {
+        log.append_as_leader(e(0), batch).unwrap();
+        if log.log_end() == o(90) {
+            flush(log);
+            let evictions = (0..90).filter_map(|at| log.evict_behind(o(at), 1 << 20));
+            evictions.for_each(|evict| evict());
+        }
+    });
+    assert_eq!(uploaded, [false, false, true, true, true, true]);
+}
