@@ -30,9 +30,7 @@ def fill(side: Side, topic: str, mebibytes: int) -> None:
 
 def p99(side: Side, topic: str, is_over: Callable[[float], bool]) -> float:
     """The latency of a steady producer in milliseconds. `is_over` gets the seconds so far."""
-    producer = Producer(
-        {"bootstrap.servers": side.cluster.bootstrap, "linger.ms": 1, "enable.idempotence": True}
-    )
+    producer = Producer({"bootstrap.servers": side.cluster.bootstrap, "enable.idempotence": True})
     latencies: list[float] = []
 
     def note(error: KafkaError | None, message: Message) -> None:

@@ -1,5 +1,6 @@
 """What is measured. Each part needs the data that the ones before it have left."""
 
+import os
 import shutil
 import statistics
 import subprocess
@@ -18,25 +19,42 @@ from . import clients
 
 TOPIC, PARTITIONS = "history", 3
 TURNS = 3
+LIMITED_RATE = 6 << 20
 COLD_READERS = 100
+
+
+def _back_up(operator: Operator) -> tuple[float, float]:
+    """Returns the producer's p99 during a full backup, and the backup's rate."""
+    os.sync()
+    with ThreadPoolExecutor() as pool:
+        began, backup = time.monotonic(), pool.submit(operator.json, "bucket backup --full")
+        p99 = clients.p99(operator, "plain", lambda passed: passed > 1 and backup.done())
+    return p99, backup.result()["added_bytes"] / 1e6 / (time.monotonic() - began)
+
+
+def _limit_backups(operator: Operator) -> None:
+    for node in operator.ours.nodes:
+        operator.ours.configure(node, f"  backup_bytes_per_second: {LIMITED_RATE}")
+        operator.kill(node)
+        operator.revive(node)
+    operator.run("elect-preferred")
 
 
 def latency(operator: Operator, seconds: int) -> Iterator[Line]:
     """The untiered history is what the backup uploads."""
     operator.create("plain", 1)
     operator.create("tiered", 1, {"remote.storage.enable": "true"})
-    turns: dict[str, list[float]] = {"plain": [], "tiered": [], "backup": []}
+    turns: dict[str, list[float]] = {"plain": [], "tiered": []}
+    os.sync()
     for _ in range(TURNS):
         for topic in ("plain", "tiered"):
             turns[topic].append(clients.p99(operator, topic, lambda passed: passed >= seconds))
-    with ThreadPoolExecutor() as pool:
-        began, backup = time.monotonic(), pool.submit(operator.json, "bucket backup")
-        turns["backup"].append(
-            clients.p99(operator, "plain", lambda passed: passed > 1 and backup.done())
-        )
-    yield figure(
-        "backup", "rate", backup.result()["added_bytes"] / 1e6 / (time.monotonic() - began), "MB/s"
-    )
+    for case in ("backup", "limited backup"):
+        if case != "backup":
+            _limit_backups(operator)
+        p99, rate = _back_up(operator)
+        turns[case] = [p99]
+        yield figure(case, "rate", rate, "MB/s")
     for case, values in turns.items():
         median = statistics.median(values)
         yield figure(f"producer, {case}", "p99", median, "ms") | {
