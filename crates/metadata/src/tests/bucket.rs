@@ -60,7 +60,6 @@ pub(super) fn step(c: &Cluster, number: u64) -> Command {
     };
     let deletion = |n| Command::DeleteTopic {
         name: placed(n).name,
-        id: topic_id(n),
     };
     match number {
         0 => Command::Bucket(BucketCommand::Save {
