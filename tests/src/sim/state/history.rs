@@ -238,6 +238,9 @@ impl History {
                 self.isr_changes += 1;
             }
         }
+        if record.leader.is_some() && record.is_under_min_isr() {
+            self.transactions.on_under_min_isr(record.id);
+        }
         self.leaderless += u64::from(record.leader.is_none());
         self.shrunk_to_one += u64::from(record.isr.len() <= 1);
         for (holds, mark) in [

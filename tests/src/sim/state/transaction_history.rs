@@ -108,6 +108,8 @@ pub(crate) struct TransactionHistory {
     pub(crate) outputs: BTreeMap<PartitionId, Output>,
     transactions: Vec<Transaction>,
     logs: BTreeMap<PartitionId, BTreeMap<i64, Written>>,
+    /// How many transactions had begun when each partition was last led below its min ISR.
+    unprotected: BTreeMap<PartitionId, usize>,
 }
 
 impl TransactionHistory {
@@ -183,12 +185,18 @@ impl TransactionHistory {
         }
     }
 
+    /// Retention may now pass the partition's open transactions, as `docs/use/topics.md` says.
+    pub(crate) fn on_under_min_isr(&mut self, partition: PartitionId) {
+        self.unprotected.insert(partition, self.transactions.len());
+    }
+
     /// Retention has deleted the records below `log_start`, so their transactions have ended.
     pub(crate) fn on_expiry(&mut self, partition: PartitionId, log_start: Offset) {
         let log = self.logs.entry(partition).or_default();
         for (_, written) in log.range(..log_start.get()) {
             let ended = &mut self.transactions[written.transaction];
-            if ended.commit_requested_at.is_none() {
+            let is_protected = self.unprotected.get(&partition) <= Some(&written.transaction);
+            if is_protected && ended.commit_requested_at.is_none() {
                 ended
                     .outcome
                     .get_or_insert((Outcome::Abort, Evidence::Retention));
