@@ -32,7 +32,9 @@ log.initial.task.delay.ms=500
         super()._configure()
 
     def _command(self, node: int) -> Command:
-        return java("kafka.Kafka", self._file(node), path=tiered_class_path())
+        # The jar with the plugin makes log4j create a folder in the working directory.
+        kafka = java("kafka.Kafka", self._file(node), path=tiered_class_path())
+        return ["env", "-C", self.folder, *kafka]
 
 
 def _outcome(request: Callable[[], object]) -> str:
