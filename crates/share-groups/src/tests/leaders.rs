@@ -151,9 +151,9 @@ async fn waiting_members_are_served_in_turn_by_appends_closes_and_timeouts() {
 
 #[tokio::test(start_paused = true)]
 async fn restored_progress_keeps_its_acknowledgements_in_a_log_with_other_epochs() {
-    let (world, mut progress) = (World::new().await, crate::Progress::at(2));
+    let (world, mut progress) = (World::new().await, Progress::at(2));
     progress.runs = [Some(2), None]
-        .map(|deliveries| crate::progress::Run {
+        .map(|deliveries| progress::Run {
             length: 1,
             deliveries,
         })
