@@ -36,6 +36,7 @@ fn the_table_has_every_key_of_the_schema() {
     full.access.admin_user_file = Some("user".into());
     full.admin.login = Some(true);
     full.audit.max_bytes = Some(0);
+    full.bucket.retry_window_secs = Some(0);
     full.oauth.allow_http = Some(true);
     full.transactions.max_timeout_ms = Some(1);
     let full = serde_json::to_value(full).unwrap();

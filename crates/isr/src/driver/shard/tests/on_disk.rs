@@ -265,18 +265,14 @@ fn the_first_commit_after_a_truncation_reveals_a_copy_with_the_truncated_records
     let mut node = Node::following(1);
     let older = node.vfs.copy();
     lead_with(&mut node.shard, partition(0), FIRST, 1, &[FIRST, ME]);
-    let (epoch, end) = (LeaderEpoch::new(0), at(1));
+    let (epoch, end) = (LeaderEpoch::new(0), at(2));
     node.respond(
         0,
         FetchReply::Fetched(ReplicaFetched::Diverging { epoch, end }),
     );
     // As in any member of the ISR, the high watermark is one fetch late.
-    for base in 1..3 {
-        let mut reply = records(base, 1);
-        if let FetchReply::Fetched(ReplicaFetched::Data { high_watermark, .. }) = &mut reply {
-            *high_watermark = at(base);
-        }
-        node.respond(0, reply);
+    for base in 2..4 {
+        node.respond(0, records(base, 1));
         assert_eq!(node.log(0).log_end(), at(base + 1));
     }
     let disk = node.vfs.copy();
