@@ -79,6 +79,8 @@ struct Shared {
     /// locked during syncs.
     failed: Mutex<BTreeSet<PartitionId>>,
     state: Mutex<State>,
+    /// The frame that this process has last recorded as settled. It is locked after `state`.
+    settled: Mutex<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -233,6 +235,7 @@ impl Journal {
             departures: AtomicU64::new(0),
             has_job: AtomicBool::new(false),
             failed: Mutex::default(),
+            settled: Mutex::default(),
             state: Mutex::new(State {
                 file,
                 ..State::default()
@@ -450,8 +453,7 @@ impl Journal {
             SectorJournal::create(vfs, &path, self.0.bytes)?;
             vfs.open(&path, OpenMode::ReadWrite)
         });
-        let opened = SectorJournal::open(opened?, self.0.bytes, KEY, 0);
-        let (file, _no_frames) = opened.map_err(io::Error::other)?;
+        let file = SectorJournal::unused(opened?, self.0.bytes, KEY);
         // Recovery uses the journal only once the `journal-settled` file exists.
         self.write_settled_marker(0)?;
         self.state().file = Some(file);
@@ -468,13 +470,14 @@ impl Journal {
         self.sync_each(&logs)?;
         drop(logs);
         let mut state = self.state();
-        let previous = state.previous.as_mut();
         // If the half is gone or different, another thread has run `settle_all` in the meantime.
-        if let Some(previous) = previous.filter(|half| half.last == last) {
+        if let Some(previous) = state.previous.as_mut().filter(|half| half.last == last) {
             // Writing the `journal-settled` file may need a free file descriptor.
             previous.release_files();
+            // Flushes go on meanwhile. Replacing a file can take far longer than a sync.
+            drop(state);
             self.write_settled_marker(last)?;
-            state.previous = None;
+            self.state().previous.take_if(|half| half.last == last);
         }
         Ok(())
     }
@@ -549,7 +552,13 @@ impl Journal {
     fn write_settled_marker(&self, frame: u64) -> io::Result<()> {
         let (dir, bytes) = (&self.0.dir, self.0.bytes);
         let files = &self.0.open_files;
-        files.with_descriptors(|vfs| write_settled(vfs, dir, bytes, frame))
+        let mut settled = self.0.settled.lock().unpoisoned();
+        // An earlier frame may have been overwritten already.
+        if frame >= *settled {
+            files.with_descriptors(|vfs| write_settled(vfs, dir, bytes, frame))?;
+            *settled = frame;
+        }
+        Ok(())
     }
 }
 

@@ -245,7 +245,7 @@ impl SegmentLogStore {
         Ok(list.add_all(self.vfs(), &path, entry, partitions)?)
     }
 
-    fn context(&self) -> &LogContext {
+    pub(crate) fn context(&self) -> &LogContext {
         &self.0.context
     }
 

@@ -23,6 +23,11 @@ const SECTOR_BYTES: usize = 512;
 /// The payload size of a sector. The frame's number and length precede the payload, and the
 /// checksum follows it.
 const BODY_BYTES: usize = SECTOR_BYTES - 8 - 8 - 4;
+/// A new journal is filled in writes of this size. Linux caches a larger write in larger units, and
+/// each frame's write and sync then visit all blocks of its unit.
+const FILL_BYTES: usize = 64 << 10;
+/// It is synced in steps of this size, so that other syncs do not wait behind all of it.
+const FILL_SYNC_BYTES: usize = 4 << 20;
 
 /// Why a journal cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +64,13 @@ impl SectorJournal {
     pub fn create(vfs: &dyn Vfs, path: &Path, bytes: usize) -> io::Result<()> {
         let file = vfs.open(path, OpenMode::Create)?;
         file.set_len(0)?;
-        file.write_all_at(&vec![0; bytes], 0)?;
+        let zeros = vec![0; FILL_BYTES];
+        for at in (0..bytes).step_by(FILL_BYTES) {
+            if at > 0 && at.is_multiple_of(FILL_SYNC_BYTES) {
+                file.sync_data()?;
+            }
+            file.write_all_at(&zeros[..FILL_BYTES.min(bytes - at)], at as u64)?;
+        }
         file.sync_data()?;
         vfs.sync_dir(path.parent().unwrap_or(path))
     }
@@ -81,19 +92,23 @@ impl SectorJournal {
         }
         let mut content = vec![0; bytes];
         file.read_exact_at(&mut content, 0)?;
-        let half_bytes = bytes / 2 / SECTOR_BYTES * SECTOR_BYTES;
-        let read = read_frames(key, &content, half_bytes, settled);
+        let journal = Self::unused(file, bytes, key);
+        let read = read_frames(key, &content, journal.half_bytes, settled);
         let (frames, last) = read.map_err(JournalError::Damaged)?;
-        let journal = Self {
+        Ok((Self { last, ..journal }, frames))
+    }
+
+    /// Opens a journal that has just been created, without reading it.
+    pub fn unused(file: Arc<dyn VfsFile>, bytes: usize, key: u32) -> Self {
+        Self {
             file,
             key,
-            half_bytes,
+            half_bytes: bytes / 2 / SECTOR_BYTES * SECTOR_BYTES,
             start: 0,
             end: 0,
-            last,
+            last: 0,
             sectors: Vec::new(),
-        };
-        Ok((journal, frames))
+        }
     }
 
     /// The greatest frame number ever written.

@@ -342,3 +342,38 @@ fn a_log_that_has_written_much_is_synced_by_itself() {
     fill(&mut log, 0, 1);
     assert!(flush_through(&logs, &mut log));
 }
+
+#[test]
+fn flushes_go_on_while_the_settled_frame_is_recorded() {
+    let vfs = MemVfs::new();
+    let (logs, mut log) = begin(&vfs);
+    let (journal, job) = (&logs.context().journal, logs.journal_job(true).unwrap());
+    std::thread::scope(|scope| {
+        let slow_disk = journal.0.settled.lock().unwrap();
+        let job = scope.spawn(job);
+        while journal.state().previous.as_ref().unwrap().files > 0 {
+            std::thread::yield_now();
+        }
+        fill(&mut log, 0, 1);
+        assert!(flush_through(&logs, &mut log));
+        drop(slow_disk);
+        job.join().unwrap().unwrap();
+    });
+    let after = store(&vfs.lose_power(&mut Rng::new(1)));
+    assert_eq!(
+        everything(&after.open_log(partition()).unwrap().0),
+        everything(&log)
+    );
+}
+
+#[test]
+fn a_late_job_does_not_lower_the_settled_frame() {
+    let vfs = MemVfs::new();
+    let (logs, _log) = begin(&vfs);
+    logs.context().journal.settle().unwrap();
+    logs.context().journal.write_settled_marker(0).unwrap();
+    let marker = vfs
+        .read_file(&Path::new(DIR).join("journal-settled"), 100)
+        .unwrap();
+    assert_eq!(crate::journal::read_settled(&marker).unwrap().1, 1);
+}
