@@ -52,6 +52,20 @@ impl LogRegion {
         })
     }
 
+    /// Whether a socket keeps the bytes that it has taken, if their file is then truncated to a
+    /// multiple of `step`.
+    ///
+    /// The socket refers to the page cache. Linux zeroes the rest of a folio that a truncation
+    /// splits, and leaves the contents of all others. The largest folio is a huge page.
+    #[doc(hidden)]
+    pub fn outlasts_truncation(step: u64) -> bool {
+        #[cfg(target_os = "linux")]
+        let huge_page = (rustix::param::page_size() as u64).pow(2) / size_of::<usize>() as u64;
+        #[cfg(not(target_os = "linux"))]
+        let huge_page = u64::MAX;
+        step.is_multiple_of(huge_page)
+    }
+
     /// The number of bytes that have not been sent.
     pub fn remaining(&self) -> usize {
         usize::try_from(self.bytes.end.saturating_sub(self.bytes.start)).unwrap_or(usize::MAX)

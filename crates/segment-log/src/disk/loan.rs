@@ -8,19 +8,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rivven_core_types::VfsFile;
 
-/// Counts the loans of one pool. Clones share the count.
+/// Counts the loans of one pool, or of one file. Clones share the count.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Loans(Arc<AtomicUsize>);
 
 impl Loans {
     pub(super) fn count(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.0.load(Ordering::Acquire)
     }
 
     /// Returns `None` if there are `limit` loans already.
-    pub(super) fn lend(&self, file: Arc<dyn VfsFile>, limit: usize) -> Option<Loan> {
+    pub(super) fn lend(
+        &self,
+        file: Arc<dyn VfsFile>,
+        limit: usize,
+        of_file: &Self,
+    ) -> Option<Loan> {
         let is_within = self.0.fetch_add(1, Ordering::Relaxed) < limit;
-        let loans = self.clone();
+        of_file.0.fetch_add(1, Ordering::Relaxed);
+        let loans = [self.clone(), of_file.clone()];
         Some(Loan { file, loans }).filter(|_| is_within)
     }
 }
@@ -29,12 +35,14 @@ impl Loans {
 #[derive(Debug)]
 pub(super) struct Loan {
     pub(super) file: Arc<dyn VfsFile>,
-    loans: Loans,
+    loans: [Loans; 2],
 }
 
 impl Drop for Loan {
     fn drop(&mut self) {
-        self.loans.0.fetch_sub(1, Ordering::Relaxed);
+        for loans in &self.loans {
+            loans.0.fetch_sub(1, Ordering::Release);
+        }
     }
 }
 

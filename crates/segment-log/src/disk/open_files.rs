@@ -12,9 +12,9 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
-use rivven_core_types::{OpenMode, Unpoisoned, Vfs, VfsFile};
+use rivven_core_types::{LogRegion, OpenMode, Unpoisoned, Vfs, VfsFile};
 
 use crate::disk::errors::{irreversible, is_out_of_descriptors};
 use crate::disk::loan::{Loan, Loans};
@@ -61,8 +61,8 @@ pub(crate) struct PooledFile {
     used: AtomicBool,
     /// Whether the file is in the pool's eviction queue. Changes only while that queue is locked.
     queued: AtomicBool,
-    /// Whether the open file has been lent to a region.
-    was_lent: AtomicBool,
+    /// Set once the file has been lent to a region.
+    loans: OnceLock<Loans>,
     /// The latest loan, which further regions share.
     loan: Mutex<Weak<Loan>>,
     /// The number of writes that need a sync, and how many of them have been synced.
@@ -139,7 +139,7 @@ impl OpenFiles {
             open: Mutex::default(),
             used: AtomicBool::new(true),
             queued: AtomicBool::new(false),
-            was_lent: AtomicBool::new(false),
+            loans: OnceLock::new(),
             loan: Mutex::default(),
             written: AtomicU64::new(0),
             synced: AtomicU64::new(0),
@@ -272,21 +272,26 @@ impl PooledFile {
         let mut latest = self.loan.lock().unpoisoned();
         let loan = match latest.upgrade() {
             Some(loan) if Arc::ptr_eq(&loan.file, &file) => loan,
-            _ => Arc::new(self.files.0.loans.lend(file, self.files.0.limit / 2)?),
+            _ => Arc::new(self.files.0.loans.lend(
+                file,
+                self.files.0.limit / 2,
+                self.loans.get_or_init(Loans::default),
+            )?),
         };
         *latest = Arc::downgrade(&loan);
-        self.was_lent.store(true, Ordering::Relaxed);
         Some(loan)
     }
 
-    pub(crate) fn was_lent(&self) -> bool {
-        self.was_lent.load(Ordering::Relaxed)
+    /// Whether no consumer would miss bytes if the file were truncated to a multiple of `step`.
+    pub(crate) fn may_shrink(&self, step: u64) -> bool {
+        let have_ended = |loans: &Loans| loans.count() == 0 && LogRegion::outlasts_truncation(step);
+        self.loans.get().is_none_or(have_ended)
     }
 
     /// Closes `file`, or leaves that to [`OpenFiles::close_returned`] if a region may have it.
     fn close(&self, file: Option<Arc<dyn VfsFile>>) {
         if let Some(file) = file.filter(|file| Arc::strong_count(file) > 1)
-            && self.was_lent()
+            && self.loans.get().is_some()
             && let Some(lent) = &mut *self.files.0.lent.lock().unpoisoned()
         {
             lent.push(file);

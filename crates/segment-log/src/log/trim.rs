@@ -141,13 +141,8 @@ impl BackgroundTrim for SegmentLog {
         self.epochs.trim(trim.start);
         self.hints.clear();
         let segments = self.segments.drain_below(trim.start).map(|segment| {
-            // Do not shrink a file that was lent to a region. Even after the region has ended, a
-            // socket may refer to the file's pages.
-            let bytes = if segment.file.was_lent() {
-                0
-            } else {
-                segment.length
-            };
+            let bytes = segment.length
+                * u64::from(segment.file.may_shrink(crate::segment::trash::STEP_BYTES));
             (segment.file.path().to_owned(), bytes)
         });
         let deletion = Steps::Deletion {

@@ -21,7 +21,7 @@ use crate::segment::index;
 const PREFIX: &str = "deleted-";
 const SUFFIX: &str = ".tmp";
 /// Files shrink to multiples of this.
-const STEP_BYTES: u64 = 4 << 20;
+pub(crate) const STEP_BYTES: u64 = 4 << 20;
 /// The approximate number of steps in which all waiting files are freed. The steps grow with the
 /// backlog, so that deletions keep up with writes.
 const STEPS_PER_PURGE: u64 = 128;

@@ -5,8 +5,8 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use rivven_core_types::UnixMillis;
 
@@ -15,6 +15,8 @@ const MAX_RANGES: usize = 8;
 /// How long a check counts. Another program may have reloaded evicted data unnoticed.
 const MAX_AGE_MILLIS: u64 = 10 * 60 * 1000;
 
+pub(crate) type Report = Arc<OnceLock<Range<u64>>>;
+
 #[derive(Default)]
 pub(crate) struct Checked {
     /// Byte positions in the log, the most recently extended range last.
@@ -22,6 +24,8 @@ pub(crate) struct Checked {
     since: Option<UnixMillis>,
     /// Set by a job on another thread that had to wait for the disk.
     is_stale: OnceCell<Arc<AtomicBool>>,
+    /// Where the latest such job reports the bytes that it has checked.
+    report: RefCell<Option<Report>>,
     /// Shared with the regions that are being sent.
     is_revoked: RefCell<Option<Arc<AtomicBool>>>,
 }
@@ -45,7 +49,14 @@ impl Checked {
 
     /// The number of checked bytes that follow `position`.
     pub(crate) fn bytes_at(&self, position: u64) -> u64 {
-        self.forget_if_stale();
+        let done = self
+            .report
+            .borrow_mut()
+            .take_if(|report| report.get().is_some());
+        match done.as_deref().and_then(OnceLock::get) {
+            Some(range) => self.add(range.clone()),
+            None => self.forget_if_stale(),
+        }
         let ranges = self.ranges.borrow();
         let range = ranges.iter().find(|range| range.contains(&position));
         range.map_or(0, |range| range.end - position)
@@ -53,13 +64,18 @@ impl Checked {
 
     pub(crate) fn forget(&self) {
         self.ranges.borrow_mut().clear();
+        self.report.take();
     }
 
     fn forget_if_stale(&self) {
         let mut is_revoked = self.is_revoked.borrow_mut();
         let unreadable = is_revoked.take_if(|flag| flag.load(Ordering::Acquire));
         let is_stale = self.is_stale.get();
-        if is_stale.is_some_and(|flag| flag.swap(false, Ordering::AcqRel)) || unreadable.is_some() {
+        if is_stale.is_some_and(|flag| flag.swap(false, Ordering::AcqRel)) {
+            // The job that has set the flag is yet to report what it has loaded.
+            self.ranges.borrow_mut().clear();
+        }
+        if unreadable.is_some() {
             self.forget();
         }
     }
@@ -74,6 +90,11 @@ impl Checked {
     /// The flag with which another thread makes the log forget.
     pub(crate) fn stale_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(self.is_stale.get_or_init(Arc::default))
+    }
+
+    /// The report of a new job. It counts unless the log forgets its ranges first.
+    pub(crate) fn new_report(&self) -> Report {
+        Arc::clone(self.report.borrow_mut().insert(Report::default()))
     }
 
     /// The flag for a new region.

@@ -1,7 +1,8 @@
 //! Read-ahead. Data that is not in the page cache is loaded on another thread before it is read.
 //! The thread that serves a partition also serves others, and a consumer of old records must not
-//! delay their writes.
+//! delay their writes. The CRCs are checked there too, so that the records can be sent without a copy.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +11,8 @@ use rivven_core_types::{Offset, ReadAheadJob, VfsFile};
 
 use crate::disk::open_files::{OpenFiles, PooledFile};
 use crate::log::read::hints::ReadHints;
+use crate::log::read::reader::MIN_MEAN_BATCH_BYTES;
+use crate::segment::batch_reader::BatchReader;
 use crate::segment::index::SegmentIndex;
 use crate::segment::list::SegmentList;
 
@@ -17,7 +20,10 @@ use crate::segment::list::SegmentList;
 /// there.
 const JUST_WRITTEN_BYTES: u64 = 1 << 20;
 /// Bytes read at a time.
-const STEP_BYTES: usize = 1 << 20;
+const STEP_BYTES: usize = 256 << 10;
+/// A job for a sequential reader also loads this many further reads, up to [`MAX_FURTHER_BYTES`].
+const FURTHER_READS: usize = 7;
+const MAX_FURTHER_BYTES: usize = 7 << 20;
 
 /// See [`rivven_core_types::ReplicaLog::read_ahead`].
 pub(crate) fn job(
@@ -50,13 +56,23 @@ pub(crate) fn job(
     }
     let (file, length) = (Arc::clone(&segment.file), segment.length);
     let (files, is_stale) = (files.clone(), hints.checked.stale_flag());
+    let (before, report) = (segment.before, hints.checked.new_report());
+    let further = match hints.continues_a_read(segment, from) {
+        true => max_bytes
+            .saturating_mul(FURTHER_READS)
+            .min(MAX_FURTHER_BYTES),
+        false => 0,
+    };
     Some(Box::new(move || {
         let start = known.or_else(|| indexed_start(&files, file.path(), from));
         let start = start.unwrap_or(0);
         if known.is_some() || !is_cached(&file, length, start, max_bytes) {
             is_stale.store(true, Ordering::Release);
+            let end = length.min(start.saturating_add(max_bytes.saturating_add(further) as u64));
+            let checked = check(&file, length, start..end);
+            report.get_or_init(|| before + start..before + checked);
             // The actual read will report the same error.
-            let _failed = touch(&file, start, max_bytes);
+            let _failed = touch(&file, checked..end);
         }
     }))
 }
@@ -75,12 +91,25 @@ fn indexed_start(files: &OpenFiles, segment: &Path, from: Offset) -> Option<u64>
     Some(entry.position)
 }
 
-/// Reads `length` bytes and discards them, to load them into the page cache.
-fn touch(file: &PooledFile, start: u64, length: usize) -> std::io::Result<()> {
+/// Checks the CRCs of the batches that start in `bytes`, and returns the end of the valid ones. It
+/// stops early at batches that are too small for a region.
+fn check(file: &PooledFile, length: u64, bytes: Range<u64>) -> u64 {
+    const SAMPLE: u64 = 16;
+    let (mut reader, mut at, mut count) = (BatchReader::new(file, length, 0), bytes.start, 0);
+    while at < bytes.end
+        && (count < SAMPLE || count * MIN_MEAN_BATCH_BYTES <= at - bytes.start)
+        && let Ok(Ok(Some(header))) = reader.batch(at, true)
+    {
+        (at, count) = (at + header.total_bytes as u64, count + 1);
+    }
+    at
+}
+
+/// Reads bytes and discards them, to load them into the page cache.
+fn touch(file: &PooledFile, Range { start: mut at, end }: Range<u64>) -> std::io::Result<()> {
     let file = file.opened()?;
+    let length = usize::try_from(end.saturating_sub(at)).unwrap_or(usize::MAX);
     let mut buffer = vec![0; length.min(STEP_BYTES)];
-    let end = start + length as u64;
-    let mut at = start;
     while at < end {
         match file.read_at(&mut buffer, at)? {
             0 => break,

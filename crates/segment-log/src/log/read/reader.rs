@@ -26,7 +26,7 @@ const MAX_READ_BYTES: usize = 16 << 20;
 const MIN_REGION_BYTES: u64 = 64 << 10;
 /// The smallest average batch size for which a region is used. Each batch of a region costs a read
 /// of its header, so smaller batches are cheaper to copy.
-const MIN_MEAN_BATCH_BYTES: u64 = 4 << 10;
+pub(super) const MIN_MEAN_BATCH_BYTES: u64 = 4 << 10;
 
 /// A view of the parts of a log that a read needs.
 pub(crate) struct LogReader<'a> {

@@ -81,7 +81,28 @@ fn what_the_page_cache_has_dropped_must_be_checked_again() {
         assert_eq!(log.hints.checked.bytes_at(0), log.size_bytes());
         vfs.drop_caches();
         log.read_ahead(o(from), 300).unwrap()();
-        assert_eq!(log.hints.checked.bytes_at(0), 0);
+        assert_eq!(log.hints.checked.bytes_at(log.size_bytes() - 1), 0);
+    }
+}
+
+#[test]
+fn a_read_ahead_vouches_for_no_corrupt_or_truncated_batch() {
+    for (is_corrupt, is_truncated) in [(false, false), (true, false), (false, true)] {
+        let (vfs, mut log) = filled(0, 20);
+        flush(&mut log);
+        let (first, whole) = (log.batch_bytes(o(0)).unwrap(), log.segments()[0].length);
+        if is_corrupt {
+            vfs.flip_bit(log.segments()[0].file.path(), first + 62, 0)
+                .unwrap();
+        }
+        vfs.drop_caches();
+        log.read_ahead(o(0), ALL).unwrap()();
+        let mut expected = if is_corrupt { first as u64 } else { whole };
+        if is_truncated {
+            log.truncate_to(o(0)).unwrap();
+            expected = 0;
+        }
+        assert_eq!(log.hints.checked.bytes_at(0), expected);
     }
 }
 
@@ -127,7 +148,7 @@ fn the_removal_job_and_not_a_region_closes_a_deleted_segment() {
 }
 
 #[test]
-fn a_deleted_segment_shrinks_in_steps_unless_it_was_lent_or_has_another_link() {
+fn a_deleted_segment_shrinks_in_steps_unless_it_is_lent_or_has_another_link() {
     for (is_lent, is_linked) in [(false, false), (true, false), (false, true)] {
         let dir = tempfile::tempdir().unwrap();
         let store = SegmentLogStore::open_dir(dir.path()).unwrap();
@@ -138,9 +159,7 @@ fn a_deleted_segment_shrinks_in_steps_unless_it_was_lent_or_has_another_link() {
             log.append_batch(&batch).unwrap();
         }
         let (file, whole) = (segment(&log), log.size_bytes());
-        if is_lent {
-            log.region(o(0), o(1), ALL).unwrap();
-        }
+        let _region = is_lent.then(|| log.region(o(0), o(1), ALL).unwrap());
         if is_linked {
             std::fs::hard_link(log.segments()[0].file.path(), dir.path().join("copy")).unwrap();
         }
@@ -151,6 +170,32 @@ fn a_deleted_segment_shrinks_in_steps_unless_it_was_lent_or_has_another_link() {
         let expected = if stays_whole { whole } else { 4 << 20 };
         assert_eq!(file.metadata().unwrap().len(), expected);
     }
+}
+
+#[test]
+fn a_socket_keeps_what_it_has_taken_of_a_segment_that_then_shrinks() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = SegmentLogStore::open_dir(dir.path()).unwrap();
+    assert!(store.removal_job().is_none());
+    let (mut log, _) = store.open_log(partition()).unwrap();
+    // The last batch lies on both sides of the first step.
+    for bytes in [1_040_000, 1_040_000, 1_040_000, 1_040_000, 70_000] {
+        log.append_batch(&batch(1, &vec![1; bytes], 0)).unwrap();
+    }
+    let (file, whole) = (segment(&log), log.size_bytes());
+    let expected = log.read(o(4), o(5), ALL).unwrap().bytes;
+    let (socket, mut consumer) = std::os::unix::net::UnixStream::pair().unwrap();
+    let mut region = log.region(o(4), o(5), ALL).unwrap();
+    assert_eq!(region.send_to(socket.as_fd()).unwrap(), expected.len());
+    drop((region, socket));
+    log.trim_start(o(5)).unwrap();
+    let room = store.room().unwrap().unwrap();
+    store.removal_job().unwrap()().unwrap();
+    let shrinks = LogRegion::outlasts_truncation(4 << 20) && room.free >= room.total / 10 + whole;
+    assert_eq!(file.metadata().unwrap().len() < whole, shrinks);
+    let mut received = Vec::new();
+    consumer.read_to_end(&mut received).unwrap();
+    assert!(received == expected);
 }
 
 #[test]
