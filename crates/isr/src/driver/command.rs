@@ -253,6 +253,29 @@ pub(super) struct Positions {
     pub(super) throttled_until: Option<MonoTime>,
     /// Whether more positions changed than fit into one fetch.
     pub(super) has_more: bool,
+    /// The entries whose leader can acknowledge nothing before this node's next sync.
+    pub(super) syncing: Vec<PartitionId>,
+}
+
+impl Positions {
+    /// Adds the positions of other partitions.
+    pub(super) fn extend(&mut self, more: Self) {
+        self.entries.extend(more.entries);
+        self.syncing.extend(more.syncing);
+        self.has_more |= more.has_more;
+        self.retry_at = earlier(self.retry_at, more.retry_at);
+        self.throttled_until = earlier(self.throttled_until, more.throttled_until);
+    }
+
+    /// Adds later positions, which replace those of the same partitions.
+    pub(super) fn update(&mut self, later: Self) {
+        let replaced = BTreeSet::from_iter(later.entries.iter().map(|entry| entry.partition));
+        self.entries
+            .retain(|entry| !replaced.contains(&entry.partition));
+        self.syncing
+            .retain(|partition| !replaced.contains(partition));
+        self.extend(later);
+    }
 }
 
 /// The earlier of two times, if there is one.

@@ -22,8 +22,9 @@ use rivven_core_types::{
     RpcError, RpcKind, RpcRequest, RpcResponse, Unpoisoned,
 };
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
-use super::command::{Command, Positions, Wanted, earlier, shard_of};
+use super::command::{Command, Positions, Wanted, shard_of};
 use super::disk::free_space::FreeSpace;
 use super::fetch::pieces;
 use super::fetch::protocol::{self, FetchEntry, FetchHeader, NO_SESSION, Outcome};
@@ -42,6 +43,11 @@ const CALL_SLACK: Duration = Duration::from_secs(5);
 const MAX_REPEATED_IN_POLL: usize = 4;
 /// Shards are asked for positions at the same time if each may return about this many.
 const MIN_POSITIONS_PER_SHARD: usize = 32;
+/// Responses below this size that follow each other within [`STREAM_GAP`] form a stream.
+const SMALL_RESPONSE_BYTES: usize = 64 << 10;
+const STREAM_GAP: Duration = Duration::from_millis(50);
+/// How long a poll in a stream waits for this node's syncs.
+const MAX_SYNC_WAIT: Duration = Duration::from_millis(5);
 /// The factor by which the fetch size shrinks after a fetch came close to its deadline.
 const SHRINK_FACTOR: usize = 8;
 /// The first warning is logged after this many consecutive failures.
@@ -109,6 +115,8 @@ struct SessionState {
     shards: Vec<usize>,
     /// The size of the last response, until it has been counted as load.
     received: usize,
+    /// Whether the last response was small and came soon, as under a steady load of small writes.
+    is_streaming: bool,
 }
 
 /// Why one iteration of the fetch loop ended.
@@ -147,6 +155,8 @@ impl FetchLoop {
             let end = self.round(&mut session, max_bytes).await;
             let now = self.clock.now();
             max_bytes = self.next_max_bytes(max_bytes, now.since(began));
+            session.is_streaming =
+                session.received < SMALL_RESPONSE_BYTES && now.since(began) < STREAM_GAP;
             let bytes =
                 matches!(end, RoundEnd::Again).then_some(std::mem::take(&mut session.received));
             if load.record(&self.signals, self.number, now, bytes) {
@@ -200,7 +210,8 @@ impl FetchLoop {
         } else {
             Wanted::All
         };
-        let Some(positions) = self.positions(session, &wanted).await else {
+        let most = self.config.fetch_max_partitions;
+        let Some(positions) = self.positions_for_poll(session, &wanted).await else {
             return RoundEnd::Stopped;
         };
         let retry = positions.retry_at.map(|at| self.until(at));
@@ -253,7 +264,7 @@ impl FetchLoop {
                     }
                 }
                 () = wakers.progress.notified(), if report.is_none() => {
-                    let Some(positions) = self.positions(session, &Wanted::Changed).await else {
+                    let Some(positions) = self.positions(session, &Wanted::Changed, most).await else {
                         return RoundEnd::Stopped;
                     };
                     if positions.has_more {
@@ -309,9 +320,46 @@ impl FetchLoop {
         }
     }
 
+    /// Collects the positions for a poll. In a stream, it first waits briefly for the syncs that the
+    /// leader needs. The poll then reports them, which saves a progress report.
+    async fn positions_for_poll(
+        &self,
+        session: &SessionState,
+        wanted: &Wanted,
+    ) -> Option<Positions> {
+        let most = self.config.fetch_max_partitions;
+        let mut all = self.positions(session, wanted, most).await?;
+        // Any other position may let the leader acknowledge a write now.
+        if !session.is_streaming || all.syncing.len() < all.entries.len() {
+            return Some(all);
+        }
+        let (progress, deadline) = (
+            &self.signals.wakers(self.number).progress,
+            Instant::now() + MAX_SYNC_WAIT,
+        );
+        while !all.syncing.is_empty()
+            && !all.has_more
+            && all.entries.len() <= most / 2
+            && timeout_at(deadline, progress.notified()).await.is_ok()
+        {
+            let (changed, room) = (Wanted::Session(Vec::new()), most - all.entries.len());
+            all.update(self.positions(session, &changed, room).await?);
+        }
+        if all.has_more || all.retry_at.is_some() || all.throttled_until.is_some() {
+            // A partition that is left out of the poll may have signalled, and still needs its report.
+            progress.notify_one();
+        }
+        Some(all)
+    }
+
     /// Collects the fetch positions of the followed partitions; `None` if a shard has stopped.
-    async fn positions(&self, session: &SessionState, wanted: &Wanted) -> Option<Positions> {
-        let (mut all, most) = (Positions::default(), self.config.fetch_max_partitions);
+    async fn positions(
+        &self,
+        session: &SessionState,
+        wanted: &Wanted,
+        most: usize,
+    ) -> Option<Positions> {
+        let mut all = Positions::default();
         for wave in session
             .shards
             .chunks(most.div_ceil(MIN_POSITIONS_PER_SHARD))
@@ -330,11 +378,7 @@ impl FetchLoop {
                 responses.push(response);
             }
             for response in responses {
-                let positions = response.await.ok()?;
-                all.entries.extend(positions.entries);
-                all.has_more |= positions.has_more;
-                all.retry_at = earlier(all.retry_at, positions.retry_at);
-                all.throttled_until = earlier(all.throttled_until, positions.throttled_until);
+                all.extend(response.await.ok()?);
             }
         }
         Some(all)

@@ -98,3 +98,22 @@ async fn a_session_opens_although_the_metadata_keeps_changing() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn in_a_stream_of_synced_writes_the_poll_reports_the_sync() {
+    let cluster = Cluster::start(rivven_core_types::Durability::Fsync, 2).await;
+    let fetches = || std::mem::take(&mut cluster.net.0.lock().unwrap().fetches);
+    assert_prompt(&cluster, &[cluster.partition; 3]).await;
+    let (_, began) = (fetches(), Instant::now());
+    assert_prompt(&cluster, &[cluster.partition; 100]).await;
+    assert_eq!((fetches(), began.elapsed()), (200, Duration::ZERO));
+
+    // A sync that hangs delays its acknowledgement, but no further records.
+    let disks = cluster.net.0.lock().unwrap().hanging_disks.clone();
+    disks.send_replace([broker(2)].into());
+    let write = || cluster.produce_within(1, batch("y"), Acks::All, Duration::from_millis(20));
+    assert!(write().await.is_err() && write().await.is_err());
+    assert_eq!(cluster.contents(2), cluster.contents(1));
+    disks.send_replace([].into());
+    assert_prompt(&cluster, &[cluster.partition]).await;
+}

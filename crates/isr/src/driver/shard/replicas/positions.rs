@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, MonoTime, Offset, PartitionId, PartitionMap, Unpoisoned};
+use rivven_core_types::{
+    BrokerId, Durability, MonoTime, Offset, PartitionId, PartitionMap, Unpoisoned,
+};
 
 use super::logs::Logs;
 use super::replica::Replica;
@@ -212,6 +214,11 @@ impl FetchPositions {
                 sent.set_reported(position);
             } else {
                 sent.set_in_session(position);
+                if position.durable_end < position.fetch_offset
+                    && core.durability() == Durability::Fsync
+                {
+                    positions.syncing.push(partition);
+                }
             }
             positions.entries.push(FetchEntry {
                 partition,
