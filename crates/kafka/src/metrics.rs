@@ -12,6 +12,8 @@ const DIRECTION: Label = Label::of("direction", "in out");
 const RELOAD: Label = Label::of("outcome", "ok failed");
 
 declare_metrics! {
+    LINGERS: Counter = "rivven_kafka_produce_lingers_total", [],
+        "Times that a connection's small Produce requests waited for others to start with";
     ZERO_COPY_BYTES: Counter = "rivven_kafka_zero_copy_bytes_total", [],
         "Bytes of records that went to consumers straight from the page cache";
     CONNECTIONS: Gauge = "rivven_kafka_connections", [],

@@ -5,6 +5,7 @@ pub(crate) mod admission;
 pub(crate) mod client;
 pub(crate) mod endings;
 pub(crate) mod fetch_sessions;
+pub(crate) mod linger;
 pub(crate) mod logins;
 pub(crate) mod memory;
 pub(crate) mod observer;

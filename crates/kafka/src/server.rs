@@ -52,7 +52,7 @@ pub struct KafkaServer {
     local_addr: SocketAddr,
     stop: watch::Sender<bool>,
     listeners: JoinHandle<()>,
-    /// The server uses this only to set the observer. A panic cannot leave that half done, so it is
+    /// The server uses this only to set the observer and the linger. A panic cannot leave that half done, so it is
     /// unwind safe.
     admission: AssertUnwindSafe<Arc<Admission>>,
 }
@@ -174,6 +174,15 @@ impl KafkaServer {
             listeners: tokio::spawn(run(ports, stopped)),
             admission: AssertUnwindSafe(admission),
         })
+    }
+
+    /// The initial value of [`KafkaServer::set_produce_linger`].
+    pub const DEFAULT_PRODUCE_LINGER: Duration = crate::resources::linger::DEFAULT_PERIOD;
+
+    /// Sets how long the small Produce requests of a busy server may wait, so that they share their
+    /// replication and their syncs. Zero turns that off, and more than 20 ms counts as 20 ms.
+    pub fn set_produce_linger(&self, linger: Duration) {
+        self.admission.linger.set_period(linger);
     }
 
     /// The address of the first listener.

@@ -377,6 +377,10 @@ section! {
         /// The maximum number of client connections from one IP address.
         max_connections_per_address: Option<u32>, Count, "Kafka connections per IP address",
             within 1..=10_000_000;
+        /// How long the small Produce requests of a busy node may wait, so that they share their replication
+        /// and their syncs. A lone record never waits. 0 gives the lowest latency, and takes the most CPU time.
+        produce_linger_ms: Option<u64>, MILLIS, "Wait of small writes for others on a busy node",
+            within 0..=20;
     }
 }
 

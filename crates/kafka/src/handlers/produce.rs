@@ -66,6 +66,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
             }
             None => 0,
         };
+    let in_flight = linger(context, &request).await;
     let turn = context.client.order.next_turn();
     let rights = context.rights(call);
     let allowed = check_transactional_id(&rights, &request);
@@ -137,6 +138,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     Box::pin(async move {
         let late = Err(Refusal::from(BrokerError::TimedOut));
         let mut results = all_within(timeout, queued, late).await;
+        drop(in_flight);
         for (index, sent, has_moved) in idempotent {
             order::settle(
                 &context.client.sequences,
@@ -169,6 +171,20 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
         let frame = respond(&context, call, &cluster, shape, results, throttle_time_ms)?;
         Ok(Reply::write(frame, outcome))
     })
+}
+
+/// Waits for other requests to start with. A transaction does not, because its commit waits for it.
+async fn linger(context: &Context, request: &ProduceRequest) -> Option<Arc<()>> {
+    if request.transactional_id.is_some() {
+        return None;
+    }
+    let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+    let headers = partitions.filter_map(|p| BatchHeader::parse(p.records.as_deref()?).ok());
+    let records = headers
+        .map(|h| u64::from(h.record_count.unsigned_abs()))
+        .sum();
+    let (linger, flow) = (&context.admission.linger, &context.client.flow);
+    Some(linger.admit(flow, records, request.record_bytes()).await)
 }
 
 /// Finds the gravest error, and reports a sample of the topics that took records.

@@ -13,6 +13,7 @@ use crate::config::KafkaConfig;
 use crate::metrics::OpenConnection;
 use crate::resources::endings::Endings;
 use crate::resources::fetch_sessions::FetchSessions;
+use crate::resources::linger::Linger;
 use crate::resources::logins::Logins;
 use crate::resources::memory::MemoryPool;
 use crate::resources::observer::Observer;
@@ -74,6 +75,7 @@ pub(crate) struct Admission {
     pub(crate) fetch_sessions: FetchSessions,
     pub(crate) share_sessions: ShareSessions,
     pub(crate) endings: Endings,
+    pub(crate) linger: Linger,
     pub(crate) rates: RateTrackers,
     /// The connections that have not authenticated. `open` does not count them.
     pub(crate) logins: Arc<Logins>,
@@ -104,6 +106,7 @@ impl Admission {
             sessions: Arc::default(),
             share_sessions: ShareSessions::default(),
             endings: Endings::default(),
+            linger: Linger::default(),
             rates: RateTrackers::default(),
             too_small: LogGate::default(),
             observer: Observer::default(),

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::identity::Identity;
 use crate::resources::admission::Admission;
 use crate::resources::endings::Serial;
+use crate::resources::linger::Flow;
 use crate::resources::memory::Account;
 use crate::resources::order::Order;
 use crate::resources::rates::Throttles;
@@ -31,6 +32,7 @@ pub(crate) struct Client {
     pub(crate) responses: Arc<Account>,
     pub(crate) sequences: Sequences,
     pub(crate) order: Order,
+    pub(crate) flow: Flow,
     pub(crate) share_sessions: OwnSessions,
     pub(crate) throttles: Throttles,
     identity: Identity,
@@ -66,6 +68,7 @@ impl Client {
             responses: Account::new(&admission.responses),
             sequences: Sequences::default(),
             order: Order::default(),
+            flow: Flow::default(),
             share_sessions: admission.share_sessions.of_new_connection(),
             throttles: Throttles::default(),
             opened: Instant::now(),

@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rivven_cluster::transport::pem_files::FileContents;
 use rivven_coordinator::settings::{
@@ -40,6 +41,7 @@ pub(crate) struct ClientAccess {
     pub(crate) tls_contents: FileContents,
     pub(crate) audit_file: Option<PathBuf>,
     pub(crate) audit_max_bytes: u64,
+    pub(crate) produce_linger: Duration,
 }
 
 impl ClientAccess {
@@ -196,6 +198,10 @@ pub(super) fn resolve(
     Ok(Some(ClientAccess {
         tls_ports: tls_ports(config, &listeners, &admin),
         tls_contents: contents,
+        produce_linger: (config.clients.produce_linger_ms).map_or(
+            rivven_kafka::KafkaServer::DEFAULT_PRODUCE_LINGER,
+            Duration::from_millis,
+        ),
         listeners,
         is_short_form: config.listeners.is_empty(),
         registered: ListenerSettings::registered(&config.listeners),

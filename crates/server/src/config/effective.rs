@@ -145,6 +145,7 @@ fn with_defaults(loaded: &Loaded) -> ClusterConfig {
     let (clients, kafka) = (&mut config.clients, &loaded.kafka);
     clients.max_connections = kafka.max_connections.try_into().ok();
     clients.max_connections_per_address = kafka.max_connections_per_source.try_into().ok();
+    clients.produce_linger_ms = access.produce_linger.as_millis().try_into().ok();
     config.metrics.max_labelled_series = Some(loaded.max_labelled_series);
     config.lifecycle.stop_wait_secs.get_or_insert(0);
     config.lifecycle.rejoin_after_removal.get_or_insert(false);

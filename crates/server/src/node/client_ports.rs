@@ -169,6 +169,7 @@ impl ClientPorts {
             .collect();
         let _data = data.enter();
         let server = KafkaServer::serve_listeners(ports, config, self.access.control, broker)?;
+        server.set_produce_linger(self.access.produce_linger);
         server.observe(|event| INCIDENTS.client(event));
         for (listen, name, protocol) in described {
             tracing::info!(target: LOG, %listen, %name, %protocol, "clients are served");
