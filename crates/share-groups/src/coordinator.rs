@@ -1,6 +1,7 @@
 //! The coordinator of share groups, which runs on a Raft leader.
 
 mod service;
+mod turns;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -110,7 +111,7 @@ impl ShareCoordinator {
         catalog: Arc<dyn ShareCatalog>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let service = Service::new(state.clone(), Arc::clone(&catalog));
+        let service = Service::new(state.clone(), Arc::clone(&catalog), Arc::clone(&clock));
         let driver = Arc::new(Driver::new(service, proposer, raft_group, clock));
         Self {
             driver,

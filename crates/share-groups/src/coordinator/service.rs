@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::coordination::{Coordinator, Event};
-use rivven_core_types::{LogIndex, MonoTime, ProposeError, UnixMillis};
+use rivven_core_types::{Clock, LogIndex, MonoTime, ProposeError, UnixMillis};
 use tokio::sync::oneshot;
 
+use super::turns::Turns;
 use crate::command::{self, Action, Command, Op, OpResult, Terms};
 use crate::error::ShareError;
 use crate::metrics;
@@ -47,10 +48,18 @@ pub(super) struct Service {
     queued_bytes: usize,
     next_tick: Option<MonoTime>,
     next_cleanup: MonoTime,
+    turns: Turns,
+    /// The end of the rest in which nothing is proposed.
+    rest: Option<MonoTime>,
+    clock: Arc<dyn Clock>,
 }
 
 impl Service {
-    pub(super) fn new(state: ShareWatch, catalog: Arc<dyn ShareCatalog>) -> Self {
+    pub(super) fn new(
+        state: ShareWatch,
+        catalog: Arc<dyn ShareCatalog>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self {
             state,
             catalog,
@@ -64,6 +73,9 @@ impl Service {
             queued_bytes: 0,
             next_tick: None,
             next_cleanup: MonoTime::default(),
+            turns: Turns::default(),
+            rest: None,
+            clock,
         }
     }
 
@@ -123,8 +135,7 @@ impl Coordinator for Service {
     type Proposal = Proposal;
     type Results = Vec<OpResult>;
 
-    /// Proposals are not delayed. Each leader already batches its writes, and every delivery would
-    /// have to wait for the pause.
+    /// Proposals wait only for their [`Turns`]. Each leader already batches its writes.
     const PROPOSAL_INTERVAL: Duration = Duration::ZERO;
 
     fn lead(&mut self, now: MonoTime) {
@@ -146,6 +157,7 @@ impl Coordinator for Service {
     }
 
     fn tick(&mut self, now: MonoTime) {
+        self.rest.take_if(|end| *end <= now);
         if self.next_tick.is_none_or(|at| now < at) {
             return;
         }
@@ -183,14 +195,18 @@ impl Coordinator for Service {
     }
 
     fn next_tick(&self, _now: MonoTime) -> Option<MonoTime> {
-        self.next_tick
+        self.next_tick.into_iter().chain(self.rest).min()
     }
 
     fn has_proposals(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() && self.rest.is_none()
     }
 
     fn take_batch(&mut self) -> Vec<Proposal> {
+        if !self.has_proposals() {
+            return Vec::new();
+        }
+        self.turns.proposed(self.clock.now());
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(next) = self.queue.front()
             && (batch.is_empty() || bytes + next.bytes <= MAX_BATCH_BYTES)
@@ -223,6 +239,8 @@ impl Coordinator for Service {
         outcome: Result<Vec<OpResult>, ProposeError>,
     ) {
         self.next_tick = self.next_tick.map(|at| at.min(now + TICK));
+        self.turns.settled(now, self.applied());
+        self.rest = self.turns.rests_until(now);
         let mut results = outcome.map(Vec::into_iter);
         for Proposal { ops, caller, .. } in batch {
             drop(caller.send(match &mut results {
