@@ -58,7 +58,12 @@ pub(crate) struct Measurements {
 
 impl Measurements {
     pub(crate) fn sync(&self) -> Option<Duration> {
-        self.syncs.reached_by(SYNC_SAMPLES)
+        // Slow syncs that have ended do not count. Nodes forget an overload of all at different
+        // times, and the last one would be blamed for it.
+        let latest = self.syncs.0.iter().rev().take(OTHER_SAMPLES);
+        self.syncs
+            .reached_by(SYNC_SAMPLES)
+            .min(latest.map(|(_, time)| *time).max())
     }
 
     pub(crate) fn cpu_wait(&self) -> Option<Duration> {
@@ -114,6 +119,23 @@ mod tests {
         assert_eq!(add(2, &[500, 1_000]), Some(500));
         assert_eq!(add(3, &[1; 7]), Some(1));
         assert_eq!(add(64, &[]), None);
+    }
+
+    #[test]
+    fn slow_syncs_stop_counting_before_a_peer_has_enough_fast_ones_to_compare() {
+        let mut measured = Measurements::default();
+        let mut add = |count, millis| {
+            for _ in 0..count {
+                measured
+                    .syncs
+                    .add(MonoTime::default(), Some(Duration::from_millis(millis)));
+            }
+            measured.sync().map(|time| time.as_millis())
+        };
+        assert_eq!(
+            [add(12, 250), add(3, 2), add(1, 2), add(1, 250)],
+            [250, 250, 2, 250].map(Some)
+        );
     }
 
     #[test]
