@@ -5,6 +5,7 @@ pub(crate) mod ballast;
 pub(crate) mod blocking;
 pub(crate) mod held;
 pub(crate) mod network;
+pub(crate) mod spare_threads;
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use rivven_core_types::{Address, BoxFuture};
+use rivven_core_types::{Address, BoxFuture, SharedIoExecutor};
 use rivven_transport::TransportRuntimes;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use crate::broker::logs::ApplicationStore;
 use crate::environment::CoordinatorPorts;
 use crate::environment::network::{BoundNetwork, NetworkFactory, NetworkIdentity, SocketNetwork};
+use crate::environment::spare_threads::SpareThreads;
 use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;
 use crate::node::custody::{self, Place};
@@ -52,7 +53,8 @@ impl Resolved {
         runtimes: TransportRuntimes,
     ) -> BoxFuture<'static, Result<ClusterCoordinator, CoordinatorError>> {
         let (place, control) = (Place::of(&self.coordinator), runtimes.control.clone());
-        let start = Box::pin(start_here(self, runtimes, Arc::default(), None));
+        let io = Arc::new(SpareThreads::default());
+        let start = Box::pin(start_here(self, runtimes, Arc::default(), None, io));
         Box::pin(custody::start(place, control, start))
     }
 }
@@ -109,7 +111,9 @@ async fn start_on_control(
     let (done, outcome) = oneshot::channel();
     // Raft spawns its tasks on the current runtime, so the node must start on the control runtime.
     runtimes.control.clone().spawn(async move {
-        let started = start_here(resolved, runtimes, Arc::clone(&owned), store).await;
+        // No spare thread may outlast the shutdown of an embedded node.
+        let io = Arc::new(rivven_raft_store::ThreadExecutor);
+        let started = start_here(resolved, runtimes, Arc::clone(&owned), store, io).await;
         // The receiver outlives a cancelled caller, and ends only with this runtime.
         drop(done.send(started));
     });
@@ -122,6 +126,7 @@ async fn start_here(
     runtimes: TransportRuntimes,
     owned: Arc<OwnedRuntimes>,
     store: Option<ApplicationStore>,
+    io: SharedIoExecutor,
 ) -> Result<ClusterCoordinator, CoordinatorError> {
     let listen = lookup(&resolved.cluster_listen).await?;
     let sockets = SocketNetwork::new(listen, resolved.security.clone(), runtimes.clone())
@@ -143,7 +148,10 @@ async fn start_here(
         sockets,
         _runtimes: owned,
     };
-    let ports = CoordinatorPorts::production(network, runtimes.control, runtimes.data);
+    let ports = CoordinatorPorts {
+        io,
+        ..CoordinatorPorts::production(network, runtimes.control, runtimes.data)
+    };
     let (config, limits) = (resolved.coordinator, resolved.state_limits);
     let node = ClusterCoordinator::open_and_serve(config, ports, limits, store).await?;
     if let Some(files) = resolved.secrets {
