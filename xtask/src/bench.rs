@@ -11,7 +11,7 @@ use std::process::Command as Process;
 use serde_json::{Map, Value};
 
 use crate::args::Args;
-use crate::build::Programs;
+use crate::build::bench_program;
 use crate::process::{cargo, run as run_process, run_lines};
 use crate::report::{Case, Report};
 use crate::workspace::{Workspace, root};
@@ -27,18 +27,18 @@ pub(crate) const COMMAND: Command = Command {
         compare ratios within one run, and medians of several.\n\
         Benches are built with the profile profiling; RIVVEN_NODE names another node binary.\n\n\
         The bench kafka needs a JDK 17, Maven, OpenSSL 3 and Python 3.11, and takes these options:\n  \
-        --loads A,B       headline (small, bulk, tls, links, links-1, consume, steady, tail,\n                    \
+        --loads A,B       headline (small, java, bulk, tls, links, links-1, consume, steady, tail,\n                    \
         hot-paced), catch-up, first, spread, hot-batched, hot, idle, failover,\n                    \
         transactions (default all). links and links-1 need root. One load of\n                    \
         transactions is txn-PRODUCERSxPARTITIONS, with 1, 16 or 256 and 1 or 16\n  \
         --transaction-version N  The protocol of those loads, 1 or 2 (default 2)\n  \
-        --systems A,B     kafka, replicated, fsync (default all)\n  \
-        --drivers A,B     native, tools (default both). Only kafka and tools need Java\n  \
-        --turns N         Turns of each system (default 1)\n  \
+        --systems A,B     kafka, kafka-fsync, replicated, fsync (default all)\n  \
+        --drivers A,B     native, tools (default both). Only Kafka and the tools need Java\n  \
+        --turns N         Turns of each system (default 3)\n  \
         --transaction-turns N  The same for transactions (default 3)\n  \
         --seconds S       Length of each headline load with the native client (default 30)\n  \
         --short-seconds S  Length of each other load (default 2)\n  \
-        --warm-seconds S  Bound of Kafka's warm-up (default 300)\n  \
+        --warm-seconds S  Bound of Kafka's warm-up (default 900)\n  \
         --dir DIR         For data, logs and results.json (default target/bench-kafka)\n  \
         --publish         Runs nothing, and writes DIR's results into docs/internals/benchmarks.md\n\n\
         The bench security needs Python 3.11. It takes --turns (3), --seconds (2) and --dir, and:\n  \
@@ -53,7 +53,8 @@ pub(crate) const COMMAND: Command = Command {
         --turns (3), --seconds (30) and --dir.\n\
         The bench install takes --only build|speed, --turns (6), --seconds (2) and --dir. It also compares\n\
         with the node of `cargo xtask dist`, or with RIVVEN_NODE.\n\
-        For all seven, KAFKA_LOAD names another binary of the native client.",
+        The bench pgo takes --turns (3), --seconds (5) and --dir. RIVVEN_BASELINE names the other node.\n\
+        For all of these, KAFKA_LOAD names another binary of the native client.",
     passes_on: false,
     run,
 };
@@ -94,7 +95,7 @@ enum Target {
 }
 
 /// Every bench, in the order of the crates' layers.
-const BENCHES: [Bench; 18] = [
+const BENCHES: [Bench; 19] = [
     Bench {
         name: "placement",
         about: "placements and plans, against a hash ring and plain rendezvous hashing",
@@ -219,6 +220,13 @@ const BENCHES: [Bench; 18] = [
         peer: Peer::None,
     },
     Bench {
+        name: "pgo",
+        about: "the CPU time per record of the node of dist, against one that is built without a profile",
+        subject: "rivven-bench",
+        target: Target::Module(kafka::PGO),
+        peer: Peer::None,
+    },
+    Bench {
         name: "install",
         about: "the time of cargo install against the last release, and the speed of the installed node",
         subject: "rivven-bench",
@@ -300,29 +308,12 @@ fn command(bench: &Bench, rest: &[String]) -> Result<Process, Failure> {
         Peer::Feature(feature) if compares => Some(feature),
         _ => None,
     };
-    let mut command = Process::new(program(target, feature)?);
+    let mut command = Process::new(bench_program(target, feature)?);
     command.current_dir(root()?).args(subcommand).args(rest);
     if let (Peer::Program(peer), true) = (&bench.peer, compares) {
         command.env(peer.variable, build(peer)?);
     }
     Ok(command)
-}
-
-/// Builds a target of `tests/bench` with only its own dependencies, and returns its path.
-fn program(target: &str, feature: Option<&str>) -> Result<PathBuf, Failure> {
-    let mut build = cargo(&root()?);
-    build.args([
-        "build",
-        "--profile",
-        "profiling",
-        "--package",
-        "rivven-bench",
-    ]);
-    build.args(["--no-default-features", "--bench", target]);
-    for feature in feature.into_iter().chain([target]) {
-        build.args(["--features", feature]);
-    }
-    Programs::build(&mut build)?.path(target)
 }
 
 /// Runs one bench and adds its figures to the report.

@@ -34,6 +34,23 @@ fn program(message: &str) -> Option<(String, PathBuf)> {
     Some((name.to_owned(), PathBuf::from(path)))
 }
 
+/// Builds a target of `tests/bench` with only its own dependencies, and returns its path.
+pub(crate) fn bench_program(target: &str, feature: Option<&str>) -> Result<PathBuf, Failure> {
+    let mut build = cargo(&root()?);
+    build.args([
+        "build",
+        "--profile",
+        "profiling",
+        "--package",
+        "rivven-bench",
+    ]);
+    build.args(["--no-default-features", "--bench", target]);
+    for feature in feature.into_iter().chain([target]) {
+        build.args(["--features", feature]);
+    }
+    Programs::build(&mut build)?.path(target)
+}
+
 /// Builds a program such as `sim`, `chaos` or `fuzz` and returns its path. The profile and the
 /// features are those of `cargo xtask test`, so the two share one build.
 pub(crate) fn test_tool(name: &str) -> Result<PathBuf, Failure> {

@@ -6,13 +6,13 @@ mod debian;
 mod dependencies;
 mod image;
 mod installed;
+pub(crate) mod node;
 
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
 
 use crate::args::{Args, parser, remaining};
-use crate::build::Programs;
-use crate::process::{host_target, output, plain_cargo, works};
+use crate::process::{host_target, output, works};
 use crate::report::Report;
 use crate::workspace::root;
 use crate::{Command, Failure, files};
@@ -20,13 +20,16 @@ use crate::{Command, Failure, files};
 pub(crate) const COMMAND: Command = Command {
     name: "dist",
     about: "builds the archive, the Debian package and the OCI image",
-    help: "Usage: cargo xtask dist [--check] [--target TRIPLE] [--binary PATH] [--json]\n\n\
+    help: "Usage: cargo xtask dist [--check] [--target TRIPLE] [--pgo FILE|off] [--binary PATH] [--json]\n\n\
         Builds rivven-node with the profile dist, and writes to target/dist: an archive, a Debian package,\n\
         an OCI image, a bill of materials and SHA256SUMS. It runs on Debian or Ubuntu, and needs dpkg-dev,\n\
-        zstd, buildah and syft. `.ci/with-tools cargo xtask dist` installs them.\n\n  \
+        zstd, buildah, syft, llvm-profdata and Python.\n\
+        `.ci/with-tools cargo xtask dist` installs them.\n\n  \
         --check          Then installs each artefact in private namespaces and runs the README's quick start\n                   \
         with it. The checks of the package and the image need root\n  \
         --target TRIPLE  Another target that this machine can run, such as x86_64-unknown-linux-musl\n  \
+        --pgo FILE|off   Optimises with this profile, or with none. By default, an instrumented node is built\n                   \
+        and run first, which writes target/dist-build/rivven-node.profdata\n  \
         --binary PATH    Packages this node instead of building one",
     passes_on: false,
     run,
@@ -95,9 +98,10 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let checks = options.contains("--check");
     let target: Option<String> = options.opt_value_from_str("--target")?;
     let binary: Option<PathBuf> = options.opt_value_from_str("--binary")?;
+    let pgo = node::Pgo::of(options.opt_value_from_str("--pgo")?)?;
     Args::of(&remaining(options).join(" ")).expect_none()?;
     let release = prepare(target)?;
-    let binary = binary.map_or_else(|| build_node(&release.target), Ok)?;
+    let binary = binary.map_or_else(|| node::build(&release.target, pgo), Ok)?;
 
     files::recreate(&release.work)?;
     files::recreate(&release.out)?;
@@ -155,28 +159,6 @@ fn prepare(target: Option<String>) -> Result<Release, Failure> {
         out: root.join("target/dist"),
         root,
     })
-}
-
-/// Builds the node that the artefacts contain, and returns its path.
-pub(crate) fn build_node(target: &str) -> Result<PathBuf, Failure> {
-    let root = root()?;
-    let mut build = plain_cargo(&root);
-    build.args(["build", "--locked", "--package", "rivven-node"]);
-    build.args(["--profile", "dist", "--target", target]);
-    // By default, cargo would write this profile's files to target/dist.
-    build.args(["--target-dir", "target/dist-build"]);
-    // Panic messages and logs name source files. They should not name the builder's home.
-    let home = || std::env::home_dir().map(|home| home.join(".cargo"));
-    if let Some(home) = std::env::var_os("CARGO_HOME")
-        .map(PathBuf::from)
-        .or_else(home)
-    {
-        let sources = files::list(&home.join("registry/src"));
-        let remap = |folder: &PathBuf| format!("--remap-path-prefix={}=crates", folder.display());
-        let flags = serde_json::json!(sources.iter().map(remap).collect::<Vec<_>>());
-        build.args(["--config", &format!("build.rustflags={flags}")]);
-    }
-    Programs::build(&mut build)?.path("rivven-node")
 }
 
 fn archive(release: &Release) -> Result<PathBuf, Failure> {

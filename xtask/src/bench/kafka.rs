@@ -3,13 +3,15 @@
 
 use std::process::Command as Process;
 
-use crate::build::Programs;
+use crate::Failure;
+use crate::build::{Programs, bench_program};
 use crate::compat::python_module;
+use crate::dist::node::{self, Pgo};
 use crate::process::{cargo, host_target};
 use crate::workspace::root;
-use crate::{Failure, dist};
 
 pub(super) const INSTALL: &str = "kafka_bench.install";
+pub(super) const PGO: &str = "kafka_bench.pgo";
 
 /// Whether these arguments ask for a run, which prints figures.
 pub(super) fn measures(rest: &[String]) -> bool {
@@ -23,10 +25,13 @@ pub(super) fn command(module: &str, rest: &[String]) -> Result<Process, Failure>
     bench.args(rest.iter().filter(|word| *word != "--compare"));
     let needs = |variable| measures(rest) && std::env::var_os(variable).is_none();
     if needs("KAFKA_LOAD") {
-        bench.env("KAFKA_LOAD", super::program("kafka-load", None)?);
+        bench.env("KAFKA_LOAD", bench_program("kafka-load", None)?);
     }
-    if needs("RIVVEN_NODE") && module == INSTALL {
-        bench.env("RIVVEN_NODE", dist::build_node(&host_target()?)?);
+    if needs("RIVVEN_BASELINE") && module == PGO {
+        bench.env("RIVVEN_BASELINE", node::build(&host_target()?, Pgo::Off)?);
+    }
+    if needs("RIVVEN_NODE") && [INSTALL, PGO].contains(&module) {
+        bench.env("RIVVEN_NODE", node::build(&host_target()?, Pgo::Train)?);
     } else if needs("RIVVEN_NODE") {
         let mut build = cargo(&root()?);
         build.args([
