@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, by_leader};
-use crate::connection::Connection;
+use crate::connection::{Connection, Connector};
 use crate::tally::{Progress, Tally};
 use crate::wire::{FETCH, Reader, check_batches};
 use crate::{PATIENCE, Result, join};
@@ -23,17 +23,34 @@ pub(crate) fn consume(cluster: &Cluster, topic: &str, time: Duration) -> Result<
     if ends.iter().all(|end| *end == 0) {
         return Err(format!("{topic} is empty").into());
     }
-    let led = by_leader(&cluster.leaders(topic)?);
+    consume_from(
+        &cluster.connector,
+        topic,
+        &cluster.leaders(topic)?,
+        &ends,
+        time,
+    )
+}
+
+/// As [`consume`], with the leader and the end offset of each partition.
+pub(crate) fn consume_from(
+    connector: &Connector,
+    topic: &str,
+    leaders: &[SocketAddr],
+    ends: &[i64],
+    time: Duration,
+) -> Result<Tally> {
+    let led = by_leader(leaders);
     let answers = Progress::default();
     let read = |broker: SocketAddr, partitions: &[usize]| -> Result<Tally> {
-        let mut connection = cluster.connector.open(broker)?;
+        let mut connection = connector.open(broker)?;
         let (started, mut tally) = (Instant::now(), Tally::default());
         loop {
             read_once(
                 &mut connection,
                 topic,
                 partitions,
-                &ends,
+                ends,
                 &answers,
                 &mut tally,
             )?;

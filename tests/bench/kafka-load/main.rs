@@ -9,6 +9,8 @@ mod flood;
 mod producer;
 mod retention;
 mod sasl;
+#[cfg(target_os = "linux")]
+mod sendfile;
 mod share;
 mod tail;
 mod tally;
@@ -35,7 +37,7 @@ use transactions::Version;
 const KEYS_HELP: &str = "\
 Commands and their keys:
 
-  create    partitions=1, and durability, retention.bytes and segment.bytes if set. The topic has
+  create    partitions=1, and durability, flush.messages, retention.bytes and segment.bytes if set. The topic has
             three replicas and min ISR 2
   ready     Waits until all replicas are in sync and all leaders answer
   deleted   Counts the records before the log starts
@@ -50,6 +52,8 @@ Commands and their keys:
   first     As produce, but writes one batch to each partition of a new topic
   failover  As produce, until another broker leads. Prints the line `writing` first
   consume   seconds=0  Reads the whole topic, and again until the time has passed
+  sendfile  dir max_records partitions=1 value_bytes batch_records seconds  As consume, from bare
+            sendfile loops over temporary files in `dir`. It contacts no broker
   catch-up  Reads the whole topic once while it writes, as produce does, to the topic in `beside`
   transact  seconds=3 producers=1 version=2|1 value_bytes=128 batch_records=1  Each producer commits
             one transaction after the other, with a batch for each partition. A read_committed
@@ -63,8 +67,14 @@ Commands and their keys:
 
 Every command takes ca_file for TLS, and user and password_file for SCRAM-SHA-512.
 ";
-const TOPIC_CONFIGS: [&str; 3] = ["durability", "retention.bytes", "segment.bytes"];
-const KEYS: [&str; 22] = [
+const TOPIC_CONFIGS: [&str; 4] = [
+    "durability",
+    "flush.messages",
+    "retention.bytes",
+    "segment.bytes",
+];
+const KEYS: [&str; 23] = [
+    "dir",
     "leaders_move",
     "members",
     "strict",
@@ -282,6 +292,14 @@ fn run(options: Options) -> Result<String> {
             ..plan
         }),
         "consume" => Ok(consumer::consume(&cluster, topic, settings.time(0.0)?)?.to_string()),
+        #[cfg(target_os = "linux")]
+        "sendfile" => {
+            let folder = settings.0.get("dir").ok_or("sendfile needs `dir`")?;
+            Ok(
+                sendfile::run(folder.as_ref(), &plan, settings.positive("partitions", 1)?)?
+                    .to_string(),
+            )
+        }
         "catch-up" => {
             let beside = Plan {
                 topic: settings.0.get("beside").ok_or("catch-up needs `beside`")?,

@@ -12,7 +12,7 @@ from runner.processes import Failure
 from runner.toolchain import ROOT
 
 from .command import claim, exit_on_signals, program, some_of
-from .figures import DRIVERS, HEADLINE, LOADS, SYSTEMS, TRANSACTIONS, Results, lines
+from .figures import DRIVERS, HEADLINE, LOADS, PEERS, SYSTEMS, TRANSACTIONS, Results, lines
 from .publish import publish
 from .run import Run
 
@@ -28,11 +28,11 @@ def parse_options() -> argparse.Namespace:
     for name, known in (("--systems", SYSTEMS), ("--drivers", DRIVERS)):
         parser.add_argument(name, type=some_of(known), default=list(known), help=",".join(known))
     parser.add_argument("--transaction-version", type=int, choices=(1, 2), default=2)
-    parser.add_argument("--turns", type=int, default=1)
+    parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--transaction-turns", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=30, help="of each headline load")
     parser.add_argument("--short-seconds", type=float, default=2, help="of each other load")
-    parser.add_argument("--warm-seconds", type=float, default=300, help="bounds the warm-up")
+    parser.add_argument("--warm-seconds", type=float, default=900, help="bounds the warm-up")
     parser.add_argument("--dir", type=Path, default=ROOT / "target/bench-kafka")
     parser.add_argument("--publish", action="store_true", help="the results in --dir")
     options = parser.parse_args()
@@ -51,7 +51,7 @@ def parse_options() -> argparse.Namespace:
 
 def measure(options: argparse.Namespace) -> Results:
     options.client = program("KAFKA_LOAD")
-    options.node = None if options.systems == ["kafka"] else program("RIVVEN_NODE")
+    options.node = program("RIVVEN_NODE") if PEERS.keys() & options.systems else None
     with contextlib.ExitStack() as stack:
         claim(options.dir, stack)
         run = Run(options, stack)

@@ -3,11 +3,12 @@
 import dataclasses
 import functools
 import signal
+import struct
 import time
 from pathlib import Path
 
-from runner.clusters import HOST, NODES, Cluster, Kafka, Rivven, free_port
-from runner.processes import Command
+from runner.clusters import HOST, NODES, START_SECONDS, Cluster, Kafka, Rivven, ask, free_port
+from runner.processes import Command, Failure
 from runner.secured import certificates
 from runner.toolchain import JVM_FLAGS, java
 
@@ -18,6 +19,9 @@ from . import machine
 SERVER_FLAGS = [
     "-Xms2g",
     "-Xmx2g",
+    # No load pays for the first use of the heap.
+    "-XX:+AlwaysPreTouch",
+    "-XX:+UseTransparentHugePages",
     "-XX:+UseG1GC",
     "-XX:MaxGCPauseMillis=20",
     "-XX:InitiatingHeapOccupancyPercent=35",
@@ -69,6 +73,9 @@ class Brokers(Cluster):
     def inter_broker_ports(self) -> list[int]:
         return list(self._peer_ports.values())
 
+    def set_fetchers(self, count: int) -> None:
+        """Sets a follower's fetchers for each leader. Our nodes choose that themselves."""
+
     def suspend(self) -> None:
         for process in self._running.values():
             process.send_signal(signal.SIGSTOP)
@@ -80,6 +87,14 @@ class Brokers(Cluster):
                 self._running[node].send_signal(signal.SIGCONT)
             else:
                 self.start(node)
+
+    def stop(self) -> None:
+        """Shuts the nodes down, so that they run their exit handlers."""
+        for process in self._running.values():
+            process.terminate()
+        for node, process in self._running.items():
+            if process.wait(START_SECONDS) != 0:
+                raise Failure(f"a broker exited with {process.returncode}; see {self.log(node)}")
 
     def cpu_seconds(self) -> float:
         self.check_running()
@@ -114,8 +129,14 @@ class Brokers(Cluster):
 
 class KafkaBrokers(Brokers, Kafka):
     LOGS = (f"{TOPIC_PREFIX}*",)
-    # Otherwise the defaults. The last two remove a deleted topic's files before the next load.
+    # With -1, the kernel sizes a socket's buffers for its link, as it does for our nodes. The last
+    # two settings remove a deleted topic's files before the next load.
     SETTINGS = """
+socket.send.buffer.bytes=-1
+socket.receive.buffer.bytes=-1
+replica.socket.receive.buffer.bytes=-1
+replica.fetch.max.bytes=4194304
+add.partitions.to.txn.retry.backoff.ms=1
 offsets.topic.num.partitions=3
 transaction.state.log.num.partitions=3
 group.initial.rebalance.delay.ms=0
@@ -132,6 +153,14 @@ log.initial.task.delay.ms=1000
     @property
     def inter_broker_ports(self) -> list[int]:
         return [*super().inter_broker_ports, *self._replication_ports.values()]
+
+    def set_fetchers(self, count: int) -> None:
+        # IncrementalAlterConfigs of version 0, which sets one default for all brokers.
+        key, value = b"num.replica.fetchers", str(count).encode()
+        request = struct.pack(">hhihibhih", 44, 0, 0, -1, 1, 4, 0, 1, len(key)) + key
+        request += struct.pack(">bh", 0, len(value)) + value + b"\0"
+        if (response := ask(self._client_ports[1], request))[8:10] != b"\0\0":
+            raise Failure(f"Kafka refused {count} fetchers: {response!r}")
 
     def _configure(self) -> None:
         """Adds a listener with TLS, and one for replication, which can then be delayed alone."""

@@ -119,7 +119,7 @@ class Tools:
         output = self._run(
             *("produce", "--bootstrap-server", bootstrap, "--topic", topic),
             *("--num-records", records, "--record-size", size, "--throughput", rate),
-            *("--command-property", "acks=all", *properties),
+            *("--command-property", "acks=all", "enable.idempotence=true", *properties),
         )
         return from_producer_tool(output)
 

@@ -10,20 +10,26 @@ Metrics = dict[str, float]
 # The content of results.json.
 Results = dict[str, Any]
 
-SYSTEMS = ("kafka", "replicated", "fsync")
+# The topic configs of each system.
+SYSTEMS = {
+    "kafka": {},
+    "kafka-fsync": {"flush.messages": "1"},
+    "replicated": {"durability": "replicated"},
+    "fsync": {"durability": "fsync"},
+}
+# Each of our durabilities, and the Kafka that it is compared with.
+PEERS = {"replicated": "kafka", "fsync": "kafka-fsync"}
 DRIVERS = ("native", "tools")
 # Records per second of the paced loads.
 STEADY_RATE, SPREAD_RATE, HOT_RATE, TAIL_RATE = 20_000, 5_000, 10_000, 10_000
 OFFERED = {"steady": STEADY_RATE, "hot-paced": HOT_RATE, "tail": TAIL_RATE}
 # A paced load is sustained if this share of its rate is reached.
 SUSTAINED = 0.95
-# A load is at the disk's limit if its three replicas write this share of what the disk sustains.
-DISK_LIMIT = 0.9
 ROUND_TRIP_MS = 20
 # The partitions of each load over slow links.
 LINKS = {"links": 6, "links-1": 1}
-# With the native client, these loads last for `--seconds`.
-HEADLINE = ("small", "bulk", "tls", *LINKS, "consume", "steady", "tail", "hot-paced")
+# These loads last for `--seconds`, with the first client that drives them.
+HEADLINE = ("small", "java", "bulk", "tls", *LINKS, "consume", "steady", "tail", "hot-paced")
 # Kafka is warm when the rates of this many rounds are within this share of their median, and the
 # JIT compiler took at most this share of the brokers' CPU time in the last round.
 STABLE_ROUNDS, STABLE_SHARE, STABLE_JIT_PERCENT = 3, 0.1, 10
@@ -44,9 +50,10 @@ WORST = ("p999_ms", "gap_ms")
 # Each load's description, and the metrics of the published table. The first one is plotted.
 LOADS: dict[str, tuple[str, tuple[str, ...]]] = {
     "small": ("128 B records, 6 partitions", ("records_per_s", "p99_ms", *WORST, "cpu_s_per_gb")),
+    "java": ("128 B records with idempotence", ("records_per_s", "p99_ms", "cpu_s_per_gb")),
     "bulk": (
         "1 KiB records, batches of 256 KiB",
-        ("mb_per_s", "p99_ms", *WORST, "cpu_s_per_gb", "rss_mb"),
+        ("mb_per_s", "limit_percent", "p99_ms", *WORST, "cpu_s_per_gb", "rss_mb"),
     ),
     "tls": ("1 KiB records with TLS", ("mb_per_s", *WORST, "cpu_s_per_gb")),
     **{
@@ -58,9 +65,12 @@ LOADS: dict[str, tuple[str, tuple[str, ...]]] = {
     },
     "consume": (
         "Consuming from the page cache",
-        ("mb_per_s", *WORST, "cpu_s_per_gb", "client_cpu_s_per_gb"),
+        ("mb_per_s", "limit_percent", *WORST, "cpu_s_per_gb"),
     ),
-    "steady": (f"{STEADY_RATE:,}/s over 6 partitions", ("p99_ms", "p50_ms", *WORST, "cpu_percent")),
+    "steady": (
+        f"{STEADY_RATE:,}/s over 6 partitions",
+        ("p99_ms", "p50_ms", *WORST, "slowest_sync_ms", "cpu_percent"),
+    ),
     "tail": (
         f"{TAIL_RATE:,}/s of 1 KiB, three tailing groups",
         ("visible_p99_ms", "visible_p50_ms", "visible_p999_ms", "gap_ms", "cpu_percent"),
@@ -100,6 +110,9 @@ METRICS = {
     "cpu_ms_per_transaction": ("brokers' CPU", "ms per transaction"),
     "create_ms": ("creating the topic", "ms"),
     "gap_ms": ("longest pause", "ms"),
+    "limit_mb_per_s": ("the machine's limit", "MB/s"),
+    "limit_percent": ("share of the machine's limit", "%"),
+    "slowest_sync_ms": ("slowest sync of another program", "ms"),
     "seconds": ("length", "s"),
     "deleted_percent": ("deleted by retention", "% of the records"),
     "round_trip_ms": ("measured round trip", "ms"),
@@ -113,7 +126,7 @@ METRICS = {
     "rss_mb": ("RSS", "MB"),
     "disk_read_mb": ("read from disk", "MB"),
 }
-RATES = ("records_per_s", "mb_per_s", "transactions_per_s")
+RATES = ("records_per_s", "mb_per_s", "transactions_per_s", "limit_percent")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -121,35 +134,31 @@ class Target:
     """A lower bound for rates, and otherwise an upper bound."""
 
     bound: float
-    is_ratio: bool = True
-    # Whether a load at the disk's limit meets the target too.
-    or_disk: bool = False
+    # The system whose figure the bound is a multiple of. Without one, the bound is absolute.
+    of: str | None = "kafka"
 
 
-# Of the native client, by load, metric and system.
+# By load, metric and system. They apply to the native client.
 TARGETS = {
-    ("small", "records_per_s", "replicated"): Target(4, or_disk=True),
-    ("small", "records_per_s", "fsync"): Target(1.5),
-    ("bulk", "mb_per_s", "replicated"): Target(2, or_disk=True),
-    ("steady", "p99_ms", "fsync"): Target(1),
-    ("hot-paced", "p50_ms", "fsync"): Target(10, is_ratio=False),
+    ("small", "records_per_s", "replicated"): Target(4),
+    ("small", "records_per_s", "fsync"): Target(4, of="kafka-fsync"),
+    ("hot-paced", "p50_ms", "fsync"): Target(10, of=None),
+    **{("catch-up", "p99_ms", system): Target(1, of=peer) for system, peer in PEERS.items()},
     **{
         (load, metric, system): target
         for loads, metric, target in (
-            (HEADLINE, "gap_ms", Target(250, is_ratio=False)),
-            (["consume"], "mb_per_s", Target(1.2)),
-            (["consume"], "cpu_s_per_gb", Target(1 / 2)),
+            ([load for load in HEADLINE if load != "java"], "gap_ms", Target(250, of=None)),
+            (["bulk", "consume"], "limit_percent", Target(90, of=None)),
             (["steady"], "cpu_percent", Target(1 / 2)),
+            (["steady"], "p99_ms", Target(1)),
+            (["idle"], "cpu_percent", Target(1)),
+            (["catch-up"], "mb_per_s", Target(1)),
             (list(LINKS), "mb_per_s", Target(2)),
+            (list(TRANSACTIONS), "transactions_per_s", Target(2)),
+            (list(TRANSACTIONS), "visible_p99_ms", Target(1 / 2)),
         )
         for load in loads
-        for system in SYSTEMS[1:]
-    },
-    **{
-        (load, metric, system): Target(bound)
-        for load in TRANSACTIONS
-        for metric, bound in (("transactions_per_s", 2), ("visible_p99_ms", 1 / 2))
-        for system in SYSTEMS[1:]
+        for system in PEERS
     },
 }
 
@@ -187,11 +196,14 @@ class Figure:
     metric: str
     system: str
     turns: list[float]
+    # To the system's peer.
     ratio: float | None = None
     target: Target | None = None
     # `None` without a target, and if the target does not apply for the reason in `note`.
     ok: bool | None = None
     note: str = ""
+    # Whether Kafka, be it this system or its peer, was still compiling during the load.
+    is_cold: bool = False
 
     @property
     def median(self) -> float:
@@ -199,7 +211,7 @@ class Figure:
 
     def to_json(self) -> dict[str, object]:
         """The format that `cargo xtask bench` collects."""
-        bound = "target_ratio" if self.target and self.target.is_ratio else "target"
+        bound = "target_ratio" if self.target and self.target.of else "target"
         members = {
             "case": f"{self.load}, {self.driver}, {self.system}",
             "metric": self.metric,
@@ -210,6 +222,8 @@ class Figure:
             "turns": len(self.turns),
             "ratio": self.ratio and round(self.ratio, 4),
             bound: self.target and round(self.target.bound, 4),
+            "target_of": self.target and self.target.of,
+            "kafka_is_cold": self.is_cold or None,
             "ok": self.ok,
             "note": self.note or None,
         }
@@ -234,33 +248,32 @@ def summarise(results: Results) -> Figures:
             for metric, value in each["metrics"].items():
                 key = (each["driver"], each["load"], metric, each["system"])
                 figures.setdefault(key, Figure(*key, [])).turns.append(value)
-    disk = results["setup"].get("disk", {}).get("sustained_mb_per_s") or math.inf
-    return {key: judge(figure, figures, disk) for key, figure in figures.items()}
+    return {key: judge(figure, figures) for key, figure in figures.items()}
 
 
-def judge(figure: Figure, figures: Figures, disk_mb_per_s: float) -> Figure:
+def judge(figure: Figure, figures: Figures) -> Figure:
     def median(metric: str, system: str) -> float:
         found = figures.get((figure.driver, figure.load, metric, system))
         return found.median if found else 0
 
-    kafka = median(figure.metric, "kafka")
-    ratio = figure.median / kafka if kafka and figure.system != "kafka" else None
+    def ratio_to(system: str) -> float | None:
+        return figure.median / theirs if (theirs := median(figure.metric, system)) else None
+
+    peer = PEERS.get(figure.system)
+    is_cold = median("jit_percent", peer or figure.system) > STABLE_JIT_PERCENT
+    figure = dataclasses.replace(figure, ratio=ratio_to(peer) if peer else None, is_cold=is_cold)
     target = TARGETS.get((figure.load, figure.metric, figure.system))
-    value = ratio if target and target.is_ratio else figure.median
+    value = ratio_to(target.of) if target and target.of else figure.median
     if target is None or value is None or figure.driver != "native":
-        return dataclasses.replace(figure, ratio=ratio)
+        return figure
     ok: bool | None = value >= target.bound if figure.metric in RATES else value <= target.bound
-    note = ""
+    note = "" if target.of in (None, peer) else f"at {show(value)}×"
     if offered := OFFERED.get(figure.load):
         if median("records_per_s", figure.system) < SUSTAINED * offered:
             ok, note = False, "the rate was not sustained"
-        elif target.is_ratio and median("records_per_s", "kafka") < SUSTAINED * offered:
+        elif target.of and median("records_per_s", target.of) < SUSTAINED * offered:
             ok, note = None, "Kafka did not sustain the rate"
-    if not ok and target.or_disk:
-        # All three replicas are on the one disk.
-        share = 3 * median("mb_per_s", figure.system) / disk_mb_per_s
-        ok, note = share >= DISK_LIMIT, f"at {100 * share:.0f} % of that limit"
-    return dataclasses.replace(figure, ratio=ratio, target=target, ok=ok, note=note)
+    return dataclasses.replace(figure, target=target, ok=ok, note=note)
 
 
 def lines(results: Results) -> Iterator[dict[str, object]]:

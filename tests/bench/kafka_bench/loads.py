@@ -16,7 +16,7 @@ from runner.secured import certificates
 
 from . import machine
 from .brokers import TOPIC_PREFIX, Brokers, Usage
-from .drivers import Native, Tools, Transfer, from_native
+from .drivers import CLIENT_SECONDS, Native, Tools, Transfer, from_native
 from .figures import HOT_RATE, LINKS, SPREAD_RATE, STEADY_RATE, TAIL_RATE, TRANSACTIONS, Metrics
 from .links import Links
 
@@ -28,6 +28,10 @@ FEW, MANY, HOT = 6, 300, 1000
 DEPTH = 5
 # Kafka serves one request of a connection at a time, so only many producers fill a slow link.
 LINK_PRODUCERS, LINK_DEPTH = 16, 2
+# A second fetcher helps Kafka to fill a slow link. On loopback it would only double the fetches.
+LINK_FETCHERS = 2
+# The longest time for measuring a limit of the machine, right before the load that it limits.
+LIMIT_SECONDS = 4
 # What `consume` and `catch-up` read: far more than the CPU's caches hold.
 STORED_BYTES = 500_000_000
 # A load of this length has seen a retention check of either system.
@@ -35,8 +39,8 @@ RETENTION_SECONDS = 30
 IDLE_SECONDS = 5
 # The time for expired timers to fire, and for an election.
 RESUME_SECONDS, RESUME_ATTEMPTS = 1.5, 10
-# What Kafka's tool writes per second of `--short-seconds`.
-TOOL_SMALL_RECORDS, TOOL_BULK_RECORDS = 200_000, 60_000
+# What Kafka's tool writes per second that its load should last.
+TOOL_SMALL_RECORDS, TOOL_BULK_RECORDS = 100_000, 60_000
 SETTLE_SECONDS = 1
 REMOVAL_SECONDS = 90
 WRITING_BEFORE_KILL_SECONDS = 0.5
@@ -221,10 +225,15 @@ def steady(stage: Stage) -> None:
         time.sleep(min(stage.seconds, IDLE_SECONDS))
         return stage.cost(before)
 
+    def paced() -> Metrics:
+        os.sync()
+        with machine.watched_syncs(stage.brokers.folder) as syncs:
+            metrics = stage.produce(topic, batch_records=SMALL_BATCH, rate=STEADY_RATE)
+        return metrics | {"slowest_sync_ms": max(syncs)}
+
     with stage.topic(FEW) as topic:
         stage.measure("idle", idle)
-        batch = SMALL_BATCH
-        stage.measure("steady", lambda: stage.produce(topic, batch_records=batch, rate=STEADY_RATE))
+        stage.measure("steady", paced)
 
 
 def small(stage: Stage) -> None:
@@ -232,15 +241,29 @@ def small(stage: Stage) -> None:
     stage.record("small", stage.sustain("produce", SMALL_RETENTION, FEW, SMALL_BYTES, **keys))
 
 
-def bulk(stage: Stage, load: str = "bulk") -> None:
+def write_bulk(stage: Stage) -> Metrics:
     keys = {"batch_records": BULK_BATCH, "depth": DEPTH}
-    stage.record(load, stage.sustain("produce", BULK_RETENTION, FEW, BULK_BYTES, **keys))
+    return stage.sustain("produce", BULK_RETENTION, FEW, BULK_BYTES, **keys)
+
+
+def against_limit(metrics: Metrics, mb_per_s: float) -> Metrics:
+    if not mb_per_s:
+        raise Failure("the load is too short to measure the machine's limit")
+    percent = 100 * metrics["mb_per_s"] / mb_per_s
+    return metrics | {"limit_mb_per_s": mb_per_s, "limit_percent": percent}
+
+
+def bulk(stage: Stage) -> None:
+    os.sync()
+    disk = machine.sustained_mb_per_s(stage.brokers.folder, min(stage.seconds, LIMIT_SECONDS))
+    # All replicas are on the one disk.
+    stage.record("bulk", against_limit(write_bulk(stage), disk / len(NODES)))
 
 
 def tls(stage: Stage) -> None:
     bootstrap = ",".join(stage.brokers.tls_addresses.values())
     native = Native(stage.native.program, bootstrap, ca_file=certificates() / "ca.pem")
-    bulk(dataclasses.replace(stage, native=native), "tls")
+    stage.record("tls", write_bulk(dataclasses.replace(stage, native=native)))
 
 
 def tail(stage: Stage) -> None:
@@ -262,21 +285,44 @@ def slow_links(stage: Stage) -> None:
             "link_cpu_percent": 100 * (links.cpu_seconds() - cpu) / (time.monotonic() - started),
         }
 
-    with links.delayed(stage.brokers.inter_broker_ports):
+    stage.brokers.set_fetchers(LINK_FETCHERS)
+    try:
+        with links.delayed(stage.brokers.inter_broker_ports):
+            stage.wait_until_whole()
+            for load, partitions in LINKS.items():
+                stage.measure(load, functools.partial(replicate, partitions))
+    finally:
         stage.wait_until_whole()
-        for load, partitions in LINKS.items():
-            stage.measure(load, functools.partial(replicate, partitions))
-    stage.wait_until_whole()
+        stage.brokers.set_fetchers(1)
 
 
 def stored(stage: Stage) -> None:
     with stage.topic(FEW, BULK_BYTES) as topic:
         records = STORED_BYTES // BULK_BYTES
-        stage.produce(topic, BULK_BYTES, batch_records=BULK_BATCH, depth=DEPTH, max_records=records)
+        untimed = dataclasses.replace(stage, seconds=CLIENT_SECONDS)
+        untimed.produce(
+            topic, BULK_BYTES, batch_records=BULK_BATCH, depth=DEPTH, max_records=records
+        )
         # Brings into the page cache what the writes have not left there.
         stage.native.run("consume", topic)
-        stage.measure("consume", lambda: stage.drive("consume", topic, BULK_BYTES))
+        stage.measure("consume", lambda: consume_cached(stage, topic))
         stage.measure("catch-up", lambda: catch_up(stage, topic))
+
+
+def consume_cached(stage: Stage, topic: str) -> Metrics:
+    os.sync()
+    bare = stage.native.run(
+        "sendfile",
+        topic,
+        dir=stage.brokers.folder,
+        partitions=FEW,
+        max_records=STORED_BYTES // BULK_BYTES,
+        value_bytes=BULK_BYTES,
+        batch_records=BULK_BATCH,
+        seconds=min(stage.seconds, LIMIT_SECONDS),
+    )
+    limit = bare["records"] * BULK_BYTES / bare["seconds"] / 1e6
+    return against_limit(stage.drive("consume", topic, BULK_BYTES), limit)
 
 
 def catch_up(stage: Stage, topic: str) -> Metrics:
@@ -367,8 +413,9 @@ def failover(stage: Stage) -> None:
 
 
 def small_with_tools(stage: Stage) -> None:
+    stage = dataclasses.replace(stage, short_seconds=stage.seconds)
     with stage.topic(FEW) as topic:
-        stage.record("small", stage.produce_with_tool(topic, TOOL_SMALL_RECORDS, SMALL_BYTES, -1))
+        stage.record("java", stage.produce_with_tool(topic, TOOL_SMALL_RECORDS, SMALL_BYTES, -1))
 
 
 def bulk_with_tools(stage: Stage) -> None:
@@ -419,7 +466,7 @@ SCENES = [
     Scene("native", ("tls",), tls),
     Scene("native", ("consume", "catch-up"), stored),
     Scene("native", tuple(LINKS), slow_links),
-    Scene("tools", ("small",), small_with_tools),
+    Scene("tools", ("java",), small_with_tools),
     Scene("tools", ("bulk", "consume"), bulk_with_tools),
     Scene("native", ("first", "spread"), many),
     Scene("tools", ("first", "spread"), many_with_tools),

@@ -8,6 +8,7 @@ import platform
 import re
 import resource
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ DISK_PROBE_SECONDS = 0.75
 DISK_WRITERS, DISK_BLOCK_BYTES, DISK_FILE_BYTES = 6, 4 << 20, 1 << 30
 # This share of the sustained probe does not count, because a disk may allow a burst.
 DISK_BURST_SHARE = 0.25
+WATCH_PAUSE_SECONDS = 0.02
 
 
 def field(text: str, name: str) -> str:
@@ -109,6 +111,28 @@ def sustained_mb_per_s(folder: Path, seconds: float) -> float:
 
     with block, ThreadPoolExecutor(DISK_WRITERS) as pool:
         return sum(pool.map(write, range(DISK_WRITERS))) / (end - start) / 1e6
+
+
+@contextlib.contextmanager
+def watched_syncs(folder: Path) -> Iterator[list[float]]:
+    """Meanwhile overwrites and syncs one block at intervals, and lists the milliseconds of each."""
+    times, has_ended, block = list[float](), threading.Event(), os.urandom(4096)
+
+    def watch() -> None:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            while not times or not has_ended.wait(WATCH_PAUSE_SECONDS):
+                started = time.monotonic()
+                os.pwrite(file.fileno(), block, 0)
+                os.fdatasync(file)
+                times.append(1e3 * (time.monotonic() - started))
+
+    with ThreadPoolExecutor(1) as pool:
+        watcher = pool.submit(watch)
+        try:
+            yield times
+        finally:
+            has_ended.set()
+        watcher.result()
 
 
 def disk(folder: Path, seconds: float) -> dict[str, float]:

@@ -14,7 +14,9 @@ from .figures import (
     HEADLINE,
     LOADS,
     METRICS,
+    PEERS,
     RATES,
+    STABLE_JIT_PERCENT,
     SYSTEMS,
     TRANSACTIONS,
     Figure,
@@ -27,9 +29,19 @@ from .figures import (
 
 PAGE = "benchmarks.md"
 CLIENTS = {"native": "native", "tools": "Kafka's tools"}
-NAMES = {"kafka": "Apache Kafka", "replicated": "Rivven, replicated", "fsync": "Rivven, fsync"}
+NAMES = {
+    "kafka": "Kafka",
+    "kafka-fsync": "Kafka, syncing",
+    "replicated": "Rivven, replicated",
+    "fsync": "Rivven, fsync",
+}
 # These differ in colour blindness too.
-COLOURS = {"kafka": "#8c8c8c", "replicated": "#0072b2", "fsync": "#e69f00"}
+COLOURS = {
+    "kafka": "#b0b0b0",
+    "kafka-fsync": "#595959",
+    "replicated": "#0072b2",
+    "fsync": "#e69f00",
+}
 # Each plot's file, title and metrics.
 PLOTS = [
     ("throughput", "Throughput (more is better)", RATES),
@@ -86,6 +98,8 @@ def rows(results: Results) -> list[Row]:
 
 def label(results: Results, driver: str, load: str) -> str:
     """Says how long a load lasts, if the options decide that."""
+    if load == "java":
+        return LOADS[load][0]
     if driver == "native" and load in HEADLINE:
         return f"{LOADS[load][0]}, {results['setup']['seconds']:g} s"
     if load in (*HEADLINE, "spread", "hot", "hot-batched"):
@@ -97,24 +111,27 @@ def cell(figure: Figure) -> str:
     text = show(figure.median)
     if len(figure.turns) > 1:
         text += f" ({show(min(figure.turns))} to {show(max(figure.turns))})"
-    return text if figure.ratio is None else f"{text}, **{show(figure.ratio)}×**"
+    if figure.ratio is not None:
+        text += f", **{show(figure.ratio)}×**"
+    return text + " †" * figure.is_cold
 
 
 def verdict(figure: Figure) -> str:
     if figure.target is None:
         return ""
     sense = "at least" if figure.metric in RATES else "at most"
-    unit = "×" if figure.target.is_ratio else f" {METRICS[figure.metric][1]}"
-    or_disk = " or the disk's limit" * figure.target.or_disk
-    words = [f"`{figure.system}` {sense} {show(figure.target.bound)}{unit}{or_disk}"]
+    unit = "×" if figure.target.of else f" {METRICS[figure.metric][1]}"
+    if figure.target.of not in (None, PEERS[figure.system]):
+        unit += " of Kafka without syncs"
+    words = [f"`{figure.system}` {sense} {show(figure.target.bound)}{unit}"]
     words += ["missed"] * (figure.ok is False) + [figure.note] * bool(figure.note)
     return ", ".join(words)
 
 
 def table(results: Results, figures: Figures) -> list[str]:
     lines = [
-        "| Load | Client | Measure | Kafka | `replicated` | `fsync` | Target |",
-        "|:--|:--|:--|--:|--:|--:|:--|",
+        "| Load | Client | Measure | Kafka | Kafka, syncing | `replicated` | `fsync` | Target |",
+        "|:--|:--|:--|--:|--:|--:|--:|:--|",
     ]
     spoilt, previous = failed(results), None
     for driver, load, metric in rows(results):
@@ -145,7 +162,7 @@ def plot(title: str, groups: list[list[Figure]]) -> str:
     """Bars at the medians, with a line over the range. Each group has its own scale from zero."""
     parts = [text(12, 24, title, 'font-size="16" font-weight="bold"')]
     for index, system in enumerate(SYSTEMS):
-        x = BARS_LEFT + 150 * index
+        x = BARS_LEFT + 130 * index
         parts += [box(x, 36, 12, 12, COLOURS[system]), text(x + 17, 46, NAMES[system])]
     y = TOP
     for group in groups:
@@ -156,6 +173,7 @@ def plot(title: str, groups: list[list[Figure]]) -> str:
         for figure in group:
             low, high = (BARS_LEFT + scale * pick(figure.turns) for pick in (min, max))
             ratio = "" if figure.ratio is None else f" ({show(figure.ratio)}×)"
+            ratio += " †" * figure.is_cold
             parts += [
                 box(BARS_LEFT, y, max(1, scale * figure.median), BAR - 2, COLOURS[figure.system]),
                 box(low, y + BAR // 2 - 1, high - low, 1, "#000"),
@@ -189,13 +207,6 @@ def describe(results: Results) -> list[str]:
     command = re.sub(r" --dir[ =].*?(?= --|$)", "", command)
     stable = "became" if warm_up["is_stable"] else "did not become"
     has_transactions = any(load in TRANSACTIONS for _, load, _ in rows(results))
-    cpu = "CPU time in a load" if has_transactions else "CPU per GB below"
-    jit = [
-        figure.median
-        for figure in summarise(results).values()
-        if figure.metric == "jit_percent"
-        and (has_transactions or "cpu_s_per_gb" in LOADS[figure.load][1])
-    ]
     turns = setup["transaction_turns" if has_transactions else "turns"]
     return [
         f"Measured with `{command}`, against Kafka {versions['kafka']} on",
@@ -204,13 +215,13 @@ def describe(results: Results) -> list[str]:
         f"Its disk does {show(disk['synced_4_kib_appends_per_s'])} synced 4 KiB appends per "
         f"second, and {show(disk['sustained_mb_per_s'])} MB/s for {disk['seconds']:g} s "
         f"with {machine.DISK_WRITERS} writers.",
-        f"Kafka {stable} stable in a warm-up of {warm_up['seconds']} s."
-        + (f" Up to {max(jit):.0f} % of its {cpu} is the JIT compiler's." if jit else ""),
+        f"Kafka {stable} stable in a warm-up of {warm_up['seconds']} s.",
+        f"A † marks a load in which its JIT compiler took over {STABLE_JIT_PERCENT} % of its CPU.",
         *([] if has_transactions else conditions(results)),
-        "A cell has the figure of a single turn, and in bold the ratio to Kafka."
+        "A cell has the figure of a single turn."
         if turns == 1
-        else f"A cell has the median of {turns} turns, their range, and in bold the ratio to "
-        "Kafka.",
+        else f"A cell has the median of {turns} turns and their range.",
+        "The bold ratios compare `replicated` with Kafka, and `fsync` with the syncing Kafka.",
     ]
 
 

@@ -18,16 +18,16 @@ from runner.toolchain import ROOT, TARGET, class_path, output
 from . import loads, machine
 from .brokers import SERVER_FLAGS, Brokers, KafkaBrokers, RivvenBrokersWithTls
 from .drivers import Native, Tools
-from .figures import LINKS, TRANSACTIONS, Metrics, Results, is_warm, show
+from .figures import LINKS, PEERS, SYSTEMS, TRANSACTIONS, Metrics, Results, is_warm, show
 from .links import Links
 from .loads import FAILOVER, RESUME_SECONDS, SCENES, TRANSACT, Scene, Stage
 
 # The length of each load of the warm-up.
-WARM_LOAD_SECONDS = 1.5
+WARM_LOAD_SECONDS = 3
 # The loads of a round of the warm-up. The round's last load shows whether Kafka is stable.
 WARM_TRANSACTIONS, WARM_PLAIN = ["txn-256x1", "txn-16x16"], ["steady", "small"]
 # One of these begins each round.
-WARM_IN_TURN = (loads.tail, loads.tls, loads.stored)
+WARM_IN_TURN = (loads.tail, loads.tls, loads.stored, loads.small_with_tools)
 MAX_DISK_SECONDS = 12
 
 
@@ -35,6 +35,7 @@ class Run:
     def __init__(self, options: argparse.Namespace, stack: ExitStack) -> None:
         self._options = options
         self._stack = stack
+        self._has_kafka = any(system not in PEERS for system in options.systems)
         self._folder: Path = options.dir
         self._started = time.monotonic()
         self._tools = Tools(stack.enter_context(Processes()), self._folder / "tools.log")
@@ -60,12 +61,12 @@ class Run:
         options = self._options
         if all(scene.run is not loads.slow_links for scene in self._scenes):
             return None
-        if "kafka" in options.systems or any(scene.driver == "tools" for scene in self._scenes):
+        if self._has_kafka or any(scene.driver == "tools" for scene in self._scenes):
             # Maven needs the network, which the namespace lacks.
             class_path()
         try:
             links = Links(self._stack)
-            if "kafka" in options.systems:
+            if self._has_kafka:
                 self.results["setup"]["links"] = capacity = {
                     "one_connection_mb_per_s": round(links.mb_per_s(1)),
                     "six_connections_mb_per_s": round(links.mb_per_s(6)),
@@ -94,7 +95,7 @@ class Run:
             versions["rivven"] = output([options.node, "--version"]).splitlines()[0]
         if (ROOT / ".git").exists():
             versions["commit"] = output(["git", "describe", "--always", "--dirty"]).strip()
-        if "kafka" in options.systems:
+        if self._has_kafka:
             disk = machine.disk(self._folder, min(options.seconds, MAX_DISK_SECONDS))
             self._say(f"disk: {disk}")
             setup |= {"disk": disk, "kafka_jvm_flags": SERVER_FLAGS}
@@ -126,7 +127,7 @@ class Run:
 
     def _enter(self, system: str) -> Stage:
         """Suspends the other cluster, and waits until that of `system` is whole."""
-        is_kafka = system == "kafka"
+        is_kafka = system not in PEERS
         was_suspended = self._clusters.get(is_kafka) not in (None, self._active)
         if self._active and self._active is not self._clusters.get(is_kafka):
             self._active.suspend()
@@ -140,7 +141,7 @@ class Run:
             brokers,
             Native(self._options.client, brokers.bootstrap),
             self._tools,
-            {} if is_kafka else {"durability": system},
+            SYSTEMS[system],
             self._options.seconds,
             set(self._options.loads),
             lambda load, metrics: None,
@@ -153,7 +154,7 @@ class Run:
 
     def _warm_up(self) -> None:
         """Warms the tools' JVM and Kafka. Our nodes have nothing to warm."""
-        system = "kafka" if "kafka" in self._options.systems else self._options.systems[0]
+        system = "kafka" if self._has_kafka else self._options.systems[0]
         scenes = [
             scene
             for scene in self._scenes
@@ -177,6 +178,8 @@ class Run:
                 other.run(dataclasses.replace(stage, wanted={other.loads[0]}))
             loads.transactions(stage)
             if "small" in stage.wanted:
+                if "kafka-fsync" in self._options.systems:
+                    loads.steady(dataclasses.replace(stage, topic_configs=SYSTEMS["kafka-fsync"]))
                 loads.steady(stage)
                 loads.small(stage)
 
@@ -243,7 +246,7 @@ class Run:
         try:
             stage = self._enter(system)
         except Exception as failure:
-            if (system == "kafka") not in self._clusters:
+            if (system not in PEERS) not in self._clusters:
                 raise
             for scene in scenes:
                 lost = [load for load in scene.loads if load in self._options.loads]

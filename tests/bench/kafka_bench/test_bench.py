@@ -31,7 +31,7 @@ rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec
 """
 
 
-def results(load, disk=1000, **turns):
+def results(load, **turns):
     """Each keyword is a system, with its metrics in each turn."""
     return {
         "setup": {
@@ -41,7 +41,7 @@ def results(load, disk=1000, **turns):
             "seconds": 30,
             "hardware": {"cpu": "Z80", "cores": 2, "memory_gib": 8},
             "versions": {"kafka": "4", "java": "17"},
-            "disk": {"sustained_mb_per_s": disk, "seconds": 12, "synced_4_kib_appends_per_s": 5000},
+            "disk": {"sustained_mb_per_s": 900, "seconds": 12, "synced_4_kib_appends_per_s": 5000},
         },
         "warm_up": {"is_stable": False, "seconds": 120},
         "is_complete": True,
@@ -87,17 +87,30 @@ class Statistics(unittest.TestCase):
 
     def test_without_kafka_only_absolute_targets_are_judged(self):
         self.assertIsNone(figure(results("small", fsync=rates(1)), "records_per_s", "fsync").ok)
-        for load in figures.HEADLINE:
+        for load in set(figures.HEADLINE) - {"java"}:
             for pause, ok in ((250, True), (251, False)):
                 run = results(load, fsync=[{"gap_ms": pause, "records_per_s": 20_000}])
                 self.assertIs(figure(run, "gap_ms", "fsync").ok, ok)
 
-    def test_only_a_saturated_disk_excuses_a_ratio(self) -> None:
-        for disk, ok in ((490, True), (510, False), (0, False)):
-            run = results("bulk", disk, kafka=rates(100), replicated=rates(150))
-            self.assertIs(figure(run, "mb_per_s", "replicated").ok, ok)
-        run = results("small", 1, kafka=rates(100), fsync=rates(140))
-        self.assertIs(figure(run, "records_per_s", "fsync").ok, False)
+    def test_bulk_loads_are_judged_by_the_machines_limit(self):
+        for load in ("bulk", "consume"):
+            for limit, ok in ((100, True), (101, False)):
+                run = results(load, fsync=[loads.against_limit({"mb_per_s": 90}, limit)])
+                self.assertIs(figure(run, "limit_percent", "fsync").ok, ok)
+
+    def test_fsync_is_compared_with_the_syncing_kafka_unless_a_target_names_the_other(self):
+        def turn(cpu):
+            return [{"records_per_s": figures.STEADY_RATE, "cpu_percent": cpu}]
+
+        run = results("steady", kafka=turn(40), fsync=turn(30), **{"kafka-fsync": turn(60)})
+        ours = figure(run, "cpu_percent", "fsync")
+        self.assertEqual((ours.ratio, ours.ok, ours.note), (0.5, False, "at 0.75×"))
+
+    def test_a_ratio_to_a_compiling_kafka_is_marked(self):
+        for percent, cell in ((10, "4, **2×**"), (11, "4, **2×** †")):
+            kafka = [{"records_per_s": 2, "jit_percent": percent}]
+            run = results("small", kafka=kafka, replicated=rates(4))
+            self.assertEqual(publish.cell(figure(run, "records_per_s", "replicated")), cell)
 
     def test_every_target_has_a_row(self) -> None:
         for load, metric, _ in figures.TARGETS:
@@ -115,7 +128,9 @@ class Statistics(unittest.TestCase):
         run["errors"] = [{"driver": "native", "loads": ["small"], "system": "fsync", "error": "x"}]
         lines = [line for line in figures.lines(run) if "fsync" in line["case"]]
         self.assertEqual([(line["metric"], line["ok"]) for line in lines], [("passed", False)])
-        self.assertIn("| 1 (1 to 1) |  | failed |", publish.table(run, figures.summarise(run))[2])
+        self.assertIn(
+            "| 1 (1 to 1) |  |  | failed |", publish.table(run, figures.summarise(run))[2]
+        )
 
     def test_figures_have_three_significant_digits(self):
         shown = [figures.show(value) for value in (1234567, 99.96, 12.345, 1 / 3, 0)]
@@ -146,8 +161,8 @@ class Page(unittest.TestCase):
             self.assertRaises(Failure, publish.publish, run | {"is_complete": False}, page.parent)
         self.assertTrue(text.startswith("before\n") and text.endswith("\nafter\n"))
         self.assertNotIn("stale", text)
-        target = "`replicated` at least 4× or the disk's limit, missed, at 12 % of that limit"
-        self.assertIn(f"| 20 (10 to 40) | 40, **2×** |  | {target} |", text)
+        target = "`replicated` at least 4×, missed"
+        self.assertIn(f"| 20 (10 to 40) |  | 40, **2×** |  | {target} |", text)
         widths = [float(bar.get("width")) / publish.BARS_WIDTH for bar in bars]
         self.assertEqual(widths, [0.5, 1])
 
@@ -158,13 +173,15 @@ class Page(unittest.TestCase):
         with tempfile.TemporaryDirectory() as folder:
             page = Path(folder, publish.PAGE)
             page.write_text(f"{plain}{part.begin}\n{part.end}\n")
-            written = publish.publish(results("txn-16x1", kafka=kafka, fsync=ours), page.parent)
+            written = publish.publish(
+                results("txn-16x1", kafka=kafka, replicated=ours), page.parent
+            )
             text = page.read_text()
         names = ["transactions-throughput.svg", "transactions-latency.svg", publish.PAGE]
         self.assertEqual([path.name for path in written], names)
         self.assertTrue(text.startswith(plain))
-        self.assertIn("| 100 |  | 200, **2×** | `fsync` at least 2× |", text)
-        self.assertIn("| 10 |  | 6, **0.6×** | `fsync` at most 0.5×, missed |", text)
+        self.assertIn("| 100 |  | 200, **2×** |  | `replicated` at least 2× |", text)
+        self.assertIn("| 10 |  | 6, **0.6×** |  | `replicated` at most 0.5×, missed |", text)
 
     def test_one_run_publishes_both_tables_each_with_its_turns(self) -> None:
         run = results("bulk", kafka=[{"mb_per_s": 9, "deleted_percent": 0}])
@@ -192,6 +209,8 @@ class Harness(unittest.TestCase):
             contextlib.ExitStack() as stack,
             contextlib.redirect_stderr(io.StringIO()),
             mock.patch("kafka_bench.run.Links", side_effect=Failure("no rights")),
+            mock.patch("os.sync"),
+            mock.patch("kafka_bench.machine.sustained_mb_per_s", return_value=3),
             mock.patch.object(Run, "_setup", return_value={}),
             mock.patch.object(Run, "_enter", return_value=stage),
             mock.patch.object(loads.Stage, "sustain", side_effect=[OSError("full"), *rates(1)]),
