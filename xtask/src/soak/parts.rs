@@ -163,7 +163,7 @@ pub(super) const PARTS: [Part; 26] = [
         name: "dist",
         about: "builds the archive, the Debian package and the image, and tests each as installed",
         lane: Lane::Packaging,
-        minutes: 55,
+        minutes: 35,
         run: |_| dist::run(&Args::of("--check")),
     },
     Part {

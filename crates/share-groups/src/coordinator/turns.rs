@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn a_saturating_queue_takes_a_fifth_of_a_busy_log() {
-        assert!((200..=210).contains(&commands(1_000, 2)));
+        // The first second also has the burst.
+        assert_eq!(commands(2_000, 2) - commands(1_000, 2), 200);
     }
 
     #[test]

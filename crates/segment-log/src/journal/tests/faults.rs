@@ -359,10 +359,11 @@ fn flushes_go_on_while_the_settled_frame_is_recorded() {
         drop(slow_disk);
         job.join().unwrap().unwrap();
     });
+    let acknowledged = everything(&log);
     let after = store(&vfs.lose_power(&mut Rng::new(1)));
     assert_eq!(
         everything(&after.open_log(partition()).unwrap().0),
-        everything(&log)
+        acknowledged
     );
 }
 
