@@ -221,7 +221,7 @@ const BENCHES: [Bench; 19] = [
     },
     Bench {
         name: "pgo",
-        about: "the CPU time per record of the node of dist, against one that is built without a profile",
+        about: "the CPU time per record of the node of dist, with and without a profile",
         subject: "rivven-bench",
         target: Target::Module(kafka::PGO),
         peer: Peer::None,

@@ -1,4 +1,4 @@
-//! Builds the node that the artefacts contain, with profile-guided optimisation (PGO).
+//! Builds the node that the artefacts contain, with or without profile-guided optimisation (PGO).
 
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
@@ -27,11 +27,12 @@ impl Pgo {
     /// Reads the value of `--pgo`.
     pub(super) fn of(value: Option<PathBuf>) -> Result<Self, Failure> {
         match value {
-            None => Ok(Self::Train),
+            None => Ok(Self::Off),
+            Some(word) if word == Path::new("train") => Ok(Self::Train),
             Some(word) if word == Path::new("off") => Ok(Self::Off),
             Some(file) if file.is_file() => Ok(Self::File(file)),
             Some(other) => Err(Failure::new(format!(
-                "--pgo takes `off` or a profile, and {} is no file",
+                "--pgo takes `train`, `off` or a profile, and {} is no file",
                 other.display()
             ))),
         }
@@ -162,6 +163,7 @@ mod tests {
     #[test]
     fn a_missing_profile_is_refused() {
         assert!(matches!(Pgo::of(Some("off".into())), Ok(Pgo::Off)));
+        assert!(matches!(Pgo::of(Some("train".into())), Ok(Pgo::Train)));
         assert!(Pgo::of(Some("of".into())).is_err());
     }
 }
