@@ -629,7 +629,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.node }} keeps a copy of records that an unclean election has removed"
+          summary: "Node {{ $labels.node }} keeps a copy of records that an unclean election or a mirror link has removed"
           description: >-
             Read them with `rivven-node log dump` within 7 days, and then delete the copy.
           explain: rivven-node explain records_truncated

@@ -40,7 +40,7 @@ enum Action {
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Check every file, Raft entry and record; exit status 3 if a backup is damaged or missing
+    /// Check every file, Raft entry and record; exit status 3 if a backup is damaged or a set lacks a node
     Verify {
         /// One backup, or the backups of all nodes of a cluster
         #[arg(required = true, value_name = "BACKUP")]

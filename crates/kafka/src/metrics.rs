@@ -13,7 +13,7 @@ const RELOAD: Label = Label::of("outcome", "ok failed");
 
 declare_metrics! {
     LINGERS: Counter = "rivven_kafka_produce_lingers_total", [],
-        "Times that a connection's small Produce requests waited for others to start with";
+        "Times that a connection's small Produce requests waited to share their replication with others";
     ZERO_COPY_BYTES: Counter = "rivven_kafka_zero_copy_bytes_total", [],
         "Bytes of records that went to consumers straight from the page cache";
     CONNECTIONS: Gauge = "rivven_kafka_connections", [],

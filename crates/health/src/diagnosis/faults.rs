@@ -92,7 +92,7 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
         }
         Cause::MoveStuck => {
             "Raise the replication throttle or free disk space, or cancel the move with \
-             `rivven-node reassign --cancel`."
+             `rivven-node reassign TOPIC PARTITION --cancel`."
         }
         Cause::OrphanAborted => {
             "Consumers no longer wait for it. After a restore, a lost quorum or an unclean election, \

@@ -35,7 +35,9 @@ pub(super) fn stuck(stuck: &Stuck) -> Finding {
             (
                 std::slice::from_ref(node),
                 format!("The move of {partitions} waits for {node}, which {state}."),
-                format!("Cancel it with `rivven-node reassign --cancel`{bring_back}."),
+                format!(
+                    "Cancel it with `rivven-node reassign TOPIC PARTITION --cancel`{bring_back}."
+                ),
             )
         }
     };

@@ -262,7 +262,7 @@ causes! {
         "If too few nodes or racks can take the replicas, add a node or lower the replication factor. To give up a \
          drain, run `rivven-node drain NODE --stop`.",
         "If the new replica's node is not active or was removed, start it, or cancel the move with `rivven-node \
-         reassign --cancel`.",
+         reassign TOPIC PARTITION --cancel`.",
         "If the new replicas have not gained on their leaders for 30 s, raise the replication throttle or free disk \
          space.",
     ], see "operate/operations.md";

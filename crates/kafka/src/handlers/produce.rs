@@ -173,7 +173,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     })
 }
 
-/// Waits for other requests to start with. A transaction does not, because its commit waits for it.
+/// Delays a small request on a busy server. A transaction is never delayed, because its commit waits for it.
 async fn linger(context: &Context, request: &ProduceRequest) -> Option<Arc<()>> {
     if request.transactional_id.is_some() {
         return None;
