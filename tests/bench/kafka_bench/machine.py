@@ -19,6 +19,7 @@ DISK_WRITERS, DISK_BLOCK_BYTES, DISK_FILE_BYTES = 6, 4 << 20, 1 << 30
 # This share of the sustained probe does not count, because a disk may allow a burst.
 DISK_BURST_SHARE = 0.25
 WATCH_PAUSE_SECONDS = 0.02
+COMPILER_NICENESS = -6
 
 
 def field(text: str, name: str) -> str:
@@ -43,14 +44,34 @@ def children_cpu_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def compiler_seconds(pid: int) -> float:
-    """The CPU time of the JIT compiler's threads, if the process is a JVM."""
-    nanoseconds = 0
+def compiler_threads(pid: int) -> Iterator[Path]:
+    """The JIT compiler's threads, if the process is a JVM."""
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if "CompilerThre" in (thread / "comm").read_text():
-                nanoseconds += int((thread / "schedstat").read_text().split()[0])
-    return nanoseconds / 1e9
+                yield thread
+
+
+def compiler_seconds(pid: int) -> float:
+    threads = compiler_threads(pid)
+    return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
+
+
+@contextlib.contextmanager
+def favoured_compilers(pids: list[int]) -> Iterator[None]:
+    """Raises the JIT compiler's priority, if permitted. On few cores, the load would starve it."""
+    threads = [int(thread.name) for pid in pids for thread in compiler_threads(pid)]
+
+    def set_niceness(change: int) -> None:
+        for thread in threads:
+            with contextlib.suppress(PermissionError, ProcessLookupError):
+                os.setpriority(os.PRIO_PROCESS, thread, os.nice(0) + change)
+
+    set_niceness(COMPILER_NICENESS)
+    try:
+        yield
+    finally:
+        set_niceness(0)
 
 
 def resident_bytes(pid: int) -> int:

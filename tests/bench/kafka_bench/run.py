@@ -206,8 +206,9 @@ class Run:
             warm(scene.run, dataclasses.replace(stage, wanted=stage.wanted - {"idle", "catch-up"}))
         if system == "kafka":
             stage = dataclasses.replace(stage, wanted=set(repeated), record=record)
-            while not is_warm(rounds) and warm(one_round, stage):
-                pass
+            with machine.favoured_compilers(stage.brokers.pids):
+                while not is_warm(rounds) and warm(one_round, stage):
+                    pass
             self.results["warm_up"] = {
                 "is_stable": is_warm(rounds),
                 "seconds": round(time.monotonic() - started),
