@@ -89,10 +89,22 @@ impl<'a> BatchReader<'a> {
         }
         // Only the CRC tells a compacted batch from one with a corrupt record count.
         let crc = crc || !header.is_dense();
-        if crc && !crc_matches(self.bytes(position, header.total_bytes)?, &header) {
+        if crc && self.crc(position, header.total_bytes)? != header.crc {
             return Ok(Err("CRC-32C mismatch".to_owned()));
         }
         Ok(Ok(Some(header)))
+    }
+
+    /// Computes the CRC of the batch at `position`. A large batch is read in steps, since no memory
+    /// budget covers the buffer.
+    fn crc(&mut self, position: u64, length: usize) -> io::Result<u32> {
+        let mut crc = 0;
+        for done in (0..length).step_by(BODY_WINDOW_BYTES) {
+            let step = self.bytes(position + done as u64, BODY_WINDOW_BYTES.min(length - done))?;
+            let covered = step.get(CRC_COVERS_FROM.saturating_sub(done)..);
+            crc = crc32c::crc32c_append(crc, covered.unwrap_or_default());
+        }
+        Ok(crc)
     }
 
     /// The outcome of the marker in the valid batch at `position`, if it holds one.
@@ -129,4 +141,37 @@ pub(crate) fn crc_matches(batch: &[u8], header: &BatchHeader) -> bool {
     batch
         .get(CRC_COVERS_FROM..header.total_bytes)
         .is_some_and(|covered| crc32c::crc32c(covered) == header.crc)
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_core_types::{BatchBuilder, LeaderEpoch, Offset, OpenMode, OsVfs, Vfs as _};
+
+    use super::*;
+
+    #[test]
+    fn every_step_of_a_large_batch_is_checked_in_a_small_buffer() {
+        let value = vec![7; 3 * BODY_WINDOW_BYTES];
+        let builder = BatchBuilder::new(0).record(0, None, Some(&value));
+        let batch = builder.build_within(usize::MAX).unwrap();
+        let (head, rest) = batch.stamped(Offset::ZERO, LeaderEpoch::new(0));
+        let stored = [&head[..], &rest].concat();
+        let dir = tempfile::tempdir().unwrap();
+        let file = OsVfs
+            .open(&dir.path().join("log"), OpenMode::Create)
+            .unwrap();
+        let is_valid = |bytes: &[u8]| {
+            file.write_all_at(bytes, 0).unwrap();
+            let mut reader = BatchReader::new(&*file, bytes.len() as u64, 0);
+            let checked = reader.batch(0, true).unwrap();
+            assert!(reader.buffer.capacity() <= BODY_WINDOW_BYTES);
+            checked.is_ok()
+        };
+        assert!(is_valid(&stored));
+        for at in [BODY_WINDOW_BYTES - 1, BODY_WINDOW_BYTES, stored.len() - 1] {
+            let mut corrupt = stored.clone();
+            corrupt[at] ^= 1;
+            assert!(!is_valid(&corrupt), "byte {at}");
+        }
+    }
 }
