@@ -15,6 +15,7 @@ mod frame_reader;
 mod groups;
 mod handlers;
 mod large_requests;
+mod linger;
 mod logins;
 mod long_polls;
 mod malformed;

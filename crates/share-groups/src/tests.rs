@@ -7,6 +7,7 @@ mod leaders;
 mod model;
 mod model_of_members;
 mod starts;
+mod turns;
 mod window;
 
 use std::collections::BTreeMap;
@@ -54,6 +55,7 @@ fn run_paused(case: impl Future<Output = ()>) {
 struct Cluster {
     started: Instant,
     machine: Mutex<(Box<dyn StateMachine>, u64)>,
+    commit_time: Mutex<Duration>,
     is_down: AtomicBool,
     is_deleted: AtomicBool,
     is_upgraded: AtomicBool,
@@ -92,7 +94,13 @@ impl Proposer for Cluster {
             }])
             .unwrap()
             .remove(0);
-        Box::pin(async move { Ok(Proposed { index, result }) })
+        let commit_time = *self.commit_time.lock().unwrap();
+        Box::pin(async move {
+            if !commit_time.is_zero() {
+                pass(commit_time).await;
+            }
+            Ok(Proposed { index, result })
+        })
     }
 }
 
@@ -220,6 +228,7 @@ impl World {
         let cluster = Arc::new(Cluster {
             started: Instant::now(),
             machine: Mutex::new((Box::new(ShareStateMachine::new(state.clone())), 0)),
+            commit_time: Mutex::default(),
             is_down: false.into(),
             is_deleted: false.into(),
             is_upgraded: false.into(),
