@@ -222,7 +222,9 @@ impl BatchHeader {
 }
 
 fn field<const N: usize>(header: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
-    std::array::from_fn(|i| header[at + i])
+    let mut bytes = [0; N];
+    bytes.copy_from_slice(&header[at..at + N]);
+    bytes
 }
 
 /// A record batch whose length, magic byte, CRC and counts have been validated. Clones share the

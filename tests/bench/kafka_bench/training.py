@@ -49,7 +49,8 @@ def with_native_client(stage: Stage) -> None:
     for partitions, size, keys in WRITES:
         with stage.topic(partitions, size) as topic:
             stage.produce(topic, size, **keys)
-            stage.native.run("consume", topic, seconds=SECONDS / 4)
+            # Longer reads of tiny batches would make up half of all counts.
+            stage.native.run("consume", topic, seconds=SECONDS / (4 if size > 200 else 40))
             if partitions == 9:
                 stage.native.run("share", topic, lambda: None, seconds=SECONDS, members=5)
     stage.sustain("tail", Retention(1, 1), 4, 500, batch_records=20, rate=3_000, groups=2)
