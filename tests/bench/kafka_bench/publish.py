@@ -238,7 +238,9 @@ def conditions(results: Results) -> list[str]:
         for figure in summarise(results).values()
         if figure.metric == "deleted_percent" and min(figure.turns) == 0
     ]
-    if kept:
+    if len(kept) > len(SYSTEMS):
+        lines.append("Many loads ended before retention had deleted anything.")
+    elif kept:
         lines.append(f"Retention deleted nothing in {', '.join(kept)}.")
     return lines + [f"`{load}` was skipped." for load in results.get("skipped", {})]
 

@@ -29,6 +29,9 @@ WARM_TRANSACTIONS, WARM_PLAIN = ["txn-256x1", "txn-16x16"], ["steady", "small"]
 # One of these begins each round.
 WARM_IN_TURN = (loads.tail, loads.tls, loads.stored, loads.small_with_tools)
 MAX_DISK_SECONDS = 12
+# This turn does not count. A suspension and slow links take Kafka down new paths, so that its JIT
+# compiler discards some of its work.
+REHEARSAL = 0
 
 
 class Run:
@@ -224,7 +227,8 @@ class Run:
 
         def record(load: str, metrics: Metrics) -> None:
             missing.remove(load)
-            self.results["measurements"].append({**place, "load": load, "metrics": metrics})
+            if turn != REHEARSAL:
+                self.results["measurements"].append({**place, "load": load, "metrics": metrics})
             self._save()
             values = " ".join(f"{name}={show(value)}" for name, value in metrics.items())
             self._say(f"turn {turn}, {system}, {scene.driver}, {load}: {values}")
@@ -268,7 +272,9 @@ class Run:
         ):
             if not (scenes := [scene for scene in phase if scene in self._scenes]):
                 continue
-            for turn in range(1, turns + 1):
+            is_warming = self._has_kafka and self._options.warm_seconds > 0
+            rehearses = is_warming and scenes[0] not in (TRANSACT, FAILOVER)
+            for turn in range(REHEARSAL if rehearses else 1, turns + 1):
                 for system in self._options.systems:
                     self._take_turn(scenes, system, turn)
         self.results["is_complete"] = True

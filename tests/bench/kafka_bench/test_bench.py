@@ -223,6 +223,23 @@ class Harness(unittest.TestCase):
         self.assertEqual(run.results["skipped"], {"links": "no rights"})
         self.assertTrue(run.results["is_complete"])
 
+    def test_the_first_turn_beside_kafka_does_not_count(self):
+        stage = loads.Stage(mock.Mock(), mock.Mock(), mock.Mock(), {}, 1, {"small"}, mock.Mock())
+        options = argparse.Namespace(loads=["small"], systems=["kafka"], drivers=["native"])
+        options.turns = options.transaction_turns = options.warm_seconds = 2
+        with (
+            contextlib.ExitStack() as stack,
+            contextlib.redirect_stderr(io.StringIO()),
+            mock.patch.object(Run, "_setup", return_value={}),
+            mock.patch.object(Run, "_warm_up"),
+            mock.patch.object(Run, "_enter", return_value=stage),
+            mock.patch.object(loads.Stage, "sustain", side_effect=rates(1, 2, 3)),
+        ):
+            options.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            run = Run(options, stack)
+            run.measure()
+        self.assertEqual([each["metrics"] for each in run.results["measurements"]], rates(2, 3))
+
     def test_the_delay_line_returns_whole_packets_in_order_after_the_delay(self) -> None:
         ours, device = socket.socketpair(type=socket.SOCK_DGRAM)
         words = [sys.executable, delay_line.__file__, str(device.fileno()), "0.01"]
