@@ -23,12 +23,12 @@ pub(crate) const COMMAND: Command = Command {
     help: "Usage: cargo xtask dist [--check] [--target TRIPLE] [--pgo MODE] [--binary PATH] [--json]\n\n\
         Builds rivven-node with the profile dist, and writes to target/dist: an archive, a Debian package,\n\
         an OCI image, a bill of materials and SHA256SUMS. It runs on Debian or Ubuntu, and needs dpkg-dev,\n\
-        zstd, buildah and syft. --pgo also needs llvm-profdata and Python.\n\
+        zstd, buildah, syft, llvm-profdata and Python.\n\
         `.ci/with-tools cargo xtask dist` installs them.\n\n  \
         --check          Then installs each artefact in private namespaces and runs the README's quick start\n                   \
         with it. The checks of the package and the image need root\n  \
         --target TRIPLE  Another target that this machine can run, such as x86_64-unknown-linux-musl\n  \
-        --pgo MODE       off (default), train, or the file of a profile. With train, an instrumented node is built\n                   \
+        --pgo MODE       train (default), off, or the file of a profile. With train, an instrumented node is built\n                   \
         and run first, which writes target/dist-build/rivven-node.profdata\n  \
         --binary PATH    Packages this node instead of building one",
     passes_on: false,

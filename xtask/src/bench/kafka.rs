@@ -31,8 +31,7 @@ pub(super) fn command(module: &str, rest: &[String]) -> Result<Process, Failure>
         bench.env("RIVVEN_BASELINE", node::build(&host_target()?, Pgo::Off)?);
     }
     if needs("RIVVEN_NODE") && [INSTALL, PGO].contains(&module) {
-        let pgo = if module == PGO { Pgo::Train } else { Pgo::Off };
-        bench.env("RIVVEN_NODE", node::build(&host_target()?, pgo)?);
+        bench.env("RIVVEN_NODE", node::build(&host_target()?, Pgo::Train)?);
     } else if needs("RIVVEN_NODE") {
         let mut build = cargo(&root()?);
         build.args([

@@ -101,7 +101,7 @@ fn recompress(layout: &Path) -> Result<(), Failure> {
     for layer in manifest["layers"].as_array_mut().into_iter().flatten() {
         let path = layout.join(blob(layer));
         zstd("--decompress", &path, &plain)?;
-        zstd("-19 --single-thread", &plain, &path)?;
+        zstd("--ultra -21 --single-thread", &plain, &path)?;
         update(layout, layer)?;
     }
     files::write(&manifest_path, &manifest.to_string())?;

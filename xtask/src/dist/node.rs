@@ -27,7 +27,7 @@ impl Pgo {
     /// Reads the value of `--pgo`.
     pub(super) fn of(value: Option<PathBuf>) -> Result<Self, Failure> {
         match value {
-            None => Ok(Self::Off),
+            None => Ok(Self::Train),
             Some(word) if word == Path::new("train") => Ok(Self::Train),
             Some(word) if word == Path::new("off") => Ok(Self::Off),
             Some(file) if file.is_file() => Ok(Self::File(file)),
@@ -59,9 +59,15 @@ pub(crate) fn build(target: &str, pgo: Pgo) -> Result<PathBuf, Failure> {
         files::recreate(&folder.join("profiles"))?;
         output(Process::new("cp").arg(&profile).arg(&copy))?;
     }
-    // The linker keeps the hot functions together, which saves misses in the CPU's caches.
     let flags = vec![
         format!("-Cprofile-use={}", copy.display()),
+        // By default, a hot call is inlined however much cold code it brings along. That adds
+        // megabytes, and the image would exceed its size limit.
+        "-Cllvm-args=-inline-enable-cost-benefit-analysis=false".to_owned(),
+        "-Cllvm-args=-hot-callsite-threshold=500".to_owned(),
+        // Code that ran only a few times, as at the start, is optimised for size too.
+        "-Cllvm-args=-profile-summary-cutoff-cold=999900".to_owned(),
+        // The linker keeps the hot functions together, which saves misses in the CPU's caches.
         "-Clink-arg=-Wl,-z,keep-text-section-prefix".to_owned(),
     ];
     compile(target, &folder.join("guided"), flags)
