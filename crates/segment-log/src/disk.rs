@@ -3,6 +3,7 @@
 
 pub(crate) mod errors;
 pub(crate) mod frame;
+pub(crate) mod headroom;
 pub(crate) mod layout;
 mod loan;
 pub(crate) mod open_files;

@@ -26,6 +26,7 @@ use self::prepared::Prepared;
 use self::removal::Removals;
 use crate::config::{SegmentLogConfig, SegmentLogError};
 use crate::disk::errors::classify_retryable;
+use crate::disk::headroom::Headroom;
 use crate::disk::layout::{make_directory, partition_dir, partitions};
 use crate::disk::open_files::OpenFiles;
 use crate::journal::Journal;
@@ -68,6 +69,7 @@ struct Store {
     stored_logs: Mutex<Option<StoredLogs>>,
     positions: Positions,
     scrubbed: ScrubProgress,
+    headroom: Headroom,
 }
 
 impl SegmentLogStore {
@@ -117,7 +119,9 @@ impl SegmentLogStore {
     ) -> Result<Self, SegmentLogError> {
         make_directory(vfs.as_ref(), &dir).map_err(LogError::from)?;
         let unclean = shutdown::may_have_lost_writes(vfs.as_ref(), &dir).map_err(LogError::from)?;
-        let trash = Trash::open(vfs.as_ref(), Arc::clone(&dir)).map_err(LogError::from)?;
+        let headroom = Headroom::default();
+        let trash = Trash::open(vfs.as_ref(), Arc::clone(&dir), headroom.clone())
+            .map_err(LogError::from)?;
         kept::bring_back(vfs.as_ref(), &dir).map_err(LogError::from)?;
         for partition in partitions(vfs.as_ref(), &dir).map_err(LogError::from)? {
             removal::delete_if_removed(vfs.as_ref(), &trash, &dir, partition)?;
@@ -143,6 +147,7 @@ impl SegmentLogStore {
             stored_logs: Mutex::default(),
             positions,
             scrubbed,
+            headroom,
         })))
     }
 
@@ -193,6 +198,12 @@ impl SegmentLogStore {
     /// page cache. False after [`LogStore::mark_running`].
     pub fn may_have_lost_writes(&self) -> bool {
         self.0.after_unclean_stop.load(Ordering::Acquire)
+    }
+
+    /// Sets the free space that copies of truncated records, corrupt logs and waiting deletions leave
+    /// to the logs. It is capped at a tenth of the disk. The default is 8 GiB.
+    pub fn set_headroom(&self, bytes: u64) {
+        self.0.headroom.set(bytes);
     }
 
     /// The logs that were set aside, and the copies of truncated records.

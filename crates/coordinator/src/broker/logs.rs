@@ -111,7 +111,7 @@ impl NodeLogs {
     }
 
     /// The built-in store. It has no logs if the application has its own.
-    pub(super) fn segments(&self) -> SegmentLogStore {
+    pub(crate) fn segments(&self) -> SegmentLogStore {
         self.segments.clone()
     }
 

@@ -21,6 +21,9 @@ use crate::recovery::generation::RecordFile;
 use crate::recovery::quorum_record::RecoveryFile;
 use crate::recovery::restore::Mark;
 
+/// The space that kept records leave for new ones.
+const HEADROOM_ABOVE_RESERVE: u64 = 4 << 30;
+
 /// Maximum size of the boot counter file, in bytes.
 const MAX_BOOT_FILE_BYTES: usize = 64;
 
@@ -65,7 +68,10 @@ pub(super) async fn open_log_store(
     let store = blocking::run(&ports.io, "rivven-recovery", move || {
         NodeLogs::open(vfs, &dir, settings, store, is_stopping)
     });
-    store.await?
+    let (logs, reserve) = (store.await??, config.replication.disk_reserve_bytes);
+    logs.segments()
+        .set_headroom(reserve.saturating_add(HEADROOM_ABOVE_RESERVE));
+    Ok(logs)
 }
 
 pub(super) async fn anchor(

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rivven_core_types::{OpenMode, Unpoisoned, Vfs};
 
 use crate::disk::frame;
+use crate::disk::headroom::Headroom;
 use crate::segment::index;
 
 const PREFIX: &str = "deleted-";
@@ -25,8 +26,6 @@ pub(crate) const STEP_BYTES: u64 = 4 << 20;
 /// The approximate number of steps in which all waiting files are freed. The steps grow with the
 /// backlog, so that deletions keep up with writes.
 const STEPS_PER_PURGE: u64 = 128;
-/// Files are freed at once if less than `1 / FREE_SPACE_DIVISOR` of the disk would stay free.
-const FREE_SPACE_DIVISOR: u64 = 10;
 
 /// The files waiting to be unlinked. Clones share the queue.
 #[derive(Debug, Clone)]
@@ -35,6 +34,8 @@ pub(crate) struct Trash(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     dir: Arc<Path>,
+    /// Files are freed at once if they do not fit above it.
+    headroom: Headroom,
     state: Mutex<State>,
 }
 
@@ -50,7 +51,7 @@ struct State {
 impl Trash {
     /// Creates the deletion queue of the store in `dir`, including the `deleted-<n>.tmp` files that
     /// an earlier process left.
-    pub(crate) fn open(vfs: &dyn Vfs, dir: Arc<Path>) -> io::Result<Self> {
+    pub(crate) fn open(vfs: &dyn Vfs, dir: Arc<Path>, headroom: Headroom) -> io::Result<Self> {
         let mut state = State::default();
         for path in vfs.read_dir(&dir)? {
             if let Some(number) = parse_name(&path) {
@@ -59,7 +60,11 @@ impl Trash {
             }
         }
         let state = Mutex::new(state);
-        Ok(Self(Arc::new(Shared { dir, state })))
+        Ok(Self(Arc::new(Shared {
+            dir,
+            headroom,
+            state,
+        })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -143,7 +148,7 @@ impl Trash {
         let step = (backlog / STEPS_PER_PURGE / STEP_BYTES).max(1) * STEP_BYTES;
         let is_short = || {
             let room = vfs.room(&self.0.dir).ok().flatten();
-            room.is_some_and(|room| room.free < room.total / FREE_SPACE_DIVISOR + backlog)
+            room.is_some_and(|room| self.0.headroom.shortfall(room, backlog) > 0)
         };
         let file = (bytes > step && !is_short()).then(|| vfs.open(path, OpenMode::ReadWrite));
         // Only a link count that falls to zero shows that no backup has a link to the file.

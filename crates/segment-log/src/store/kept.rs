@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, UnixMillis, Vfs};
+use rivven_core_types::{DiskRoom, LogError, Offset, OpenMode, PartitionId, UnixMillis, Vfs};
 
 use super::SegmentLogStore;
 use crate::disk::errors::classify_retryable;
@@ -16,9 +16,6 @@ use crate::state_files::stored_logs::Entry;
 const SET_ASIDE: &str = "set-aside";
 const CORRUPT: &str = "corrupt";
 const TRUNCATED: &str = "truncated";
-/// Truncated records, and the replaced part of a corrupt log, are kept only if
-/// `1 / FREE_SPACE_DIVISOR` of the disk stays free.
-const FREE_SPACE_DIVISOR: u64 = 10;
 
 /// Why records were kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,16 +79,20 @@ impl KeptLogs<'_> {
             return Ok(());
         };
         let segments = swap::list_segments(vfs, &log.path)?;
-        let mut needed = room.total / FREE_SPACE_DIVISOR;
+        let mut needed = 0;
         for (_, path) in &segments {
             needed += vfs.open(path, OpenMode::Read)?.len()?;
         }
         for ((_, path), (end, _)) in segments.iter().zip(segments.iter().skip(1)) {
-            if room.free < needed && *end <= replaced_to {
+            if self.shortfall(room, needed) > 0 && *end <= replaced_to {
                 index::remove_segment(vfs, path)?;
             }
         }
         Ok(())
+    }
+
+    fn shortfall(self, room: DiskRoom, bytes: u64) -> u64 {
+        self.0.0.headroom.shortfall(room, bytes)
     }
 
     fn move_to(
@@ -160,12 +161,13 @@ impl KeptLogs<'_> {
         let folder = self.0.dir().join(TRUNCATED);
         let dir = folder.join(name(partition, Some(time)));
         let write = |vfs: &dyn Vfs| {
-            let needed = |total: u64| total / FREE_SPACE_DIVISOR + batches.len() as u64;
-            if vfs
-                .room(self.0.dir())?
-                .is_some_and(|r| r.free < needed(r.total))
-            {
-                return Err(io::Error::other("too little of the disk is free"));
+            let room = vfs.room(self.0.dir())?;
+            let shortfall = room.map_or(0, |room| self.shortfall(room, batches.len() as u64));
+            if shortfall > 0 {
+                let mebibytes = shortfall.div_ceil(1 << 20);
+                return Err(io::Error::other(format!(
+                    "the disk needs at least {mebibytes} MiB more free space"
+                )));
             }
             make_directory(vfs, &folder)?;
             make_directory(vfs, &dir)?;
