@@ -9,9 +9,10 @@ use rivven_core_types::{LeaderEpoch, LogIndex, PartitionId, limits};
 use rivven_isr::{ReplicationError, ReplicationManager};
 use rivven_metadata::{ClusterState, LinkAction};
 
-use super::shared::{act, leads};
+use super::shared::{Shared, act, leader, leads};
 use super::sink::logs::CONCURRENT_CALLS;
 use crate::node::ClusterCoordinator;
+use crate::sync::lock;
 
 /// The pause after a look at the metadata. It doubles while something is left to do.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -30,6 +31,10 @@ pub(super) async fn run(node: ClusterCoordinator) {
             state
                 .partition(id)
                 .is_some_and(|p| p.leader_epoch == *epoch)
+        });
+        lock(&Shared::of(&node).failed_rewinds).retain(|id, _| {
+            let record = state.mirrors().partition(*id);
+            record.is_some_and(|record| record.rewind_to.is_some()) && leads(&node, &state, *id)
         });
         let mut is_done = true;
         for link in Vec::from_iter(state.mirrors().links().map(|link| link.id)) {
@@ -135,10 +140,28 @@ async fn rewind(
         // The replica has yet to get this metadata.
         Err(ReplicationError::UnknownLeaderEpoch { .. }) => return None,
         Err(error) => {
-            tracing::warn!(%topic, partition, %error, "a mirror cannot set its records aside");
+            let error = match error {
+                ReplicationError::LogUnavailable { reason } => reason,
+                other => other.to_string(),
+            };
+            let earlier = lock(&Shared::of(node).failed_rewinds).insert(id, error.clone());
+            if earlier.is_none() {
+                tracing::warn!(%topic, partition, %error, "a mirror cannot set its records aside");
+            }
             return None;
         }
     }
     tracing::info!(%topic, partition, "a mirror has set records aside, and follows its source again");
     act(node, link, LinkAction::Rewound(id, epoch)).await.ok()
+}
+
+/// Says why this leader does not serve a partition, if that is because of a resync.
+pub(super) fn rewind_obstacle(node: &ClusterCoordinator, id: PartitionId) -> Option<String> {
+    let state = node.cluster_state();
+    state.mirrors().partition(id)?.rewind_to?;
+    let name = &state.broker(leader(&state, id)?)?.info.name;
+    Some(match lock(&Shared::of(node).failed_rewinds).get(&id) {
+        Some(error) => format!("{name} cannot set its records aside: {error}"),
+        None => format!("{name} is setting its records aside"),
+    })
 }

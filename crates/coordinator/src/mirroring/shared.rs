@@ -28,6 +28,8 @@ pub(super) struct Shared {
     pub(super) leading: Mutex<BTreeMap<LogIndex, Weak<Leading>>>,
     /// By link, while this node is the group coordinator.
     pub(super) running: Mutex<BTreeMap<LogIndex, Running>>,
+    /// Why this leader has failed to set a partition's records aside.
+    pub(super) failed_rewinds: Mutex<BTreeMap<PartitionId, String>>,
 }
 
 /// What a node knows of the partitions of a link that it leads.

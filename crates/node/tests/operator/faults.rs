@@ -34,13 +34,13 @@ pub(crate) const SMALL_DISK: [&str; 6] = [
     r#"d="${2%/*}/data"; mkdir -p "$d" && mount -t tmpfs -o size=200m disk "$d" && exec "$0" "$@""#,
 ];
 
-/// Leaves 3 % of the node's small disk free, until the result is dropped.
-fn fill_disk(node: &NodeProcess) -> std::fs::File {
+/// Leaves `percent` of the node's small disk free, until the result is dropped.
+pub(crate) fn fill_disk(node: &NodeProcess, percent: u64) -> std::fs::File {
     let (pid, data) = (node.pid().unwrap(), node.data_dir());
     let data = format!("/proc/{pid}/root{}", data.display());
     let disk = rustix::fs::statvfs(&data).unwrap();
     assert_eq!(disk.f_blocks * disk.f_frsize, 200 << 20, "another disk");
-    let bytes = (disk.f_bavail - disk.f_blocks * 3 / 100) * disk.f_frsize;
+    let bytes = (disk.f_bavail - disk.f_blocks * percent / 100) * disk.f_frsize;
     let filler = tempfile::tempfile_in(Path::new(&data)).unwrap();
     rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
     filler
@@ -118,7 +118,7 @@ async fn outages_are_named_by_status_page_and_alerts() {
     witness.is_healthy(&cluster, 1).await;
 
     if has_small_disk {
-        let filler = fill_disk(cluster.node(0));
+        let filler = fill_disk(cluster.node(0), 3);
         witness.names(&cluster, 1, "disk_full", "node-1").await;
         drop(filler);
         witness.is_healthy(&cluster, 1).await;

@@ -2,9 +2,11 @@
 
 use std::process::{Command, Output};
 
-use rivven_harness::process::ProcessCluster;
+use rivven_harness::process::{ClusterOptions, Ports, ProcessCluster, Site};
 
-use crate::admin_http::standalone_with;
+use crate::admin_http::{standalone_of, standalone_with};
+use crate::faults::{SMALL_DISK, fill_disk};
+use crate::tools::has_tool;
 use crate::topics::{LIMIT, NODE, assert_fails, run, success};
 use crate::transactions::{create_topic, served};
 
@@ -17,7 +19,14 @@ pub(crate) fn on(cluster: &ProcessCluster, line: &str, input: &str) -> Output {
 
 #[tokio::test]
 async fn a_topic_and_its_group_move_to_another_cluster_and_back() {
-    let (old, mut new) = tokio::join!(standalone_with(""), standalone_with(""));
+    let (has_small_disk, mut options) = (has_tool("unshare"), ClusterOptions::with_long_timeouts());
+    if has_small_disk {
+        options.sites = vec![Site {
+            prefix: SMALL_DISK.map(Into::into).into(),
+            ..Site::plain(Ports::free().unwrap())
+        }];
+    }
+    let (old, mut new) = tokio::join!(standalone_of(options, ""), standalone_with(""));
     let ok = |cluster: &ProcessCluster, line: &str| success(on(cluster, line, ""));
     let produce = |cluster: &ProcessCluster, lines| on(cluster, "topic produce orders", lines);
     create_topic(&old).await;
@@ -63,7 +72,14 @@ async fn a_topic_and_its_group_move_to_another_cluster_and_back() {
     success(produce(&old, "stray\n"));
     let reverse = format!("mirror reverse back --from {}", new.bootstrap()[0]);
     assert_fails(&on(&old, &reverse, ""), 2, "sets aside 1 record");
+    // The node still takes records, but has no room to keep the stray one.
+    let filler = has_small_disk.then(|| fill_disk(old.node(0), 8));
     ok(&old, &format!("{reverse} --yes"));
+    if let Some(_filler) = filler {
+        served(old.node(0).ports.admin, "/mirrors", "MiB more free space").await;
+        let refused = on(&old, "mirror promote back --timeout 1s", "");
+        assert_fails(&refused, 1, "node-1 cannot set its records aside");
+    }
     ok(&old, "mirror promote back --timeout 60s");
     assert_eq!(
         ok(&old, "topic consume orders --from-beginning --count 5"),

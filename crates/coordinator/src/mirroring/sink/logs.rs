@@ -10,6 +10,7 @@ use rivven_metadata::{ClusterState, LinkAction};
 use rivven_mirror::{Answers, Append, Fetched, LocalLog, MirrorError};
 
 use super::{NodeSink, User};
+use crate::mirroring::following_up::rewind_obstacle;
 use crate::mirroring::messages::{LedLog, LedLogs, Request};
 use crate::mirroring::peers::ask_each;
 use crate::mirroring::shared::{DEADLINE, Result, act, leader, wait_for};
@@ -36,10 +37,9 @@ pub(in crate::mirroring) async fn of_leader(
     partitions: Vec<PartitionId>,
 ) -> LedLogs {
     let describe = |id| async move {
-        let log = manager(node)?
-            .mirror_log(id)
-            .await
-            .map_err(MirrorError::new)?;
+        let log = manager(node)?.mirror_log(id).await.map_err(|error| {
+            MirrorError::new(rewind_obstacle(node, id).unwrap_or_else(|| error.to_string()))
+        })?;
         // The checkpoint is read second, because it is stored before its records.
         let state = node.cluster_state();
         if state
