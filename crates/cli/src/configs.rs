@@ -170,6 +170,9 @@ pub(super) fn danger(key: &str, from: Option<&str>, to: Option<&str>) -> Option<
         "unclean.leader.election.enable" if gains("true") => {
             Some("an election can lose committed records")
         }
+        "durability" if gains("replicated") => {
+            Some("a power loss on all replicas can lose acknowledged records")
+        }
         "min.insync.replicas" if (from.is_some() && (is_lower || to.is_none())) || gains("1") => {
             Some("records may be acknowledged with fewer copies")
         }
@@ -373,6 +376,8 @@ mod tests {
             ("min.insync.replicas", "3", "", true),
             ("min.insync.replicas", "", "1", true),
             ("min.insync.replicas", "", "2", false),
+            ("durability", "fsync", "replicated", true),
+            ("durability", "replicated", "fsync", false),
             ("segment.ms", "10", "9", false),
         ] {
             let [old, new] = [from, to].map(|value| Some(value).filter(|v| !v.is_empty()));

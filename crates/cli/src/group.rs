@@ -67,7 +67,8 @@ Options:
   --to TOPIC             redrive: send the records to this topic instead
   -n, --count N          redrive: send at most this many
   --dry-run              redrive: only count the dead letters
-  -y, --yes              delete, delete-offsets, redrive: do not ask. They ask only on a terminal
+  -y, --yes              delete, delete-offsets, redrive: do not ask. Without a terminal,
+                         redrive and delete --prefix need it
 
 ", security_help!(), "
 Lag in time is the age of the oldest batch that the group has not read. Offsets beyond what the
