@@ -153,6 +153,11 @@ fn check_statuses(ctx: &RunContext, node: &Node, ends: &mut LastEnds) {
         if status.role == ReplicaRole::Offline {
             ctx.mark(Mark::LogOffline);
         }
+        let leads_on_full_disk = status.role == ReplicaRole::Leader && !replication.takes_records();
+        if leads_on_full_disk && ctx.history().transactions.allow_expiry(status.partition) {
+            let (number, partition) = (node.number + 1, ctx.label(status.partition));
+            ctx.log(format!("node {number} leads {partition} on a full disk"));
+        }
         let key = (node.number, status.partition);
         let before = ends.insert(key, (node.instance, status.log_end));
         if before.is_some_and(|(instance, end)| instance == node.instance && status.log_end < end) {

@@ -239,7 +239,7 @@ impl History {
             }
         }
         if record.leader.is_some() && record.is_under_min_isr() {
-            self.transactions.on_under_min_isr(record.id);
+            self.transactions.allow_expiry(record.id);
         }
         self.leaderless += u64::from(record.leader.is_none());
         self.shrunk_to_one += u64::from(record.isr.len() <= 1);

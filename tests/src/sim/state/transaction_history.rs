@@ -108,7 +108,8 @@ pub(crate) struct TransactionHistory {
     pub(crate) outputs: BTreeMap<PartitionId, Output>,
     transactions: Vec<Transaction>,
     logs: BTreeMap<PartitionId, BTreeMap<i64, Written>>,
-    /// How many transactions had begun when each partition was last led below its min ISR.
+    /// How many transactions had begun when each partition was last led below its min ISR, or
+    /// on a full disk.
     unprotected: BTreeMap<PartitionId, usize>,
 }
 
@@ -186,8 +187,10 @@ impl TransactionHistory {
     }
 
     /// Retention may now pass the partition's open transactions, as `docs/use/topics.md` says.
-    pub(crate) fn on_under_min_isr(&mut self, partition: PartitionId) {
-        self.unprotected.insert(partition, self.transactions.len());
+    /// Returns whether a transaction has begun since the last call.
+    pub(crate) fn allow_expiry(&mut self, partition: PartitionId) -> bool {
+        let begun = self.transactions.len();
+        self.unprotected.insert(partition, begun).unwrap_or(0) < begun
     }
 
     /// Retention has deleted the records below `log_start`, so their transactions have ended.
