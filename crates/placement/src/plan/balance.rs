@@ -307,13 +307,14 @@ fn relieve_overloaded(model: &mut Model<'_>) {
 /// Returns up to `most` replicas to move from `from` to `to`, best first, each as its partition and
 /// its index in the replica list.
 ///
-/// It prefers topics with many replicas on the source and few on the target, then followers, then
+/// Replicas that the plan already moves come first, because redirecting a move adds no copy. Next
+/// it prefers topics with many replicas on the source and few on the target, then followers, then
 /// small replicas. Moves that would exceed the per-rack limit are excluded.
 fn best_replicas(model: &Model<'_>, from: usize, to: usize, most: u64) -> Vec<(usize, usize)> {
     let (rack_from, rack_to) = (model.nodes[from].rack, model.nodes[to].rack);
     let same_rack = rack_from == rack_to || model.goals.rack_mode == RackMode::Off;
     let held = &model.nodes[from].held;
-    let mut ranked: Vec<((usize, bool, u64), usize, usize)> = Vec::new();
+    let mut ranked = Vec::new();
     let mut at = 0;
     while let Some(first) = held.get(at) {
         let end = model.topic_end(*first as usize);
@@ -330,14 +331,15 @@ fn best_replicas(model: &Model<'_>, from: usize, to: usize, most: u64) -> Vec<(u
             let fits = same_rack
                 || model.in_rack(partition, rack_to, place) < model.per_rack(replicas.len());
             if fits && !replicas.contains(&number(to)) {
-                let rank = (reluctance, place == 0, model.size(partition));
+                let adds_copy = !model.is_moved(partition, place);
+                let rank = (adds_copy, reluctance, place == 0, model.size(partition));
                 ranked.push((rank, partition, place));
             }
         }
         // Each move narrows the topic's gap between source and target by 2, so rank the topic's
         // further replicas worse by that much.
         ranked[start..].sort_unstable();
-        for (earlier, ((reluctance, ..), ..)) in ranked[start..].iter_mut().enumerate() {
+        for (earlier, ((_, reluctance, ..), ..)) in ranked[start..].iter_mut().enumerate() {
             *reluctance += 2 * earlier;
         }
         at += count;

@@ -215,6 +215,12 @@ impl<'a> Model<'a> {
         self.topic[partition].1
     }
 
+    /// Returns whether the plan already has a move for this replica.
+    pub(super) fn is_moved(&self, partition: usize, place: usize) -> bool {
+        let at = self.begin[partition] + place;
+        self.move_of_slot.contains_key(&at)
+    }
+
     /// Moves the replica at index `place` of the partition's replica list to node `to`, and records
     /// the move.
     pub(super) fn shift(&mut self, partition: usize, place: usize, to: usize, phase: Phase) {
