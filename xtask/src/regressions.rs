@@ -52,7 +52,7 @@ fn failures(line: &str) -> Vec<(&str, &str)> {
     }
     let violation = || {
         let (seed, rest) = line.strip_prefix("seed ")?.split_once(": VIOLATION of ")?;
-        Some((seed, rest.split_once(" at ").map_or(rest, |(name, _)| name)))
+        Some((seed, rest.find("\" at ").map_or(rest, |end| &rest[..=end])))
     };
     violation().into_iter().collect()
 }
@@ -65,7 +65,7 @@ mod tests {
     fn a_failed_seed_is_added_once() {
         let output = [
             "seed 6: 12 acked, trace 00ab of 55 events",
-            "seed 7: VIOLATION of \"no record lost\" at 900 ms: offset 3",
+            "seed 7: VIOLATION of \"no loss at all\" at 900 ms: offset 3",
             "sim: too little happened in these seeds: [8, 9]",
         ]
         .map(str::to_owned);
@@ -77,7 +77,7 @@ mod tests {
             "--seed 9 --seeds 1 --secs 120",
         ];
         assert_eq!(entries(&list).collect::<Vec<_>>(), expected);
-        assert!(list.contains("\n# \"no record lost\"\n--seed 7 "));
+        assert!(list.contains("\n# \"no loss at all\"\n--seed 7 "));
         assert_eq!(extended(&list, "--secs 120", &output), list);
     }
 }
