@@ -28,12 +28,12 @@ pub(super) async fn resync(
         }) => return Ok(None),
         // In a compacted log, the removed records may have displaced older ones.
         Ok(
-            old @ Checkpoint {
+            ref old @ Checkpoint {
                 halt: Some(Halt::Diverged(agreed) | Halt::Stray(agreed)),
                 ..
             },
         ) if !topic.is_compacted() && log.start.max(old.floor) < agreed && agreed <= log.end => {
-            (agreed, old.truncated(agreed))
+            (agreed, old.clone().truncated(agreed))
         }
         Ok(_) | Err(_) => (Offset::ZERO, Checkpoint::default()),
     };
