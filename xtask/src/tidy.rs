@@ -89,6 +89,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let findings = [
         edges::check(&workspace.packages),
         manifests::check_packages(&workspace.packages, |p| read_optional(&p.manifest)),
+        manifests::check_licences(workspace.published()),
         manifests::check_profiles(
             &read("Cargo.toml")?,
             &read_optional_at(&workspace, ".cargo/config.toml"),

@@ -69,6 +69,15 @@ fn check_package(package: &Package, toml: &str) -> Vec<Finding> {
     findings
 }
 
+/// `cargo package` takes only the crate's own folder, so each folder needs the licence.
+pub(super) fn check_licences<'a>(published: impl Iterator<Item = &'a Package>) -> Vec<Finding> {
+    let text = "its folder lacks LICENSE; add a symbolic link to ../../LICENSE";
+    published
+        .filter(|package| !package.directory().join("LICENSE").is_file())
+        .map(|package| Finding::new("manifest", &package.name, text))
+        .collect()
+}
+
 /// Every profile must unwind on panic, because the Raft supervisor depends on it.
 pub(super) fn check_profiles(root: &str, config: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -154,6 +163,20 @@ mod tests {
         );
         let found = check_package(&package("swim", "swim"), GOOD);
         assert_eq!(found[0].rule, "package-name");
+    }
+
+    #[test]
+    fn a_published_crate_without_the_licence_is_found() {
+        let packages = [
+            Package {
+                manifest: crate::workspace::root().unwrap().join("Cargo.toml"),
+                ..package("with", "with")
+            },
+            package("without", "without"),
+        ];
+        let found = check_licences(packages.iter());
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0].place, "without");
     }
 
     #[test]
