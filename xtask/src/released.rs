@@ -9,7 +9,7 @@ use crate::process::{output, plain_cargo};
 use crate::workspace::root;
 
 /// The releases whose API must stay, and from which a running cluster must be able to upgrade.
-pub(crate) const RELEASES: [&str; 3] = ["5c6055e", "65995fb3", "b5c6a058"];
+pub(crate) const RELEASES: [&str; 4] = ["5c6055e", "65995fb3", "b5c6a058", "f6558830"];
 
 /// Unpacks `commit` into `target/released` and returns its folder.
 pub(crate) fn unpack(commit: &str) -> Result<PathBuf, Failure> {

@@ -156,18 +156,27 @@ async fn write_keys(client: &KafkaClient) -> Result<CompactedLog, Failure> {
     Ok(log)
 }
 
-/// The level rises by itself. The old topic is then compacted, and keeps each key's latest record.
-async fn compacts_after_the_raise(cluster: &mut ProcessCluster, mut log: CompactedLog) {
-    reaches_level(cluster, LevelRange::SUPPORTED.max).await;
-    let advises = wait::until("the balancer only advises", LIMIT, async || {
+/// The balancer acts by default only in a cluster that has had one from its beginning.
+async fn has_default_balancer_mode(cluster: &ProcessCluster, released: MetadataLevel) {
+    let wanted = if released >= MetadataLevel::ELEVENTH {
+        "auto"
+    } else {
+        "advise"
+    };
+    let what = format!("the balancer's mode is {wanted}");
+    let shown = wait::until(&what, LIMIT, async || {
         let status = http::get(cluster.node(0).ports.admin, "/balancer")
             .await?
             .body;
         let mode = serde_json::from_str(&status).map(|s: serde_json::Value| s["mode"].clone());
-        let is_advise = mode.is_ok_and(|mode| mode == "advise");
-        is_advise.then_some(()).ok_or_else(|| Failure::new(status))
+        let is_wanted = mode.is_ok_and(|mode| mode == wanted);
+        is_wanted.then_some(()).ok_or_else(|| Failure::new(status))
     });
-    pass(cluster, advises.await);
+    pass(cluster, shown.await);
+}
+
+/// The old topic is compacted, and keeps each key's latest record.
+async fn compacts_old_topic(cluster: &ProcessCluster, mut log: CompactedLog) {
     let client = KafkaClient::new(cluster.bootstrap());
     let created = client.create_topic_with("compacted", 1, 3, &[COMPACT], LIMIT);
     pass(cluster, created.await);
@@ -315,7 +324,8 @@ impl LaterClients {
     }
 }
 
-/// Restarts the nodes one by one with this build.
+/// Restarts the nodes one by one with this build. The level then rises, unless the release has the
+/// highest one already.
 async fn upgrade(
     cluster: &mut ProcessCluster,
     writers: &[Writer],
@@ -343,6 +353,8 @@ async fn upgrade(
             later.advance(cluster).await;
         }
     }
+    reaches_level(cluster, LevelRange::SUPPORTED.max).await;
+    has_default_balancer_mode(cluster, released).await;
     later
 }
 
@@ -370,7 +382,7 @@ async fn rolling_upgrade_under_load_loses_nothing() {
     };
     let (later, commits) = tokio::join!(upgrade, commit_offsets(&client, &stop, &committed));
     pass(&cluster, commits);
-    compacts_after_the_raise(&mut cluster, keyed).await;
+    compacts_old_topic(&cluster, keyed).await;
     later.finish(&cluster).await;
 
     let mut partitions = Vec::new();
