@@ -1,0 +1,152 @@
+"""Runs the nodes of a release for write.py."""
+
+import json
+import signal
+import struct
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+NODES = (1, 2, 3)
+# Raft membership stores the cluster addresses, so the test uses these ports too.
+CLUSTER_PORT, CLIENT_PORT, ADMIN_PORT, SASL_PORT = 10214, 10210, 10220, 10230
+CLIENT: dict[str, Any] = {
+    "bootstrap.servers": ",".join(f"127.0.0.1:{CLIENT_PORT + n}" for n in NODES),
+    "log_level": 0,
+}
+TIMEOUT_SECONDS = 180
+
+
+def wait_until(what: str, holds: Callable[[], bool], pause: float = 0.5) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not holds():
+        if time.monotonic() > deadline:
+            sys.exit(f"timed out: {what}")
+        time.sleep(pause)
+
+
+class Cluster:
+    """Three node processes with their files below one directory."""
+
+    def __init__(self, binary: str, root: Path) -> None:
+        self.binary = binary
+        self.root = root
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        (root / "secret").write_text("a secret for tests on loopback")
+
+    def configure(self, has_logins: bool) -> None:
+        seeds = json.dumps([f"127.0.0.1:{CLUSTER_PORT + n}" for n in NODES])
+        for n in NODES:
+            logins = f"""listeners:
+    - {{ name: default, addr: "127.0.0.1:{CLIENT_PORT + n}", protocol: plaintext }}
+    - {{ name: sasl, addr: "127.0.0.1:{SASL_PORT + n}", protocol: sasl_plaintext }}
+  access: {{ acls: enforce, super_users: ["User:ANONYMOUS"] }}
+  admin: {{ login: false }}"""
+            self.config(n).write_text(f"""cluster:
+  node_id: node-{n}
+  rack: node-{n}
+  data_dir: node-{n}/data
+  {logins if has_logins else f"client_addr: 127.0.0.1:{CLIENT_PORT + n}"}
+  cluster_addr: 127.0.0.1:{CLUSTER_PORT + n}
+  admin_addr: 127.0.0.1:{ADMIN_PORT + n}
+  seeds: {seeds}
+  security: {{ mode: shared_secret, secret_file: secret }}
+  raft:
+    heartbeat_interval_ms: 300
+    election_timeout_min_ms: 2000
+    election_timeout_max_ms: 4000
+  swim: {{ ping_interval_ms: 500, ping_timeout_ms: 250, suspicion_multiplier: 10 }}
+""")
+
+    def config(self, node: int) -> Path:
+        return self.root / f"node-{node}.yaml"
+
+    def status(self, node: int) -> dict[str, Any]:
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with opener.open(f"http://127.0.0.1:{ADMIN_PORT + node}/status", timeout=5) as response:
+                return dict(json.load(response))
+        except OSError:
+            return {}
+
+    def start(self) -> None:
+        self.configure(has_logins=True)
+        for n in NODES:
+            self.spawn(n)
+        self.wait_healthy()
+
+    def spawn(self, node: int) -> None:
+        with (self.root / f"node-{node}.log").open("ab") as log:
+            command = [self.binary, "--config", str(self.config(node))]
+            self.processes[node] = subprocess.Popen(command, stderr=log)
+
+    def has_written(self, node: int, name: str) -> bool:
+        """Whether this file of the data directory exists and is not empty."""
+        file = self.root / f"node-{node}/data" / name
+        return file.exists() and file.stat().st_size > 0
+
+    def check_open(self, ids: list[str]) -> None:
+        """Exits unless the coordinator has just these transactions open."""
+        command = f"transaction list --state Ongoing --json --bootstrap 127.0.0.1:{CLIENT_PORT + 1}"
+        listed = json.loads(subprocess.check_output([self.binary, *command.split()]))
+        if sorted(each["transactional_id"] for each in listed) != ids:
+            sys.exit(f"{ids} should be open: {listed}")
+
+    def wait_healthy(self) -> None:
+        wait_until("health", lambda: all(self.status(n).get("health") == "healthy" for n in NODES))
+
+    def stop(self, node: int, how: signal.Signals) -> None:
+        process = self.processes.pop(node)
+        process.send_signal(how)
+        if process.wait(TIMEOUT_SECONDS) != 0 and how == signal.SIGTERM:
+            sys.exit(f"node-{node} did not stop cleanly")
+
+    def stop_all(self, how: signal.Signals) -> None:
+        for node in list(self.processes):
+            self.stop(node, how)
+
+    def snapshot(self, program: str) -> None:
+        """Has every stopped node snapshot both Raft groups."""
+        self.configure(has_logins=False)  # An embedded node has no listeners.
+        files = [(n, f"{group}-*.snap") for n in NODES for group in (0, 1)]
+        command = [program, *(str(self.config(n)) for n in NODES)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
+            wait_until(
+                "snapshots",
+                lambda: all(any((self.root / f"node-{n}").rglob(name)) for n, name in files),
+            )
+        if process.returncode != 0:
+            sys.exit("the snapshot program failed")
+
+    def back_up(self) -> None:
+        """Backs every stopped node up."""
+        for n in NODES:
+            command = ["backup", "create", f"backups/node-{n}", "--config", str(self.config(n))]
+            subprocess.run([self.binary, *command], cwd=self.root, check=True)
+
+    def stored_records(self, marker: bytes) -> list[int]:
+        """The number of records in each replica whose segments contain `marker`."""
+        counts = []
+        for folder in self.root.glob("node-*/data/logs/*/"):
+            try:
+                log = b"".join(file.read_bytes() for file in sorted(folder.glob("*.log")))
+            except FileNotFoundError:  # The cleaner has just replaced a segment.
+                continue
+            if marker in log:
+                counts.append(count_records(log))
+        return counts
+
+
+def count_records(log: bytes) -> int:
+    """Adds up the record counts in the headers of record batches."""
+    header = struct.Struct(">8xi45xi")
+    position = total = 0
+    while position + header.size <= len(log):
+        length, count = header.unpack_from(log, position)
+        position += 12 + length
+        total += count
+    return total
