@@ -15,14 +15,18 @@ pub(crate) mod triage;
 pub(crate) mod vitals;
 mod wording;
 
+use std::marker::PhantomData;
 use std::time::Duration;
 
-use rivven_core_types::{NodeName, Reply, RpcError, RpcKind};
+use rivven_core_types::{NodeName, PartitionId, Reply, RpcError, RpcKind, RpcRequest};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 pub use self::status::{BalancerMove, BalancerStatus, BalancerWait, SlowNode};
 use crate::error::CoordinatorError;
-use crate::load::messages::Request;
+use crate::load::messages::{Report, Sizes};
 use crate::node::ClusterCoordinator;
+use crate::peers::{Codec, Method, Returns};
 use crate::sync::lock;
 
 /// The time between two reports of a node, unless its heartbeats are rare.
@@ -54,7 +58,7 @@ impl<'a> Balancing<'a> {
             let status = is_in_charge(self.0).then(|| status::of(self.0));
             return status.ok_or(CoordinatorError::NotYet);
         }
-        Ok(call(self.0, &controller, &Request::Status, deadline).await?)
+        Ok(call(self.0, &controller, Request::Status, deadline).await?)
     }
 }
 
@@ -64,39 +68,49 @@ fn is_in_charge(node: &ClusterCoordinator) -> bool {
     raft.is_followed(node.config().session.timeout)
 }
 
-async fn call<T: serde::de::DeserializeOwned>(
+#[derive(Serialize, Deserialize)]
+enum Request {
+    /// To the controller.
+    Report(Box<Report>, Returns<()>),
+    /// To the controller.
+    Status(Returns<BalancerStatus>),
+    /// To the leader of these partitions.
+    Sizes(Vec<PartitionId>, Returns<Sizes>),
+}
+
+const fn method<A: Serialize + DeserializeOwned>(_: Returns<A>) -> Method<Request, A> {
+    Method::new(RpcKind::BALANCER, Codec::META, Codec::META)
+}
+
+async fn call<A: Serialize + DeserializeOwned>(
     node: &ClusterCoordinator,
     peer: &NodeName,
-    request: &Request,
+    request: impl FnOnce(Returns<A>) -> Request,
     deadline: Duration,
-) -> Result<T, RpcError> {
+) -> Result<A, RpcError> {
     let deadline = node.config().raft.deadline(deadline);
-    let request = crate::messages::request(RpcKind::BALANCER, request, deadline)?;
-    let response = node.context().rpc().call(peer, request).await?;
-    crate::messages::decode(&response.meta)
+    let rpc = node.context().rpc();
+    method(PhantomData)
+        .call(&*rpc, peer, &request(PhantomData), deadline)
+        .await
 }
 
 /// Handles `BALANCER`.
 pub(crate) fn handle(
     node: &ClusterCoordinator,
     sender: &NodeName,
-    meta: &[u8],
+    request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
     let is_controller = node.context().rafts.metadata().is_leader();
-    let response = match crate::messages::decode(meta)? {
-        Request::Sizes(partitions) => crate::messages::response(&copies::sizes(node, &partitions)),
+    match crate::peers::decode(&request.meta)? {
+        Request::Sizes(ids, returns) => Ok(method(returns).reply(&copies::sizes(node, &ids))),
         _ if !is_controller => Err(RpcError::Refused("not the controller".to_owned())),
-        Request::Status if !is_in_charge(node) => Err(RpcError::Refused("no quorum".to_owned())),
-        Request::Status => crate::messages::response(&status::of(node)),
-        Request::Report(report) => {
-            lock(&node.inner.balancer.loads).record(
-                node.now(),
-                sender,
-                *report,
-                &node.cluster_state(),
-            );
-            crate::messages::response(&())
+        Request::Status(_) if !is_in_charge(node) => Err(RpcError::Refused("no quorum".to_owned())),
+        Request::Status(returns) => Ok(method(returns).reply(&status::of(node))),
+        Request::Report(report, returns) => {
+            let state = node.cluster_state();
+            lock(&node.inner.balancer.loads).record(node.now(), sender, *report, &state);
+            Ok(method(returns).reply(&()))
         }
-    };
-    Ok(Reply::Now(response))
+    }
 }

@@ -24,16 +24,15 @@ use std::time::Duration;
 
 use rivven_core_types::{BoxFuture, ClusterId, Reply, RpcError, RpcRequest};
 pub use rivven_tiered_log::{BlobError, BlobStore};
-use serde::de::DeserializeOwned;
 
-use self::messages::Request;
+use self::messages::{Gives, Request};
 pub use self::options::{BackupKey, BackupSchedule, BucketError, BucketOptions, RestoreOptions};
 use self::shared::{Attached, Result, Shared};
 pub use self::status::{
     BackupCheck, BackupProgress, BackupSummary, BucketProblem, BucketStatus, ProblemKind,
     RestorePlan, TopicSize,
 };
-use crate::errands::{self, OPERATOR_DEADLINE};
+use crate::errands::{self, Message, OPERATOR_DEADLINE};
 use crate::node::{ClusterCoordinator, custody};
 
 /// How often a node checks whether it is the group coordinator.
@@ -70,9 +69,7 @@ impl<'a> Bucket<'a> {
         Box::pin(async move {
             match self.0.cluster_state().bucket().ledger() {
                 None => Ok(None),
-                Some(_) => {
-                    errands::read(errands::send_to_coordinator(self.0, Request::Status).await)?
-                }
+                Some(_) => errands::send_to_coordinator(self.0, Request::Status).await?,
             }
         })
     }
@@ -80,12 +77,12 @@ impl<'a> Bucket<'a> {
     /// Asks for a backup, which the cluster takes in the background. Its id will be above the returned number.
     /// A full one uploads all untiered records again.
     pub fn request_backup(self, is_full: bool) -> BoxFuture<'a, Result<u64>> {
-        self.ask(Request::Backup { is_full })
+        self.ask(|to| Request::Backup(is_full, to))
     }
 
     /// Sets or removes the schedule of backups.
     pub fn schedule(self, schedule: Option<BackupSchedule>) -> BoxFuture<'a, Result<()>> {
-        self.ask(Request::Schedule(schedule))
+        self.ask(|to| Request::Schedule(schedule, to))
     }
 
     /// The ids of the backups of all clusters in the bucket, oldest first.
@@ -95,22 +92,22 @@ impl<'a> Bucket<'a> {
 
     /// What a backup holds.
     pub fn describe(self, backup: u64) -> BoxFuture<'a, Result<BackupSummary>> {
-        self.ask(Request::Describe(backup))
+        self.ask(|to| Request::Describe(backup, to))
     }
 
     /// Checks a backup's objects for a few seconds. Start at the default position, and go on at [`BackupCheck::next`].
     pub fn verify(self, backup: u64, position: (usize, i64)) -> BoxFuture<'a, Result<BackupCheck>> {
-        self.ask(Request::Verify(backup, position))
+        self.ask(|to| Request::Verify(backup, position, to))
     }
 
     /// Discards all but this cluster's `keep` newest backups, and returns their ids. Their objects go later.
     pub fn prune(self, keep: usize) -> BoxFuture<'a, Result<Vec<u64>>> {
-        self.ask(Request::Prune(keep))
+        self.ask(|to| Request::Prune(keep, to))
     }
 
     /// Checks a restore, and begins it unless it is a dry run. The cluster completes it in the background.
     pub fn restore(self, options: RestoreOptions) -> BoxFuture<'a, Result<RestorePlan>> {
-        self.ask(Request::Restore(options))
+        self.ask(|to| Request::Restore(options, to))
     }
 
     /// Ends a restore, and deletes those of its topics that serve no partition yet.
@@ -120,7 +117,7 @@ impl<'a> Bucket<'a> {
 
     /// States that one of [`BucketStatus::twins`] or [`BucketStatus::borrowers`] is gone for good.
     pub fn forget(self, name: &str) -> BoxFuture<'a, Result<()>> {
-        self.ask(Request::Forget(name.to_owned()))
+        self.ask(|to| Request::Forget(name.to_owned(), to))
     }
 
     /// Accepts this node's bucket as the cluster's, although it lacks what the cluster has stored so far.
@@ -128,10 +125,12 @@ impl<'a> Bucket<'a> {
         self.ask(Request::Accept)
     }
 
-    fn ask<T: DeserializeOwned>(self, request: Request) -> BoxFuture<'a, Result<T>> {
-        Box::pin(async move {
-            errands::read(errands::ask_self(self.0, request, OPERATOR_DEADLINE).await)?
-        })
+    fn ask<T: Message + 'a>(
+        self,
+        request: impl FnOnce(Gives<T>) -> Request,
+    ) -> BoxFuture<'a, Result<T>> {
+        let request = request(Gives::default());
+        Box::pin(async move { errands::ask_self(self.0, |_| request, OPERATOR_DEADLINE).await? })
     }
 }
 

@@ -17,7 +17,7 @@ use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use rivven_core_types::{
     Clock, FencedState, NodeName, PeerIdentity, PeerRpc, ProposeError, Proposer, RaftGroupId,
-    Reply, RpcError, RpcRequest, RpcResponse, Term,
+    Reply, RpcError, RpcRequest, Term,
 };
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelCommand, LevelRange};
 use rivven_raft_store::{Member, RaftHandle, RaftState, RaftStatus};
@@ -29,7 +29,7 @@ use crate::controller::sessions::Sessions;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::membership::failure_detector::FailureDetector;
-use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
+use crate::messages::{BROKER_HEARTBEAT, HeartbeatReply, HeartbeatRequest};
 use crate::raft::proposals;
 use crate::raft::state_watch::StateWatch;
 use crate::sync::lock;
@@ -290,14 +290,14 @@ impl Controller {
     }
 
     /// Handles `BROKER_HEARTBEAT`.
-    pub(crate) fn handle_heartbeat(&self, peer: &PeerIdentity, request: &RpcRequest) -> Reply {
-        let respond = || -> Result<RpcResponse, RpcError> {
-            let sizes = SizeReport::decode(&request.body)?;
-            let request: HeartbeatRequest = messages::decode(&request.meta)?;
-            let reply = self.heartbeat(&peer.name, &request, &sizes);
-            messages::response(&reply)
-        };
-        Reply::Now(respond())
+    pub(crate) fn handle_heartbeat(
+        &self,
+        peer: &PeerIdentity,
+        request: &RpcRequest,
+    ) -> Result<Reply, RpcError> {
+        let (request, sizes) = BROKER_HEARTBEAT.read(request)?;
+        let reply = self.heartbeat(&peer.name, &request, &SizeReport::decode(&sizes)?);
+        Ok(BROKER_HEARTBEAT.reply(&reply))
     }
 }
 

@@ -1,20 +1,20 @@
 //! The requests of a subject that runs partly on the partitions' leaders and partly on the group coordinator.
 //! A request to this node is served like one to any other.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_consumer_groups::{Committer, Epoch, GroupId, OffsetToCommit, Op, Request, Response};
 use rivven_core_types::{
-    BoxFuture, BrokerId, Bytes, Lane, Reply, RpcError, RpcKind, RpcRequest, RpcResponse, limits,
-    wire,
+    BoxFuture, BrokerId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse, limits,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::node::{ClusterCoordinator, custody};
+use crate::peers::{Codec, Method, Returns};
 
-const VERSION: u8 = 1;
 const MAX_BYTES: usize = limits::MAX_RPC_FRAME_BYTES - limits::MAX_RPC_META_BYTES;
 /// The deadline of an operator's request, which may need several calls outside the cluster.
 pub(crate) const OPERATOR_DEADLINE: Duration = Duration::from_secs(25);
@@ -35,24 +35,21 @@ pub(crate) trait Errand:
     fn serve(self, node: ClusterCoordinator) -> BoxFuture<'static, Answer>;
 }
 
-fn encode<T: Serialize>(message: &T) -> Result<Bytes, RpcError> {
-    wire::encode(VERSION, message, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
+/// A response.
+pub(crate) trait Message: Serialize + DeserializeOwned + Send {}
+
+impl<T: Serialize + DeserializeOwned + Send> Message for T {}
+
+const fn method<E: Errand, A: Message>() -> Method<E, A> {
+    Method::new(
+        E::KIND,
+        Codec::body::<MAX_BYTES>(),
+        Codec::body::<MAX_BYTES>(),
+    )
 }
 
-fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    wire::decode(VERSION, body, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
-}
-
-pub(crate) fn answer<T: Serialize>(message: &T) -> Answer {
-    Ok(RpcResponse {
-        meta: Bytes::new(),
-        body: encode(message)?,
-    })
-}
-
-/// Reads what [`answer`] has written.
-pub(crate) fn read<T: DeserializeOwned>(answer: Answer) -> Result<T, RpcError> {
-    decode(&answer?.body)
+pub(crate) fn answer<A: Message>(_: Returns<A>, message: &A) -> Answer {
+    (Codec::body::<MAX_BYTES>().encode)(message)
 }
 
 /// Handles a peer's request.
@@ -60,19 +57,16 @@ pub(crate) fn handle<E: Errand>(
     node: ClusterCoordinator,
     request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
-    let (deadline, errand) = (request.deadline, decode::<E>(&request.body)?);
+    let errand = method::<E, ()>().read(request)?;
+    let deadline = request.deadline;
     Ok(Reply::Later(Box::pin(async move {
-        ask_self(&node, errand, deadline).await
+        serve(&node, errand, deadline).await
     })))
 }
 
 /// Serves a request on the data runtime, because the caller's may be the one that runs Raft. The work
 /// ends when the caller or the node does.
-pub(crate) async fn ask_self(
-    node: &ClusterCoordinator,
-    errand: impl Errand,
-    waited: Duration,
-) -> Answer {
+async fn serve(node: &ClusterCoordinator, errand: impl Errand, waited: Duration) -> Answer {
     let (mut reply, response) = tokio::sync::oneshot::channel();
     let serving = errand.serve(custody::unowned(Arc::clone(&node.inner)));
     node.lifecycle().spawn_data(async move {
@@ -92,39 +86,42 @@ pub(crate) async fn ask_self(
         .unwrap_or(Err(RpcError::Shutdown))
 }
 
-pub(crate) async fn send<E: Errand>(
+pub(crate) async fn ask_self<E: Errand, A: Message>(
+    node: &ClusterCoordinator,
+    errand: impl FnOnce(Returns<A>) -> E,
+    deadline: Duration,
+) -> Result<A, RpcError> {
+    method::<E, A>().result(&serve(node, errand(PhantomData), deadline).await?)
+}
+
+pub(crate) async fn send<E: Errand, A: Message>(
     node: &ClusterCoordinator,
     to: BrokerId,
-    errand: E,
+    errand: impl FnOnce(Returns<A>) -> E,
     deadline: Duration,
-) -> Answer {
+) -> Result<A, RpcError> {
     let peer = node.cluster_state().broker(to).map(|b| b.info.name.clone());
     let peer = peer.ok_or_else(|| RpcError::Refused(format!("broker {to} is unknown")))?;
     if peer == *node.context().name() {
         return ask_self(node, errand, deadline).await;
     }
-    let request = RpcRequest {
-        kind: E::KIND,
-        lane: Lane::Rpc,
-        meta: Bytes::new(),
-        body: encode(&errand)?,
-        deadline,
-    };
-    node.context().rpc().call(&peer, request).await
+    let rpc = node.context().rpc();
+    method()
+        .call(&*rpc, &peer, &errand(PhantomData), deadline)
+        .await
 }
 
-pub(crate) async fn send_to_coordinator(node: &ClusterCoordinator, errand: impl Errand) -> Answer {
+pub(crate) async fn send_to_coordinator<E: Errand, A: Message>(
+    node: &ClusterCoordinator,
+    errand: impl FnOnce(Returns<A>) -> E,
+) -> Result<A, RpcError> {
+    let errand = errand(PhantomData);
     let began = node.now();
     loop {
         let answer = match node.group_coordinator().await {
             Some(to) => {
-                send(
-                    node,
-                    to,
-                    errand.clone(),
-                    OPERATOR_DEADLINE.saturating_sub(node.now().since(began)),
-                )
-                .await
+                let left = OPERATOR_DEADLINE.saturating_sub(node.now().since(began));
+                send(node, to, |_| errand.clone(), left).await
             }
             None => Err(RpcError::Refused(
                 "this node knows no group coordinator".to_owned(),

@@ -4,31 +4,33 @@ use bytes::Bytes;
 use rivven_consumer_groups::{GroupError, MemberRequest, MemberResponse};
 use rivven_core_types::{
     Address, ClusterId, Incarnation, LeaderEpoch, NodeName, Offset, PartitionEpoch, PartitionId,
-    RaftNodeId, RpcError, TopicId,
+    RaftNodeId, RpcError, RpcKind, RpcRequest, TopicId,
 };
 use rivven_transactions::TransactionalId;
 use serde::de::DeserializeOwned;
 
 use crate::admin::quorum::QuorumStatus;
+use crate::client::members::MEMBERS;
 use crate::client::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, OffsetsReply, ProduceReply, ProduceRequest,
     Refusal,
 };
-use crate::client::share::messages as share;
+use crate::client::share::messages::SHARE;
 use crate::messages::{
     ClaimsReply, ClaimsRequest, CommitReply, CommitRequest, GroupLeaderReply, HeartbeatReply,
     HeartbeatRequest, JoinReply, JoinRequest, MemberInfo, ProbeReply, ProbeRequest, ProposeReply,
-    ProposeRequest, RemoveReply, RemoveRequest, decode, encode,
+    ProposeRequest, RemoveReply, RemoveRequest,
 };
+use crate::peers::{Method, decode, encode, frame};
 use crate::recovery::generation::messages::{Announcement, Report};
 use crate::reports::messages::{Changes, Cursor, ReportReply, ReportRequest};
 use crate::reports::{
     AccessReport, Evidence, FaultReport, GroupReport, GroupsReport, ListenerReport, LogReport,
     NodeReport,
 };
-use crate::transaction_service::messages::{self as transactions, Answers, Call};
+use crate::transaction_service::messages::{Call, TRANSACTIONS};
 
-const DECODERS: [fn(&[u8]) -> bool; 34] = [
+const DECODERS: [fn(&[u8]) -> bool; 32] = [
     is::<Announcement>,
     is::<Report>,
     is::<ProbeRequest>,
@@ -49,15 +51,13 @@ const DECODERS: [fn(&[u8]) -> bool; 34] = [
     is::<ClaimsReply>,
     is::<ProduceRequest>,
     is::<(ProduceRequest, TransactionalId)>,
-    |bytes| transactions::decode::<Vec<Call>>(bytes).is_ok(),
-    |bytes| transactions::decode::<Answers>(bytes).is_ok(),
+    |bytes| is_body_of(&TRANSACTIONS, bytes),
     is::<ProduceReply>,
     is::<FetchRequest>,
     is::<FetchReply>,
     is::<OffsetsReply>,
-    |bytes| crate::client::members::decode(bytes).is_ok(),
-    |bytes| share::Request::decode(bytes).is_ok(),
-    |bytes| share::decode_response(bytes).is_ok(),
+    |bytes| is_body_of(&MEMBERS, bytes),
+    |bytes| is_body_of(&SHARE, bytes),
     is::<ReportRequest>,
     |bytes| ReportReply::decode(bytes).is_ok(),
     |bytes| !bytes.is_empty() && Changes::decode(bytes).is_ok(),
@@ -67,6 +67,13 @@ const DECODERS: [fn(&[u8]) -> bool; 34] = [
 
 fn is<T: DeserializeOwned>(bytes: &[u8]) -> bool {
     decode::<T>(bytes).is_ok()
+}
+
+/// Whether `bytes` is the body of a request or of a response.
+fn is_body_of<Q, A>(method: &Method<Q, A>, bytes: &[u8]) -> bool {
+    let request = RpcRequest::new(RpcKind::PEER_PING, bytes.to_vec());
+    let response = frame(Bytes::new(), request.body.clone());
+    method.read(&request).is_ok() | response.and_then(|frame| method.result(&frame)).is_ok()
 }
 
 /// Passes `bytes` to every message decoder. Returns whether any of them accepts the input.
@@ -101,7 +108,7 @@ pub fn samples() -> Option<Vec<Vec<u8>>> {
         encode(&ProposeReply::Unknown {
             reason: "the leader is gone".to_owned(),
         }),
-        transactions::encode(&vec![Call::Abort(TransactionalId::new("billing").ok()?); 2]),
+        encode(&vec![Call::Abort(TransactionalId::new("billing").ok()?); 2]),
         encode(&ProduceRequest {
             partition,
             timeout_ms: 10_000,

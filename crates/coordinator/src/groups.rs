@@ -264,7 +264,8 @@ mod tests {
     use super::leadership::CONFIRM_DEADLINE;
     use super::lookup::LEADER_CACHE_TTL;
     use super::*;
-    use crate::messages::{self, GroupLeaderReply};
+    use crate::messages::GroupLeaderReply;
+    use crate::peers;
     use crate::tests::builds::Builds;
     use crate::tests::lone_node::{LoneNode, peers};
 
@@ -312,7 +313,7 @@ mod tests {
         let rpc = peers(move |peer, request| {
             seen.lock().unwrap().push(peer.clone());
             let (hangs, leader) = (*peer == name(1), (*peer == name(3)).then(|| name(3)));
-            let meta = messages::encode(&GroupLeaderReply {
+            let meta = peers::encode(&GroupLeaderReply {
                 leader,
                 formed: true,
             });
@@ -369,7 +370,7 @@ mod tests {
         );
         assert!(groups.raft_status().leader.is_some());
         let rpc = peers(|_, _| {
-            let meta = messages::encode(&GroupLeaderReply {
+            let meta = peers::encode(&GroupLeaderReply {
                 leader: Some(name(3)),
                 formed: true,
             });

@@ -3,6 +3,7 @@
 #![deny(clippy::print_stdout)]
 
 mod admin;
+mod backoff;
 mod balancer;
 mod broker;
 #[cfg(feature = "tiered-log")]
@@ -33,6 +34,7 @@ mod metrics;
 pub mod mirroring;
 mod node;
 pub mod offsets_topic;
+mod peers;
 mod raft;
 mod recovery;
 pub mod reports;

@@ -1,51 +1,39 @@
 //! The messages between nodes, other than those of Raft, replication and the in-process client.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use rivven_core_types::{
     Address, BrokerId, ClusterId, Incarnation, Lane, LeaderEpoch, LogIndex, NodeEpoch, NodeName,
     Offset, PartitionEpoch, PartitionId, Proposed, RaftGroupId, RaftNodeId, RpcError, RpcKind,
-    RpcRequest, RpcResponse, limits, wire,
+    RpcRequest, RpcResponse,
 };
 use rivven_metadata::{LevelRange, Rejection};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Version of all messages in this file.
-const VERSION: u8 = 1;
+use crate::peers::{Codec, Method, decode, encode, frame};
 
-pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, RpcError> {
-    wire::encode(VERSION, message, limits::MAX_RPC_META_BYTES)
-        .map_err(|e| RpcError::Malformed(e.to_string()))
-}
-
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
-    wire::decode(VERSION, bytes, limits::MAX_RPC_META_BYTES)
-        .map_err(|e| RpcError::Malformed(e.to_string()))
-}
-
-/// A request that carries `message` and no body, sent over the connection for metadata calls
-/// (`Lane::Rpc`).
-pub(crate) fn request<T: Serialize>(
-    kind: RpcKind,
-    message: &T,
-    deadline: Duration,
-) -> Result<RpcRequest, RpcError> {
-    Ok(RpcRequest {
-        kind,
-        lane: Lane::Rpc,
-        meta: encode(message)?,
-        body: Bytes::new(),
-        deadline,
-    })
-}
-
-/// A response that carries `message` and no body.
-pub(crate) fn response<T: Serialize>(message: &T) -> Result<RpcResponse, RpcError> {
-    let (meta, body) = (encode(message)?, Bytes::new());
-    Ok(RpcResponse { meta, body })
-}
+pub(crate) const BOOTSTRAP_PROBE: Method<ProbeRequest, ProbeReply> = Method::new(
+    RpcKind::BOOTSTRAP_PROBE,
+    Codec::META,
+    Codec {
+        encode: ProbeReply::to_response,
+        decode: ProbeReply::from_response,
+    },
+);
+pub(crate) const BOOTSTRAP_COMMIT: Method<CommitRequest, CommitReply> =
+    Method::new(RpcKind::BOOTSTRAP_COMMIT, Codec::META, Codec::META);
+pub(crate) const CLUSTER_JOIN: Method<JoinRequest, JoinReply> =
+    Method::new(RpcKind::CLUSTER_JOIN, Codec::META, Codec::META);
+pub(crate) const BROKER_HEARTBEAT: Method<(HeartbeatRequest, Bytes), HeartbeatReply> =
+    Method::new(RpcKind::BROKER_HEARTBEAT, Codec::WITH_BODY, Codec::META).on(Lane::Control);
+/// The handler encodes the response itself, in the form that the request asks for.
+pub(crate) const LOG_CLAIMS: Method<(ClaimsRequest, Bytes), ClaimsReply> = Method::new(
+    RpcKind::LOG_CLAIMS,
+    Codec::WITH_BODY,
+    Codec {
+        decode: ClaimsReply::from_response,
+        ..Codec::META
+    },
+);
 
 /// A node's progress in joining a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,14 +83,13 @@ const fn unreported_levels() -> LevelRange {
 }
 
 impl ProbeReply {
-    pub(crate) fn into_response(self) -> Result<RpcResponse, RpcError> {
+    pub(crate) fn to_response(&self) -> Result<RpcResponse, RpcError> {
         let body = if self.levels == LevelRange::FIRST_ONLY {
             Bytes::new()
         } else {
             encode(&self.levels)?
         };
-        let meta = encode(&self)?;
-        Ok(RpcResponse { meta, body })
+        frame(encode(self)?, body)
     }
 
     pub(crate) fn from_response(response: &RpcResponse) -> Result<Self, RpcError> {

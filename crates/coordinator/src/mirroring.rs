@@ -63,26 +63,22 @@ impl<'a> Mirroring<'a> {
 
     /// Checks a new link from every node, and says what it would copy. It changes nothing.
     pub fn plan(self, name: &str, settings: LinkSettings) -> BoxFuture<'a, Result<LinkPlan>> {
-        ask_coordinator(
-            self.0,
-            CoordinatorRequest::Add {
-                name: name.to_owned(),
-                settings,
-                is_dry_run: true,
-            },
-        )
+        ask_coordinator(self.0, |to| CoordinatorRequest::Add {
+            name: name.to_owned(),
+            settings,
+            is_dry_run: true,
+            to,
+        })
     }
 
     /// Like [`Self::plan`], and creates the link unless the plan has obstacles.
     pub fn add(self, name: &str, settings: LinkSettings) -> BoxFuture<'a, Result<LinkPlan>> {
-        ask_coordinator(
-            self.0,
-            CoordinatorRequest::Add {
-                name: name.to_owned(),
-                settings,
-                is_dry_run: false,
-            },
-        )
+        ask_coordinator(self.0, |to| CoordinatorRequest::Add {
+            name: name.to_owned(),
+            settings,
+            is_dry_run: false,
+            to,
+        })
     }
 
     /// The state of all links without their topics, as of about a second ago.
@@ -95,7 +91,7 @@ impl<'a> Mirroring<'a> {
 
     /// The state of one link with its topics. The lags are current.
     pub fn status(self, name: &str) -> BoxFuture<'a, Result<LinkStatus>> {
-        ask_coordinator(self.0, CoordinatorRequest::Status(name.to_owned()))
+        ask_coordinator(self.0, |to| CoordinatorRequest::Status(name.to_owned(), to))
     }
 
     /// A link's settings, or `None` if no link has this name.
@@ -128,7 +124,9 @@ impl<'a> Mirroring<'a> {
     /// Makes a link's topics writable, if it is certain that they have all records and offsets.
     /// Otherwise returns the reasons against that.
     pub fn promote(self, name: &str) -> BoxFuture<'a, Result<Vec<String>>> {
-        ask_coordinator(self.0, CoordinatorRequest::Promote(name.to_owned()))
+        ask_coordinator(self.0, |to| {
+            CoordinatorRequest::Promote(name.to_owned(), to)
+        })
     }
 
     /// Makes a link's topics writable without asking the source. What was not copied is lost.
@@ -144,14 +142,12 @@ impl<'a> Mirroring<'a> {
         topic: &str,
         partition: u32,
     ) -> BoxFuture<'a, Result<Option<i64>>> {
-        ask_coordinator(
-            self.0,
-            CoordinatorRequest::Resync {
-                name: name.to_owned(),
-                topic: topic.to_owned(),
-                partition,
-            },
-        )
+        ask_coordinator(self.0, |to| CoordinatorRequest::Resync {
+            name: name.to_owned(),
+            topic: topic.to_owned(),
+            partition,
+            to,
+        })
     }
 
     /// Compares the records on both sides for a few seconds. Repeat the call with the same `run` until
@@ -178,12 +174,12 @@ fn serve(node: ClusterCoordinator, request: Request) -> messages::Serving {
     Box::pin(async move {
         let node = &node;
         match request {
-            Request::Probe(settings) => response(planning::probe(node, &settings).await),
-            Request::Logs(partitions) => {
-                response(Ok(sink::logs::of_leader(node, partitions).await))
+            Request::Probe(settings, to) => response(to, planning::probe(node, &settings).await),
+            Request::Logs(ids, to) => response(to, Ok(sink::logs::of_leader(node, ids).await)),
+            Request::Progress(link, to) => response(to, Ok(summary::of_leader(node, link))),
+            Request::Verify((link, run), to) => {
+                response(to, verifying::of_leader(node, link, run).await)
             }
-            Request::Progress(link) => response(Ok(summary::of_leader(node, link))),
-            Request::Verify { link, run } => response(verifying::of_leader(node, link, run).await),
             Request::Coordinator(_) if !node.groups().is_coordinator() => {
                 Err(RpcError::Refused("not the group coordinator".to_owned()))
             }
@@ -192,15 +188,21 @@ fn serve(node: ClusterCoordinator, request: Request) -> messages::Serving {
                     name,
                     settings,
                     is_dry_run,
-                } => response(planning::add(node, name, &settings, is_dry_run).await),
-                CoordinatorRequest::Links => response(summary::all(node)),
-                CoordinatorRequest::Status(name) => response(summary::current(node, &name).await),
-                CoordinatorRequest::Promote(name) => response(running::promote(node, &name).await),
+                    to,
+                } => response(to, planning::add(node, name, &settings, is_dry_run).await),
+                CoordinatorRequest::Links(to) => response(to, summary::all(node)),
+                CoordinatorRequest::Status(name, to) => {
+                    response(to, summary::current(node, &name).await)
+                }
+                CoordinatorRequest::Promote(name, to) => {
+                    response(to, running::promote(node, &name).await)
+                }
                 CoordinatorRequest::Resync {
                     name,
                     topic,
                     partition,
-                } => response(running::resync(node, &name, &topic, partition).await),
+                    to,
+                } => response(to, running::resync(node, &name, &topic, partition).await),
             },
         }
     })

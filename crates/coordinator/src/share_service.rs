@@ -6,9 +6,8 @@ mod store;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rivven_consumer_groups::GroupError;
-use rivven_core_types::{RaftGroupId, Reply, RpcError, RpcRequest, RpcResponse, Term};
+use rivven_core_types::{RaftGroupId, Reply, RpcError, RpcRequest, Term};
 use rivven_raft_store::offline::times_forced;
 use rivven_share_groups::{
     ShareCatalog, ShareCoordinator, ShareError, ShareLeader, ShareSession, ShareState,
@@ -118,14 +117,10 @@ impl ShareService {
     /// Handles `SHARE_GROUPS`.
     pub(crate) fn handle(&self, request: RpcRequest) -> Reply {
         let store = Arc::clone(&self.store);
-        Reply::Later(Box::pin(async move {
+        store::SHARE_GROUPS.reply_later(async move {
             let body = store.serve(request.body).await;
-            let body = body.map_err(|error| RpcError::Refused(error.to_string()))?;
-            Ok(RpcResponse {
-                meta: Bytes::new(),
-                body,
-            })
-        }))
+            body.map_err(|error| RpcError::Refused(error.to_string()))
+        })
     }
 
     /// Whether every node of the cluster supports share groups.

@@ -3,17 +3,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rivven_core_types::{LogIndex, NodeName, Reply, RpcError, RpcKind};
+use rivven_core_types::{LogIndex, NodeName, Reply, RpcError, RpcKind, RpcRequest};
 use rivven_raft_store::RaftStoreError;
 use rivven_swim::{MemberState, Membership};
 
 use crate::error::CoordinatorError;
 use crate::membership::listing::{self, ClusterNode};
-use crate::messages::{self, RemoveTarget, TransferReply};
+use crate::messages::{RemoveTarget, TransferReply};
 use crate::node::ClusterCoordinator;
+use crate::peers::{Codec, Method};
 
 /// Timeout of the call that forwards a transfer to the controller.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(2);
+const TRANSFER: Method<NodeName, TransferReply> =
+    Method::new(RpcKind::CLUSTER_TRANSFER, Codec::META, Codec::META);
 
 impl ClusterCoordinator {
     /// The SWIM failure detector. `None` in standalone mode and until the node belongs to a
@@ -90,12 +93,12 @@ impl ClusterCoordinator {
             _ => return Ok(raft.transfer_leadership(to).await?),
         };
         let deadline = self.config().raft.deadline(TRANSFER_DEADLINE);
-        let request = messages::request(RpcKind::CLUSTER_TRANSFER, to, deadline)?;
-        match self.context().rpc().call(&leader, request).await {
-            Ok(response) => match messages::decode(&response.meta)? {
-                TransferReply::Started => Ok(()),
-                TransferReply::NotAVoter => Err(RaftStoreError::UnknownMember(to.clone()).into()),
-            },
+        match TRANSFER
+            .call(&*self.context().rpc(), &leader, to, deadline)
+            .await
+        {
+            Ok(TransferReply::Started) => Ok(()),
+            Ok(TransferReply::NotAVoter) => Err(RaftStoreError::UnknownMember(to.clone()).into()),
             Err(RpcError::UnknownKind { .. }) => {
                 let leader = Some(leader);
                 Err(RaftStoreError::NotLeader { leader }.into())
@@ -106,14 +109,17 @@ impl ClusterCoordinator {
 }
 
 /// Handles `CLUSTER_TRANSFER`. It never forwards the request again.
-pub(crate) fn handle_transfer(node: ClusterCoordinator, meta: &[u8]) -> Result<Reply, RpcError> {
-    let to: NodeName = messages::decode(meta)?;
-    Ok(Reply::Later(Box::pin(async move {
+pub(crate) fn handle_transfer(
+    node: ClusterCoordinator,
+    request: &RpcRequest,
+) -> Result<Reply, RpcError> {
+    let to = TRANSFER.read(request)?;
+    Ok(TRANSFER.reply_later(async move {
         let raft = node.context().rafts.metadata();
         match raft.transfer_leadership(&to).await {
-            Ok(()) => messages::response(&TransferReply::Started),
-            Err(RaftStoreError::UnknownMember(_)) => messages::response(&TransferReply::NotAVoter),
+            Ok(()) => Ok(TransferReply::Started),
+            Err(RaftStoreError::UnknownMember(_)) => Ok(TransferReply::NotAVoter),
             Err(error) => Err(RpcError::Refused(error.to_string())),
         }
-    })))
+    }))
 }

@@ -3,19 +3,21 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{LogIndex, NodeName, RaftNodeId, Reply, RpcError, RpcKind, Term};
+use rivven_core_types::{LogIndex, RaftNodeId, Reply, RpcError, RpcKind, Term};
 use rivven_raft_store::{Member, RaftState};
 use serde::{Deserialize, Serialize};
 
 use crate::error::CoordinatorError;
-use crate::messages;
 use crate::node::ClusterCoordinator;
+use crate::peers::{Codec, Method};
 
 /// The pause before the controller is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum time for one call, so that a hung controller does not keep its successor from being
 /// asked.
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
+const QUORUM_STATUS: Method<(), QuorumStatus> =
+    Method::new(RpcKind::QUORUM_STATUS, Codec::META, Codec::META);
 
 /// The metadata Raft group, as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,12 +59,17 @@ impl ClusterCoordinator {
     ) -> Result<QuorumStatus, CoordinatorError> {
         let until = self.now() + deadline;
         let one_call = self.config().raft.deadline(CALL_DEADLINE);
+        let rpc = self.context().rpc();
         loop {
             let left = until.since(self.now());
             let status = match self.context().rafts.metadata().leader() {
                 None => Err(RpcError::Refused("no controller is known".to_owned())),
                 Some((leader, _)) if leader == *self.context().name() => local_status(self),
-                Some((leader, _)) => ask(self, &leader, left.min(one_call)).await,
+                Some((leader, _)) => {
+                    QUORUM_STATUS
+                        .call(&*rpc, &leader, &(), left.min(one_call))
+                        .await
+                }
             };
             let is_final = matches!(status, Ok(_) | Err(RpcError::UnknownKind { .. }));
             if is_final || self.now() + RETRY_PAUSE >= until {
@@ -73,19 +80,9 @@ impl ClusterCoordinator {
     }
 }
 
-async fn ask(
-    node: &ClusterCoordinator,
-    leader: &NodeName,
-    deadline: Duration,
-) -> Result<QuorumStatus, RpcError> {
-    let request = messages::request(RpcKind::QUORUM_STATUS, &(), deadline)?;
-    let response = node.context().rpc().call(leader, request);
-    messages::decode(&response.await?.meta)
-}
-
 /// Handles `QUORUM_STATUS`.
 pub(crate) fn handle(node: &ClusterCoordinator) -> Result<Reply, RpcError> {
-    Ok(Reply::Now(messages::response(&local_status(node)?)))
+    Ok(QUORUM_STATUS.reply(&local_status(node)?))
 }
 
 fn local_status(node: &ClusterCoordinator) -> Result<QuorumStatus, RpcError> {

@@ -10,6 +10,7 @@ use rivven_metadata::{
 use rivven_placement::PlacementError;
 
 use super::configs::MIN_ISR;
+use crate::backoff::Backoff;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
 use crate::node::ClusterCoordinator;
@@ -319,7 +320,8 @@ pub(super) async fn place_until_accepted<T, F: Future<Output = Result<T, Coordin
     deadline: Duration,
     mut attempt: impl FnMut(Duration) -> F,
 ) -> Result<T, CoordinatorError> {
-    let (began, mut pause) = (tokio::time::Instant::now(), FIRST_PLACEMENT_PAUSE);
+    let began = tokio::time::Instant::now();
+    let mut backoff = Backoff::new(FIRST_PLACEMENT_PAUSE, Duration::MAX);
     loop {
         match attempt(deadline.saturating_sub(began.elapsed())).await {
             Err(CoordinatorError::Rejected(
@@ -327,11 +329,11 @@ pub(super) async fn place_until_accepted<T, F: Future<Output = Result<T, Coordin
             )) if is_automatic => {}
             outcome => return outcome,
         }
+        let pause = backoff.next_pause();
         if began.elapsed() + pause >= deadline {
             return Err(CoordinatorError::NotYet);
         }
         tokio::time::sleep(pause).await;
-        pause *= 2;
     }
 }
 

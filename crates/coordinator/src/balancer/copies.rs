@@ -14,10 +14,11 @@ use rivven_isr::ReplicationManager;
 use rivven_metadata::ClusterState;
 use rivven_placement::balancer::Disk;
 
+use super::Request;
 use super::{call, reporter};
 use crate::environment::blocking;
 use crate::load::admission::{Candidate, additions};
-use crate::load::messages::{MAX_COPIES, Request, Sizes, Usage};
+use crate::load::messages::{MAX_COPIES, Sizes, Usage};
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
 
@@ -129,7 +130,8 @@ async fn ask(
     ids: &[PartitionId],
 ) -> Option<Sizes> {
     let name = &state.broker(leader)?.info.name;
-    match call(node, name, &Request::Sizes(ids.to_vec()), DEADLINE).await {
+    let request = |returns| Request::Sizes(ids.to_vec(), returns);
+    match call(node, name, request, DEADLINE).await {
         // An older leader tells no size. Such a copy starts below the limit, and stops at `STOP_PERCENT`.
         Err(RpcError::UnknownKind { .. }) => Some(Sizes {
             usages: vec![Some(Usage::default()); ids.len()],

@@ -8,8 +8,9 @@ use rivven_core_types::{DiskRoom, LogIndex, MonoTime, NodeName, PartitionId, Rpc
 use rivven_isr::{LocalBroker, ReplicationManager};
 use rivven_placement::balancer::Disk;
 
+use super::Request;
 use super::{REPORT_INTERVAL, call};
-use crate::load::messages::{MAX_LED, Report, Request, Usage};
+use crate::load::messages::{MAX_LED, Report, Usage};
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
 
@@ -159,13 +160,8 @@ async fn send(
     report: Report,
 ) -> Result<(), RpcError> {
     if controller != node.context().name() {
-        return call(
-            node,
-            controller,
-            &Request::Report(Box::new(report)),
-            DEADLINE,
-        )
-        .await;
+        let request = |returns| Request::Report(Box::new(report), returns);
+        return call(node, controller, request, DEADLINE).await;
     }
     lock(&node.inner.balancer.loads).record(node.now(), controller, report, &node.cluster_state());
     Ok(())
@@ -230,6 +226,6 @@ mod tests {
             copy_rate: large,
             led: vec![(partition, usage); MAX_LED],
         };
-        crate::messages::encode(&Request::Report(Box::new(report))).unwrap();
+        crate::peers::encode(&Request::Report(Box::new(report), std::marker::PhantomData)).unwrap();
     }
 }

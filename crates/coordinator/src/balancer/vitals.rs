@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use rivven_core_types::{BrokerId, Lane, RpcKind, RpcRequest};
+use rivven_core_types::{BrokerId, RpcKind};
 use rivven_metadata::{BrokerRecord, ClusterState, MetadataLevel};
 
 use crate::node::ClusterCoordinator;
+use crate::peers::{Codec, Method};
 use crate::sync::lock;
 
 /// The time between two samples, unless heartbeats are rare.
@@ -90,17 +90,14 @@ fn neighbors(state: &ClusterState, own: BrokerId) -> Vec<&BrokerRecord> {
     ring
 }
 
+/// It avoids the lane of records, where it would make a healthy node look slow whenever its link is busy.
+pub(crate) const PEER_PING: Method<(), ()> =
+    Method::new(RpcKind::PEER_PING, Codec::EMPTY, Codec::META);
+
 async fn ping(node: &ClusterCoordinator, peer: &BrokerRecord, deadline: Duration) -> Duration {
-    let request = RpcRequest {
-        kind: RpcKind::PEER_PING,
-        // Behind records, a ping would make a healthy node look slow whenever its link is busy.
-        lane: Lane::Rpc,
-        meta: Bytes::new(),
-        body: Bytes::new(),
-        deadline,
-    };
     let sent = node.now();
-    let response = node.context().rpc().call(&peer.info.name, request).await;
+    let rpc = node.context().rpc();
+    let response = PEER_PING.call(&*rpc, &peer.info.name, &(), deadline).await;
     if response.is_err() {
         // Without this wait, a node that has just died would look slow before it is fenced.
         tokio::time::sleep(deadline.saturating_sub(node.now().since(sent))).await;

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use rivven_core_types::watch;
 use rivven_core_types::{
-    Clock, Incarnation, Lane, LogDirId, NodeInfo, NodeName, PartitionId, PeerRpc, RaftNodeId,
-    RpcError, RpcKind, RpcRequest,
+    Clock, Incarnation, LogDirId, NodeInfo, NodeName, PartitionId, PeerRpc, RaftNodeId, RpcError,
 };
 use rivven_isr::{LocalBroker, ReplicationManager};
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelRange, Registration};
 use rivven_raft_store::{RaftHandle, RaftState};
 
+use crate::backoff::Backoff;
 use crate::broker::storage_fault::{FaultLog, StorageFault};
 use crate::broker::{conflicts, partition_events};
 use crate::config::SessionConfig;
@@ -22,7 +22,7 @@ use crate::controller::Controller;
 use crate::controller::log_sizes::{Reporter, SizeReport};
 use crate::error::CoordinatorError;
 use crate::incidents::IncidentLog;
-use crate::messages::{self, HeartbeatReply, HeartbeatRequest};
+use crate::messages::{BROKER_HEARTBEAT, HeartbeatReply, HeartbeatRequest};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
 
@@ -43,13 +43,6 @@ const MAX_STOPPING_PAUSE: Duration = Duration::from_millis(500);
 
 /// Maximum pause after a refused registration. Each attempt adds an entry to the Raft log.
 const MAX_REFUSED_PAUSE: Duration = Duration::from_secs(5);
-
-/// The pause after `refusals` consecutive refused registrations. `refusals` is 0 if the attempt did
-/// not reach the controller.
-fn register_pause(refusals: u32) -> Duration {
-    let doubled = 2u32.saturating_pow(refusals.saturating_sub(1));
-    RETRY_PAUSE.saturating_mul(doubled).min(MAX_REFUSED_PAUSE)
-}
 
 /// Builds the registration command. Fails if this build does not support the cluster's metadata
 /// level (its feature version).
@@ -174,7 +167,8 @@ impl BrokerSession {
             lossy: unclean.to_vec(),
             levels: LevelRange::SUPPORTED,
         };
-        let (mut failures, mut refusals) = (0u32, 0u32);
+        let mut failures = 0u32;
+        let mut backoff = Backoff::new(RETRY_PAUSE, MAX_REFUSED_PAUSE);
         loop {
             let outcome = match announcement(&registration, &self.state.current()) {
                 Ok(command) => self.proposer.commit(&command, REGISTER_DEADLINE).await,
@@ -194,18 +188,16 @@ impl BrokerSession {
                 Ok(other) => tracing::error!(?other, "unexpected result of a registration"),
                 Err(error) => {
                     failures += 1;
-                    refusals = match &error {
-                        CoordinatorError::Rejected(reason) if !reason.is_retriable() => {
-                            refusals + 1
-                        }
-                        _ => 0,
-                    };
+                    // Only an attempt that the controller has refused is in its log.
+                    if !matches!(&error, CoordinatorError::Rejected(why) if !why.is_retriable()) {
+                        backoff.reset();
+                    }
                     if failures.is_power_of_two() {
                         tracing::warn!(%error, failures, "cannot register yet");
                     }
                 }
             }
-            tokio::time::sleep(register_pause(refusals)).await;
+            backoff.wait().await;
         }
     }
 
@@ -395,15 +387,10 @@ impl BrokerSession {
         request: &HeartbeatRequest,
         sizes: &SizeReport,
     ) -> Result<HeartbeatReply, RpcError> {
-        let request = RpcRequest {
-            kind: RpcKind::BROKER_HEARTBEAT,
-            lane: Lane::Control,
-            meta: messages::encode(request)?,
-            body: sizes.encode()?,
-            deadline: self.heartbeat_deadline,
-        };
-        let response = self.rpc.call(leader, request).await?;
-        messages::decode(&response.meta)
+        let request = (request.clone(), sizes.encode()?);
+        BROKER_HEARTBEAT
+            .call(&*self.rpc, leader, &request, self.heartbeat_deadline)
+            .await
     }
 }
 
@@ -447,13 +434,5 @@ mod tests {
         let command = announcement(&own, builds.state()).unwrap();
         let is_plain = matches!(command, Command::RegisterBroker { .. });
         assert_eq!(is_plain, LevelRange::SUPPORTED == LevelRange::FIRST_ONLY);
-    }
-
-    #[test]
-    fn a_refused_registration_backs_off_exponentially() {
-        let pauses: Vec<_> = (0..=3).map(register_pause).collect();
-        let expected = [1, 1, 2, 4].map(|times| RETRY_PAUSE * times);
-        assert_eq!(pauses, expected);
-        assert_eq!(register_pause(u32::MAX), MAX_REFUSED_PAUSE);
     }
 }

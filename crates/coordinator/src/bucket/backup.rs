@@ -16,6 +16,7 @@ use self::state::SavedState;
 use super::ledger::{self, Extent, Ledger};
 use super::shared::{Attached, RETRY_PAUSE, Result, failed, refused};
 use super::{BackupProgress, BackupSchedule, BucketError, catalog, ownership, restore};
+use crate::backoff::Backoff;
 
 /// A step is repeated for so many intervals before the backup fails. Retention and compaction then get as long
 /// before a scheduled backup may hold them again.
@@ -150,18 +151,13 @@ async fn patiently<T, F: Future<Output = Result<T>>>(
     bucket: Attached<'_>,
     mut step: impl FnMut() -> F,
 ) -> Result<T> {
-    let (end, mut pause) = (
-        bucket.node.now() + bucket.intervals(PATIENCE),
-        RETRY_PAUSE / 4,
-    );
+    let end = bucket.node.now() + bucket.intervals(PATIENCE);
+    let mut backoff = Backoff::new(RETRY_PAUSE / 4, bucket.intervals(2));
     loop {
         match step().await {
-            Err(BucketError::Failed(_)) if bucket.node.now() < end => {
-                tokio::time::sleep(pause).await
-            }
+            Err(BucketError::Failed(_)) if bucket.node.now() < end => backoff.wait().await,
             result => return result,
         }
-        pause = (pause * 2).min(bucket.intervals(2));
     }
 }
 

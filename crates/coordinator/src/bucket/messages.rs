@@ -1,29 +1,35 @@
-//! The bodies of `BUCKET`. Each is answered with the result of the function that [`dispatch`] calls.
+//! The bodies of `BUCKET`.
 
-use rivven_core_types::{BoxFuture, LeaderEpoch, PartitionId, RpcError, RpcKind};
+use rivven_core_types::{BoxFuture, ClusterId, LeaderEpoch, PartitionId, RpcError, RpcKind};
 use serde::{Deserialize, Serialize};
 
+use super::backup::{cut, partition};
 use super::shared::{Attached, Result};
+use super::status::{BackupCheck, BackupSummary, BucketStatus, RestorePlan};
 use super::{BackupSchedule, RestoreOptions, backup, catalog, ownership, restore, summary};
 use crate::ClusterCoordinator;
 use crate::errands::{Answer, Errand, answer};
+use crate::peers::Returns;
+
+pub(super) type Gives<T> = Returns<Result<T>>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Request {
-    Report,
-    Status,
-    Cut(Vec<(PartitionId, LeaderEpoch)>),
-    Copy(Box<backup::partition::Step>),
-    Backup { is_full: bool },
-    Schedule(Option<BackupSchedule>),
-    Backups,
-    Describe(u64),
-    Verify(u64, (usize, i64)),
-    Prune(usize),
-    Restore(RestoreOptions),
-    CancelRestore,
-    Forget(String),
-    Accept,
+    Report(Gives<summary::Report>),
+    Status(Gives<Option<BucketStatus>>),
+    Cut(Vec<(PartitionId, LeaderEpoch)>, Gives<cut::Cuts>),
+    Copy(Box<partition::Step>, Gives<partition::Step>),
+    /// The flag asks for a full backup.
+    Backup(bool, Gives<u64>),
+    Schedule(Option<BackupSchedule>, Gives<()>),
+    Backups(Gives<Vec<(u64, ClusterId)>>),
+    Describe(u64, Gives<BackupSummary>),
+    Verify(u64, (usize, i64), Gives<BackupCheck>),
+    Prune(usize, Gives<Vec<u64>>),
+    Restore(RestoreOptions, Gives<RestorePlan>),
+    CancelRestore(Gives<()>),
+    Forget(String, Gives<()>),
+    Accept(Gives<()>),
 }
 
 impl Errand for Request {
@@ -31,9 +37,9 @@ impl Errand for Request {
 
     fn serve(self, node: ClusterCoordinator) -> BoxFuture<'static, Answer> {
         Box::pin(async move {
-            dispatch(&node, self)
-                .await
-                .unwrap_or_else(|error| answer(&Result::<()>::Err(error)))
+            // An error has the same bytes whatever the request gives.
+            let failed = |error| answer(Gives::<()>::default(), &Err(error));
+            dispatch(&node, self).await.unwrap_or_else(failed)
         })
     }
 }
@@ -41,32 +47,32 @@ impl Errand for Request {
 async fn dispatch(node: &ClusterCoordinator, request: Request) -> Result<Answer> {
     let bucket = Attached::of(node);
     Ok(match request {
-        Request::Report => answer(&Result::Ok(summary::report(node))),
-        Request::Status if !node.groups().is_coordinator() => {
+        Request::Report(to) => answer(to, &Ok(summary::report(node))),
+        Request::Status(_) if !node.groups().is_coordinator() => {
             Err(RpcError::Refused("not the group coordinator".to_owned()))
         }
-        Request::Status => answer(&summary::status(node).await),
-        Request::Cut(partitions) => answer(&backup::cut::of_leader(bucket?, partitions).await),
-        Request::Copy(step) => {
-            answer(&Box::pin(backup::partition::on_leader(bucket?, *step)).await)
+        Request::Status(to) => answer(to, &summary::status(node).await),
+        Request::Cut(partitions, to) => answer(to, &cut::of_leader(bucket?, partitions).await),
+        Request::Copy(step, to) => {
+            answer(to, &Box::pin(partition::on_leader(bucket?, *step)).await)
         }
-        Request::Backup { is_full } => answer(&backup::request(bucket?, is_full).await),
-        Request::Schedule(schedule) => answer(&backup::schedule(bucket?, schedule).await),
-        Request::Backups => answer(&catalog::list(bucket?).await),
-        Request::Describe(id) => answer(
-            &catalog::find(bucket?, id)
-                .await
-                .map(|backup| backup.summary()),
+        Request::Backup(is_full, to) => answer(to, &backup::request(bucket?, is_full).await),
+        Request::Schedule(schedule, to) => answer(to, &backup::schedule(bucket?, schedule).await),
+        Request::Backups(to) => answer(to, &catalog::list(bucket?).await),
+        Request::Describe(id, to) => {
+            let found = catalog::find(bucket?, id).await;
+            answer(to, &found.map(|backup| backup.summary()))
+        }
+        Request::Verify(id, position, to) => {
+            answer(to, &Box::pin(catalog::verify(bucket?, id, position)).await)
+        }
+        Request::Prune(keep, to) => answer(to, &catalog::prune(bucket?, keep).await),
+        Request::Restore(options, to) => answer(
+            to,
+            &Box::pin(restore::planning::begin(bucket?, options)).await,
         ),
-        Request::Verify(id, position) => {
-            answer(&Box::pin(catalog::verify(bucket?, id, position)).await)
-        }
-        Request::Prune(keep) => answer(&catalog::prune(bucket?, keep).await),
-        Request::Restore(options) => {
-            answer(&Box::pin(restore::planning::begin(bucket?, options)).await)
-        }
-        Request::CancelRestore => answer(&restore::cancel(bucket?).await),
-        Request::Forget(name) => answer(&ownership::forget(bucket?, &name).await),
-        Request::Accept => answer(&ownership::accept(bucket?).await),
+        Request::CancelRestore(to) => answer(to, &restore::cancel(bucket?).await),
+        Request::Forget(name, to) => answer(to, &ownership::forget(bucket?, &name).await),
+        Request::Accept(to) => answer(to, &ownership::accept(bucket?).await),
     })
 }

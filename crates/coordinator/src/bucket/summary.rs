@@ -144,7 +144,7 @@ pub(super) async fn reports(node: &ClusterCoordinator) -> Reports {
     let reports = join_all(asked)
         .await
         .into_iter()
-        .flat_map(errands::read::<Result<Report>>)
+        .flatten()
         .flatten()
         .collect();
     known.insert((node.now(), reports)).1.clone()

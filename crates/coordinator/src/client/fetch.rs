@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use rivven_core_types::{
-    LogIndex, NodeName, Offset, PartitionId, RecordBatch, RpcKind, TopicId, TopicName,
-};
+use rivven_core_types::{LogIndex, NodeName, Offset, PartitionId, RecordBatch, TopicId, TopicName};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::messages::{
-    FetchFrom, FetchReply, FetchRequest, FetchedSlice, Refusal, encode_isolation, millis,
+    FETCH, FetchFrom, FetchReply, FetchRequest, FetchedSlice, Refusal, encode_isolation, millis,
 };
 use super::record::{self, Record};
 use super::routing::{self, Deadline, Leader, NO_LEADER};
@@ -168,20 +166,20 @@ async fn fetch_remote(
         partitions: partitions.to_vec(),
         max_wait_ms: millis(wait),
     };
-    call(client, leader, &request, partitions, wait).await
+    call(client, leader, request, partitions, wait).await
 }
 
 /// Sends `request`, which reads `partitions`, to another node.
 pub(super) async fn call(
     client: &Client,
     leader: &NodeName,
-    request: &FetchRequest,
+    request: FetchRequest,
     partitions: &[FetchFrom],
     wait: Duration,
 ) -> Result<Vec<PartitionData>, String> {
-    let (node, request) = (&client.node, (request, encode_isolation(client.isolation)));
-    let response = routing::call(node, leader, RpcKind::CLIENT_FETCH, request, wait);
-    let (reply, body) = response.await?;
+    let node = &client.node;
+    let request = (request, encode_isolation(client.isolation));
+    let (reply, body) = routing::call(node, leader, FETCH, request, wait).await?;
     let body = with_remaining_pieces(node, leader, partitions, &reply, body).await?;
     split(reply, body, partitions.len())
         .ok_or_else(|| format!("{leader}: the fetch response does not match the request"))
@@ -202,10 +200,8 @@ async fn with_remaining_pieces(
     };
     let mut whole = BytesMut::from(body);
     while let Some(position) = u32::try_from(whole.len()).ok().filter(|at| *at < length) {
-        let request = (&FetchRequest::Piece { from, position }, Bytes::new());
-        let kind = RpcKind::CLIENT_FETCH;
-        let response = routing::call::<FetchReply>(node, leader, kind, request, serve::MAX_WAIT);
-        let (reply, piece) = response.await?;
+        let request = (FetchRequest::Piece { from, position }, Bytes::new());
+        let (reply, piece) = routing::call(node, leader, FETCH, request, serve::MAX_WAIT).await?;
         // The leader reads the batch again for each piece, and compaction may have shortened it.
         if piece.is_empty() || !matches!(reply.as_slice(), [Ok(slice)] if slice.length == length) {
             return Err(format!(
@@ -287,7 +283,6 @@ pub(crate) async fn await_remote_replicas(
         index,
         max_wait_ms: millis(wait),
     };
-    let request = (&request, Bytes::new());
-    let response = routing::call::<FetchReply>(node, peer, RpcKind::CLIENT_FETCH, request, wait);
+    let response = routing::call(node, peer, FETCH, (request, Bytes::new()), wait);
     response.await.map(drop)
 }

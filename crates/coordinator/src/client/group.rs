@@ -4,13 +4,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_consumer_groups::{GroupConnection, GroupError, MemberRequest, MemberResponse};
-use rivven_core_types::{BoxFuture, Lane, NodeName, RpcError, RpcKind, RpcRequest};
+use rivven_core_types::{BoxFuture, NodeName, RpcKind};
 
 use super::{Client, ClientError, routing, serve};
 use crate::node::ClusterCoordinator;
+use crate::peers::{Codec, Method, frame, malformed};
 
 /// How often a request in flight checks whether the coordinator has moved.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The request is an encoded [`MemberRequest`].
+pub(super) const GROUP: Method<Bytes, MemberResponse> =
+    Method::new(RpcKind::CLIENT_GROUP, Codec::RAW, RESPONSE);
+const RESPONSE: Codec<MemberResponse> = Codec {
+    encode: |response| frame(Bytes::new(), response.encode().map_err(malformed)?),
+    decode: |frame| MemberResponse::decode(&frame.body).map_err(malformed),
+};
 
 /// Lets a [`rivven_consumer_groups::GroupMember`] use the cluster's group coordinator, for an
 /// application that wants assignments and offsets without a [`crate::Consumer`].
@@ -43,9 +51,10 @@ async fn route(node: &ClusterCoordinator, request: MemberRequest) -> MemberRespo
         Ok(body) => body,
         Err(e) => return MemberResponse::refused(GroupError::InvalidRequest(e.to_string())),
     };
+    let call = GROUP.call(&*node.context().rpc(), &coordinator, &body, serve::MAX_WAIT);
     tokio::select! {
         biased;
-        response = call(node, &coordinator, body) => response.unwrap_or_else(|error| {
+        response = call => response.unwrap_or_else(|error| {
             MemberResponse::unavailable(routing::describe(&coordinator, &error))
         }),
         () = replaced(node, &coordinator) => {
@@ -65,25 +74,4 @@ pub(super) async fn replaced(node: &ClusterCoordinator, coordinator: &NodeName) 
 pub(super) async fn find_coordinator(node: &ClusterCoordinator) -> Option<NodeName> {
     let broker = node.group_coordinator().await?;
     Some(node.cluster_state().broker(broker)?.info.name.clone())
-}
-
-async fn call(
-    node: &ClusterCoordinator,
-    coordinator: &NodeName,
-    body: Bytes,
-) -> Result<MemberResponse, RpcError> {
-    let request = RpcRequest {
-        kind: RpcKind::CLIENT_GROUP,
-        lane: Lane::Rpc,
-        meta: Bytes::new(),
-        body,
-        deadline: serve::MAX_WAIT,
-    };
-    let response = node
-        .context()
-        .network
-        .rpc
-        .call(coordinator, request)
-        .await?;
-    MemberResponse::decode(&response.body).map_err(|e| RpcError::Malformed(e.to_string()))
 }

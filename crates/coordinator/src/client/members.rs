@@ -1,19 +1,27 @@
 //! Lists the members of a consumer group, on any node.
 
-use bytes::Bytes;
 use rivven_consumer_groups::{ClientInfo, GroupId, InstanceId, MemberId, MemberState, Partitions};
-use rivven_core_types::{NodeName, PartitionId, RpcError, RpcKind, RpcResponse, wire};
+use rivven_core_types::{PartitionId, RpcError, RpcKind};
 use serde::{Deserialize, Serialize};
 
 use super::{Client, ClientError, group, routing};
-use crate::messages;
 use crate::node::ClusterCoordinator;
+use crate::peers::{Codec, Method};
 
-const VERSION: u8 = 1;
 /// Maximum size of the members in a response, in bytes.
 const MAX_BYTES: usize = 6 << 20;
 /// Maximum length of a client's id, in characters.
 const MAX_CLIENT_ID_CHARS: usize = 255;
+/// A `CLIENT_GROUP` whose message names a group.
+pub(crate) const MEMBERS: Method<GroupId, Members> =
+    Method::new(RpcKind::CLIENT_GROUP, Codec::META, RESPONSE);
+const RESPONSE: Codec<Members> = Codec {
+    encode: |members| {
+        let too_large = |_| RpcError::Refused("the group is too large; ask a voter".to_owned());
+        (Codec::body::<MAX_BYTES>().encode)(members).map_err(too_large)
+    },
+    ..Codec::body::<MAX_BYTES>()
+};
 
 /// A member of a consumer group, in the result of [`Client::group_members`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,40 +59,20 @@ impl Client {
             }
             let coordinator = group::find_coordinator(node).await;
             let coordinator = coordinator.ok_or("no group coordinator is elected")?;
-            let members = self.ask_for_members(&coordinator, &group).await;
+            let rpc = node.context().rpc();
+            let members = MEMBERS
+                .call(&*rpc, &coordinator, &group, self.timeout)
+                .await;
             members.map_err(|error| routing::describe(&coordinator, &error))
         };
         let late = |_| Err("the group coordinator did not respond in time".to_owned());
         let members = tokio::time::timeout(self.timeout, ask).await;
         (members.unwrap_or_else(late)).map_err(|reason| ClientError::Unavailable { reason })
     }
-
-    async fn ask_for_members(&self, peer: &NodeName, group: &GroupId) -> Result<Members, RpcError> {
-        let request = messages::request(RpcKind::CLIENT_GROUP, group, self.timeout)?;
-        let response = self.node.context().network.rpc.call(peer, request).await?;
-        decode(&response.body)
-    }
-}
-
-pub(crate) fn decode(body: &[u8]) -> Result<Members, RpcError> {
-    wire::decode(VERSION, body, MAX_BYTES).map_err(|e| RpcError::Malformed(e.to_string()))
-}
-
-/// Responds to a `CLIENT_GROUP` whose message names a group.
-pub(super) async fn respond(
-    node: ClusterCoordinator,
-    meta: Bytes,
-) -> Result<RpcResponse, RpcError> {
-    let members = applied(node, messages::decode(&meta)?).await?;
-    let too_large = |_| RpcError::Refused("the group is too large; ask a voter".to_owned());
-    Ok(RpcResponse {
-        meta: Bytes::new(),
-        body: wire::encode(VERSION, &members, MAX_BYTES).map_err(too_large)?,
-    })
 }
 
 /// Runs on a thread that may block, because it takes time in proportion to the group's partitions.
-async fn applied(node: ClusterCoordinator, id: GroupId) -> Result<Members, RpcError> {
+pub(super) async fn applied(node: ClusterCoordinator, id: GroupId) -> Result<Members, RpcError> {
     let work = tokio::task::spawn_blocking(move || {
         let (state, catalog) = (node.groups().applied_state(), node.groups().catalog());
         let Some(group) = state.group(&id) else {

@@ -1,10 +1,28 @@
 //! The messages of `CLIENT_PRODUCE` and `CLIENT_FETCH`. `docs/internals/formats.md` specifies them.
 
 use bytes::Bytes;
-use rivven_core_types::transaction::{IsolationLevel, TransactionError};
-use rivven_core_types::{LeaderEpoch, LogIndex, Offset, PartitionId, RpcError, TopicId};
+use rivven_core_types::transaction::{IsolationLevel, TransactionError, TransactionalId};
+use rivven_core_types::{LeaderEpoch, LogIndex, Offset, PartitionId, RpcError, RpcKind, TopicId};
 use rivven_isr::ReplicationError;
 use serde::{Deserialize, Serialize};
+
+use crate::peers::{Codec, Method};
+
+pub(super) const PRODUCE: Method<(ProduceRequest, Bytes), ProduceReply> =
+    Method::new(RpcKind::CLIENT_PRODUCE, Codec::WITH_BODY, Codec::META);
+pub(super) const TRANSACTIONAL_PRODUCE: Method<
+    ((ProduceRequest, TransactionalId), Bytes),
+    ProduceReply,
+> = Method::new(
+    RpcKind::CLIENT_TRANSACTIONAL_PRODUCE,
+    Codec::WITH_BODY,
+    Codec::META,
+);
+pub(super) const FETCH: Method<(FetchRequest, Bytes), (FetchReply, Bytes)> =
+    Method::new(RpcKind::CLIENT_FETCH, Codec::WITH_BODY, Codec::WITH_BODY);
+/// For [`FetchRequest::Offsets`].
+pub(super) const OFFSETS: Method<(FetchRequest, Bytes), OffsetsReply> =
+    Method::new(RpcKind::CLIENT_FETCH, Codec::WITH_BODY, Codec::META);
 
 /// Maximum number of partitions in one fetch. The response must fit into the 64 KiB of a message
 /// even if every partition fails.

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{
     BatchBuilder, HEADER_BYTES, Offset, PartitionId, ProducerEpoch, ProducerId, RecordBatch,
-    RpcKind, TopicName, Unpoisoned,
+    TopicName, Unpoisoned,
 };
 use rivven_metadata::{TopicOptions, TopicRecord};
 use rivven_transactions::TransactionalId;
@@ -25,6 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout_at;
 
 use super::batch_rules::Violation;
+use super::messages::{PRODUCE, TRANSACTIONAL_PRODUCE};
 use super::messages::{ProduceReply, ProduceRequest, Refusal, millis};
 use super::record::{NewRecord, RecordPosition};
 use super::routing::{self, Deadline, Leader, NO_LEADER, NO_RESPONSE};
@@ -504,13 +505,11 @@ pub(super) async fn attempt(
             timeout_ms,
         };
         let (peer, body) = (&leader.name, batch.bytes().clone());
-        let response = if let Some(id) = transaction {
-            let kind = RpcKind::CLIENT_TRANSACTIONAL_PRODUCE;
-            routing::call(node, peer, kind, (&(request, id), body), wait).await
-        } else {
-            routing::call(node, peer, RpcKind::CLIENT_PRODUCE, (&request, body), wait).await
-        };
-        Ok(response?.0)
+        if let Some(id) = transaction {
+            let request = ((request, id.clone()), body);
+            return routing::call(node, peer, TRANSACTIONAL_PRODUCE, request, wait).await;
+        }
+        routing::call(node, peer, PRODUCE, (request, body), wait).await
     };
     let outcome = routing::while_leader(node, (partition, leader), attempt).await;
     outcome.map_err(Refusal::Retry)?

@@ -2,22 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use rivven_core_types::{
-    Lane, LeaderEpoch, NodeName, PartitionId, RpcError, RpcKind, RpcRequest, TopicName,
-};
+use rivven_core_types::{Lane, LeaderEpoch, NodeName, PartitionId, RpcError, TopicName};
 use rivven_metadata::{ClusterState, TopicRecord};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Client, ClientError};
-use crate::messages;
+use crate::backoff::Backoff;
 use crate::node::ClusterCoordinator;
+use crate::peers::Method;
 
-/// The first pause before a retry. It doubles up to [`MAX_BACKOFF`].
-const MIN_BACKOFF: Duration = Duration::from_millis(10);
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 /// Added to the time that a peer may wait, so that its response arrives before the call times out.
 pub(super) const NETWORK_SLACK: Duration = Duration::from_secs(5);
 /// The cause of a timeout during the first attempt.
@@ -28,7 +22,7 @@ pub(super) const NO_RESPONSE: &str = "no response yet";
 pub(super) struct Deadline {
     pub(super) at: Instant,
     timeout: Duration,
-    backoff: Duration,
+    backoff: Backoff,
     /// Why the last attempt failed.
     pub(super) cause: String,
 }
@@ -38,7 +32,7 @@ impl Deadline {
         Self {
             at: Instant::now() + timeout,
             timeout,
-            backoff: MIN_BACKOFF,
+            backoff: BACKOFF,
             cause: NO_RESPONSE.to_owned(),
         }
     }
@@ -62,8 +56,7 @@ impl Deadline {
         operation: impl FnOnce() -> String,
     ) -> Result<(), ClientError> {
         self.cause = cause;
-        sleep_until(self.at.min(Instant::now() + self.backoff)).await;
-        self.backoff = MAX_BACKOFF.min(self.backoff * 2);
+        sleep_until(self.at.min(Instant::now() + self.backoff.next_pause())).await;
         if self.left().is_zero() {
             return Err(self.expired(operation()));
         }
@@ -155,32 +148,19 @@ pub(super) async fn while_leader<T>(
 }
 
 /// Sends a request over the connection for record traffic (`Lane::Bulk`). The peer may take up to
-/// `wait` to respond. Returns the decoded response and its body, or the cause of a failure. Every
-/// failure is retriable.
-pub(super) async fn call<R: DeserializeOwned>(
+/// `wait` to respond. Returns the response, or the cause of a failure. Every failure is retriable.
+pub(super) async fn call<Q, A>(
     node: &ClusterCoordinator,
     peer: &NodeName,
-    kind: RpcKind,
-    (message, body): (&(impl Serialize + Sync), Bytes),
+    method: Method<Q, A>,
+    request: Q,
     wait: Duration,
-) -> Result<(R, Bytes), String> {
-    let failed = |error| describe(peer, &error);
-    let request = RpcRequest {
-        kind,
-        lane: Lane::Bulk,
-        meta: messages::encode(message).map_err(failed)?,
-        body,
-        deadline: wait + NETWORK_SLACK,
-    };
-    let response = node
-        .context()
-        .network
-        .rpc
-        .call(peer, request)
-        .await
-        .map_err(failed)?;
-    let reply = messages::decode(&response.meta).map_err(failed)?;
-    Ok((reply, response.body))
+) -> Result<A, String> {
+    let rpc = &*node.context().network.rpc;
+    let call = method
+        .on(Lane::Bulk)
+        .call(rpc, peer, &request, wait + NETWORK_SLACK);
+    call.await.map_err(|error| describe(peer, &error))
 }
 
 /// Describes a failed call. `UnknownKind` (the peer has no handler for the request) is retried like

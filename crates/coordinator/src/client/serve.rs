@@ -10,21 +10,23 @@ use rivven_core_types::transaction::{
 };
 use rivven_core_types::{
     Compression, NodeName, PartitionId, RecordBatch, Reply, RpcError, RpcKind, RpcRequest,
-    RpcResponse,
 };
 use rivven_isr::{
     Acks, FetchPartition, OffsetRequest, OffsetTarget, Produce, ProduceOptions, ReadRequest,
     ReplicationError,
 };
 
+use super::group::GROUP;
+use super::members::MEMBERS;
+use super::messages::{FETCH, OFFSETS, PRODUCE, TRANSACTIONAL_PRODUCE};
 use super::messages::{
     FetchFrom, FetchReply, FetchRequest, FetchedSlice, MAX_FETCH_PARTITIONS, OffsetsReply,
-    PartitionOffsets, ProduceReply, ProduceRequest, Refusal, decode_isolation,
+    PartitionOffsets, ProduceReply, Refusal, decode_isolation,
 };
 use super::slots::Slots;
 use super::{Client, batch_rules, members};
-use crate::messages;
 use crate::node::ClusterCoordinator;
+use crate::peers::malformed;
 
 /// Maximum time that a leader waits for acknowledgements or new records before it responds to a
 /// client.
@@ -212,30 +214,27 @@ pub(super) async fn offsets(
 pub(crate) fn handle_produce(
     node: ClusterCoordinator,
     peer: &NodeName,
-    request: RpcRequest,
+    request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
-    let (asked, id): (ProduceRequest, _) = match request.kind {
-        RpcKind::CLIENT_TRANSACTIONAL_PRODUCE => {
-            messages::decode(&request.meta).map(|(asked, id)| (asked, Some(id)))?
-        }
-        _ => (messages::decode(&request.meta)?, None),
+    let (asked, id, mut body) = if request.kind == RpcKind::CLIENT_TRANSACTIONAL_PRODUCE {
+        let ((asked, id), body) = TRANSACTIONAL_PRODUCE.read(request)?;
+        (asked, Some(id), body)
+    } else {
+        let (asked, body) = PRODUCE.read(request)?;
+        (asked, None, body)
     };
-    let mut body = request.body;
-    let batch = RecordBatch::split_within(&mut body, usize::MAX);
-    let batch = batch.map_err(|e| malformed(e.to_string()))?;
+    let batch = RecordBatch::split_within(&mut body, usize::MAX).map_err(malformed)?;
     if !body.is_empty() {
         return Err(malformed("the body must hold exactly one record batch"));
     }
     let slots = node.client_state().admission.produces.of(peer);
     let busy = |_| RpcError::Refused("too many produce requests are in flight".to_owned());
     let slot = slots.try_acquire_owned().map_err(busy)?;
-    Ok(Reply::Later(Box::pin(async move {
+    Ok(PRODUCE.reply_later(async move {
         let _slot = slot;
         let timeout = Duration::from_millis(asked.timeout_ms.into());
-        let reply = produce(&node, asked.partition, batch, id.as_ref(), timeout).await;
-        let (meta, body) = (messages::encode(&reply)?, Bytes::new());
-        Ok(RpcResponse { meta, body })
-    })))
+        Ok(produce(&node, asked.partition, batch, id.as_ref(), timeout).await)
+    }))
 }
 
 /// Handles `CLIENT_FETCH`. If the peer already has its maximum number of long polls pending here,
@@ -245,7 +244,7 @@ pub(crate) fn handle_fetch(
     peer: &NodeName,
     request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
-    let asked: FetchRequest = messages::decode(&request.meta)?;
+    let (asked, isolation) = FETCH.read(request)?;
     if let FetchRequest::Records { partitions, .. } | FetchRequest::Offsets { partitions, .. } =
         &asked
         && !(1..=MAX_FETCH_PARTITIONS).contains(&partitions.len())
@@ -255,9 +254,7 @@ pub(crate) fn handle_fetch(
             partitions.len()
         )));
     }
-    let client = node
-        .client()
-        .with_isolation(decode_isolation(&request.body)?);
+    let client = node.client().with_isolation(decode_isolation(&isolation)?);
     let slots = node.client_state().admission.long_polls.of(peer);
     let slot = slots.try_acquire_owned().ok();
     Ok(Reply::Later(Box::pin(async move {
@@ -281,7 +278,7 @@ pub(crate) fn handle_fetch(
             FetchRequest::Offsets {
                 partitions,
                 timestamp,
-            } => return messages::response(&offsets(&client, &partitions, timestamp).await),
+            } => return OFFSETS.response(&offsets(&client, &partitions, timestamp).await),
             FetchRequest::AwaitReplicas {
                 topic,
                 index,
@@ -302,8 +299,7 @@ pub(crate) fn handle_fetch(
         });
         let body = records.collect::<Vec<&[u8]>>().concat().into();
         let reply: FetchReply = results.into_iter().map(|r| Ok(r?.0)).collect();
-        let meta = messages::encode(&reply)?;
-        Ok(RpcResponse { meta, body })
+        FETCH.response(&(reply, body))
     })))
 }
 
@@ -317,22 +313,15 @@ pub(crate) fn handle_group(
     let busy = |_| RpcError::Refused("too many group requests are in flight".to_owned());
     let slot = slots.try_acquire_owned().map_err(busy)?;
     if !request.meta.is_empty() {
-        let response = members::respond(node, request.meta.clone());
-        return Ok(Reply::Later(Box::pin(async move {
+        let group = MEMBERS.read(request)?;
+        return Ok(MEMBERS.reply_later(async move {
             let _slot = slot;
-            response.await
-        })));
+            members::applied(node, group).await
+        }));
     }
-    let asked = MemberRequest::decode(&request.body).map_err(|e| malformed(e.to_string()))?;
-    Ok(Reply::Later(Box::pin(async move {
+    let asked = MemberRequest::decode(&GROUP.read(request)?).map_err(malformed)?;
+    Ok(GROUP.reply_later(async move {
         let _slot = slot;
-        let response = node.groups().serve(asked).await;
-        let body = response.encode().map_err(|e| malformed(e.to_string()))?;
-        let meta = Bytes::new();
-        Ok(RpcResponse { meta, body })
-    })))
-}
-
-fn malformed(reason: impl Into<String>) -> RpcError {
-    RpcError::Malformed(reason.into())
+        Ok(node.groups().serve(asked).await)
+    }))
 }

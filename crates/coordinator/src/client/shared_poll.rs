@@ -8,14 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use rivven_core_types::NodeName;
 use rivven_core_types::transaction::IsolationLevel;
-use rivven_core_types::{NodeName, RpcKind};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::messages::{
-    FetchFrom, FetchReply, FetchRequest, MAX_FETCH_PARTITIONS, encode_isolation, millis,
-};
+use super::messages::FETCH;
+use super::messages::{FetchFrom, FetchRequest, MAX_FETCH_PARTITIONS, encode_isolation, millis};
 use super::slots::Slots;
 use super::{Client, routing};
 use crate::sync::lock;
@@ -71,9 +70,8 @@ impl SharedPoll {
             partitions: positions.clone(),
             max_wait_ms: millis(MAX_WAIT),
         };
-        let (node, kind) = (&client.node, RpcKind::CLIENT_FETCH);
-        let request = (&request, encode_isolation(client.isolation));
-        let response = routing::call::<FetchReply>(node, leader, kind, request, MAX_WAIT).await;
+        let request = (request, encode_isolation(client.isolation));
+        let response = routing::call(&client.node, leader, FETCH, request, MAX_WAIT).await;
         let reply = response.map(|(reply, _)| reply).unwrap_or_default();
         let results = positions.into_iter().zip(reply);
         let idle = results.filter(|(from, result)| {

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rivven_core_types::{NodeName, Offset, PartitionId, RpcKind};
+use rivven_core_types::{NodeName, Offset, PartitionId};
 use rivven_metadata::TopicRecord;
 use tokio::time::timeout;
 
 use super::messages::{
-    FetchFrom, FetchRequest, MAX_FETCH_PARTITIONS, OffsetsReply, Refusal, encode_isolation,
+    FetchFrom, FetchRequest, MAX_FETCH_PARTITIONS, OFFSETS, OffsetsReply, Refusal, encode_isolation,
 };
 use super::routing::{self, Leader, NO_LEADER};
 use super::{Client, ClientError, PartitionOffsets, fetch, serve, topic_name};
@@ -105,9 +105,8 @@ impl TopicReader {
                 partitions: partitions.to_vec(),
                 timestamp,
             };
-            let request = (&request, encode_isolation(self.client.isolation));
-            let response = routing::call(node, leader, RpcKind::CLIENT_FETCH, request, wait);
-            response.await.map(|(reply, _)| reply)
+            let request = (request, encode_isolation(self.client.isolation));
+            routing::call(node, leader, OFFSETS, request, wait).await
         };
         let reply = timeout(wait, attempt).await;
         let reply = reply.unwrap_or_else(|_| Err(silent(leader, wait)));
@@ -125,7 +124,7 @@ impl TopicReader {
                 );
             }
             let request = FetchRequest::Slice { from, max_bytes };
-            fetch::call(&self.client, &leader, &request, &[from], wait).await
+            fetch::call(&self.client, &leader, request, &[from], wait).await
         };
         let results = timeout(wait, attempt).await;
         let results = results.unwrap_or_else(|_| Err(silent(&leader, wait)));

@@ -16,7 +16,7 @@ use rivven_placement::Limits;
 use serde::{Deserialize, Serialize};
 
 use crate::controller::layout::Sizes;
-use crate::messages;
+use crate::peers;
 use crate::sync::lock;
 
 /// How often a partition leader reports the sizes of its logs.
@@ -40,14 +40,14 @@ impl SizeReport {
         if *self == Self::default() {
             return Ok(Bytes::new());
         }
-        messages::encode(self)
+        peers::encode(self)
     }
 
     pub(crate) fn decode(body: &[u8]) -> Result<Self, RpcError> {
         if body.is_empty() {
             return Ok(Self::default());
         }
-        messages::decode(body)
+        peers::decode(body)
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::{
     Address, ClusterId, Entropy, FencedState, Incarnation, LogDirId, NodeName, PeerIdentity, Reply,
-    RpcError, RpcKind, SharedIoExecutor,
+    RpcError, RpcRequest, SharedIoExecutor,
 };
 use rivven_metadata::{ClusterState, LevelRange};
 use rivven_raft_store::{Identity, RaftStoreError, Voter};
@@ -19,9 +19,10 @@ use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::formation::decision::{self, Decision, OwnView};
 use crate::messages::{
-    self, CommitReply, CommitRequest, Formation, JoinReply, JoinRequest, KnownAs, MemberInfo,
-    ProbeReply, ProbeRequest,
+    BOOTSTRAP_COMMIT, BOOTSTRAP_PROBE, CLUSTER_JOIN, CommitReply, CommitRequest, Formation,
+    JoinReply, JoinRequest, KnownAs, MemberInfo, ProbeReply, ProbeRequest,
 };
+use crate::peers::Method;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::sync::lock;
@@ -248,9 +249,10 @@ impl Bootstrapper {
                 node: self.own.clone(),
                 forwarded: false,
             };
-            let request = messages::request(RpcKind::CLUSTER_JOIN, &request, JOIN_DEADLINE)?;
-            let response = self.network.call_address(address, request).await;
-            match response.and_then(|(peer, r)| Ok((peer, messages::decode(&r.meta)?))) {
+            match self
+                .call(CLUSTER_JOIN, address, &request, JOIN_DEADLINE)
+                .await
+            {
                 Ok((_, JoinReply::Accepted)) => return Ok(None),
                 Ok((peer, JoinReply::NameTaken { known })) => {
                     return Err(self.name_taken(peer.name, known));
@@ -364,17 +366,29 @@ impl Bootstrapper {
         }
     }
 
+    /// Calls a node whose name is not known yet.
+    fn call<Q, A>(
+        &self,
+        method: Method<Q, A>,
+        address: &Address,
+        request: &Q,
+        deadline: Duration,
+    ) -> impl Future<Output = Result<(PeerIdentity, A), RpcError>> + use<Q, A> {
+        let sent = method.request(request, deadline);
+        let response = sent.map(|request| self.network.call_address(address, request));
+        async move {
+            let (peer, response) = response?.await?;
+            Ok((peer, method.result(&response)?))
+        }
+    }
+
     async fn probe_all(&self, addresses: Vec<Address>) -> BTreeMap<Address, ProbeReply> {
         let mut calls = tokio::task::JoinSet::new();
         for address in addresses {
             let request = ProbeRequest {
                 name: self.own.name.clone(),
             };
-            let Ok(request) = messages::request(RpcKind::BOOTSTRAP_PROBE, &request, CALL_DEADLINE)
-            else {
-                continue;
-            };
-            let call = self.network.call_address(&address, request);
+            let call = self.call(BOOTSTRAP_PROBE, &address, &request, CALL_DEADLINE);
             calls.spawn(async move { (address, call.await) });
         }
         let (mut replies, mut errors) = (BTreeMap::new(), BTreeMap::new());
@@ -382,7 +396,7 @@ impl Bootstrapper {
             let Ok((address, outcome)) = joined else {
                 continue;
             };
-            match outcome.and_then(|(peer, r)| Ok((peer, ProbeReply::from_response(&r)?))) {
+            match outcome {
                 // A reply counts only if its name matches the one authenticated in the handshake.
                 Ok((peer, reply)) if peer.name == reply.node.name => {
                     replies.insert(address, reply);
@@ -416,9 +430,8 @@ impl Bootstrapper {
                 cluster,
                 voters: voters.clone(),
             };
-            let request = messages::request(RpcKind::BOOTSTRAP_COMMIT, &commit, CALL_DEADLINE)?;
-            let (_, response) = self.network.call_address(&voter.address, request).await?;
-            if let CommitReply::Refused(reason) = messages::decode(&response.meta)? {
+            let call = self.call(BOOTSTRAP_COMMIT, &voter.address, &commit, CALL_DEADLINE);
+            if let (_, CommitReply::Refused(reason)) = call.await? {
                 let refused = format!("{} refuses cluster {cluster}: {reason}", voter.name);
                 return Err(RpcError::Refused(refused).into());
             }
@@ -447,22 +460,20 @@ impl Bootstrapper {
             known_as: known,
             levels: LevelRange::SUPPORTED,
         };
-        Reply::Now(reply.into_response())
+        BOOTSTRAP_PROBE.reply(&reply)
     }
 
     /// Handles `BOOTSTRAP_COMMIT`.
-    pub(crate) fn handle_commit(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
-        let commit: CommitRequest = match messages::decode(meta) {
-            Ok(commit) => commit,
-            Err(e) => return Reply::Now(Err(e)),
-        };
+    pub(crate) fn handle_commit(
+        self: &Arc<Self>,
+        peer: &PeerIdentity,
+        request: &RpcRequest,
+    ) -> Result<Reply, RpcError> {
+        let commit = BOOTSTRAP_COMMIT.read(request)?;
         let (this, from) = (Arc::clone(self), peer.name.clone());
-        Reply::Later(Box::pin(async move {
-            let reply = match this.accept(&from, &commit).await {
-                Ok(()) => CommitReply::Accepted,
-                Err(reason) => CommitReply::Refused(reason),
-            };
-            messages::response(&reply)
+        Ok(BOOTSTRAP_COMMIT.reply_later(async move {
+            let accepted = this.accept(&from, &commit).await;
+            Ok(accepted.map_or_else(CommitReply::Refused, |()| CommitReply::Accepted))
         }))
     }
 

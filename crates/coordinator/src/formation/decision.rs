@@ -343,11 +343,11 @@ mod tests {
     #[test]
     fn levels_are_sent_in_the_body_of_a_probe_reply() {
         let (_, mut reply) = uninitialized(2, &[1, 2]);
-        let silent = reply.clone().into_response().unwrap();
+        let silent = reply.to_response().unwrap();
         assert!(silent.body.is_empty());
         assert_eq!(ProbeReply::from_response(&silent).unwrap(), reply);
         reply.levels = range(2, 5);
-        let announced = reply.clone().into_response().unwrap();
+        let announced = reply.to_response().unwrap();
         assert_eq!(announced.meta, silent.meta);
         assert_eq!(ProbeReply::from_response(&announced).unwrap(), reply);
     }

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use rivven_core_types::{Lane, NodeName, PeerRpc, Reply, RpcKind, RpcRequest};
+use rivven_core_types::{NodeName, PeerRpc, Reply, RpcKind};
 use rivven_metadata::BrokerRecord;
 use rivven_raft_store::RaftStatus;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::leadership::Leadership;
-use crate::messages::{self, GroupLeaderReply};
+use crate::messages::GroupLeaderReply;
+use crate::peers::{Codec, Method};
 use crate::raft::state_watch::StateWatch;
 
 /// Timeout for asking a peer which node is the coordinator.
@@ -22,6 +22,8 @@ pub(super) const ASK_DEADLINE: Duration = Duration::from_millis(500);
 /// How long the group coordinator's name, as reported by peers, is cached. The entry expires early
 /// if that broker is fenced.
 pub(super) const LEADER_CACHE_TTL: Duration = Duration::from_secs(1);
+const GROUP_LEADER: Method<(), GroupLeaderReply> =
+    Method::new(RpcKind::GROUP_LEADER, Codec::EMPTY, Codec::META);
 
 /// Finds the coordinator. Clones share one cache.
 #[derive(Debug, Clone)]
@@ -95,10 +97,10 @@ impl LeaderLookup {
     async fn ask_voters(&self, metadata: &RaftStatus, rpc: &Arc<dyn PeerRpc>) -> Option<NodeName> {
         let others = metadata.voters.iter().filter(|v| v.name != self.own_name);
         let mut replies: FuturesUnordered<_> = others
-            .map(|v| ask(rpc, &v.name, self.ask_deadline))
+            .map(|v| GROUP_LEADER.call(&**rpc, &v.name, &(), self.ask_deadline))
             .collect();
         while let Some(reply) = replies.next().await {
-            if let Some(leader) = reply.and_then(|reply| reply.leader) {
+            if let Some(leader) = reply.ok().and_then(|reply| reply.leader) {
                 return Some(leader);
             }
         }
@@ -109,7 +111,7 @@ impl LeaderLookup {
     pub(super) fn handle_leader_query(&self) -> Reply {
         let leader = self.leader();
         let formed = self.leadership.raft.is_initialized();
-        Reply::Now(messages::response(&GroupLeaderReply { leader, formed }))
+        GROUP_LEADER.reply(&GroupLeaderReply { leader, formed })
     }
 
     /// Initializes Raft group 1, which stores the consumer groups, on the voters of the metadata
@@ -123,8 +125,11 @@ impl LeaderLookup {
         }
         let others = metadata.voters.iter().filter(|v| v.name != self.own_name);
         for voter in others {
-            match ask(rpc, &voter.name, self.ask_deadline).await {
-                Some(reply) if !reply.formed => {}
+            match GROUP_LEADER
+                .call(&**rpc, &voter.name, &(), self.ask_deadline)
+                .await
+            {
+                Ok(reply) if !reply.formed => {}
                 _ => return,
             }
         }
@@ -138,21 +143,4 @@ impl LeaderLookup {
             Err(error) => tracing::warn!(%error, "cannot form the consumer groups yet"),
         }
     }
-}
-
-/// Sends `GROUP_LEADER` to a peer.
-async fn ask(
-    rpc: &Arc<dyn PeerRpc>,
-    peer: &NodeName,
-    deadline: Duration,
-) -> Option<GroupLeaderReply> {
-    let request = RpcRequest {
-        kind: RpcKind::GROUP_LEADER,
-        lane: Lane::Rpc,
-        meta: Bytes::new(),
-        body: Bytes::new(),
-        deadline,
-    };
-    let response = rpc.call(peer, request).await.ok()?;
-    messages::decode(&response.meta).ok()
 }

@@ -1,4 +1,4 @@
-//! The messages of `BALANCER`.
+//! The measurements that `BALANCER` carries.
 
 use std::time::Duration;
 
@@ -11,16 +11,6 @@ pub(crate) const MAX_LED: usize = 800;
 
 /// Maximum number of replicas that a node copies at once, and of partitions in a `Sizes` request.
 pub(crate) const MAX_COPIES: usize = 400;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Request {
-    /// To the controller. The response is empty.
-    Report(Box<Report>),
-    /// To the controller. The response is a [`crate::BalancerStatus`].
-    Status,
-    /// To the leader of these partitions. The response is [`Sizes`].
-    Sizes(Vec<PartitionId>),
-}
 
 /// What a node has measured.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::{
     Clock, FencedState, LogIndex, MonoTime, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError,
-    RpcKind,
+    RpcKind, RpcRequest,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
 use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
@@ -17,8 +17,9 @@ use crate::context::NodeContext;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
 use crate::messages::{
-    self, JoinReply, JoinRequest, MemberInfo, RemoveReply, RemoveRequest, RemoveTarget,
+    CLUSTER_JOIN, JoinReply, JoinRequest, MemberInfo, RemoveReply, RemoveRequest, RemoveTarget,
 };
+use crate::peers::{Codec, Method};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
@@ -36,6 +37,8 @@ const VOTER_REPLACED_AFTER: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum time that this node spends on a forwarded request.
 const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(60);
+const CLUSTER_REMOVE: Method<RemoveRequest, RemoveReply> =
+    Method::new(RpcKind::CLUSTER_REMOVE, Codec::META, Codec::META);
 
 /// Manages the cluster's membership. It acts only while this node leads the metadata group.
 pub(crate) struct Members {
@@ -187,23 +190,22 @@ impl Members {
     }
 
     /// Handles `CLUSTER_JOIN`.
-    pub(crate) fn handle_join(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
-        let request: JoinRequest = match messages::decode(meta) {
-            Ok(request) => request,
-            Err(error) => return Reply::Now(Err(error)),
-        };
+    pub(crate) fn handle_join(
+        self: &Arc<Self>,
+        peer: &PeerIdentity,
+        request: &RpcRequest,
+    ) -> Result<Reply, RpcError> {
+        let request = CLUSTER_JOIN.read(request)?;
         // A node may ask only for its own admission, but a member may forward another node's
         // request.
         let is_for_itself =
             request.node.name == peer.name && request.node.incarnation == peer.incarnation;
         if !is_for_itself && !request.forwarded {
             let text = format!("{} must not ask for {}", peer.name, request.node.name);
-            return Reply::Now(Err(RpcError::Refused(text)));
+            return Err(RpcError::Refused(text));
         }
         let this = Arc::clone(self);
-        Reply::Later(Box::pin(async move {
-            messages::response(&this.join(request).await)
-        }))
+        Ok(CLUSTER_JOIN.reply_later(async move { Ok(this.join(request).await) }))
     }
 
     async fn join(&self, request: JoinRequest) -> JoinReply {
@@ -218,7 +220,7 @@ impl Members {
             forwarded: true,
             ..request
         };
-        let response = self.call(&leader, RpcKind::CLUSTER_JOIN, &forwarded, CHANGE_DEADLINE);
+        let response = CLUSTER_JOIN.call(&*self.rpc, &leader, &forwarded, CHANGE_DEADLINE);
         match response.await {
             Ok(reply) => reply,
             Err(error) => retry(format!("{leader}: {error}")),
@@ -304,7 +306,7 @@ impl Members {
                         target: target.clone(),
                         deadline_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
                     };
-                    let response = self.call(&leader, RpcKind::CLUSTER_REMOVE, &request, left);
+                    let response = CLUSTER_REMOVE.call(&*self.rpc, &leader, &request, left);
                     response.await.unwrap_or_else(|error| RemoveReply::Retry {
                         reason: format!("{leader}: {error}"),
                     })
@@ -328,16 +330,12 @@ impl Members {
     }
 
     /// Handles `CLUSTER_REMOVE`.
-    pub(crate) fn handle_remove(self: &Arc<Self>, meta: &[u8]) -> Reply {
-        let request: RemoveRequest = match messages::decode(meta) {
-            Ok(request) => request,
-            Err(error) => return Reply::Now(Err(error)),
-        };
+    pub(crate) fn handle_remove(self: &Arc<Self>, request: &RpcRequest) -> Result<Reply, RpcError> {
+        let request = CLUSTER_REMOVE.read(request)?;
         let this = Arc::clone(self);
         let deadline = Duration::from_millis(request.deadline_ms).min(MAX_FORWARDED_DEADLINE);
-        Reply::Later(Box::pin(async move {
-            messages::response(&this.remove_here(&request.target, deadline).await)
-        }))
+        let removed = async move { Ok(this.remove_here(&request.target, deadline).await) };
+        Ok(CLUSTER_REMOVE.reply_later(removed))
     }
 
     /// Removes a node. Runs on the leader. The removal is first recorded in the metadata, so that
@@ -433,21 +431,6 @@ impl Members {
                         .to_owned(),
             },
         }
-    }
-
-    async fn call<M, A>(
-        &self,
-        peer: &NodeName,
-        kind: RpcKind,
-        message: &M,
-        deadline: Duration,
-    ) -> Result<A, RpcError>
-    where
-        M: serde::Serialize,
-        A: serde::de::DeserializeOwned,
-    {
-        let request = messages::request(kind, message, deadline)?;
-        messages::decode(&self.rpc.call(peer, request).await?.meta)
     }
 }
 

@@ -4,11 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use rivven_core_types::{BoxFuture, Lane, NodeName, PeerRpc, Reply, RpcKind, RpcRequest};
+use rivven_core_types::{BoxFuture, Lane, NodeName, PeerRpc, Reply, RpcKind};
 use rivven_swim::{Destination, StreamProbe};
 
-use crate::messages;
+use crate::peers::{Codec, Method};
+
+/// The response is the boot id.
+const PROBE: Method<(), u64> =
+    Method::new(RpcKind::MEMBER_PROBE, Codec::EMPTY, Codec::META).on(Lane::Control);
 
 /// Probes members over the connection for Raft messages and heartbeats (`Lane::Control`).
 pub(crate) struct MemberProbe {
@@ -19,32 +22,21 @@ pub(crate) struct MemberProbe {
 
 impl StreamProbe for MemberProbe {
     fn probe(&self, member: NodeName, boot_id: u64, _to: Destination) -> BoxFuture<'static, bool> {
-        let request = RpcRequest {
-            kind: RpcKind::MEMBER_PROBE,
-            lane: Lane::Control,
-            meta: Bytes::new(),
-            body: Bytes::new(),
-            deadline: self.deadline,
-        };
-        let response = self.rpc.call(&member, request);
-        Box::pin(async move {
-            let response = response.await;
-            // The boot id changes at each restart. A response with another boot id says nothing
-            // about the probed process.
-            response.is_ok_and(|response| messages::decode::<u64>(&response.meta) == Ok(boot_id))
-        })
+        let response = PROBE.call(&*self.rpc, &member, &(), self.deadline);
+        // The boot id changes at each restart. A response with another boot id says nothing about
+        // the probed process.
+        Box::pin(async move { response.await == Ok(boot_id) })
     }
 }
 
 /// Handles `MEMBER_PROBE`: responds with the boot id, which identifies this start of the process.
 pub(crate) fn handle(boot_id: u64) -> Reply {
-    Reply::Now(messages::response(&boot_id))
+    PROBE.reply(&boot_id)
 }
 
 #[cfg(test)]
 mod tests {
-    use rivven_core_types::RpcError;
-    use rivven_core_types::RpcResponse;
+    use rivven_core_types::{RpcError, RpcRequest, RpcResponse};
 
     use super::*;
 

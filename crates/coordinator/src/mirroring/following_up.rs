@@ -11,19 +11,20 @@ use rivven_metadata::{ClusterState, LinkAction};
 
 use super::shared::{Shared, act, leader, leads};
 use super::sink::logs::CONCURRENT_CALLS;
+use crate::backoff::Backoff;
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
 
 /// The pause after a look at the metadata. It doubles while something is left to do.
-const MIN_PAUSE: Duration = Duration::from_millis(20);
-const MAX_PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// The leader epoch in which this node has last made sure of each partition's cut-over.
 type Reported = BTreeMap<PartitionId, LeaderEpoch>;
 
 /// Runs until the node stops.
 pub(super) async fn run(node: ClusterCoordinator) {
-    let (mut states, mut pause) = (node.watch_cluster_state(), MIN_PAUSE);
+    let mut states = node.watch_cluster_state();
+    let mut backoff = BACKOFF;
     let mut reported = Reported::new();
     loop {
         let state = std::sync::Arc::clone(&states.borrow_and_update());
@@ -44,12 +45,10 @@ pub(super) async fn run(node: ClusterCoordinator) {
             };
         }
         drop(state);
-        pause = if is_done {
-            MIN_PAUSE
-        } else {
-            MAX_PAUSE.min(pause * 2)
-        };
-        tokio::time::sleep(pause).await;
+        if is_done {
+            backoff.reset();
+        }
+        backoff.wait().await;
         if is_done && states.changed().await.is_err() {
             return;
         }

@@ -6,46 +6,43 @@ use rivven_core_types::{
     BoxFuture, Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, RpcKind, TopicId,
 };
 use rivven_mirror::MirrorError;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::settings::LinkSettings;
-
-use crate::errands::{self, Answer, Errand};
+use super::status::{LinkPlan, LinkStatus};
+use crate::errands::{self, Answer, Errand, Message};
+use crate::peers::Returns;
 
 pub(super) type Serving = BoxFuture<'static, Answer>;
 
+pub(super) type Gives<T> = Returns<Result<T, String>>;
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Answered with [`Probed`].
-    Probe(LinkSettings),
-    /// Answered with [`LedLogs`].
-    Logs(Vec<PartitionId>),
-    /// Answered with [`NodeProgress`].
-    Progress(LogIndex),
-    /// Answered with [`Verdicts`].
-    Verify {
-        link: LogIndex,
-        run: u64,
-    },
+    Probe(LinkSettings, Gives<Probed>),
+    Logs(Vec<PartitionId>, Gives<LedLogs>),
+    Progress(LogIndex, Gives<NodeProgress>),
+    /// The link, and the number of the run.
+    Verify((LogIndex, u64), Gives<Verdicts>),
     Coordinator(CoordinatorRequest),
 }
 
-/// Each is answered with the result of the call of the same name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum CoordinatorRequest {
     Add {
         name: String,
         settings: LinkSettings,
         is_dry_run: bool,
+        to: Gives<LinkPlan>,
     },
-    Links,
-    Status(String),
-    Promote(String),
+    Links(Gives<Vec<LinkStatus>>),
+    Status(String, Gives<LinkStatus>),
+    Promote(String, Gives<Vec<String>>),
     Resync {
         name: String,
         topic: String,
         partition: u32,
+        to: Gives<Option<i64>>,
     },
 }
 
@@ -105,12 +102,6 @@ impl Errand for Request {
     }
 }
 
-pub(super) fn response<T: Serialize>(result: Result<T, MirrorError>) -> Answer {
-    errands::answer(&result.map_err(|e| e.to_string()))
-}
-
-/// Reads what [`response`] has written.
-pub(super) fn result<T: DeserializeOwned>(response: Answer) -> Result<T, MirrorError> {
-    let decoded = errands::read::<Result<T, String>>(response);
-    decoded.map_err(MirrorError::new)?.map_err(MirrorError::new)
+pub(super) fn response<T: Message>(to: Gives<T>, result: Result<T, MirrorError>) -> Answer {
+    errands::answer(to, &result.map_err(|e| e.to_string()))
 }

@@ -4,34 +4,44 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rivven_core_types::{BoxFuture, BrokerId};
-use serde::de::DeserializeOwned;
+use rivven_core_types::{BoxFuture, BrokerId, RpcError};
+use rivven_mirror::MirrorError;
 
-use super::messages::{self, CoordinatorRequest, Request};
+use super::messages::{CoordinatorRequest, Gives, Request};
 use super::shared::Result;
-use crate::errands::{send, send_to_coordinator};
+use crate::errands::{Message, send, send_to_coordinator};
 use crate::node::ClusterCoordinator;
 
-/// Sends each broker its request, all at once.
-pub(super) async fn ask_each<T: DeserializeOwned>(
+/// Sends each broker a request with its argument, all at once.
+pub(super) async fn ask_each<Q, T: Message>(
     node: &ClusterCoordinator,
-    requests: BTreeMap<BrokerId, Request>,
+    request: fn(Q, Gives<T>) -> Request,
+    arguments: BTreeMap<BrokerId, Q>,
     deadline: Duration,
 ) -> BTreeMap<BrokerId, Result<T>> {
     let deadline = node.config().raft.deadline(deadline);
-    let ask = |(to, request)| async move { (to, send(node, to, request, deadline).await) };
-    let responses = join_all(requests.into_iter().map(ask)).await;
-    responses
+    let ask = |(broker, argument)| async move {
+        let response = send(node, broker, |to| request(argument, to), deadline).await;
+        (broker, flattened(response))
+    };
+    join_all(arguments.into_iter().map(ask))
+        .await
         .into_iter()
-        .map(|(from, response)| (from, messages::result(response)))
         .collect()
 }
 
-pub(super) fn ask_coordinator<T: DeserializeOwned>(
-    node: &ClusterCoordinator,
-    request: CoordinatorRequest,
-) -> BoxFuture<'_, Result<T>> {
-    Box::pin(async move {
-        messages::result(send_to_coordinator(node, Request::Coordinator(request)).await)
-    })
+pub(super) fn ask_coordinator<'a, T: Message + 'a>(
+    node: &'a ClusterCoordinator,
+    request: impl FnOnce(Gives<T>) -> CoordinatorRequest,
+) -> BoxFuture<'a, Result<T>> {
+    let request = Request::Coordinator(request(Gives::default()));
+    Box::pin(async move { flattened(send_to_coordinator(node, |_| request).await) })
+}
+
+fn flattened<T>(
+    response: std::result::Result<std::result::Result<T, String>, RpcError>,
+) -> Result<T> {
+    response
+        .map_err(MirrorError::new)?
+        .map_err(MirrorError::new)
 }

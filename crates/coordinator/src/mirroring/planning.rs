@@ -50,10 +50,10 @@ async fn probe_all(node: &ClusterCoordinator, settings: &LinkSettings) -> Result
         .collect();
     let requests = active
         .iter()
-        .map(|broker| (broker.id, Request::Probe(settings.clone())))
+        .map(|broker| (broker.id, settings.clone()))
         .collect();
     let mut sum: Option<Probed> = None;
-    let answers = ask_each::<Probed>(node, requests, PROBE_DEADLINE).await;
+    let answers = ask_each(node, Request::Probe, requests, PROBE_DEADLINE).await;
     for (broker, answer) in active.iter().zip(answers.into_values()) {
         let name = &broker.info.name;
         let mut own = answer

@@ -83,9 +83,9 @@ async fn ask_leaders(node: &ClusterCoordinator, link: &MirrorLink) -> Nodes {
             .mirrors()
             .partitions_of(topic)
             .filter_map(|(id, _)| leader(&state, id));
-        requests.extend(leaders.map(|to| (to, Request::Progress(link.id))));
+        requests.extend(leaders.map(|to| (to, link.id)));
     }
-    let answers = ask_each(node, requests, ASK_DEADLINE).await;
+    let answers = ask_each(node, Request::Progress, requests, ASK_DEADLINE).await;
     answers
         .into_iter()
         .filter_map(|(broker, answer)| Some((broker, answer.ok()?)))

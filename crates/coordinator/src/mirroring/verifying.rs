@@ -61,15 +61,10 @@ pub(super) async fn advance(
     let (state, items) = (node.cluster_state(), items(node, link)?);
     let requests = items
         .iter()
-        .filter_map(|item| {
-            Some((
-                leader(&state, item.id)?,
-                Request::Verify { link: link.id, run },
-            ))
-        })
+        .filter_map(|item| Some((leader(&state, item.id)?, (link.id, run))))
         .collect();
     let mut verdicts = Verdicts::new();
-    for answer in ask_each::<Verdicts>(node, requests, SLICE * 3)
+    for answer in ask_each(node, Request::Verify, requests, SLICE * 3)
         .await
         .into_values()
     {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterCoordinator;
 use crate::membership::listing::MemberRole;
-use crate::messages;
+use crate::peers::{Codec, Method};
 use crate::sync::lock;
 
 /// Timeout of the question to one peer.
@@ -29,6 +29,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_PER_ID: Duration = Duration::from_millis(20);
 /// The number of different pauses.
 const PAUSES: u32 = 32;
+const STOP_INTENT: Method<(), IntentReply> =
+    Method::new(RpcKind::STOP_INTENT, Codec::META, Codec::META);
 
 /// What a process intends to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -155,15 +157,17 @@ impl<'a> StopTurn<'a> {
 
     async fn ask(&self, peer: &BrokerRecord) -> Option<IntentReply> {
         let deadline = self.0.config().raft.deadline(ASK_DEADLINE);
-        let request = messages::request(RpcKind::STOP_INTENT, &(), deadline).ok()?;
-        match self.0.context().rpc().call(&peer.info.name, request).await {
-            Ok(response) => messages::decode(&response.meta).ok(),
+        let rpc = self.0.context().rpc();
+        match STOP_INTENT
+            .call(&*rpc, &peer.info.name, &(), deadline)
+            .await
+        {
             // An older build takes no turns, so only the metadata shows that it stops.
             Err(RpcError::UnknownKind { .. }) => Some(IntentReply {
                 intent: Intent::Stays,
                 node_epoch: Some(peer.node_epoch),
             }),
-            Err(_) => None,
+            reply => reply.ok(),
         }
     }
 
@@ -215,12 +219,11 @@ fn needed_replicas(state: &ClusterState, partition: &PartitionState) -> usize {
 }
 
 /// Handles `STOP_INTENT`.
-pub(crate) fn handle(node: &ClusterCoordinator) -> Result<Reply, RpcError> {
+pub(crate) fn handle(node: &ClusterCoordinator) -> Reply {
     let intent = match node.lifecycle().is_leaving() {
         true => Intent::Goes,
         false => *lock(StopTurn::of(node).intent()),
     };
     let node_epoch = node.session().local.map(|local| local.node_epoch);
-    let reply = IntentReply { intent, node_epoch };
-    Ok(Reply::Now(messages::response(&reply)))
+    STOP_INTENT.reply(&IntentReply { intent, node_epoch })
 }

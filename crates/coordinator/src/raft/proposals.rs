@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{
-    BoxFuture, Clock, Lane, LogIndex, NodeName, PeerIdentity, PeerRpc, ProposeError, Proposed,
-    Proposer, RaftGroupId, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
+    BoxFuture, Clock, LogIndex, NodeName, PeerIdentity, PeerRpc, ProposeError, Proposed, Proposer,
+    RaftGroupId, Reply, RpcError, RpcKind, RpcRequest,
 };
 use rivven_metadata::{ClusterState, Command, CommandResult, ConfigResource, Rejection};
 use rivven_raft_store::RaftHandle;
 
 use crate::error::CoordinatorError;
-use crate::messages::{self, ProposeReply, ProposeRequest};
+use crate::messages::{ProposeReply, ProposeRequest};
+use crate::peers::{Codec, Method};
 use crate::raft::state_watch::StateWatch;
 
 /// Pause before a proposal is retried while the leader is unknown or unreachable.
@@ -21,6 +22,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const NETWORK_SLACK: Duration = Duration::from_millis(50);
 /// Maximum time that this node spends on a forwarded proposal.
 const MAX_FORWARDED_DEADLINE: Duration = Duration::from_secs(30);
+const PROPOSE: Method<(ProposeRequest, Bytes), (ProposeReply, Bytes)> =
+    Method::new(RpcKind::PROPOSE, Codec::WITH_BODY, Codec::WITH_BODY);
 
 /// A committed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,20 +201,15 @@ impl MetadataProposer {
                 ProposeError::Unavailable { reason }
             }
         };
-        let request = RpcRequest {
-            kind: RpcKind::PROPOSE,
-            lane: Lane::Rpc,
-            meta: messages::encode(&request).map_err(failed)?,
-            body: command,
-            deadline: deadline + NETWORK_SLACK,
-        };
-        let response = self.rpc.call(leader, request).await.map_err(failed)?;
-        let reply: ProposeReply = messages::decode(&response.meta).map_err(failed)?;
+        let call = PROPOSE.call(
+            &*self.rpc,
+            leader,
+            &(request, command),
+            deadline + NETWORK_SLACK,
+        );
+        let (reply, result) = call.await.map_err(failed)?;
         match reply {
-            ProposeReply::Committed { index } => Ok(Proposed {
-                index,
-                result: response.body,
-            }),
+            ProposeReply::Committed { index } => Ok(Proposed { index, result }),
             ProposeReply::NotLeader { leader } => Err(ProposeError::NotLeader { leader }),
             ProposeReply::NotInitialized => Err(ProposeError::NotInitialized),
             ProposeReply::Overloaded => Err(ProposeError::Overloaded),
@@ -228,22 +226,23 @@ impl MetadataProposer {
     }
 
     /// Handles a proposal that a peer forwarded.
-    pub(crate) fn handle_forwarded(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
-        let asked: ProposeRequest = match messages::decode(&request.meta) {
-            Ok(asked) => asked,
-            Err(e) => return Reply::Now(Err(e)),
-        };
-        if let Err(refusal) = admit(peer, &request.body, &self.state.current()) {
+    pub(crate) fn handle_forwarded(
+        &self,
+        peer: &PeerIdentity,
+        request: &RpcRequest,
+    ) -> Result<Reply, RpcError> {
+        let (asked, command) = PROPOSE.read(request)?;
+        if let Err(refusal) = admit(peer, &command, &self.state.current()) {
             tracing::warn!(peer = %peer.name, ?refusal, "refused a forwarded proposal");
-            return Reply::Now(respond(&refusal, Bytes::new()));
+            return Ok(PROPOSE.reply(&(refusal, Bytes::new())));
         }
         let deadline = Duration::from_millis(asked.deadline_ms).min(MAX_FORWARDED_DEADLINE);
-        let outcome = self.raft.propose(asked.group, request.body, deadline);
-        Reply::Later(Box::pin(async move {
-            match outcome.await {
-                Ok(proposed) => respond(&ProposeReply::committed(&proposed), proposed.result),
-                Err(e) => respond(&refusal(e), Bytes::new()),
-            }
+        let outcome = self.raft.propose(asked.group, command, deadline);
+        Ok(PROPOSE.reply_later(async move {
+            Ok(match outcome.await {
+                Ok(proposed) => (ProposeReply::committed(&proposed), proposed.result),
+                Err(e) => (refusal(e), Bytes::new()),
+            })
         }))
     }
 }
@@ -295,13 +294,6 @@ async fn encode_when_active(
         Ok(outcome) => outcome,
         Err(_) => encode(command, &state.current()),
     }
-}
-
-fn respond(reply: &ProposeReply, body: Bytes) -> Result<RpcResponse, RpcError> {
-    Ok(RpcResponse {
-        meta: messages::encode(reply)?,
-        body,
-    })
 }
 
 fn refusal(error: ProposeError) -> ProposeReply {

@@ -28,7 +28,7 @@ use futures_util::{StreamExt as _, stream};
 use rivven_core_types::watch;
 use rivven_core_types::{
     BrokerId, FencedState, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
-    RpcKind, RpcRequest, limits,
+    RpcRequest, limits,
 };
 use rivven_isr::ReplicaRole;
 use rivven_metadata::{
@@ -43,7 +43,8 @@ use crate::broker::replicas::Replicas;
 use crate::broker::session::SessionStatus;
 use crate::context::NodeContext;
 use crate::incidents::IncidentLog;
-use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
+use crate::messages::{ClaimsReply, ClaimsRequest, LOG_CLAIMS, LogClaim};
+use crate::peers;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
 
@@ -308,11 +309,11 @@ impl UncleanRecovery {
         if name == self.own_name {
             return self.claims(request);
         }
-        let mut call = messages::request(RpcKind::LOG_CLAIMS, request, CALL_DEADLINE)?;
         // A request with a body asks the broker to send `ClaimsReply::is_marked`.
-        call.body = messages::encode(&())?;
-        let response = self.rpc.call(&name, call).await?;
-        ClaimsReply::from_response(&response)
+        let request = (request.clone(), peers::encode(&())?);
+        LOG_CLAIMS
+            .call(&*self.rpc, &name, &request, CALL_DEADLINE)
+            .await
     }
 
     fn claims(&self, request: &ClaimsRequest) -> Result<ClaimsReply, RpcError> {
@@ -349,9 +350,9 @@ impl UncleanRecovery {
     }
 
     /// Handles `LOG_CLAIMS`.
-    pub(crate) fn handle_claims(&self, request: &RpcRequest) -> Reply {
-        let reply = messages::decode(&request.meta).and_then(|asked| self.claims(&asked));
-        Reply::Now(reply.and_then(|reply| reply.to_response(request)))
+    pub(crate) fn handle_claims(&self, request: &RpcRequest) -> Result<Reply, RpcError> {
+        let (asked, _) = LOG_CLAIMS.read(request)?;
+        Ok(Reply::Now(self.claims(&asked)?.to_response(request)))
     }
 }
 
@@ -513,7 +514,7 @@ mod tests {
                 .broker_by_name(peer)
                 .map(|b| (b.id, b.node_epoch));
             let (id, node_epoch) = broker.unwrap();
-            let asked: ClaimsRequest = messages::decode(&request.meta).unwrap();
+            let asked: ClaimsRequest = peers::decode(&request.meta).unwrap();
             let claim = LogClaim::Reaches {
                 last_epoch: Some(LeaderEpoch::new(0)),
                 log_end: Offset::new(7).unwrap(),
@@ -530,7 +531,7 @@ mod tests {
                     return Err(RpcError::Refused("it hangs".to_owned()));
                 }
                 Ok(RpcResponse {
-                    meta: messages::encode(&reply)?,
+                    meta: peers::encode(&reply)?,
                     body: Bytes::new(),
                 })
             })

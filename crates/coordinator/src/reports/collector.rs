@@ -8,16 +8,15 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_core_types::{
     Address, FencedState, HandshakeRefusal, LogIndex, NodeName, Offset, PartitionId, RpcError,
-    RpcKind, RpcResponse, TopicId,
+    TopicId,
 };
 use rivven_metadata::ClusterState;
 use tokio::time::{Instant, timeout};
 
-use super::messages::{Changes, Cursor, ReportReply, ReportRequest, wants_all};
+use super::messages::{Changes, Cursor, NODE_REPORT, ReportReply, ReportRequest, wants_all};
 use super::{
     ClusterReport, GroupsReport, LogReport, NodeReport, PeerReport, TransactionsReport, server,
 };
-use crate::messages;
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
 
@@ -218,10 +217,12 @@ impl ReportCollector {
         deadline: Duration,
     ) -> Result<(ReportReply, Bytes), RpcError> {
         let context = self.node.context();
-        let mut encoded = messages::request(RpcKind::NODE_REPORT, &request, deadline)?;
-        let settings = self.node.report_server().settings_hash();
-        encoded.body = wants_all(settings);
-        let RpcResponse { meta, body } = match target.name.as_ref().filter(|_| target.is_member) {
+        let asked = (
+            request,
+            wants_all(self.node.report_server().settings_hash()),
+        );
+        let encoded = NODE_REPORT.request(&asked, deadline)?;
+        let response = match target.name.as_ref().filter(|_| target.is_member) {
             Some(name) if name == context.name() => {
                 server::respond(self.node.clone(), request, wants_all([0; 8])).await?
             }
@@ -231,7 +232,7 @@ impl ReportCollector {
                 call.await?.1
             }
         };
-        Ok((ReportReply::decode(&meta)?, body))
+        NODE_REPORT.result(&response)
     }
 }
 

@@ -1,13 +1,14 @@
 //! The messages of `NODE_REPORT`.
 
 use bytes::Bytes;
-use rivven_core_types::{PartitionId, RpcError, wire};
+use rivven_core_types::{PartitionId, RpcError, RpcKind, wire};
 use serde::{Deserialize, Serialize};
 
 use super::{
     AccessReport, Evidence, GroupActivity, GroupsReport, LogReport, NodeReport, TransactionsReport,
 };
-use crate::messages;
+use crate::peers;
+use crate::peers::{Codec, Method};
 
 /// Maximum number of logs in one response.
 pub(super) const MAX_LOGS: usize = 5_000;
@@ -71,6 +72,16 @@ pub(crate) struct ReportReply {
     pub(crate) has_more: bool,
 }
 
+/// The handler encodes the response itself, with the parts that the request's body names.
+pub(super) const NODE_REPORT: Method<(ReportRequest, Bytes), (ReportReply, Bytes)> = Method::new(
+    RpcKind::NODE_REPORT,
+    Codec::WITH_BODY,
+    Codec {
+        decode: |frame| Ok((ReportReply::decode(&frame.meta)?, frame.body.clone())),
+        ..Codec::WITH_BODY
+    },
+);
+
 impl ReportReply {
     /// The parts that `wants` names follow the other fields. Older builds would refuse those bytes.
     pub(super) fn encode(&self, wants: &[u8]) -> Result<Bytes, RpcError> {
@@ -80,25 +91,25 @@ impl ReportReply {
                 let older = (self, REMARKS_FOLLOW, access, remarks.as_slice());
                 let ([1, hash @ ..], Some(mut evidence)) = (more, self.node.evidence.clone())
                 else {
-                    return messages::encode(&older);
+                    return peers::encode(&older);
                 };
                 if hash.starts_with(&evidence.settings_hash()) {
                     evidence.settings.clear();
                 }
                 // Leave the evidence out if the report is too long with it. A failed response would
                 // make the node look like another build.
-                messages::encode(&(older, evidence)).or_else(|_| messages::encode(&older))
+                peers::encode(&(older, evidence)).or_else(|_| peers::encode(&older))
             }
-            ([1, ..], Some(access)) => messages::encode(&(self, access)),
-            _ => messages::encode(self),
+            ([1, ..], Some(access)) => peers::encode(&(self, access)),
+            _ => peers::encode(self),
         }
     }
 
     pub(crate) fn decode(meta: &[u8]) -> Result<Self, RpcError> {
         type Remarked = (ReportReply, u8, Option<AccessReport>, Vec<Option<String>>);
-        let decoded = match messages::decode::<(Remarked, Evidence)>(meta) {
+        let decoded = match peers::decode::<(Remarked, Evidence)>(meta) {
             Ok((older, evidence)) => Ok((older, Some(evidence))),
-            Err(_) => messages::decode::<Remarked>(meta).map(|older| (older, None)),
+            Err(_) => peers::decode::<Remarked>(meta).map(|older| (older, None)),
         };
         if let Ok(((mut reply, REMARKS_FOLLOW, access, remarks), evidence)) = decoded {
             (reply.node.access, reply.node.evidence) = (access, evidence);
@@ -107,8 +118,8 @@ impl ReportReply {
             }
             return Ok(reply);
         }
-        let Ok((mut reply, access)) = messages::decode::<(Self, AccessReport)>(meta) else {
-            return messages::decode(meta);
+        let Ok((mut reply, access)) = peers::decode::<(Self, AccessReport)>(meta) else {
+            return peers::decode(meta);
         };
         reply.node.access = Some(access);
         Ok(reply)
@@ -239,9 +250,9 @@ mod tests {
         });
         let mut all = with.clone();
         all.node.logs.set_aside = Some("t-0".to_owned());
-        let older = messages::encode(&without).unwrap();
+        let older = peers::encode(&without).unwrap();
         assert_eq!(all.encode(&[]).unwrap(), older);
-        let access = messages::encode(&(&with, with.node.access.as_ref().unwrap()));
+        let access = peers::encode(&(&with, with.node.access.as_ref().unwrap()));
         assert_eq!(all.encode(&[1]).unwrap(), access.unwrap());
         for (wants, expected) in [(&[][..], &without), (&[1], &with), (WANTS_ALL, &all)] {
             let decoded = ReportReply::decode(&all.encode(wants).unwrap());

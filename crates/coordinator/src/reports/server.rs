@@ -23,8 +23,8 @@ use super::{
     TransactionsReport,
 };
 use crate::broker::storage_fault::StorageFault;
-use crate::messages;
 use crate::node::ClusterCoordinator;
+use crate::peers;
 use crate::sync::lock;
 
 /// Requests within this time share one scan of the logs.
@@ -108,7 +108,7 @@ impl ClusterCoordinator {
 /// Handles `NODE_REPORT`.
 pub(crate) fn handle(node: ClusterCoordinator, request: &RpcRequest) -> Result<Reply, RpcError> {
     let wants = request.body.clone();
-    let request = messages::decode(&request.meta)?;
+    let request = peers::decode(&request.meta)?;
     Ok(Reply::Later(Box::pin(respond(node, request, wants))))
 }
 

@@ -5,21 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{BoxFuture, Lane, NodeName, PeerRpc, RpcKind, RpcRequest};
+use rivven_core_types::{BoxFuture, Lane, NodeName, PeerRpc, RpcKind};
 use rivven_metadata::MetadataLevel;
 use rivven_raft_store::RaftHandle;
 use rivven_share_groups::{ShareCoordinator, ShareError, ShareStore};
-use tokio::time::sleep;
 
 use crate::groups::GroupService;
 use crate::groups::state_machine::SharedState;
+use crate::peers::{Codec, Method, replaced};
 use crate::raft::state_watch::StateWatch;
 
 /// The metadata level from which every node can apply and store share groups.
 const LEVEL: MetadataLevel = MetadataLevel::NINTH;
 const RPC_DEADLINE: Duration = Duration::from_secs(6);
-/// How often a request in flight checks whether its receiver was replaced. A crashed host never responds.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Its lane runs on the data runtime, like both ends of the call.
+pub(super) const SHARE_GROUPS: Method<Bytes, Bytes> =
+    Method::new(RpcKind::SHARE_GROUPS, Codec::RAW, Codec::RAW).on(Lane::Bulk);
 
 pub(super) struct Store {
     pub(super) coordinator: ShareCoordinator,
@@ -72,27 +73,14 @@ impl ShareStore for Store {
             if peer == self.own_name {
                 return self.serve(body).await;
             }
-            let request = RpcRequest {
-                kind: RpcKind::SHARE_GROUPS,
-                // This lane runs on the data runtime, like both ends of the call.
-                lane: Lane::Bulk,
-                meta: Bytes::new(),
-                body,
-                deadline: RPC_DEADLINE,
-            };
-            let replaced = async {
-                sleep(RECHECK_INTERVAL).await;
-                while self.locate().await.as_ref() == Some(&peer) {
-                    sleep(RECHECK_INTERVAL).await;
-                }
-            };
+            let call = SHARE_GROUPS.call(&*self.rpc, &peer, &body, RPC_DEADLINE);
             tokio::select! {
                 biased;
-                response = self.rpc.call(&peer, request) => response.map(|r| r.body).map_err(|error| {
+                response = call => response.map_err(|error| {
                     tracing::debug!(%peer, %error, "a request for share groups has failed");
                     ShareError::Unavailable
                 }),
-                () = replaced => Err(ShareError::Unavailable),
+                () = replaced(&peer, || self.locate()) => Err(ShareError::Unavailable),
             }
         })
     }

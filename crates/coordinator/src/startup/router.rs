@@ -19,7 +19,7 @@ use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
 use crate::recovery::generation::{Direction, Generations};
 use crate::recovery::unclean::UncleanRecovery;
-use crate::reports;
+use crate::{balancer, reports};
 
 /// The handler of all requests from peers.
 pub(super) struct Router {
@@ -62,32 +62,15 @@ impl Router {
         }
     }
 
-    fn handle_client(
-        &self,
-        handler: impl FnOnce(ClusterCoordinator) -> Result<Reply, RpcError>,
-    ) -> Reply {
-        let node = self.node.upgrade().ok_or(RpcError::Shutdown);
-        node.and_then(|inner| handler(custody::unowned(inner)))
-            .unwrap_or_else(|error| Reply::Now(Err(error)))
+    fn node(&self) -> Result<ClusterCoordinator, RpcError> {
+        let node = self.node.upgrade().ok_or(RpcError::Shutdown)?;
+        Ok(custody::unowned(node))
     }
 
-    fn handle_raft(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
-        let gate = self.generations.gate();
-        let admitted = gate.check(&peer.name, &request, Direction::Inbound);
-        match admitted.and_then(|()| raft_group_of(&request)) {
-            Ok(group) => self.rafts.get(group).handle(peer, request),
-            Err(error) => Reply::Now(Err(error)),
-        }
-    }
-}
-
-impl RpcHandler for Router {
-    fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
+    fn route(&self, peer: &PeerIdentity, request: RpcRequest) -> Result<Reply, RpcError> {
         match request.kind {
-            RpcKind::BOOTSTRAP_PROBE => return self.bootstrapper.handle_probe(peer),
-            RpcKind::BOOTSTRAP_COMMIT => {
-                return self.bootstrapper.handle_commit(peer, &request.meta);
-            }
+            RpcKind::BOOTSTRAP_PROBE => return Ok(self.bootstrapper.handle_probe(peer)),
+            RpcKind::BOOTSTRAP_COMMIT => return self.bootstrapper.handle_commit(peer, &request),
             _ => {}
         }
         // The transport handshake admits nodes that have no cluster id yet, but they may send only
@@ -97,22 +80,20 @@ impl RpcHandler for Router {
                 "{} and this node are not members of one cluster yet",
                 peer.name
             );
-            return Reply::Now(Err(RpcError::Refused(text)));
+            return Err(RpcError::Refused(text));
         }
-        if let Err(lost) = self.generations.recovery().admit(peer) {
-            return Reply::Now(Err(lost));
-        }
+        self.generations.recovery().admit(peer)?;
         match request.kind {
-            RpcKind::REPLICA_FETCH => self.replicas.handle_fetch(peer, request),
-            RpcKind::PROPOSE => self.proposer.handle_forwarded(peer, request),
+            RpcKind::REPLICA_FETCH => Ok(self.replicas.handle_fetch(peer, request)),
+            RpcKind::PROPOSE => self.proposer.handle_forwarded(peer, &request),
             RpcKind::BROKER_HEARTBEAT => self.controller.handle_heartbeat(peer, &request),
-            RpcKind::CLUSTER_JOIN => self.members.handle_join(peer, &request.meta),
-            RpcKind::CLUSTER_REMOVE => self.members.handle_remove(&request.meta),
-            RpcKind::CLUSTER_TRANSFER => {
-                self.handle_client(|node| nodes::handle_transfer(node, &request.meta))
-            }
-            RpcKind::MEMBER_PROBE => probe::handle(self.detector.boot_id().unwrap_or(self.boot_id)),
-            RpcKind::GENERATION => self.generations.handle_announcement(peer, &request.meta),
+            RpcKind::CLUSTER_JOIN => self.members.handle_join(peer, &request),
+            RpcKind::CLUSTER_REMOVE => self.members.handle_remove(&request),
+            RpcKind::CLUSTER_TRANSFER => nodes::handle_transfer(self.node()?, &request),
+            RpcKind::MEMBER_PROBE => Ok(probe::handle(
+                self.detector.boot_id().unwrap_or(self.boot_id),
+            )),
+            RpcKind::GENERATION => self.generations.handle_announcement(peer, &request),
             RpcKind::RESTORE => self.generations.handle_restore(peer, &request),
             RpcKind::LOG_CLAIMS => self.recovery.handle_claims(&request),
             RpcKind::RAFT_APPEND
@@ -122,38 +103,38 @@ impl RpcHandler for Router {
             | RpcKind::RAFT_TRANSFER
             | RpcKind::RAFT_READ_INDEX
             | RpcKind::RAFT_HISTORY
-            | RpcKind::RAFT_WATCH_LEADER => self.handle_raft(peer, request),
-            RpcKind::QUORUM_STATUS => self.handle_client(|node| quorum::handle(&node)),
-            RpcKind::STOP_INTENT => self.handle_client(|node| stop_turn::handle(&node)),
-            RpcKind::BALANCER => {
-                self.handle_client(|node| crate::balancer::handle(&node, &peer.name, &request.meta))
+            | RpcKind::RAFT_WATCH_LEADER => {
+                let gate = self.generations.gate();
+                gate.check(&peer.name, &request, Direction::Inbound)?;
+                let group = raft_group_of(&request)?;
+                Ok(self.rafts.get(group).handle(peer, request))
             }
+            RpcKind::QUORUM_STATUS => quorum::handle(&self.node()?),
+            RpcKind::STOP_INTENT => Ok(stop_turn::handle(&self.node()?)),
+            RpcKind::BALANCER => balancer::handle(&self.node()?, &peer.name, &request),
             #[cfg(feature = "mirror")]
-            RpcKind::MIRROR => self.handle_client(|node| crate::mirroring::handle(node, &request)),
+            RpcKind::MIRROR => crate::mirroring::handle(self.node()?, &request),
             #[cfg(feature = "tiered-log")]
-            RpcKind::BUCKET => self.handle_client(|node| crate::bucket::handle(node, &request)),
-            RpcKind::PEER_PING => Reply::Now(crate::messages::response(&())),
-            RpcKind::GROUP_LEADER => self.groups.handle_leader_query(),
-            RpcKind::TRANSACTIONS => {
-                self.handle_client(|node| node.transactions().handle(&request))
-            }
-            RpcKind::SHARE_GROUPS => {
-                self.handle_client(|node| Ok(node.share_groups().handle(request)))
-            }
+            RpcKind::BUCKET => crate::bucket::handle(self.node()?, &request),
+            RpcKind::PEER_PING => Ok(balancer::vitals::PEER_PING.reply(&())),
+            RpcKind::GROUP_LEADER => Ok(self.groups.handle_leader_query()),
+            RpcKind::TRANSACTIONS => self.node()?.transactions().handle(&request),
+            RpcKind::SHARE_GROUPS => Ok(self.node()?.share_groups().handle(request)),
             RpcKind::CLIENT_PRODUCE | RpcKind::CLIENT_TRANSACTIONAL_PRODUCE => {
-                self.handle_client(|node| serve::handle_produce(node, &peer.name, request))
+                serve::handle_produce(self.node()?, &peer.name, &request)
             }
-            RpcKind::CLIENT_FETCH => {
-                self.handle_client(|node| serve::handle_fetch(node, &peer.name, &request))
-            }
-            RpcKind::CLIENT_GROUP => {
-                self.handle_client(|node| serve::handle_group(node, &peer.name, &request))
-            }
-            RpcKind::CLIENT_SHARE => {
-                self.handle_client(|node| share::serve::handle(node, &peer.name, &request))
-            }
-            RpcKind::NODE_REPORT => self.handle_client(|node| reports::handle(node, &request)),
-            kind => Reply::Now(Err(RpcError::UnknownKind { kind })),
+            RpcKind::CLIENT_FETCH => serve::handle_fetch(self.node()?, &peer.name, &request),
+            RpcKind::CLIENT_GROUP => serve::handle_group(self.node()?, &peer.name, &request),
+            RpcKind::CLIENT_SHARE => share::serve::handle(self.node()?, &peer.name, &request),
+            RpcKind::NODE_REPORT => reports::handle(self.node()?, &request),
+            kind => Err(RpcError::UnknownKind { kind }),
         }
+    }
+}
+
+impl RpcHandler for Router {
+    fn handle(&self, peer: &PeerIdentity, request: RpcRequest) -> Reply {
+        let routed = self.route(peer, request);
+        routed.unwrap_or_else(|error| Reply::Now(Err(error)))
     }
 }

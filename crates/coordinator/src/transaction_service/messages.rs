@@ -3,18 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rivven_consumer_groups::{GroupError, GroupOffsets};
 use rivven_core_types::limits::MAX_RPC_FRAME_BYTES;
-use rivven_core_types::{PartitionId, RpcError, wire};
+use rivven_core_types::{Lane, PartitionId, RpcKind};
 use rivven_transactions::{
     Enlistment, Inquiry, LogPoint, Marker, Outcome, Producer, Resolution, TransactionError,
     TransactionNumber, TransactionalId,
 };
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-const VERSION: u8 = 1;
+use crate::peers::{Codec, Method};
+
+/// Its lane runs on the data runtime, like both ends of the calls.
+pub(crate) const TRANSACTIONS: Method<Vec<Call>, Answers> = Method::new(
+    RpcKind::TRANSACTIONS,
+    Codec::body::<MAX_RPC_FRAME_BYTES>(),
+    Codec::body::<MAX_RPC_FRAME_BYTES>(),
+)
+.on(Lane::Bulk);
 /// The maximum number of calls in one request.
 pub(super) const MAX_CALLS: usize = 1024;
 
@@ -49,7 +55,10 @@ impl Call {
             Self::Resolve(_) => (0, 0),
             Self::ResolveFrom(..) => (0, 1),
             Self::Abort(id) | Self::Init(id, _) | Self::End(id, ..) => (id.as_str().len(), 0),
-            Self::Stage(..) => return encode(self).map_or(MAX_RPC_FRAME_BYTES, |b| b.len()),
+            Self::Stage(..) => {
+                let encoded = (Codec::body::<MAX_RPC_FRAME_BYTES>().encode)(self);
+                return encoded.map_or(MAX_RPC_FRAME_BYTES, |frame| frame.body.len());
+            }
         };
         text + (items + 1) * ITEM_BYTES
     }
@@ -72,13 +81,3 @@ pub(crate) type CallResult = Result<Answer, TransactionError>;
 
 /// One entry for each call, in order. `None` means that the call has not ended yet.
 pub(crate) type Answers = Vec<Option<CallResult>>;
-
-pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, RpcError> {
-    wire::encode(VERSION, message, MAX_RPC_FRAME_BYTES)
-        .map_err(|e| RpcError::Malformed(e.to_string()))
-}
-
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
-    wire::decode(VERSION, bytes, MAX_RPC_FRAME_BYTES)
-        .map_err(|e| RpcError::Malformed(e.to_string()))
-}

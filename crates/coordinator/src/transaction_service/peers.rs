@@ -2,26 +2,22 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use rivven_core_types::{
-    BoxFuture, FencedState, Lane, NodeName, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
-};
+use rivven_core_types::{BoxFuture, FencedState, NodeName, Reply, RpcError, RpcRequest};
 use rivven_transactions::{Protocol, TransactionAuthority as _};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::TransactionService;
-use super::messages::{self, Answer, Answers, Call, CallResult, MAX_CALLS};
+use super::messages::{Answer, Answers, Call, CallResult, MAX_CALLS, TRANSACTIONS};
 use super::outbox::{Delivery, Target};
+use crate::peers::replaced;
 
 /// How long a node works on a request in which no call ends.
 const MAX_WAIT: Duration = Duration::from_secs(4);
 /// After the first call has ended, the others get as long as that one took, and at least this.
 const MIN_GRACE: Duration = Duration::from_millis(100);
 const RPC_DEADLINE: Duration = Duration::from_secs(6);
-/// How often a request in flight checks whether its receiver was replaced. A crashed host never responds.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl TransactionService {
     /// Calls the coordinator, on this node or another.
@@ -35,17 +31,13 @@ impl TransactionService {
 
     /// Handles `TRANSACTIONS`.
     pub(crate) fn handle(&self, request: &RpcRequest) -> Result<Reply, RpcError> {
-        let calls: Vec<Call> = messages::decode(&request.body)?;
+        let calls = TRANSACTIONS.read(request)?;
         if calls.len() > MAX_CALLS {
             let text = format!("a request may have {MAX_CALLS} calls, not {}", calls.len());
             return Err(RpcError::Malformed(text));
         }
         let this = self.clone();
-        Ok(Reply::Later(Box::pin(async move {
-            let body = messages::encode(&this.serve_all(calls).await)?;
-            let meta = Bytes::new();
-            Ok(RpcResponse { meta, body })
-        })))
+        Ok(TRANSACTIONS.reply_later(async move { Ok(this.serve_all(calls).await) }))
     }
 
     async fn serve_all(&self, calls: Vec<Call>) -> Answers {
@@ -117,18 +109,6 @@ impl TransactionService {
             }
         }
     }
-
-    async fn send(&self, peer: &NodeName, calls: &[Call]) -> Result<Answers, RpcError> {
-        let request = RpcRequest {
-            kind: RpcKind::TRANSACTIONS,
-            // This lane runs on the data runtime, like both ends of the calls.
-            lane: Lane::Bulk,
-            meta: Bytes::new(),
-            body: messages::encode(&calls)?,
-            deadline: RPC_DEADLINE,
-        };
-        messages::decode(&self.0.rpc.call(peer, request).await?.body)
-    }
 }
 
 impl Delivery for TransactionService {
@@ -139,19 +119,14 @@ impl Delivery for TransactionService {
         if peer == self.0.markers.own_name {
             return self.serve_all(calls.to_vec()).await;
         }
-        let replaced = async {
-            sleep(RECHECK_INTERVAL).await;
-            while self.locate(target).await.as_ref() == Some(&peer) {
-                sleep(RECHECK_INTERVAL).await;
-            }
-        };
+        let call = TRANSACTIONS.call(&*self.0.rpc, &peer, &calls.to_vec(), RPC_DEADLINE);
         tokio::select! {
             biased;
-            answers = self.send(&peer, calls) => answers.unwrap_or_else(|error| {
+            answers = call => answers.unwrap_or_else(|error| {
                 tracing::debug!(%peer, %error, "a request for transactions has failed");
                 Answers::new()
             }),
-            () = replaced => Answers::new(),
+            () = replaced(&peer, || self.locate(target)) => Answers::new(),
         }
     }
 }

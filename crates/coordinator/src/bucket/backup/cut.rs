@@ -21,7 +21,7 @@ use crate::errands;
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 const CONCURRENT_CALLS: usize = 32;
 
-type Cuts = BTreeMap<PartitionId, Cut>;
+pub(in crate::bucket) type Cuts = BTreeMap<PartitionId, Cut>;
 
 pub(in crate::bucket) struct Moment {
     pub(super) state: Arc<ClusterState>,
@@ -75,8 +75,9 @@ async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {
     let (mut asked, deadline) = (Vec::new(), bucket.node.config().raft.deadline(MAX_PAUSE));
     for (leader, partitions) in by_leader {
         for part in partitions.chunks(PARTITIONS_PER_CALL) {
-            let sent = errands::send(bucket.node, leader, Request::Cut(part.to_vec()), deadline);
-            asked.push(async move { errands::read::<Result<Cuts>>(sent.await)? });
+            let part = part.to_vec();
+            let request = |to| Request::Cut(part, to);
+            asked.push(async move { errands::send(bucket.node, leader, request, deadline).await? });
         }
     }
     Ok(try_join_all(asked).await?.into_iter().flatten().collect())

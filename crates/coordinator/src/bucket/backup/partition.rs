@@ -73,9 +73,10 @@ async fn ask_leader(bucket: Attached<'_>, step: &Step) -> Result<Option<Step>> {
         asked.ok_or_else(|| failed("it has no leader"))?,
         |state: &ClusterState| leader(state) != Some(asked),
     );
+    let request = |gives| Request::Copy(Box::new(step.clone()), gives);
     tokio::select! {
         biased;
-        answer = errands::send(bucket.node, to, Request::Copy(Box::new(step.clone())), STEP_DEADLINE) => errands::read::<Result<Step>>(answer)?.map(Some),
+        answer = errands::send(bucket.node, to, request, STEP_DEADLINE) => answer?.map(Some),
         true = bucket.wait_for(STEP_DEADLINE, &is_replaced) => Err(failed("its leader has changed")),
     }
 }

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use rivven_core_types::{Lane, NodeName, RpcError, RpcKind, RpcRequest, TopicName};
+use rivven_core_types::{Lane, NodeName, RpcError, TopicName};
 
-use super::messages::{self, Call, Request, Response};
+use super::messages::{Call, Request, Response, SHARE};
 use super::serve;
 use crate::client::Client;
 use crate::client::routing::NETWORK_SLACK;
@@ -51,14 +50,10 @@ impl Member {
         if to == node.context().name() {
             return Ok(serve::respond(node, to, request).await);
         }
-        let request = RpcRequest {
-            kind: RpcKind::CLIENT_SHARE,
-            lane,
-            meta: Bytes::new(),
-            body: request.encode()?,
-            deadline: wait + NETWORK_SLACK,
-        };
-        let response = node.context().network.rpc.call(to, request).await?;
-        messages::decode_response(&response.body)
+        let rpc = node.context().rpc();
+        SHARE
+            .on(lane)
+            .call(&*rpc, to, &request, wait + NETWORK_SLACK)
+            .await
     }
 }

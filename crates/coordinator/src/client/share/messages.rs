@@ -4,11 +4,17 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use rivven_core_types::{PartitionId, RpcError, wire};
+use rivven_core_types::{PartitionId, RpcKind};
 use rivven_share_groups::{Assignment, ShareError};
 use serde::{Deserialize, Serialize};
 
-const VERSION: u8 = 1;
+use crate::peers::{Codec, Method};
+
+pub(crate) const SHARE: Method<Request, Response> = Method::new(
+    RpcKind::CLIENT_SHARE,
+    Codec::body::<MAX_REQUEST_BYTES>(),
+    Codec::body::<MAX_RESPONSE_BYTES>(),
+);
 const MAX_REQUEST_BYTES: usize = 4 << 20;
 const MAX_RESPONSE_BYTES: usize = 15 << 20;
 /// The most records that one fetch acquires, and the most items in one acknowledgement.
@@ -103,26 +109,4 @@ pub(crate) struct Delivery {
     /// The batches that hold the acquired records. `None` if they do not fit into a message; the
     /// member then reads them with `CLIENT_FETCH`.
     pub(crate) batches: Option<Bytes>,
-}
-
-impl Request {
-    pub(crate) fn encode(&self) -> Result<Bytes, RpcError> {
-        wire::encode(VERSION, self, MAX_REQUEST_BYTES).map_err(malformed)
-    }
-
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, RpcError> {
-        wire::decode(VERSION, body, MAX_REQUEST_BYTES).map_err(malformed)
-    }
-}
-
-pub(crate) fn encode_response(response: &Response) -> Result<Bytes, RpcError> {
-    wire::encode(VERSION, response, MAX_RESPONSE_BYTES).map_err(malformed)
-}
-
-pub(crate) fn decode_response(body: &[u8]) -> Result<Response, RpcError> {
-    wire::decode(VERSION, body, MAX_RESPONSE_BYTES).map_err(malformed)
-}
-
-fn malformed(error: wire::WireError) -> RpcError {
-    RpcError::Malformed(error.to_string())
 }

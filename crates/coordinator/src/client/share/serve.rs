@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rivven_core_types::{
-    BoxFuture, NodeName, PartitionId, Reply, RpcError, RpcRequest, RpcResponse,
-};
+use rivven_core_types::{BoxFuture, NodeName, PartitionId, Reply, RpcError, RpcRequest};
 use rivven_share_groups::{
     Acknowledgement, Demand, Heartbeat, LogRead, LogReader, ShareError, ShareFetch, ShareSession,
 };
@@ -17,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::messages::{
-    self, Answer, Beat, Call, Delivery, Fetch, Fetched, Item, MAX_RECORDS, Request, Response,
+    Answer, Beat, Call, Delivery, Fetch, Fetched, Item, MAX_RECORDS, Request, Response, SHARE,
     Verdict,
 };
 use crate::client::messages::millis;
@@ -70,7 +68,7 @@ pub(crate) fn handle(
     peer: &NodeName,
     request: &RpcRequest,
 ) -> Result<Reply, RpcError> {
-    let mut request = Request::decode(&request.body)?;
+    let mut request = SHARE.read(request)?;
     let server: &Server = node.inner.extensions.get();
     let other = || server.others.of(peer).try_acquire_owned();
     let slot = match &mut request.call {
@@ -83,12 +81,10 @@ pub(crate) fn handle(
     };
     let busy = |_| RpcError::Refused("too many share requests are in flight".to_owned());
     let (slot, peer) = (slot.map_err(busy)?, peer.clone());
-    Ok(Reply::Later(Box::pin(async move {
+    Ok(SHARE.reply_later(async move {
         let _slot = slot;
-        let body = messages::encode_response(&respond(&node, &peer, request).await)?;
-        let meta = Bytes::new();
-        Ok(RpcResponse { meta, body })
-    })))
+        Ok(respond(&node, &peer, request).await)
+    }))
 }
 
 /// Answers a member on the node `from`.

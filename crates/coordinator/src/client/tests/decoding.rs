@@ -58,7 +58,7 @@ fn record_headers_are_decoded() {
 fn a_fetch_response_fits_into_a_message_and_must_match_its_request() {
     let refusal = Refusal::retry("\u{e9}".repeat(500));
     let worst: FetchReply = vec![Err(refusal); MAX_FETCH_PARTITIONS];
-    messages::encode(&worst).unwrap();
+    peers::encode(&worst).unwrap();
 
     let reply = vec![Ok(FetchedSlice {
         log_start: Offset::ZERO,

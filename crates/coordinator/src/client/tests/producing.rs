@@ -214,7 +214,7 @@ async fn a_leader_refuses_invalid_requests_and_appends_nothing() {
         deadline: DEADLINE,
     };
     let timeout_ms = 1;
-    let produce = messages::encode(&ProduceRequest {
+    let produce = peers::encode(&ProduceRequest {
         partition,
         timeout_ms,
     });
@@ -223,13 +223,13 @@ async fn a_leader_refuses_invalid_requests_and_appends_nothing() {
         offset: Offset::ZERO,
         leader_epoch: LeaderEpoch::new(0),
     };
-    let wide = messages::encode(&FetchRequest::Records {
+    let wide = peers::encode(&FetchRequest::Records {
         partitions: vec![from; 257],
         max_wait_ms: 0,
     });
     let replies = [
-        serve::handle_produce(node.clone(), peer, request(produce.clone(), vec![])),
-        serve::handle_produce(node.clone(), peer, request(produce, old.bytes().repeat(2))),
+        serve::handle_produce(node.clone(), peer, &request(produce.clone(), vec![])),
+        serve::handle_produce(node.clone(), peer, &request(produce, old.bytes().repeat(2))),
         serve::handle_fetch(node.clone(), peer, &request(wide, vec![])),
         serve::handle_group(node.clone(), peer, &request(Ok(Bytes::new()), vec![9])),
     ];

@@ -83,11 +83,7 @@ pub(in crate::mirroring) async fn of_cluster(
                 None => drop(logs.insert(*id, Err("it has no leader in this cluster".to_owned()))),
             }
         }
-        let requests = by_leader
-            .iter()
-            .map(|(to, ids)| (*to, Request::Logs(ids.clone())))
-            .collect();
-        let answers = ask_each::<LedLogs>(node, requests, ASK_DEADLINE).await;
+        let answers = ask_each(node, Request::Logs, by_leader.clone(), ASK_DEADLINE).await;
         for (ids, answer) in by_leader.into_values().zip(answers.into_values()) {
             logs.extend(answer.unwrap_or_else(|error| {
                 ids.iter().map(|id| (*id, Err(error.to_string()))).collect()

@@ -12,19 +12,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, Incarnation, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcKind,
-    RpcResponse, SharedIoExecutor,
+    Address, Incarnation, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcRequest,
+    SharedIoExecutor,
 };
 
 use super::gate::{Access, SharedGate};
-use super::messages::{Announcement, Generation, Report};
+use super::messages::{Announcement, GENERATION, Generation, Report};
 use super::quarantine::{Quarantines, report_group};
 use super::record::{Condition, RecordFile};
 use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
-use crate::messages;
 use crate::raft::registry::RaftGroups;
 use crate::raft::state_watch::StateWatch;
 use crate::recovery::quorum_record::RecoveryFile;
@@ -231,13 +230,10 @@ impl Generations {
     }
 
     async fn announce(&self, peer: &NodeName, sent: &Announcement) -> Result<Report, RpcError> {
-        let request = messages::request(RpcKind::GENERATION, sent, self.call_deadline)?;
-        let response = self.network.call(peer, request).await;
-        let response = response.inspect_err(|error| self.gate.note_failure(peer, error))?;
-        let mut report: Report = messages::decode(&response.meta)?;
-        if !response.body.is_empty() {
-            report.cohort = Some(messages::decode(&response.body)?);
-        }
+        let call = GENERATION.call(&*self.network, peer, sent, self.call_deadline);
+        let report = call
+            .await
+            .inspect_err(|error| self.gate.note_failure(peer, error))?;
         let mut record = self.file.record();
         record.observe(peer, report.incarnation, report.generation);
         Ok(report)
@@ -569,16 +565,15 @@ impl Generations {
     }
 
     /// Handles `GENERATION`.
-    pub(crate) fn handle_announcement(self: &Arc<Self>, peer: &PeerIdentity, meta: &[u8]) -> Reply {
-        let (this, peer, sent) = (Arc::clone(self), peer.clone(), messages::decode(meta));
-        Reply::Later(Box::pin(async move {
-            let report = this.report(&peer, sent?).await;
-            let body = report.cohort.as_ref().map(messages::encode).transpose()?;
-            Ok(RpcResponse {
-                meta: messages::encode(&report)?,
-                body: body.unwrap_or_default(),
-            })
-        }))
+    pub(crate) fn handle_announcement(
+        self: &Arc<Self>,
+        peer: &PeerIdentity,
+        request: &RpcRequest,
+    ) -> Result<Reply, RpcError> {
+        let sent = GENERATION.read(request)?;
+        let this = Arc::clone(self);
+        let peer = peer.clone();
+        Ok(GENERATION.reply_later(async move { Ok(this.report(&peer, sent).await) }))
     }
 
     async fn report(&self, peer: &PeerIdentity, sent: Announcement) -> Report {

@@ -1,9 +1,26 @@
 //! The request and the response of `GENERATION`.
 
-use rivven_core_types::{Address, Incarnation, LogIndex, NodeName, Term};
+use rivven_core_types::{Address, Incarnation, LogIndex, NodeName, RpcKind, Term};
 use serde::{Deserialize, Serialize};
 
+use crate::peers::{Codec, Method, decode, encode, frame};
 use crate::recovery::quorum_record::Cohort;
+
+pub(super) const GENERATION: Method<Announcement, Report> =
+    Method::new(RpcKind::GENERATION, Codec::META, REPORT);
+const REPORT: Codec<Report> = Codec {
+    encode: |report| {
+        let cohort = report.cohort.as_ref().map(encode).transpose()?;
+        frame(encode(report)?, cohort.unwrap_or_default())
+    },
+    decode: |frame| {
+        let mut report: Report = decode(&frame.meta)?;
+        if !frame.body.is_empty() {
+            report.cohort = Some(decode(&frame.body)?);
+        }
+        Ok(report)
+    },
+};
 
 /// One process's view of its generation: a counter in the data directory that only grows, so that
 /// peers can recognize an older copy of the directory.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest, RpcResponse,
-    SharedIoExecutor, Vfs, limits, wire,
+    Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest, SharedIoExecutor, Vfs,
+    limits,
 };
 use rivven_raft_store::Member;
 use rivven_raft_store::offline::times_forced;
@@ -20,11 +20,14 @@ use crate::context::NodeContext;
 use crate::environment::blocking;
 use crate::environment::network::ClusterNetwork;
 use crate::error::CoordinatorError;
+use crate::peers::{Codec, Method};
 use crate::raft::registry::RaftGroups;
 use crate::recovery::quorum_record::{Cohort, RecoveryFile};
 use crate::sync::lock;
 
-const VERSION: u8 = 1;
+const STANDING: Codec<Standing> = Codec::body::<{ limits::MAX_CONTROL_FRAME_BYTES }>();
+const RESTORE: Method<Standing, Standing> =
+    Method::new(RpcKind::RESTORE, STANDING, STANDING).on(Lane::Control);
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -49,16 +52,6 @@ pub(crate) struct Restore {
     vfs: Arc<dyn Vfs>,
     io: SharedIoExecutor,
     data_dir: PathBuf,
-}
-
-fn encode(standing: &Standing) -> Result<bytes::Bytes, RpcError> {
-    wire::encode(VERSION, standing, limits::MAX_CONTROL_FRAME_BYTES)
-        .map_err(|error| RpcError::Malformed(error.to_string()))
-}
-
-fn decode(bytes: &[u8]) -> Result<Standing, RpcError> {
-    wire::decode(VERSION, bytes, limits::MAX_CONTROL_FRAME_BYTES)
-        .map_err(|error| RpcError::Malformed(error.to_string()))
 }
 
 impl Restore {
@@ -203,41 +196,31 @@ impl Restore {
         peer: &PeerIdentity,
         request: &RpcRequest,
         is_older_copy: bool,
-    ) -> Reply {
-        let respond = || {
-            let (theirs, own) = (decode(&request.body)?, self.standing(is_older_copy));
-            if theirs.node.name != peer.name {
-                let text = format!(
-                    "{} has sent the standing of {}",
-                    peer.name, theirs.node.name
-                );
-                return Err(RpcError::Refused(text));
-            }
-            self.learn_from(&theirs);
-            // Accept the plan only if this node is not waiting. A waiting node derives the plan
-            // itself, after it has compared generations.
-            if let Some(plan) = theirs.plan.filter(|plan| own.is_due_for(plan))
-                && !self.is_unsettled()
-            {
-                lock(&self.progress).offered = Some(plan);
-            }
-            Ok(RpcResponse {
-                meta: bytes::Bytes::new(),
-                body: encode(&own)?,
-            })
-        };
-        Reply::Now(respond())
+    ) -> Result<Reply, RpcError> {
+        let theirs = RESTORE.read(request)?;
+        let own = self.standing(is_older_copy);
+        if theirs.node.name != peer.name {
+            let text = format!(
+                "{} has sent the standing of {}",
+                peer.name, theirs.node.name
+            );
+            return Err(RpcError::Refused(text));
+        }
+        self.learn_from(&theirs);
+        // Accept the plan only if this node is not waiting. A waiting node derives the plan
+        // itself, after it has compared generations.
+        if let Some(plan) = theirs.plan.filter(|plan| own.is_due_for(plan))
+            && !self.is_unsettled()
+        {
+            lock(&self.progress).offered = Some(plan);
+        }
+        Ok(RESTORE.reply(&own))
     }
 
     async fn ask(&self, peer: &NodeName, own: &Standing) -> Result<Standing, RpcError> {
-        let request = RpcRequest {
-            kind: RpcKind::RESTORE,
-            lane: Lane::Control,
-            meta: bytes::Bytes::new(),
-            body: encode(own)?,
-            deadline: self.call_deadline,
-        };
-        decode(&self.network.call(peer, request).await?.body)
+        RESTORE
+            .call(&*self.network, peer, own, self.call_deadline)
+            .await
     }
 
     /// Sends this node's plan, if it has one, to the survivors among `peers`. Those that were not

@@ -128,7 +128,8 @@ mod tests {
 
     use super::super::tests::recovery;
     use super::*;
-    use crate::messages::{self, ClaimsReply, ClaimsRequest, LogClaim};
+    use crate::messages::{ClaimsReply, ClaimsRequest, LogClaim};
+    use crate::peers;
     use crate::tests::builds::registration;
     use crate::tests::lone_node::{LoneNode, peers};
 
@@ -172,12 +173,12 @@ mod tests {
             if broker.id == BrokerId::new(2) && !is_2_running {
                 return Box::pin(async { Err(RpcError::Refused("down".to_owned())) });
             }
-            let asked: ClaimsRequest = messages::decode(&request.meta).unwrap();
+            let asked: ClaimsRequest = peers::decode(&request.meta).unwrap();
             let claim = LogClaim::Reaches {
                 last_epoch: Some(LeaderEpoch::new(0)),
                 log_end: Offset::new(broker.id.get().into()).unwrap(),
             };
-            let meta = messages::encode(&ClaimsReply {
+            let meta = peers::encode(&ClaimsReply {
                 node_epoch: broker.node_epoch,
                 claims: vec![claim; asked.partitions.len()],
                 was_restored: false,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{NodeName, PeerIdentity, Reply, RpcRequest};
+use rivven_core_types::{NodeName, PeerIdentity, Reply, RpcError, RpcRequest};
 
 use super::super::gate::Access;
 use super::super::messages::Report;
@@ -13,7 +13,11 @@ use crate::sync::lock;
 
 impl Generations {
     /// Handles `RESTORE`.
-    pub(crate) fn handle_restore(&self, peer: &PeerIdentity, request: &RpcRequest) -> Reply {
+    pub(crate) fn handle_restore(
+        &self,
+        peer: &PeerIdentity,
+        request: &RpcRequest,
+    ) -> Result<Reply, RpcError> {
         self.restore.handle(peer, request, self.file.is_stale())
     }
 
