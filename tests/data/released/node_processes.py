@@ -13,12 +13,13 @@ from typing import Any
 
 NODES = (1, 2, 3)
 # Raft membership stores the cluster addresses, so the test uses these ports too.
-CLUSTER_PORT, CLIENT_PORT, ADMIN_PORT, SASL_PORT = 10214, 10210, 10220, 10230
+CLUSTER_PORT, CLIENT_PORT, ADMIN_PORT, SASL_PORT = 10224, 10210, 10220, 10230
 CLIENT: dict[str, Any] = {
     "bootstrap.servers": ",".join(f"127.0.0.1:{CLIENT_PORT + n}" for n in NODES),
     "log_level": 0,
 }
 TIMEOUT_SECONDS = 180
+BUCKET, BACKUP_KEY = "bucket", "backup.key"
 
 
 def wait_until(what: str, holds: Callable[[], bool], pause: float = 0.5) -> None:
@@ -37,6 +38,7 @@ class Cluster:
         self.root = root
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         (root / "secret").write_text("a secret for tests on loopback")
+        (root / BACKUP_KEY).write_text("the key of the backups in a test fixture")
 
     def configure(self, has_logins: bool) -> None:
         seeds = json.dumps([f"127.0.0.1:{CLUSTER_PORT + n}" for n in NODES])
@@ -45,7 +47,8 @@ class Cluster:
     - {{ name: default, addr: "127.0.0.1:{CLIENT_PORT + n}", protocol: plaintext }}
     - {{ name: sasl, addr: "127.0.0.1:{SASL_PORT + n}", protocol: sasl_plaintext }}
   access: {{ acls: enforce, super_users: ["User:ANONYMOUS"] }}
-  admin: {{ login: false }}"""
+  admin: {{ login: false }}
+  bucket: {{ directory: {BUCKET}, backup_key_file: {BACKUP_KEY}, retry_window_secs: 0 }}"""
             self.config(n).write_text(f"""cluster:
   node_id: node-{n}
   rack: node-{n}
@@ -84,15 +87,18 @@ class Cluster:
             command = [self.binary, "--config", str(self.config(node))]
             self.processes[node] = subprocess.Popen(command, stderr=log)
 
-    def has_written(self, node: int, name: str) -> bool:
-        """Whether this file of the data directory exists and is not empty."""
-        file = self.root / f"node-{node}/data" / name
-        return file.exists() and file.stat().st_size > 0
+    def run(self, words: str) -> Any:
+        """Runs a command against node-1, and returns its JSON output."""
+        addresses = {
+            "RIVVEN_ADMIN": f"127.0.0.1:{ADMIN_PORT + 1}",
+            "RIVVEN_BOOTSTRAP": f"127.0.0.1:{CLIENT_PORT + 1}",
+        }
+        command = [self.binary, *words.split(), "--json"]
+        return json.loads(subprocess.check_output(command, env=addresses))
 
     def check_open(self, ids: list[str]) -> None:
         """Exits unless the coordinator has just these transactions open."""
-        command = f"transaction list --state Ongoing --json --bootstrap 127.0.0.1:{CLIENT_PORT + 1}"
-        listed = json.loads(subprocess.check_output([self.binary, *command.split()]))
+        listed = self.run("transaction list --state Ongoing")
         if sorted(each["transactional_id"] for each in listed) != ids:
             sys.exit(f"{ids} should be open: {listed}")
 
@@ -111,7 +117,7 @@ class Cluster:
 
     def snapshot(self, program: str) -> None:
         """Has every stopped node snapshot both Raft groups."""
-        self.configure(has_logins=False)  # An embedded node has no listeners.
+        self.configure(has_logins=False)  # An embedded node has no listeners and no bucket.
         files = [(n, f"{group}-*.snap") for n in NODES for group in (0, 1)]
         command = [program, *(str(self.config(n)) for n in NODES)]
         with subprocess.Popen(command, stdin=subprocess.PIPE) as process:

@@ -127,6 +127,9 @@ class Settings:
         self.set_rate("user=audit", "--for-user audit", "--mutations", 0.25)
         self.set_rate("ip=192.0.2.7", "--for-ip 192.0.2.7", "--connections", 20)
         self.set_config(BROKER_RESOURCE, "", "log.retention.ms", str(retention_ms))
+        self.set_config(BROKER_RESOURCE, "", "group.share.record.lock.duration.ms", "45000")
+        # No node of the test counts as slow.
+        self.set_config(BROKER_RESOURCE, "", "balancer.slow.latency.ms", "600000")
         self.set_config(GROUP_RESOURCE, "consumer", "consumer.session.timeout.ms", "50000")
         self.expect("shop", "first password", 256, ["empty", "fsync"])
         self.expect("shop", "first password", 512, ["empty", "fsync"])
@@ -149,6 +152,7 @@ class Settings:
         self.set_rate("user=audit", "--for-user audit", "--mutations", 1.5)
         self.set_rate("ip=<default>", "--default-ip", "--connections", 100_000)
         self.set_config(BROKER_RESOURCE, "", "message.max.bytes", "2000000")
+        self.set_config(BROKER_RESOURCE, "", "balancer.repair.delay.ms", "1800000")
         self.logins = []
         self.expect("shop", "second password", 256, ["fsync"])
         self.expect("shop", "second password", 512, ["fsync"])

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
+from node_processes import Cluster, wait_until
 
 TOPIC = "orders"
 PARTITIONS = 3
@@ -16,6 +17,11 @@ TRANSACTION_TIMEOUT_MS = 300_000
 
 # Writes that many records to each partition of a topic, and returns their offsets by partition.
 Send = Callable[[Producer, str, int], list[list[int]]]
+
+
+def completed(cluster: Cluster) -> list[str]:
+    listed = cluster.run("transaction list --state CompleteCommit")
+    return [each["transactional_id"] for each in listed]
 
 
 class Transactions:
@@ -31,10 +37,11 @@ class Transactions:
         # The offsets of the records and of the group in each open transaction.
         self.open: dict[str, tuple[list[list[int]], list[TopicPartition]]] = {}
         self.committed: list[list[int]] = [[] for _ in range(PARTITIONS)]
+        self.deleted: list[str] = []
 
     def contents(self) -> dict[str, Any]:
         committed = [sorted(offsets) for offsets in self.committed]
-        ids = {"ids": sorted(self.producers), "open": sorted(self.open)}
+        ids = {"ids": sorted(self.producers), "open": sorted(self.open), "deleted": self.deleted}
         return {"topic": TOPIC, "committed": committed, **ids}
 
     def producer(self, name: str) -> Producer:
@@ -75,6 +82,15 @@ class Transactions:
     def abort(self, name: str) -> None:
         self.producers[name].abort_transaction(TIMEOUT_SECONDS)
         del self.open[name]
+
+    def delete(self, name: str, cluster: Cluster) -> None:
+        """Commits once with a new id, and deletes that id."""
+        self.begin(name, 1)
+        self.commit(name)
+        del self.producers[name]
+        wait_until("the markers", lambda: name in completed(cluster))
+        cluster.run(f"transaction delete {name} --yes")
+        self.deleted.append(name)
 
     def interleave(self, offset: int) -> None:
         """Two producers overlap, and each commits once and aborts once.

@@ -1,5 +1,6 @@
 """Writes topics, records and offsets, and keeps a record of them for write.py."""
 
+import copy
 import signal
 import subprocess
 import sys
@@ -9,10 +10,17 @@ from pathlib import Path
 from typing import Any
 
 import share_group
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Message,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
-from node_processes import CLIENT, NODES, TIMEOUT_SECONDS, Cluster, wait_until
+from node_processes import NODES, TIMEOUT_SECONDS, Cluster, wait_until
 
 CODECS = ("gzip", "snappy", "lz4", "zstd")
 FLIGHTS = Path(__file__).parent.parent / "flights-2013-01.csv.zst"
@@ -22,21 +30,26 @@ COMPACTED = "compacted"
 DIVERGED = "diverged"
 # Longer than a leader holds a follower's fetch.
 FETCH_WAIT_SECONDS = 1.0
-MAX_CATCH_UPS = 5
+
+
+def text(value: str | bytes | None) -> str:
+    return value.decode() if isinstance(value, bytes) else str(value)
 
 
 class Workload:
     """Writes through Kafka clients and keeps a record of everything that was acknowledged."""
 
-    def __init__(self) -> None:
-        text = subprocess.check_output(["zstd", "-dc", str(FLIGHTS)], text=True)
-        self.flights = enumerate(text.splitlines()[1:])
-        self.admin = AdminClient(CLIENT)
+    def __init__(self, client: dict[str, Any], replicas: int) -> None:
+        self.client = client
+        self.replicas = replicas
+        rows = subprocess.check_output(["zstd", "-dc", str(FLIGHTS)], text=True)
+        self.flights = enumerate(rows.splitlines()[1:])
+        self.admin = AdminClient(client)
         self.topics: dict[str, dict[str, Any]] = {}
         self.groups: dict[str, dict[str, list[Any]]] = {}
 
     def create(self, topic: str, partitions: int, configs: dict[str, str]) -> None:
-        request = NewTopic(topic, partitions, len(NODES), config=configs)
+        request = NewTopic(topic, partitions, self.replicas, config=configs)
         self.admin.create_topics([request])[topic].result(TIMEOUT_SECONDS)
         wait_until(topic, lambda: topic in self.admin.list_topics(timeout=10).topics)
         described = self.admin.list_topics(timeout=10).topics[topic].partitions
@@ -47,6 +60,31 @@ class Workload:
                 for index in range(partitions)
             ],
         }
+
+    def adopt(self, topic: str, original: dict[str, Any]) -> None:
+        """Records a topic that the cluster copies from `original`, and waits until it has."""
+        wait_until(topic, lambda: topic in self.admin.list_topics(timeout=10).topics)
+        described = self.admin.list_topics(timeout=10).topics[topic].partitions
+        self.topics[topic] = copy.deepcopy(original)
+        for index, partition in enumerate(self.topics[topic]["partitions"]):
+            partition["replicas"] = described[index].replicas
+            self.read(topic, index, partition["records"][-1]["offset"], 1)
+
+    def read(self, topic: str, index: int, start: int, count: int) -> list[Message]:
+        """Waits for `count` records from offset `start` on."""
+        options = {"group.id": "unused", "enable.auto.commit": False}
+        consumer = Consumer({**self.client, **options, "auto.offset.reset": "earliest"})
+        consumer.assign([TopicPartition(topic, index, start)])
+        found: list[Message] = []
+
+        def has_all() -> bool:
+            polled = (each for each in consumer.consume(1000, 0.1) if each.error() is None)
+            found.extend(each for each in polled if (each.offset() or 0) >= start)
+            return len(found) >= count
+
+        wait_until(f"records of {topic}", has_all, 0)
+        consumer.close()
+        return found
 
     def delete(self, topic: str) -> None:
         self.admin.delete_topics([topic])[topic].result(TIMEOUT_SECONDS)
@@ -65,7 +103,7 @@ class Workload:
     def produce_keys(self, topic: str, keys: list[tuple[str | None, bool]], codec: str) -> None:
         """Writes a flight or a tombstone for each key. The default key is the flight's carrier."""
         options = {"enable.idempotence": True, "compression.type": codec, "linger.ms": 200}
-        self.send_keys(Producer({**CLIENT, **options}), topic, keys, codec)
+        self.send_keys(Producer({**self.client, **options}), topic, keys, codec)
 
     def send(self, producer: Producer, topic: str, count: int) -> list[list[int]]:
         """Like `produce`, with this producer. Returns the new offsets of each partition."""
@@ -126,9 +164,9 @@ class Workload:
     def commit(self, group: str, protocol: str, topic: str, offset: int) -> None:
         """Joins the group, commits about `offset` on every partition of the topic, and leaves."""
         options = {"group.id": group, "group.protocol": protocol, "enable.auto.commit": False}
-        consumer = Consumer({**CLIENT, **options})
+        consumer = Consumer({**self.client, **options})
         consumer.subscribe([topic])
-        wait_until(group, lambda: consumer.poll(0.1) is None and bool(consumer.assignment()))
+        wait_until(group, lambda: consumer.poll(0.1) is None and bool(consumer.assignment()), 0)
         offsets = [
             TopicPartition(topic, index, offset + index, f"note {offset}")
             for index in range(len(self.topics[topic]["partitions"]))
@@ -162,15 +200,36 @@ class Workload:
 
     def fill(self, queue: share_group.Queue) -> None:
         """Has the queue work on new records, and then adds some that it does not deliver."""
-        producer = Producer({**CLIENT, "enable.idempotence": True, "linger.ms": 200})
+        producer = Producer({**self.client, "enable.idempotence": True, "linger.ms": 200})
         queue.add(self.send(producer, share_group.TOPIC, 15)[0])
         queue.work()
         queue.add(self.send(producer, share_group.TOPIC, 5)[0])
+        self.record_dead_letters(queue)
+
+    def record_dead_letters(self, queue: share_group.Queue) -> None:
+        """Waits until each rejected record has its dead letter."""
+        records = []
+        origins = []
+        for letter in self.read(share_group.DEAD_LETTERS, 0, 0, len(queue.rejected)):
+            headers = {key: text(value) for key, value in dict(letter.headers() or []).items()}
+            origins.append(int(headers["__dlq.errors.offset"]))
+            record = {
+                "offset": letter.offset(),
+                "timestamp": letter.timestamp()[1],
+                "key": text(letter.key()),
+                "value": text(letter.value()),
+                "header": ",".join(f"{key}={value}" for key, value in headers.items()),
+                "codec": "none",
+            }
+            records.append(record)
+        if sorted(origins) != sorted(queue.rejected):
+            sys.exit(f"the dead letters are {origins}, and not {queue.rejected}")
+        self.topics[share_group.DEAD_LETTERS]["partitions"][0]["records"] = records
 
     def diverge(self, cluster: Cluster) -> None:
         """Kills a leader that alone has a record, so that it truncates its log when it returns."""
         self.produce(DIVERGED, 10)
-        producer = Producer({**CLIENT, "acks": 1, "retries": 0})
+        producer = Producer({**self.client, "acks": 1, "retries": 0})
         broker = producer.list_topics(DIVERGED, TIMEOUT_SECONDS).topics[DIVERGED].partitions[0]
         leader = next(n for n in NODES if cluster.status(n)["broker"] == broker.leader)
         self.send(producer, DIVERGED, 1)
@@ -186,20 +245,14 @@ class Workload:
             follower.send_signal(signal.SIGCONT)
         self.produce(DIVERGED, 10)
         cluster.spawn(leader)
-        wait_until("a truncation", lambda: cluster.has_written(leader, "TRUNCATIONS"))
+        wait_until("a truncation", lambda: not cluster.stored_records(b"a lost record"))
         cluster.wait_healthy()
 
     def kill_after_catch_up(self, cluster: Cluster, node: int) -> None:
-        """Kills a node with unflushed records, before a checkpoint has emptied its `CATCH-UPS`."""
-        for _ in range(MAX_CATCH_UPS):
-            cluster.stop(node, signal.SIGTERM)
-            self.produce("fsync", 10)
-            cluster.spawn(node)
-            wait_until("a catch-up", lambda: cluster.has_written(node, "CATCH-UPS"), 0.05)
-            self.produce("replicated", 40)
-            cluster.stop(node, signal.SIGKILL)
-            if cluster.has_written(node, "CATCH-UPS"):
-                return
-            cluster.spawn(node)
-            cluster.wait_healthy()
-        sys.exit("a checkpoint followed each catch-up")
+        """Kills a node that has caught up, and then got records that it has not flushed."""
+        cluster.stop(node, signal.SIGTERM)
+        self.produce("fsync", 10)
+        cluster.spawn(node)
+        cluster.wait_healthy()
+        self.produce("replicated", 40)
+        cluster.stop(node, signal.SIGKILL)
