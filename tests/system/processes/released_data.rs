@@ -1,7 +1,10 @@
 //! Data directories written by a release open without loss. `tests/data/released/README.md`
 //! describes them.
 
+mod bucket;
+mod links;
 mod queue;
+mod raft_groups;
 mod settings;
 mod transactions;
 
@@ -21,7 +24,7 @@ use rivven_tests::kafka::{KafkaClient, Producer, ProducerOptions, ReadPartition}
 use rivven_tests::process::{
     ClusterOptions, Ports, ProcessCluster, Site, node_binary, workspace_root,
 };
-use rivven_tests::{Failure, wait};
+use rivven_tests::{Doing as _, Failure, wait};
 use serde_json::{Value, json};
 
 use super::{LIMIT, pass};
@@ -31,20 +34,45 @@ use super::{LIMIT, pass};
 struct Release {
     commit: &'static str,
     port: u16,
+    has_bucket: bool,
+}
+
+impl Release {
+    /// The places at which the nodes have their stored addresses.
+    fn sites(self) -> Vec<Site> {
+        let site = |n| {
+            Site::plain(Ports {
+                cluster: loopback(self.port + n),
+                ..Ports::free().unwrap()
+            })
+        };
+        (1..=3).map(site).collect()
+    }
 }
 
 const FIRST: Release = Release {
     commit: "5c6055e",
     port: 10_200,
+    has_bucket: false,
 };
 const SECOND: Release = Release {
     commit: "65995fb3",
     port: 10_204,
+    has_bucket: false,
 };
 const THIRD: Release = Release {
     commit: "b5c6a058",
     port: 10_214,
+    has_bucket: false,
 };
+const FOURTH: Release = Release {
+    commit: "f6558830",
+    port: 10_224,
+    has_bucket: true,
+};
+
+/// The members of an archive with the nodes' data directories.
+const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
 /// The longest retention of committed offsets, ten years. By default they expire after a week.
 const KEEP_OFFSETS: &str = "  groups:\n    offsets_retention_minutes: 5256000\n";
@@ -53,25 +81,52 @@ fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
-/// A stopped cluster with these members of the archive in its directory, and what the clients of
-/// `release` had written.
-async fn unpack(release: &str, sites: Vec<Site>, members: &[&str]) -> (ProcessCluster, Value) {
-    let mut options = ClusterOptions {
-        sites,
-        ..ClusterOptions::with_long_timeouts()
-    };
-    options.extra.push_str(KEEP_OFFSETS);
-    let cluster = ProcessCluster::prepare(options).await.unwrap();
-    let archive = workspace_root().join(format!("tests/data/released/{release}.tar.zst"));
+/// Puts these members of an archive into `dir`, and returns its `contents.json`.
+fn extract(archive: &str, dir: &Path, members: &[&str]) -> Value {
+    let archive = workspace_root().join(format!("tests/data/released/{archive}.tar.zst"));
     let mut tar = Command::new("tar");
-    tar.args(["-xf", "-", "-C"]).arg(cluster.dir());
+    tar.args(["-xf", "-", "-C"]).arg(dir);
     tar.arg("contents.json").args(members);
     let mut tar = tar.stdin(Stdio::piped()).spawn().unwrap();
     let archive = std::fs::File::open(archive).unwrap();
     zstd::stream::copy_decode(archive, tar.stdin.take().unwrap()).unwrap();
     assert!(tar.wait().unwrap().success());
-    let contents = std::fs::read(cluster.dir().join("contents.json")).unwrap();
-    (cluster, serde_json::from_slice(&contents).unwrap())
+    let contents = std::fs::read(dir.join("contents.json")).unwrap();
+    serde_json::from_slice(&contents).unwrap()
+}
+
+/// A stopped cluster with these members of the archive and its bucket in its directory, and what the
+/// clients of `release` had written.
+async fn unpack(release: Release, sites: Vec<Site>, members: &[&str]) -> (ProcessCluster, Value) {
+    let mut options = ClusterOptions {
+        sites,
+        ..ClusterOptions::with_long_timeouts()
+    };
+    options.extra.push_str(KEEP_OFFSETS);
+    let mut members = members.to_vec();
+    if release.has_bucket {
+        options.extra.push_str(bucket::CONFIG);
+        members.extend(bucket::MEMBERS);
+    }
+    let cluster = ProcessCluster::prepare(options).await.unwrap();
+    let contents = extract(release.commit, cluster.dir(), &members);
+    (cluster, contents)
+}
+
+/// Runs a command against the first node, and returns its JSON output.
+async fn online(cluster: &ProcessCluster, words: &str) -> Result<Value, Failure> {
+    let ports = cluster.node(0).ports;
+    let mut command = tokio::process::Command::new(node_binary().await?);
+    command.env_clear().kill_on_drop(true);
+    command.env("RIVVEN_ADMIN", ports.admin.to_string());
+    command.env("RIVVEN_BOOTSTRAP", ports.client.to_string());
+    let output = command.args(words.split(' ')).arg("--json").output();
+    let output = tokio::time::timeout(LIMIT * 2, output).await;
+    let output = output.doing(|| words.to_owned())??;
+    if !output.status.success() {
+        return Err(Failure::new(format!("{words}: {output:?}")));
+    }
+    serde_json::from_slice(&output.stdout).doing(|| words.to_owned())
 }
 
 /// Runs an offline command in a directory. It must succeed.
@@ -105,14 +160,14 @@ fn records(batch: &RecordBatch, start: i64) -> Vec<Value> {
     let plain = decompressed(batch).unwrap();
     let records = batch.records_of(&plain).map(Result::unwrap);
     let describe = |record: rivven_core_types::Record<'_>| {
-        // One header: the count, the key's length, "row", the value's length, the value.
-        let header = record.encoded_headers;
+        let headers = record.headers();
+        let headers = headers.map(|(key, value)| format!("{}={}", text(key), text(value.unwrap())));
         json!({
             "offset": record.offset,
             "timestamp": record.timestamp,
             "key": record.key.map(text),
             "value": record.value.map(text),
-            "header": format!("{}={}", text(&header[2..5]), text(&header[6..])),
+            "header": Vec::from_iter(headers).join(","),
             "codec": codec,
         })
     };
@@ -156,6 +211,7 @@ async fn read_partition(
     }
 }
 
+/// The replicas are compared only if `expected` lists them.
 async fn check_topic(cluster: &ProcessCluster, name: &str, expected: &Value) {
     let client = KafkaClient::new(cluster.bootstrap());
     settings::check_configs(cluster, (settings::TOPIC, name), &expected["configs"]).await;
@@ -167,7 +223,10 @@ async fn check_topic(cluster: &ProcessCluster, name: &str, expected: &Value) {
         let what = format!("{name}-{index} is complete");
         let read = wait::until(&what, LIMIT, async || {
             let start = expected["start"].as_i64().unwrap();
-            let found = read_partition(&client, name, index, start).await?;
+            let mut found = read_partition(&client, name, index, start).await?;
+            if expected["replicas"].is_null() {
+                found.as_object_mut().unwrap().remove("replicas");
+            }
             let differs = || Failure::new(format!("found {found}\nexpected {expected}"));
             (found == *expected).then_some(()).ok_or_else(differs)
         });
@@ -231,75 +290,91 @@ fn check_no_rollback(cluster: &ProcessCluster) {
     }
 }
 
-async fn lock_ports(release: Release) -> TcpListener {
-    let lock = async || Ok(TcpListener::bind(loopback(release.port))?);
+async fn lock_port(port: u16) -> TcpListener {
+    let lock = async || Ok(TcpListener::bind(loopback(port))?);
     let locked = wait::until("the fixed ports are free", LIMIT * 3, lock);
     locked.await.unwrap()
 }
 
 async fn opens_without_loss(release: Release) {
-    let _lock = lock_ports(release).await;
-    let site = |n| {
-        Site::plain(Ports {
-            cluster: loopback(release.port + n),
-            ..Ports::free().unwrap()
-        })
-    };
-    let sites = (1..=3).map(site).collect();
-    let (cluster, contents) = unpack(release.commit, sites, &["node-1", "node-2", "node-3"]).await;
+    let _lock = lock_port(release.port).await;
+    let (cluster, contents) = unpack(release, release.sites(), &NODES).await;
     serves_all(cluster, &contents).await;
 }
 
-/// Starts the cluster, and compares everything that it serves with `contents`.
-async fn serves_all(mut cluster: ProcessCluster, contents: &Value) {
-    verify_files(&cluster).await;
+/// Starts all nodes. Returns the addresses for logins, if `contents` has users.
+async fn start(cluster: &mut ProcessCluster, contents: &Value) -> Option<Vec<SocketAddr>> {
     let has_users = !contents["users"].is_null();
-    let sasl = has_users.then(|| settings::add_sasl_listeners(&cluster));
+    let sasl = has_users.then(|| settings::add_sasl_listeners(cluster));
     (0..3).for_each(|node| cluster.spawn(node).unwrap());
     cluster.wait_in_sync(LIMIT).await.unwrap();
+    sasl
+}
 
+/// Compares everything that the cluster serves with `contents`. Returns the partitions of the
+/// transactions, to which it has written.
+async fn compare(
+    cluster: &ProcessCluster,
+    sasl: Option<&[SocketAddr]>,
+    contents: &Value,
+) -> Vec<ReadPartition> {
     let topics = contents["topics"].as_object().unwrap();
     for node in cluster.nodes() {
-        let status = pass(&cluster, node.status().await);
-        assert_eq!(status.cluster.as_deref(), contents["cluster"].as_str());
         let request = MetadataRequest::default().with_topics(None);
         let listed = KafkaClient::call(node.ports.client, &request, 12).await;
-        let listed = pass(&cluster, listed).topics.into_iter();
+        let listed = pass(cluster, listed).topics.into_iter();
         let listed = listed.filter(|topic| !topic.is_internal);
         let mut names: Vec<String> = listed.map(|t| t.name.unwrap().to_string()).collect();
         names.sort();
         assert!(names.iter().eq(topics.keys()), "{names:?}");
     }
     for (name, expected) in topics {
-        check_topic(&cluster, name, expected).await;
+        check_topic(cluster, name, expected).await;
     }
     // This comes before the groups, so that they show any offset of an aborted transaction.
-    let transactional = contents["transactions"]["topic"].as_str();
     let mut ends = Vec::new();
-    if transactional.is_some() {
-        ends.extend(pass(
-            &cluster,
-            transactions::check(&cluster, contents).await,
-        ));
+    if !contents["transactions"].is_null() {
+        ends = pass(cluster, transactions::check(cluster, contents).await);
     }
     if !contents["queue"].is_null() {
-        pass(&cluster, queue::check(&cluster, contents).await);
+        pass(cluster, queue::check(cluster, contents).await);
     }
     let client = KafkaClient::new(cluster.bootstrap());
     let mut groups = BTreeMap::new();
     for group in contents["groups"].as_object().unwrap().keys() {
         let offsets = client.committed_offsets(group, LIMIT).await;
-        groups.insert(group, pass(&cluster, offsets));
+        groups.insert(group, pass(cluster, offsets));
     }
     assert_eq!(json!(groups), contents["groups"]);
     if let Some(sasl) = sasl {
-        settings::check(&cluster, &sasl, contents).await;
+        settings::check(cluster, sasl, contents).await;
     }
+    if !contents["bucket"].is_null() {
+        pass(cluster, bucket::check(cluster, &contents["bucket"]).await);
+    }
+    if !contents["links"].is_null() {
+        pass(cluster, links::check(cluster, &contents["links"]).await);
+    }
+    ends
+}
+
+/// Starts the cluster on its old data, compares it with `contents`, and writes to it.
+async fn serves_all(mut cluster: ProcessCluster, contents: &Value) {
+    verify_files(&cluster).await;
+    if !contents["bucket"].is_null() {
+        bucket::check_history_is_remote(&cluster, contents);
+    }
+    let sasl = start(&mut cluster, contents).await;
+    for node in cluster.nodes() {
+        let status = pass(&cluster, node.status().await);
+        assert_eq!(status.cluster.as_deref(), contents["cluster"].as_str());
+    }
+    let mut ends = compare(&cluster, sasl.as_deref(), contents).await;
 
     // The cluster takes new records, and the node that was killed ends up with the same bytes.
     let mut compacted = Vec::new();
-    for (name, old) in topics {
-        if transactional == Some(name.as_str()) {
+    for (name, old) in contents["topics"].as_object().unwrap() {
+        if contents["transactions"]["topic"] == *name || links::is_read_only(contents, name) {
             continue;
         }
         let appended = append(&cluster, name, old).await;
@@ -309,7 +384,8 @@ async fn serves_all(mut cluster: ProcessCluster, contents: &Value) {
                     .into_iter()
                     .zip(old["partitions"].as_array().unwrap()),
             );
-        } else {
+        } else if !bucket::is_tiered(old) {
+            // Each replica of a tiered partition deletes its uploaded segments at its own time.
             ends.extend(appended);
         }
     }
@@ -338,9 +414,14 @@ async fn data_of_b5c6a058_opens_whole() {
     opens_without_loss(THIRD).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_f6558830_opens_whole() {
+    opens_without_loss(FOURTH).await;
+}
+
 /// The restored nodes have new addresses.
 async fn restores_without_loss(release: Release) {
-    let (cluster, contents) = unpack(release.commit, Vec::new(), &["backups"]).await;
+    let (cluster, contents) = unpack(release, Vec::new(), &["backups"]).await;
     let verify = "backup verify backups/node-1 backups/node-2 backups/node-3";
     offline(verify, cluster.dir()).await;
     for node in cluster.nodes() {
@@ -348,7 +429,7 @@ async fn restores_without_loss(release: Release) {
         offline(&restore, node.dir()).await;
     }
     // They first try the stored addresses, where no other copy of this cluster may run.
-    let _lock = lock_ports(release).await;
+    let _lock = lock_port(release.port).await;
     serves_all(cluster, &contents["backup"]).await;
 }
 
@@ -360,4 +441,10 @@ async fn backup_of_65995fb3_restores_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_b5c6a058_restores_whole() {
     restores_without_loss(THIRD).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn backup_of_f6558830_restores_whole() {
+    restores_without_loss(FOURTH).await;
 }

@@ -1,4 +1,4 @@
-//! Compares what a release's share group still delivers with `contents.json`.
+//! Compares what a release's share groups still deliver with `contents.json`.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,37 @@ use rivven_tests::process::ProcessCluster;
 use rivven_tests::{Doing as _, Failure, wait};
 use serde_json::Value;
 
+use super::online;
 use crate::processes::LIMIT;
 
 /// How often a member fetches before it joins again.
 const MAX_FETCHES: usize = 20;
 
+/// Checks the group that has worked, and those that were only reset.
+pub(super) async fn check(cluster: &ProcessCluster, contents: &Value) -> Result<(), Failure> {
+    let worked = &contents["queue"];
+    if let Some(counts) = worked["counts"].as_object() {
+        let words = format!("group describe {}", worked["group"].as_str().unwrap());
+        let describe = async || online(cluster, &words).await;
+        let described = wait::until("the queue is described", LIMIT, describe).await?;
+        for (name, count) in counts {
+            assert_eq!(described[0]["activity"][name], *count, "{described}");
+        }
+    }
+    delivers_rest(cluster, contents, worked).await?;
+    for reset in contents["reset_queues"].as_array().into_iter().flatten() {
+        delivers_rest(cluster, contents, reset).await?;
+    }
+    Ok(())
+}
+
 /// The group gets exactly the records that were neither accepted nor rejected, and their delivery
 /// counts go on from the stored ones.
-pub(super) async fn check(cluster: &ProcessCluster, contents: &Value) -> Result<(), Failure> {
-    let stored = &contents["queue"];
+async fn delivers_rest(
+    cluster: &ProcessCluster,
+    contents: &Value,
+    stored: &Value,
+) -> Result<(), Failure> {
     let topic = stored["topic"].as_str().unwrap();
     let group = stored["group"].as_str().unwrap();
     let records = &contents["topics"][topic]["partitions"][0]["records"];

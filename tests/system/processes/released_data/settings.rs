@@ -12,9 +12,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use rivven_tests::kafka::KafkaClient;
 use rivven_tests::process::{NodeProcess, ProcessCluster, free_address, node_binary};
+use rivven_tests::wait;
 use serde_json::{Value, json};
 
-use crate::processes::pass;
+use super::online;
+use crate::processes::{LIMIT, pass};
 
 /// The resource type of a topic's configs.
 pub(super) const TOPIC: i8 = 2;
@@ -150,6 +152,11 @@ pub(super) async fn check(cluster: &ProcessCluster, sasl: &[SocketAddr], content
         let kind = serde_json::from_value(resource["type"].clone()).unwrap();
         let name = resource["name"].as_str().unwrap();
         check_configs(cluster, (kind, name), &resource["configs"]).await;
+    }
+    if let Some(mode) = contents.get("balancer") {
+        let ask = async || online(cluster, "balancer").await;
+        let status = wait::until("the balancer has a status", LIMIT, ask).await;
+        assert_eq!(pass(cluster, status)["mode"], *mode);
     }
     let expected_acls: BTreeSet<String> = list("acls").map(Value::to_string).collect();
     let expected_quotas: Quotas = serde_json::from_value(contents["quotas"].clone()).unwrap();

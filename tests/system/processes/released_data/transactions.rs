@@ -1,5 +1,7 @@
 //! Compares the outcomes of a release's transactions with `contents.json`.
 
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::describe_transactions_response::TransactionState;
 use kafka_protocol::messages::{DescribeTransactionsRequest, TransactionalId};
 use kafka_protocol::protocol::StrBytes;
 use rivven_core_types::transaction::Outcome;
@@ -30,22 +32,39 @@ fn select(partition: &Value, offsets: &Value) -> Vec<ReadRecord> {
     selected.map(convert).collect()
 }
 
-/// Waits until the coordinator has aborted a transaction, whose timeout has long passed. A leader
-/// would also abort it as an orphan, so the records alone do not show that the coordinator knows it.
-async fn is_aborted(client: &KafkaClient, id: &str) -> Result<(), Failure> {
-    let what = format!("the transaction of {id} is aborted");
+/// Waits until the coordinator's description of an id satisfies `holds`.
+async fn is_described(
+    client: &KafkaClient,
+    id: &str,
+    what: &str,
+    holds: impl Fn(&TransactionState) -> bool,
+) -> Result<(), Failure> {
     let id = TransactionalId(StrBytes::from_string(id.to_owned()));
     let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![id]);
-    let aborted = wait::until(&what, LIMIT, async || {
+    let described = wait::until(what, LIMIT, async || {
         let (_, coordinator) = client.group_coordinator(LIMIT).await?;
         let described = KafkaClient::call(coordinator, &request, 0).await?;
         let found = &described.transaction_states[0];
-        if found.transaction_state.as_str() == "CompleteAbort" {
+        if holds(found) {
             return Ok(());
         }
         Err(Failure::new(format!("{found:?}")))
     });
-    aborted.await
+    described.await
+}
+
+async fn is_unknown(client: &KafkaClient, id: &str) -> Result<(), Failure> {
+    let what = format!("{id} is unknown");
+    let code = ResponseError::TransactionalIdNotFound.code();
+    is_described(client, id, &what, |found| found.error_code == code).await
+}
+
+/// Waits until the coordinator has aborted a transaction, whose timeout has long passed. A leader
+/// would also abort it as an orphan, so the records alone do not show that the coordinator knows it.
+async fn is_aborted(client: &KafkaClient, id: &str) -> Result<(), Failure> {
+    let what = format!("the transaction of {id} is aborted");
+    let aborted = |found: &TransactionState| found.transaction_state.as_str() == "CompleteAbort";
+    is_described(client, id, &what, aborted).await
 }
 
 /// The open transactions end as aborted, and every replica serves exactly the committed records.
@@ -61,6 +80,9 @@ pub(super) async fn check(
     let client = KafkaClient::new(brokers.clone());
     for id in texts(&stored["open"]) {
         is_aborted(&client, id).await?;
+    }
+    for id in stored.get("deleted").map(texts).unwrap_or_default() {
+        is_unknown(&client, id).await?;
     }
     let old = read_committed(&brokers, topic, LIMIT).await?;
     for (index, read) in old.iter().enumerate() {
