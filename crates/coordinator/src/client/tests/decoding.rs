@@ -6,7 +6,7 @@ use rivven_core_types::{Offset, RecordBatch};
 use super::{orders, plain_batch, rewritten, values};
 use crate::client::fetch;
 use crate::client::messages::{FetchReply, FetchedSlice, MAX_FETCH_PARTITIONS, Refusal};
-use crate::{ClientError, Record, messages};
+use crate::{ClientError, Record, peers};
 
 fn decode(batch: &RecordBatch) -> Result<Vec<Record>, ClientError> {
     let decoded = fetch::decode(&orders(), 0, Offset::ZERO, batch.bytes().clone(), &mut 1);

@@ -14,7 +14,7 @@ use super::{append, numbers, orders, plain_batch, read, rewritten, values};
 use crate::client::messages::{FetchFrom, FetchRequest, ProduceRequest, Refusal};
 use crate::client::produce::max_record_bytes;
 use crate::client::{routing, serve};
-use crate::{ClientError, NewRecord, NewTopic, messages, partition_for_key};
+use crate::{ClientError, NewRecord, NewTopic, partition_for_key, peers};
 
 #[tokio::test(start_paused = true)]
 async fn leaders_accept_records_as_soon_as_topics_and_partitions_are_created() {
