@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::args::Args;
 use crate::build::bench_program;
-use crate::process::{cargo, run as run_process, run_lines};
+use crate::process::{plain_cargo, run as run_process, run_lines};
 use crate::report::{Case, Report};
 use crate::workspace::{Workspace, root};
 use crate::{Command, Failure};
@@ -342,7 +342,7 @@ fn measure(bench: &Bench, rest: &[String], report: &mut Report) -> Result<(), Fa
 fn build(peer: &PeerProgram) -> Result<PathBuf, Failure> {
     let root = root()?;
     let target = root.join("target/peers");
-    let mut command = cargo(&root);
+    let mut command = plain_cargo(&root);
     command.args(["build", "--quiet", "--release", "--locked"]);
     command.args(["--manifest-path", peer.manifest]);
     command.arg("--target-dir").arg(&target);

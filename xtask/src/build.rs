@@ -7,7 +7,8 @@ use std::process::{Command as Process, Stdio};
 use serde_json::Value;
 
 use crate::Failure;
-use crate::process::{cargo, output};
+use crate::one_build::cargo;
+use crate::process::{output, plain_cargo};
 use crate::workspace::root;
 
 /// The programs that one cargo call has built, by name.
@@ -36,7 +37,7 @@ fn program(message: &str) -> Option<(String, PathBuf)> {
 
 /// Builds a target of `tests/bench` with only its own dependencies, and returns its path.
 pub(crate) fn bench_program(target: &str, feature: Option<&str>) -> Result<PathBuf, Failure> {
-    let mut build = cargo(&root()?);
+    let mut build = plain_cargo(&root()?);
     build.args([
         "build",
         "--profile",

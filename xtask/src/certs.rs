@@ -1,9 +1,11 @@
 //! `cargo xtask certs`: certificates for development.
 
+use std::process::Command as Process;
+
 use crate::args::Args;
-use crate::process::{cargo, run as run_process};
+use crate::build::test_tool;
+use crate::process::run as run_process;
 use crate::report::Report;
-use crate::workspace::root;
 use crate::{Command, Failure};
 
 pub(crate) const COMMAND: Command = Command {
@@ -16,8 +18,8 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 fn run(args: &Args) -> Result<Report, Failure> {
-    let mut command = cargo(&root()?);
-    command.args(["run", "--quiet", "--package", "rivven-node", "--", "certs"]);
+    let mut command = Process::new(test_tool("rivven-node")?);
+    command.arg("certs");
     let mut report = Report::new("certs");
     report.check("certs", run_process(command.args(&args.rest))?);
     Ok(report)

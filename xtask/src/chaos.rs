@@ -4,9 +4,10 @@ use std::process::Command as Process;
 
 use crate::args::Args;
 use crate::build::test_tool;
-use crate::process::{linters, run_lines};
+use crate::process::run_lines;
 use crate::report::Report;
-use crate::{Command, Failure};
+use crate::workspace::root;
+use crate::{Command, Failure, one_build};
 
 pub(crate) const COMMAND: Command = Command {
     name: "chaos",
@@ -25,7 +26,7 @@ pub(crate) const COMMAND: Command = Command {
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let mut report = Report::new("chaos");
     let mut chaos = Process::new(test_tool("chaos")?);
-    chaos.args(&args.rest).envs(linters());
+    chaos.args(&args.rest).envs(one_build::variables(&root()?));
     let ok = run_lines(&mut chaos, |line| {
         if let Some((name, _)) = line
             .strip_prefix("SKIPPED ")

@@ -6,11 +6,11 @@ use std::process::Command as Process;
 
 use crate::args::{Args, parser, remaining};
 use crate::manual::blocks::is_in_manual;
-use crate::process::{cargo, lint_builds, output, run as run_process};
+use crate::process::{output, plain_cargo, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
 use crate::workspace::Workspace;
-use crate::{Command, Failure, lint, manual, test, tidy};
+use crate::{Command, Failure, lint, manual, test, tidy, warnings};
 
 pub(crate) const COMMAND: Command = Command {
     name: "check",
@@ -53,18 +53,19 @@ fn run(args: &Args) -> Result<Report, Failure> {
     if only_lists {
         return Ok(Report::new("check"));
     }
-    lint_builds(&workspace.root);
     let selection = touched.crates.iter().map(|name| format!("-p {name} "));
     let selection = Args::of(&selection.collect::<String>());
     let mut summary = Summary::default();
     summary.run("tidy", || tidy::run(&Args::default()));
     if !touched.crates.is_empty() {
         summary.run("fmt", || {
-            let mut fmt = cargo(&workspace.root);
+            let mut fmt = plain_cargo(&workspace.root);
             fmt.args(["fmt", "--check"]).args(&selection.rest);
             Ok(Report::single("fmt", run_process(&mut fmt)?))
         });
-        summary.run("test", || test::run(&selection));
+        let packages: Vec<&str> = touched.crates.iter().map(String::as_str).collect();
+        summary.run("clippy", || warnings::check(&workspace, &packages));
+        summary.run("test", || test::run_and_check_docs(&selection));
     }
     if touched.needs_linters {
         summary.run("lint", || lint::run(&Args::default()));

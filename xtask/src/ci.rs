@@ -4,20 +4,20 @@ use std::process::Command as Process;
 
 use crate::args::Args;
 use crate::background::{Background, LOWEST_PRIORITY};
-use crate::process::{cargo, lint_builds, run as run_process};
+use crate::process::{plain_cargo, run as run_process};
 use crate::report::Report;
 use crate::summary::Summary;
-use crate::workspace::root;
-use crate::{Command, Failure, demo, deny, fuzz, manual, sim, test, tidy};
+use crate::workspace::{Workspace, root};
+use crate::{Command, Failure, demo, deny, fuzz, manual, one_build, sim, test, tidy, warnings};
 
 pub(crate) const COMMAND: Command = Command {
     name: "ci",
     about: "runs the gate: every check that a change must pass",
     help: "Usage: cargo xtask ci [--json]\n\n\
-        Runs fmt, tidy, deny, test, examples, sim (fixed seeds and every regression seed),\n\
-        fuzz (the stored inputs and a fixed seed), one demo and the manual. Stops at the first failure\n\
-        and prints how long each step took. Clippy and rustdoc check each crate as it is built; the\n\
-        linters of other languages run in the background and report last.\n\
+        Runs fmt, tidy, deny, clippy, test, sim (fixed seeds and every regression seed), fuzz (the\n\
+        stored inputs and a fixed seed), one demo, the manual, and reuse (`test -p` compiles nothing).\n\
+        Stops at the first failure and prints how long each step took. rustdoc checks each crate\n\
+        before its doctests. The linters of other languages run in the background and report last.\n\
         `cargo xtask soak` is the long run.\n\
         REQUIRE=kcat,confluent,kafka-python,deny,linters,chromium,curl,promtool,systemd,unshare,helm\n\
         makes a missing tool a failure.",
@@ -28,36 +28,28 @@ pub(crate) const COMMAND: Command = Command {
 type Step = (&'static str, fn() -> Result<Report, Failure>);
 
 /// The quickest steps come first.
-const STEPS: [Step; 9] = [
-    ("fmt", || {
-        check("fmt", cargo(&root()?).args(["fmt", "--all", "--check"]))
-    }),
+const STEPS: [Step; 10] = [
+    ("fmt", check_format),
     ("tidy", || tidy::run(&Args::default())),
     ("deny", || deny::check(deny::Scope::Repeatable)),
-    ("test", || test::run(&Args::default())),
-    ("examples", lint_examples),
+    ("clippy", || warnings::check(&Workspace::load()?, &[])),
+    ("test", || test::run_and_check_docs(&Args::default())),
     ("sim", sim::fixed_seeds),
     ("fuzz", fuzz::fixed_inputs),
-    ("demo", demo::once_with_test_build),
+    ("demo", || demo::run(&Args::default())),
     ("manual", || manual::run(&Args::default())),
+    ("reuse", one_build::check_reuse),
 ];
 
-fn check(name: &'static str, command: &mut Process) -> Result<Report, Failure> {
-    Ok(Report::single(name, run_process(command)?))
-}
-
-/// Lints the targets that the tests do not build, such as examples and benchmarks.
-fn lint_examples() -> Result<Report, Failure> {
-    let mut build = cargo(&root()?);
-    build.args(
-        "build --locked --quiet --workspace --profile test --bins --examples --bench *".split(' '),
-    );
-    check("examples", &mut build)
+fn check_format() -> Result<Report, Failure> {
+    let mut fmt = plain_cargo(&root()?);
+    fmt.args(["fmt", "--all", "--check"]);
+    Ok(Report::single("fmt", run_process(&mut fmt)?))
 }
 
 fn run(args: &Args) -> Result<Report, Failure> {
     args.expect_none()?;
-    lint_builds(&root()?);
+    one_build::compile_whole_crates();
     let xtask = std::env::current_exe().map_err(|error| Failure::new(error.to_string()))?;
     let log = root()?.join("target/lint.log");
     let other_languages = Background::start(Process::new(xtask).arg("lint"), LOWEST_PRIORITY, log)?;

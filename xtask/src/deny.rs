@@ -7,7 +7,7 @@ use std::process::Command as Process;
 use serde_json::json;
 
 use crate::args::Args;
-use crate::process::{cargo, is_required, output, run as run_process, run_parallel, works};
+use crate::process::{is_required, output, plain_cargo, run as run_process, run_parallel, works};
 use crate::report::Report;
 use crate::workspace::Workspace;
 use crate::{Command, Failure};
@@ -111,7 +111,7 @@ fn check_packages(workspace: &Workspace, scope: Scope, whole: bool) -> Result<Re
     let mut report = Report::new("deny");
     check_c_code(workspace, &mut report)?;
     check_default_trees(workspace, &mut report)?;
-    let Ok(version) = output(cargo(&workspace.root).args(["deny", "--version"])) else {
+    let Ok(version) = output(plain_cargo(&workspace.root).args(["deny", "--version"])) else {
         println!("SKIPPED cargo-deny: it is not installed. To install it: {INSTALL}");
         report.skipped.push("cargo-deny".to_owned());
         if is_required("deny") {
@@ -121,7 +121,7 @@ fn check_packages(workspace: &Workspace, scope: Scope, whole: bool) -> Result<Re
     };
     // Downloads missing crates, for other targets too. Without a network, the checks below report
     // what is missing.
-    let _offline = works(cargo(&workspace.root).args(["fetch", "--locked", "--quiet"]));
+    let _offline = works(plain_cargo(&workspace.root).args(["fetch", "--locked", "--quiet"]));
     let audits = workspace.packages.iter().map(|package| {
         // cargo-deny finds deny.toml in a folder above the manifest.
         let mut check = cargo_deny(&workspace.root);
@@ -144,7 +144,7 @@ fn judge(report: &mut Report, name: &str, check: &mut Process) -> Result<(), Fai
 }
 
 fn cargo_deny(root: &Path) -> Process {
-    let mut command = cargo(root);
+    let mut command = plain_cargo(root);
     command.args(["deny", "--offline", "--log-level", "error"]);
     command
 }
@@ -232,7 +232,7 @@ fn with_database(policy: &str, database: &Path, scope: Scope) -> Result<String, 
 fn check_c_code(workspace: &Workspace, report: &mut Report) -> Result<(), Failure> {
     for name in PURE.into_iter().filter(|n| workspace.package(n).is_some()) {
         for features in [&["--no-default-features"][..], &[]] {
-            let mut tree = cargo(&workspace.root);
+            let mut tree = plain_cargo(&workspace.root);
             tree.args(["tree", "--package", name, "--edges", "normal,build"]);
             tree.args(["--prefix", "none", "--format", "{p}"])
                 .args(features);
@@ -256,7 +256,7 @@ fn check_default_trees(workspace: &Workspace, report: &mut Report) -> Result<(),
         if workspace.package(name).is_none() {
             continue;
         }
-        let mut tree = cargo(&workspace.root);
+        let mut tree = plain_cargo(&workspace.root);
         tree.args(["tree", "--package", name, "--edges", "normal,build"]);
         tree.args(["--prefix", "none", "--format", "{p}"]);
         let tree = output(&mut tree)?;

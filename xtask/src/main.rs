@@ -25,6 +25,8 @@ mod fuzz;
 mod lint;
 mod manual;
 mod mutants;
+mod node;
+mod one_build;
 mod planted;
 mod platforms;
 mod process;
@@ -38,6 +40,7 @@ mod soak;
 mod summary;
 mod test;
 mod tidy;
+mod warnings;
 mod workspace;
 
 use std::fmt;
@@ -85,7 +88,8 @@ pub(crate) struct Command {
 }
 
 /// Every command, in the order in which the help lists them.
-pub(crate) const COMMANDS: [Command; 21] = [
+pub(crate) const COMMANDS: [Command; 22] = [
+    node::COMMAND,
     check::COMMAND,
     ci::COMMAND,
     soak::COMMAND,

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::args::Args;
-use crate::process::{cargo, run as run_process, works};
+use crate::process::{plain_cargo, run as run_process, works};
 use crate::report::{Case, Report};
 use crate::workspace::root;
 use crate::{Command, Failure};
@@ -37,7 +37,7 @@ const SHORT_RUNS: [(&str, &str); 9] = [
 
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     let root = root()?;
-    if !works(cargo(&root).args(["gamma", "--version"])) {
+    if !works(plain_cargo(&root).args(["gamma", "--version"])) {
         return Err(Failure::new(
             "cargo-gamma is missing: cargo install cargo-gamma --locked",
         ));
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         return Err(Failure::new("name a crate with -p; see --help"));
     }
     let reports = root.join("target/mutants");
-    let mut gamma = cargo(&root);
+    let mut gamma = plain_cargo(&root);
     gamma.args([
         "gamma",
         "run",
@@ -56,7 +56,7 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
     ]);
     gamma.arg(&reports).args(&args.rest).envs(SHORT_RUNS);
     // cargo-gamma works offline, but needs the dependencies of every platform.
-    if !run_process(cargo(&root).args(["fetch", "--quiet"]))? || !run_process(&mut gamma)? {
+    if !run_process(plain_cargo(&root).args(["fetch", "--quiet"]))? || !run_process(&mut gamma)? {
         return Ok(Report::failed("mutants"));
     }
     let path = reports.join("gamma-report.json");

@@ -1,48 +1,17 @@
 //! Running other programs.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, OnceLock, mpsc};
+use std::sync::{Mutex, mpsc};
 use std::{iter, thread};
 
 use crate::Failure;
 
-static LINTERS: OnceLock<[(&str, OsString); 4]> = OnceLock::new();
-
-/// From now on every build lints the workspace's crates, and doctests check their documentation.
-/// Commands that call this share the gate's build.
-pub(crate) fn lint_builds(root: &Path) {
-    LINTERS.get_or_init(|| {
-        let wrapper = |name: &str| root.join(format!("xtask/{name}-wrapper")).into();
-        let of_user = std::env::var_os("RUSTC_WRAPPER");
-        [
-            ("RUSTC_WRAPPER", of_user.unwrap_or_else(|| wrapper("rustc"))),
-            ("RUSTC_WORKSPACE_WRAPPER", wrapper("clippy")),
-            ("RUSTDOC", wrapper("rustdoc")),
-            // It would split each crate into many units, which runs slower and fills the disk.
-            ("CARGO_INCREMENTAL", "0".into()),
-        ]
-    });
-}
-
-/// The variables of [`lint_builds`]. A program that calls cargo needs them too, or it builds anew.
-pub(crate) fn linters() -> impl Iterator<Item = (&'static str, OsString)> {
-    LINTERS.get().into_iter().flatten().cloned()
-}
-
 /// The `cargo` that runs this program, in `root`, without the variables that describe the xtask
 /// package. Build scripts that depend on them (ring) would otherwise rerun, and their dependants
 /// recompile, whenever another program had built last.
-pub(crate) fn cargo(root: &Path) -> Command {
-    let mut command = plain_cargo(root);
-    command.envs(linters());
-    command
-}
-
-/// Like [`cargo`], for code that the gate's linters must not see, such as an earlier release.
 pub(crate) fn plain_cargo(root: &Path) -> Command {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     cargo_at(program.into(), root)
@@ -126,6 +95,11 @@ pub(crate) fn run_captured(command: &mut Command) -> Result<(bool, String), Fail
     Ok((output.status.success(), text))
 }
 
+/// The number of cores that this process may use.
+pub(crate) fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Runs named commands, one per core at a time, and prints the name and the output of each when it
 /// ends. Returns each name with whether its command succeeded, in order.
 pub(crate) fn run_parallel(
@@ -141,7 +115,7 @@ pub(crate) fn run_parallel(
     };
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+        for _ in 0..cores() {
             scope.spawn(|| {
                 iter::from_fn(next).try_for_each(|(at, job)| sender.send((at, run(job))))
             });

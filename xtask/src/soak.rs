@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use crate::args::{Args, parser, remaining};
-use crate::process::lint_builds;
+use crate::one_build::compile_whole_crates;
 use crate::report::Report;
 use crate::summary::Summary;
 use crate::workspace::root;
@@ -76,7 +76,7 @@ fn run(args: &Args) -> Result<Report, Failure> {
         .map(|minutes| Duration::from_secs(minutes * 60));
     let deadline = budget.map(|budget| Instant::now() + budget);
     let root = root()?;
-    lint_builds(&root);
+    compile_whole_crates();
     if let [part] = parts[..] {
         let mut summary = Summary::default();
         summary.run(part.name, || (part.run)(options));

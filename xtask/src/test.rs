@@ -7,19 +7,19 @@ mod programs;
 use std::process::Command as Process;
 
 use crate::args::Args;
-use crate::process::{cargo, is_required, python, run_lines, works};
+use crate::process::{is_required, python, run_lines, works};
 use crate::report::Report;
 use crate::workspace::Workspace;
-use crate::{Command, Failure};
+use crate::{Command, Failure, one_build};
 use counts::Counts;
 
 pub(crate) const COMMAND: Command = Command {
     name: "test",
     about: "runs the tests and names the clients and tools that are not installed",
     help: "Usage: cargo xtask test [-p CRATE]... [--json] [arguments of cargo test]\n\n\
-        Runs the tests of the workspace, two test programs at a time, and goes on after a failure.\n\
-        With -p it builds and tests only that crate and its\n\
-        dependencies; the prefix rivven- may be left out.\n\
+        Runs the tests of the workspace, one test program per core, and goes on after a failure.\n\
+        With -p it builds and tests only that crate, with the features that it has in the workspace.\n\
+        The prefix rivven- may be left out.\n\
         Tests with real clients use kcat, confluent-kafka and kafka-python (of the Python\n\
         $RIVVEN_PYTHON, default python3); a missing one is reported as SKIPPED.\n\
         The same holds for chromium with chromedriver, promtool and systemd-analyze, which the tests\n\
@@ -33,37 +33,41 @@ pub(crate) const COMMAND: Command = Command {
 /// The variable that seeds the property tests. `.cargo/config.toml` sets its default.
 pub(crate) const PROPERTY_SEED: &str = "PROPTEST_RNG_SEED";
 
-const WRAPPER: &str = "RUSTC_WRAPPER";
-
 pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
+    run_with(args, None)
+}
+
+/// Like [`run`], and a warning of rustdoc fails the crate's doctests.
+pub(crate) fn run_and_check_docs(args: &Args) -> Result<Report, Failure> {
+    run_with(args, Some("xtask/rustdoc-wrapper"))
+}
+
+fn run_with(args: &Args, rustdoc: Option<&str>) -> Result<Report, Failure> {
     let mut report = Report::new("test");
     let workspace = Workspace::load()?;
     let (names, others) = args.split_packages()?;
-    let mut uses_clients = names.is_empty();
-    let mut uses_tools = names.is_empty();
-    let mut selection = Vec::new();
-    if args.rest.is_empty() {
-        selection.push("--workspace");
-    }
-    for name in names {
-        let package = workspace.resolve(&name)?;
-        uses_clients |= package == "rivven-tests";
-        uses_tools |= package == "rivven-node";
-        selection.extend(["--package", package]);
-    }
+    let packages = names.iter().map(|name| workspace.resolve(name));
+    let packages = packages.collect::<Result<Vec<_>, _>>()?;
+    let is_selected = |package: &str| packages.is_empty() || packages.contains(&package);
     let tests = || {
-        let mut tests = cargo(&workspace.root);
-        tests.args(["test", "--no-fail-fast"]).args(&selection);
-        if others.rest.is_empty() && std::env::var_os(WRAPPER).is_none() {
-            tests.env(WRAPPER, workspace.root.join("xtask/rustc-wrapper"));
+        let mut tests = one_build::cargo(&workspace.root);
+        tests.args(["test", "--no-fail-fast"]);
+        if !others.has("--workspace") {
+            tests.args(one_build::selection(&packages));
         }
+        tests.envs(rustdoc.map(|wrapper| ("RUSTDOC", workspace.root.join(wrapper))));
         tests
     };
-    let (mut ok, mut counts) = (true, Counts::default());
-    if args.rest.is_empty() {
+    let mut ok = true;
+    let mut counts = Counts::default();
+    if others.rest.is_empty() {
         // Naming the targets keeps cargo from building the examples, which already run as doctests.
         let built = programs::build(tests().arg("--tests"))?;
-        for (passed, output) in programs::run(built, tests().arg("--doc"))? {
+        let mut doctests = None;
+        if workspace.has_target(&packages, "lib") {
+            doctests.insert(tests()).arg("--doc");
+        }
+        for (passed, output) in programs::run(built, doctests)? {
             ok &= passed;
             output.lines().for_each(|line| counts.add(line));
         }
@@ -79,10 +83,10 @@ pub(crate) fn run(args: &Args) -> Result<Report, Failure> {
         "test: {} passed, {} failed, {} skipped, {} ignored",
         counts.passed, counts.failed, counts.skipped, counts.ignored
     );
-    if uses_clients {
+    if is_selected("rivven-tests") {
         check_clients(&mut report);
     }
-    if uses_tools {
+    if is_selected("rivven-node") {
         check_tools(&mut report);
     }
     counts.missing.extend(std::mem::take(&mut report.skipped));
@@ -138,36 +142,4 @@ pub(crate) fn run_counted(tests: &mut Process) -> Result<(bool, Counts), Failure
     let mut counts = Counts::default();
     let ok = run_lines(tests, |line| counts.add(line))?;
     Ok((ok, counts))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::process::output;
-    use crate::workspace::root;
-
-    #[test]
-    fn the_compiler_wrapper_adds_flags_only_to_quick_tests_and_at_level_one() {
-        let last_flag = |name: &str, arguments: &str| {
-            let mut wrapper = Process::new(root().unwrap().join("xtask/rustc-wrapper"));
-            wrapper.envs([
-                ("CARGO_PKG_NAME", "rivven-tests"),
-                ("CARGO_CRATE_NAME", name),
-            ]);
-            let line = output(wrapper.arg("echo").args(arguments.split(' '))).unwrap();
-            line.split_whitespace().last().unwrap().to_owned()
-        };
-        assert_eq!(last_flag("system", "-C opt-level=1 --test"), "opt-level=0");
-        assert!(last_flag("simulation", "-C opt-level=1 --test").starts_with("passes="));
-        assert!(last_flag("sim", "-C opt-level=1").starts_with("passes="));
-        assert_eq!(last_flag("sim", "-C opt-level=2"), "opt-level=2");
-    }
-
-    #[test]
-    fn the_compiler_wrapper_passes_on_cargos_variables() {
-        let mut wrapper = Process::new(root().unwrap().join("xtask/rustc-wrapper"));
-        wrapper.env("CARGO_BIN_EXE_rivven-node", "path");
-        let value = output(wrapper.args(["printenv", "CARGO_BIN_EXE_rivven-node"]));
-        assert_eq!(value.unwrap(), "path\n");
-    }
 }

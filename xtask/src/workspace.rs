@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::Failure;
 use crate::args::Args;
-use crate::process::{cargo, output};
+use crate::process::{output, plain_cargo};
 
 /// What a dependency is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl Workspace {
     }
 
     pub(crate) fn load_at(root: PathBuf) -> Result<Self, Failure> {
-        let mut command = cargo(&root);
+        let mut command = plain_cargo(&root);
         command.args([
             "metadata",
             "--format-version",
@@ -111,6 +111,13 @@ impl Workspace {
         let crates = self.root.join("crates");
         let packages = self.packages.iter();
         packages.filter(move |package| package.manifest.starts_with(&crates))
+    }
+
+    /// Whether one of `packages`, or of all if there is none, has a target of this kind.
+    pub(crate) fn has_target(&self, packages: &[&str], kind: &str) -> bool {
+        let all = self.packages.iter();
+        all.filter(|package| packages.is_empty() || packages.contains(&package.name.as_str()))
+            .any(|package| package.targets.iter().any(|(other, _)| other == kind))
     }
 
     /// The full name of the package called `name` or `rivven-name`.

@@ -7,7 +7,7 @@ use crate::Failure;
 use crate::build::{Programs, bench_program};
 use crate::compat::python_module;
 use crate::dist::node::{self, Pgo};
-use crate::process::{cargo, host_target};
+use crate::process::{host_target, plain_cargo};
 use crate::workspace::root;
 
 pub(super) const INSTALL: &str = "kafka_bench.install";
@@ -33,7 +33,7 @@ pub(super) fn command(module: &str, rest: &[String]) -> Result<Process, Failure>
     if needs("RIVVEN_NODE") && [INSTALL, PGO].contains(&module) {
         bench.env("RIVVEN_NODE", node::build(&host_target()?, Pgo::Train)?);
     } else if needs("RIVVEN_NODE") {
-        let mut build = cargo(&root()?);
+        let mut build = plain_cargo(&root()?);
         build.args([
             "build",
             "--profile",

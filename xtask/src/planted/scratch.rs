@@ -9,9 +9,10 @@ use std::process::Command as Process;
 
 use super::catalogue;
 use crate::workspace::{self, Workspace};
-use crate::{Failure, files, process};
+use crate::{Failure, files, one_build};
 
 pub(super) struct Scratch {
+    root: PathBuf,
     folder: PathBuf,
     bugs: BTreeSet<String>,
 }
@@ -34,12 +35,14 @@ impl Scratch {
             copy_dependencies(&workspace, &normal.join("debug"), &build.join("debug"))?;
         }
         let bugs = patched.bugs;
-        Ok(Self { folder, bugs })
+        let root = workspace.root;
+        Ok(Self { root, folder, bugs })
     }
 
     /// `cargo` in the copy. It also reads the checkout's `.cargo/config.toml`, which lies above it.
     pub(super) fn cargo(&self) -> Process {
-        let mut cargo = process::cargo(&self.folder.join("tree"));
+        let mut cargo = one_build::cargo(&self.root);
+        cargo.current_dir(self.folder.join("tree"));
         // The patches are not written for Clippy.
         cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
         let build = self.folder.join("build");

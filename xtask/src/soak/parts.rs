@@ -297,7 +297,7 @@ fn endurance(options: Options) -> Result<Report, Failure> {
 }
 
 fn demo(options: Options) -> Result<Report, Failure> {
-    let mut demo = demo::of_test_build()?;
+    let mut demo = demo::program()?;
     Budget::start(options.minutes).repeat(20, |round, report| {
         println!("\nRun {}", round + 1);
         report.check(format!("run {}", round + 1), run_process(&mut demo)?);

@@ -1,4 +1,4 @@
-//! Builds the test programs and runs two at a time. Cargo runs them one after another, which leaves
+//! Builds the test programs and runs one per core. Cargo runs them one after another, which leaves
 //! the CPU idle while tests wait for real processes.
 
 use std::collections::VecDeque;
@@ -9,8 +9,9 @@ use std::thread;
 
 use serde_json::Value;
 
-use crate::Failure;
-use crate::process::{linters, output, run_captured};
+use crate::process::{cores, output, run_captured};
+use crate::workspace::root;
+use crate::{Failure, one_build};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TestProgram {
@@ -46,7 +47,7 @@ fn test_program(message: &str) -> Option<TestProgram> {
 /// each when it ends. Returns whether each passed, and its output.
 pub(super) fn run(
     mut programs: Vec<TestProgram>,
-    doctests: &mut Process,
+    doctests: Option<Process>,
 ) -> Result<Vec<(bool, String)>, Failure> {
     programs.sort();
     let queue = Mutex::new(VecDeque::from(programs));
@@ -57,18 +58,29 @@ pub(super) fn run(
             .collect::<Vec<_>>()
     };
     thread::scope(|scope| {
-        let integration = scope.spawn(|| work(VecDeque::pop_back));
-        let mut results = vec![run_one("doctests", doctests)];
+        // Every second worker begins with the integration tests. This thread is worker 0.
+        let spawn = |worker: usize| match worker % 2 {
+            0 => scope.spawn(|| work(VecDeque::pop_front)),
+            _ => scope.spawn(|| work(VecDeque::pop_back)),
+        };
+        let workers: Vec<_> = (1..cores().max(2)).map(spawn).collect();
+        let mut results = Vec::new();
+        if let Some(mut doctests) = doctests {
+            results.push(run_one("doctests", &mut doctests));
+        }
         results.extend(work(VecDeque::pop_front));
-        let integration = integration.join();
-        results.extend(integration.map_err(|_| Failure::new("the test runner panicked"))?);
+        for worker in workers {
+            let ran = worker.join();
+            results.extend(ran.map_err(|_| Failure::new("the test runner panicked"))?);
+        }
         results.into_iter().collect()
     })
 }
 
 fn run_program(program: TestProgram) -> Result<(bool, String), Failure> {
     let mut command = Process::new(&program.executable);
-    command.current_dir(&program.directory).envs(linters());
+    command.current_dir(&program.directory);
+    command.envs(one_build::variables(&root()?));
     command.env("CARGO_MANIFEST_DIR", &program.directory);
     run_one(&program.name, &mut command)
 }
@@ -100,7 +112,9 @@ mod tests {
         assert_eq!(program("bin", "true", false), None);
         let programs = [("lib", "true"), ("bin", "false"), ("test", "pwd")];
         let programs = programs.map(|(kind, name)| program(kind, name, true).unwrap());
-        let mut results = run(programs.into(), Process::new("echo").arg("doc")).unwrap();
+        let mut doctests = Process::new("echo");
+        doctests.arg("doc");
+        let mut results = run(programs.into(), Some(doctests)).unwrap();
         results.sort();
         let expected = [(false, ""), (true, ""), (true, "/tmp\n"), (true, "doc\n")];
         assert_eq!(results, expected.map(|(ok, text)| (ok, text.to_owned())));

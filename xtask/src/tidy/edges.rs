@@ -2,6 +2,7 @@
 //! each other.
 
 use super::Finding;
+use crate::one_build::FEATURES;
 use crate::workspace::{Kind, Package};
 
 /// All that xtask may depend on.
@@ -34,7 +35,7 @@ const EXAMPLE_PARTS: [&str; 3] = [
     "rivven-raft-store",
 ];
 const KAFKA_CLIENT: &str = "rivven-kafka-client";
-/// Runs node processes and reads their log files. The demo builds it, so it stays small.
+/// Runs node processes and reads their log files. Benchmarks build it, so it stays small.
 const HARNESS: &str = "rivven-harness";
 /// The benchmarks, and the simulator with the fuzzer. They may depend on everything.
 const BENCH: &str = "rivven-bench";
@@ -64,7 +65,7 @@ fn may_depend_on(package: &str, other: &str) -> Option<bool> {
         "rivven-cli" => other == "rivven-server" || below("rivven-server"),
         "rivven-node" => other == "rivven-cli" || below("rivven-cli"),
         HARNESS => matches!(other, CORE | KAFKA_CLIENT | "rivven-segment-log"),
-        BENCH | TESTS => true,
+        BENCH | FEATURES | TESTS => true,
         _ => return None,
     })
 }
@@ -111,7 +112,10 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
                 );
             }
             let test_util = dependency.features.iter().any(|f| f == "test-util");
-            if test_util && dependency.kind != Kind::Dev && ![TESTS, BENCH].contains(&name) {
+            if test_util
+                && dependency.kind != Kind::Dev
+                && ![TESTS, BENCH, FEATURES].contains(&name)
+            {
                 find(
                     name,
                     format!("enables test-util of {other} outside its tests"),

@@ -1,0 +1,3 @@
+//! Cargo needs a target in each package. Only this package's manifest matters.
+
+fn main() {}
