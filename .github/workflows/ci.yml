@@ -36,6 +36,16 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cargo/registry
+            target/ci-tools
+            target/debug
+          # Each run saves its build, and the next begins with the newest one of the same settings.
+          key: gate-${{ hashFiles('Cargo.*', '.ci/with-tools', 'xtask/*-wrapper') }}-${{ github.sha }}
+          restore-keys: gate-${{ hashFiles('Cargo.*', '.ci/with-tools', 'xtask/*-wrapper') }}-
+      - run: .ci/reuse-build
       - run: .ci/run
       - run: .ci/with-tools cargo xtask soak
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -40,6 +40,8 @@ const EXEMPT: [&str; 9] = [
 ];
 
 const WORKFLOWS: &str = ".github/workflows";
+/// A script in a hidden folder, which the list of files leaves out.
+const REUSE_BUILD: &str = ".ci/reuse-build";
 
 /// Halves the CPU time of a JVM that lives for seconds.
 const QUICK_JVM: &str = "-XX:TieredStopAtLevel=1";
@@ -63,6 +65,7 @@ pub(crate) fn checks(file: &Path) -> bool {
     ["py", "js", "mjs", "java", "go"].iter().any(has)
         || file.starts_with(WORKFLOWS)
         || is_script(file)
+        || file == Path::new(REUSE_BUILD)
 }
 
 /// Whether shellcheck reads this file. The other shell scripts are older than this check.
@@ -75,6 +78,7 @@ fn lint_scripts(root: &Path, files: &[PathBuf], report: &mut Report) -> Result<(
         .iter()
         .filter(|file| is_script(file))
         .cloned()
+        .chain([REUSE_BUILD.into()])
         .collect();
     let workflows = crate::files::list(&root.join(WORKFLOWS));
     for (linter, files) in [("shellcheck", scripts), ("actionlint", workflows)] {
