@@ -1,6 +1,6 @@
 //! Applies a security command.
 
-use rivven_core_types::LogIndex;
+use rivven_core_types::{Arrange as _, LogIndex};
 
 use crate::acl::{Acl, AclFilter};
 use crate::command::{SecurityCommand, SecurityRequest, SecurityResult};
@@ -120,7 +120,7 @@ impl SecurityState {
         let is_changed = |m| delete.contains(&m) || set.iter().any(|new| new.mechanism() == m);
         user.credentials.retain(|old| !is_changed(old.mechanism()));
         user.credentials.extend(set);
-        user.credentials.sort_by_key(ScramCredential::mechanism);
+        user.credentials.arrange_by_key(ScramCredential::mechanism);
         self.put_user(user);
         Ok(())
     }

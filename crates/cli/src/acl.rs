@@ -5,6 +5,7 @@ mod selection;
 
 use std::collections::BTreeSet;
 
+use rivven_cluster::types::Arrange as _;
 use rivven_kafka::security::{Acl, Permission, Principal};
 use serde_json::{Value, json};
 
@@ -206,7 +207,7 @@ fn to_json(acls: &BTreeSet<Acl>) -> Vec<Value> {
 /// A table, sorted by principal.
 fn render(acls: &BTreeSet<Acl>) -> String {
     let mut acls: Vec<&Acl> = acls.iter().collect();
-    acls.sort_by_key(|acl| (acl.principal(), acl.permission() == Permission::Allow));
+    acls.arrange_by_key(|acl| (acl.principal(), acl.permission() == Permission::Allow));
     let row = |acl: &Acl| {
         [
             acl.principal().as_str(),

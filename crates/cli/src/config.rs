@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use rivven_cluster::types::Gather as _;
 use rivven_server::config::keys::{Key, Kind, SECRETS};
 use rivven_server::config::{CONFIG_VARIABLE, Environment, Input, Loaded};
 use serde_json::json;
@@ -122,7 +123,7 @@ impl clap::FromArgMatches for KeyFlags {
             Some((key.name, text))
         };
         Ok(Self {
-            values: Key::all().iter().filter_map(value).collect(),
+            values: Key::all().iter().filter_map(value).gather(),
             exposed: SECRETS
                 .iter()
                 .map(|s| s.variable)

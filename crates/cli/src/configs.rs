@@ -12,6 +12,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use rivven_cluster::metadata::ConfigKey;
+use rivven_cluster::types::Arrange as _;
 use serde::Serialize;
 
 use crate::console::table;
@@ -244,7 +245,7 @@ impl<'a> Owner<'a> {
             }
         });
         let mut configs: Vec<Config> = configs.collect();
-        configs.sort_by(|a, b| a.name.cmp(&b.name));
+        configs.arrange_by(|a, b| a.name.cmp(&b.name));
         Ok(configs)
     }
 

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
+use rivven_cluster::types::Arrange as _;
 use rivven_health::model::{Cause, Explanation};
 
 use super::console::Console;
@@ -58,7 +59,7 @@ pub(super) fn run(args: &ExplainArgs, console: Console) -> Result<(), Failure> {
         return Ok(());
     }
     let mut all: Vec<_> = Cause::ALL.iter().map(|cause| cause.explanation()).collect();
-    all.sort_by_key(|explanation| explanation.finding);
+    all.arrange_by_key(|explanation| explanation.finding);
     console.print(&serde_json::json!({ "findings": all }), || list(&all));
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kafka_protocol::messages::DescribeClusterRequest;
+use rivven_cluster::types::Gather as _;
 use serde::{Deserialize, Serialize};
 
 use super::kafka_client::Client;
@@ -32,7 +33,7 @@ impl NodeNames {
             String::from_utf8_lossy(&names)
                 .split(',')
                 .filter_map(pair)
-                .collect(),
+                .gather(),
         )
     }
 

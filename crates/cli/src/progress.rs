@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use rivven_cluster::types::Arrange as _;
 use rivven_health::model::{BalancerStatus, Staleness};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -142,7 +143,7 @@ impl Work {
             return vec![format!("the node's view is stale: {}", stale.reason)];
         }
         let mut moves: Vec<&Move> = self.moves(now).collect();
-        moves.sort_by_key(|m| m.inactive.is_empty() && !m.offline);
+        moves.arrange_by_key(|m| m.inactive.is_empty() && !m.offline);
         let named = moves.iter().take(MAX_MOVES_NAMED).map(|m| {
             let (partition, inactive) = (&m.partition, m.inactive.join(", "));
             match m.copying_to.join(", ") {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use bytesize::ByteSize;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
+use rivven_cluster::types::Gather as _;
 use rivven_kafka::security::QuotaKey;
 use serde_json::{Value, json};
 
@@ -159,7 +160,7 @@ impl EntityArgs {
             .filter(|(_, name, default)| name.is_some() || *default);
         given
             .map(|(kind, name, _)| (kind.to_owned(), name.clone()))
-            .collect()
+            .gather()
     }
 
     fn required(&self) -> Result<Entity, Failure> {
@@ -272,7 +273,7 @@ fn set(args: &SetArgs, console: Console) -> Result<(), Failure> {
     let given = KEYS.into_iter().zip(given);
     let rates: Rates = given
         .filter_map(|((key, _), rate)| Some((key.to_owned(), rate?)))
-        .collect();
+        .gather();
     let is_ip = entity.contains_key(IP);
     if is_ip != args.connections.is_some() || is_ip && rates.len() > 1 {
         let message =
@@ -338,9 +339,9 @@ fn describe(client: &mut Client) -> Result<BTreeMap<Entity, Rates>, Failure> {
             )
         });
         let rates = entry.values.iter().map(|v| (v.key.to_string(), v.value));
-        (entity.collect(), rates.collect())
+        (entity.gather(), rates.gather())
     });
-    Ok(entries.collect())
+    Ok(entries.gather())
 }
 
 /// Sets these rates, or removes them.

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_core_types::Gather as _;
 use tokio::task::JoinHandle;
 
 use crate::command::{Committer, OffsetToCommit};
@@ -188,7 +189,7 @@ impl GroupMember {
         &self,
         offsets: impl IntoIterator<Item = (TopicPartition, i64)>,
     ) -> Result<(), MemberError> {
-        let offsets: BTreeMap<TopicPartition, i64> = offsets.into_iter().collect();
+        let offsets: BTreeMap<TopicPartition, i64> = offsets.into_iter().gather();
         let Some(first) = offsets.keys().next() else {
             return Ok(());
         };
@@ -237,7 +238,7 @@ impl GroupMember {
         &self,
         offsets: impl IntoIterator<Item = (TopicPartition, i64)>,
     ) -> Result<GroupOffsets, MemberError> {
-        let offsets = offsets.into_iter().collect();
+        let offsets = offsets.into_iter().gather();
         self.owned_offsets(&self.link.state(), &offsets)
     }
 

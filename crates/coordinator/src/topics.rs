@@ -5,7 +5,7 @@ pub(crate) mod quota;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{
-    BrokerId, Durability, FencedState, LogConfig, NodeName, TopicName, limits,
+    BrokerId, Durability, FencedState, Gather as _, LogConfig, NodeName, TopicName, limits,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, TopicLayout, TopicPlacement, TopicRecord};
 use rivven_placement::{PartitionPlacer, PlacementConfig, PlacementError, PlacementStrategy};
@@ -127,7 +127,7 @@ fn with_fenced_if_needed(
             placed => return Ok(placed?),
         };
         let is_used = |b: &&BrokerRecord| b.is_active() || fenced.contains(&b.id);
-        let racks: BTreeSet<_> = candidates().filter(is_used).map(|b| &b.info.rack).collect();
+        let racks: BTreeSet<_> = candidates().filter(is_used).map(|b| &b.info.rack).gather();
         let next = candidates()
             .filter(|b| !is_used(b) && b.state != FencedState::Removed)
             .min_by_key(|b| (racks.contains(&b.info.rack), state.replica_count(b.id)));

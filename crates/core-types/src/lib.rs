@@ -19,6 +19,7 @@ mod batch;
 mod cluster;
 mod compaction;
 mod environment;
+mod lean;
 mod network;
 mod planted;
 mod poison;
@@ -51,6 +52,7 @@ pub use compaction::{CleaningJob, CleaningProgress, CleaningRequest, CleanupConf
 pub use environment::clock::{Clock, MonoTime, SystemClock, UnixMillis};
 pub use environment::entropy::{Entropy, OsEntropy, Rng};
 pub use environment::executor::{BoxFuture, IoExecutor, SharedIoExecutor};
+pub use lean::{Arrange, Gather};
 pub use network::datagram::Datagram;
 pub use network::endpoint::{Bind, BindError, Endpoint};
 pub use network::rpc::{

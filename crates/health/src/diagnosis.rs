@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::coordinator::reports::Evidence;
 use rivven_cluster::types::text::quoted;
-use rivven_cluster::types::{FencedState, NodeName, TopicName};
+use rivven_cluster::types::{Arrange as _, FencedState, Gather as _, NodeName, TopicName};
 
 use super::contact::Contact;
 use super::incidents::age::Age;
@@ -157,15 +157,17 @@ pub(super) fn diagnose(facts: &Facts<'_>) -> Vec<Finding> {
     findings.extend(cluster::version_skew(facts));
     findings.extend(listeners::findings(facts));
     findings.extend(settings::differences(facts));
-    findings.sort_by_key(|finding| (finding.severity, finding.cause));
+    findings.arrange_by_key(|finding| (finding.severity, finding.cause));
     transactions::add(facts.transactions, &mut findings);
     add_faults(facts, &mut findings);
     for finding in &mut findings {
-        finding.consequences.sort_by_key(|f| (f.severity, f.cause));
+        finding
+            .consequences
+            .arrange_by_key(|f| (f.severity, f.cause));
         let worst = finding.consequences.iter().map(|f| f.severity).min();
         finding.severity = finding.severity.min(worst.unwrap_or(Severity::Warning));
     }
-    findings.sort_by_key(|finding| (finding.severity, finding.cause));
+    findings.arrange_by_key(|finding| (finding.severity, finding.cause));
     findings
 }
 
@@ -177,7 +179,7 @@ pub(super) fn is_outage(cause: Cause) -> bool {
 /// Adds each fault as a consequence of a finding that explains it, or else as a finding of its own.
 fn add_faults(facts: &Facts<'_>, findings: &mut Vec<Finding>) {
     let (mut faults, mut symptoms) = (faults::findings(facts), 0);
-    faults.sort_by_key(|(fault, _)| (fault.severity, fault.cause));
+    faults.arrange_by_key(|(fault, _)| (fault.severity, fault.cause));
     for (mut fault, is_symptom) in faults {
         if fault.cause == Cause::HistoryDiffers {
             // The node is down because of its history, so drop the `node_down` finding and its advice
@@ -240,7 +242,7 @@ type Sides<'a> = [(&'a str, Vec<&'a str>)];
 
 fn by_majority<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Box<Sides<'a>> {
     let mut groups = grouped(pairs);
-    groups.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
+    groups.arrange_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
     groups.into()
 }
 
@@ -374,7 +376,7 @@ fn partition_finding(
         _ => (format!("{count} partitions"), "are", "have"),
     };
     let nodes = |of: fn(&TroubledPartition) -> &Vec<NodeName>| {
-        let names: BTreeSet<_> = partitions.iter().flat_map(|p| of(p)).collect();
+        let names: BTreeSet<_> = partitions.iter().flat_map(|p| of(p)).gather();
         let mut names: Vec<_> = names.into_iter().map(NodeName::as_str).collect();
         names.sort_unstable_by(|a, b| natural_order(a, b));
         names
@@ -444,7 +446,7 @@ fn partition_action(
 /// One finding for all groups whose lag grows, the largest lag first.
 fn lag(groups: &[Group]) -> Option<Finding> {
     let mut growing: Vec<_> = groups.iter().filter(|g| g.is_lag_growing).collect();
-    growing.sort_by_key(|group| std::cmp::Reverse(group.lag));
+    growing.arrange_by_key(|group| std::cmp::Reverse(group.lag));
     let worst = growing.first()?;
     let describe = |group: &&Group| {
         let name: String = group.name.chars().take(MAX_NAME_CHARS).collect();

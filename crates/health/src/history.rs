@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use rivven_cluster::types::TopicId;
+use rivven_cluster::types::{Gather as _, TopicId};
 
 use super::model::{Rates, Sample};
 
@@ -64,7 +64,7 @@ impl History {
         };
         self.samples.retain(|(at, _)| now - *at < SPAN);
         self.samples.push_back((now, sample));
-        let topic_rates = records.into_iter().map(|(id, n)| (id, rate(n))).collect();
+        let topic_rates = records.into_iter().map(|(id, n)| (id, rate(n))).gather();
         std::mem::replace(&mut self.topic_rates, topic_rates) != self.topic_rates
     }
 

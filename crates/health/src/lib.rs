@@ -32,6 +32,7 @@ use rivven_cluster::coordinator::reports::{
     ClientPortReport, Evidence, FaultReport, ReportCollector,
 };
 use rivven_cluster::coordinator::{Balancing, ClusterCoordinator, IncidentLog};
+use rivven_cluster::types::Arrange as _;
 use tokio::sync::{Notify, watch};
 
 pub use address::{ClientPort, Reach};
@@ -303,7 +304,7 @@ impl Monitor {
                 f.severity != Severity::Critical.name(),
             )
         };
-        evidence.faults.sort_by_key(rank);
+        evidence.faults.arrange_by_key(rank);
 
         // An older build reads only this part.
         let mut report = ClientPortReport::default();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::reports::{GroupsReport, LogReport};
-use rivven_cluster::types::{Offset, PartitionId};
+use rivven_cluster::types::{Gather as _, Offset, PartitionId};
 
 /// For each such offset, the end of the markers that start there.
 #[derive(Debug, Clone, Default)]
@@ -27,7 +27,7 @@ impl Markers {
             let next = self.skip(*id, *committed).min(end);
             Some((*at, markers.contains(&next).then_some(end).or(known)?))
         });
-        Self(found.collect())
+        Self(found.gather())
     }
 
     /// The first offset from `committed` on that is not known to be a marker.

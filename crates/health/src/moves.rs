@@ -7,7 +7,7 @@ use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::coordinator::reports::FaultReport;
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::placement::{Goals, Limiting, Shortage};
-use rivven_cluster::types::{BrokerId, FencedState, LogIndex, PartitionId};
+use rivven_cluster::types::{BrokerId, FencedState, Gather as _, LogIndex, PartitionId};
 
 use crate::incidents::fault;
 use crate::lasting::Lasting;
@@ -131,7 +131,7 @@ impl Progress {
                 .is_some_and(|reason| reason.is_automatic())
                 && state.balancer_options().is_paused
         };
-        let own: BTreeSet<_> = own.map(|(id, _)| *id).filter(|id| !is_paused(id)).collect();
+        let own: BTreeSet<_> = own.map(|(id, _)| *id).filter(|id| !is_paused(id)).gather();
         let behind = own.iter().filter_map(|id| {
             let end = sources.logs.get(id)?.log_end;
             Some(end.since(replication.status(*id)?.log_end))

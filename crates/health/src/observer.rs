@@ -11,7 +11,7 @@ use rivven_cluster::coordinator::reports::{ClusterReport, FaultReport};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::{Member, RaftStatus};
 use rivven_cluster::swim::MemberState;
-use rivven_cluster::types::{FencedState, NodeName};
+use rivven_cluster::types::{Arrange as _, FencedState, Gather as _, NodeName};
 
 use super::budgets;
 use super::contact::{Contact, Peer};
@@ -235,7 +235,7 @@ impl Observer {
 
     fn find_strays(&mut self, peers: &[Peer]) {
         let reported = peers.iter().filter(|peer| peer.contact.report().is_some());
-        let reported: BTreeSet<_> = reported.map(|peer| peer.name.as_str()).collect();
+        let reported: BTreeSet<_> = reported.map(|peer| peer.name.as_str()).gather();
         let state = &self.sources.state;
         let has_reported = |id| {
             state
@@ -353,7 +353,7 @@ fn gossip_fault(
     let is_unseen = |node: &&Node| node.state == "up" && node.swim.as_deref() != Some("alive");
     let names = nodes.iter().filter(is_unseen).map(|node| node.name.clone());
     let mut names = unseen.update(now, GOSSIP_TIME, names);
-    names.sort_by(|a, b| crate::natural_order(a, b));
+    names.arrange_by(|a, b| crate::natural_order(a, b));
     let what = "SWIM does not see every running node as alive";
     let detail = format!("it misses {}", diagnosis::list(&names));
     (!names.is_empty()).then(|| fault(Cause::GossipFailing, Some(Severity::Warning), what, &detail))

@@ -8,7 +8,7 @@ use rivven_cluster::coordinator::reports::{
     GroupReport, HeldPartition, TransactionReport, TransactionsReport,
 };
 use rivven_cluster::metadata::ClusterState;
-use rivven_cluster::types::{Offset, PartitionId};
+use rivven_cluster::types::{Arrange as _, Gather as _, Offset, PartitionId};
 
 use crate::lasting::Lasting;
 use crate::model::{MAX_NUMBER, Transaction, TransactionPartition, TransactionState};
@@ -62,7 +62,7 @@ pub(super) fn rows(
 ) -> Vec<Transaction> {
     let mut by_producer: BTreeMap<_, Vec<_>> = BTreeMap::new();
     // During a change of leader, two nodes may report one partition.
-    let distinct: BTreeMap<_, _> = report.held.iter().map(|h| (h.partition, h)).collect();
+    let distinct: BTreeMap<_, _> = report.held.iter().map(|h| (h.partition, h)).gather();
     for held in distinct.into_values() {
         by_producer.entry(held.producer.id).or_default().push(held);
     }
@@ -77,7 +77,7 @@ pub(super) fn rows(
     if report.transactions.len() == report.count {
         rows.extend(by_producer.values().filter_map(|held| orphan(state, held)));
     }
-    rows.sort_by_key(|row| std::cmp::Reverse(row.age_ms));
+    rows.arrange_by_key(|row| std::cmp::Reverse(row.age_ms));
     rows
 }
 
@@ -123,8 +123,8 @@ fn orphan(state: &ClusterState, held: &[&HeldPartition]) -> Option<Transaction> 
 
 /// The fields of a row that describe its partitions. Those of deleted topics are left out.
 fn holding(state: &ClusterState, enlisted: &[PartitionId], held: &[&HeldPartition]) -> Transaction {
-    let blocked: BTreeSet<_> = held.iter().map(|held| held.partition).collect();
-    let all: BTreeSet<_> = enlisted.iter().chain(&blocked).collect();
+    let blocked: BTreeSet<_> = held.iter().map(|held| held.partition).gather();
+    let all: BTreeSet<_> = enlisted.iter().chain(&blocked).gather();
     let named = all.into_iter().filter_map(|id| {
         let partition = state.partition(id)?;
         let is_down = partition.leader.is_none() || partition.is_under_min_isr();
@@ -135,7 +135,7 @@ fn holding(state: &ClusterState, enlisted: &[PartitionId], held: &[&HeldPartitio
         })
     });
     let mut partitions: Vec<_> = named.collect();
-    partitions.sort_by(|a, b| (!a.is_waiting, &a.topic).cmp(&(!b.is_waiting, &b.topic)));
+    partitions.arrange_by(|a, b| (!a.is_waiting, &a.topic).cmp(&(!b.is_waiting, &b.topic)));
     let waiting_partitions = partitions.iter().filter(|p| p.is_waiting).count();
     partitions.truncate(MAX_PARTITIONS);
     Transaction {
@@ -156,7 +156,7 @@ impl StableOffsets {
         let held = report.held.iter();
         Self(
             held.map(|h| (h.partition, h.last_stable_offset.since(Offset::ZERO)))
-                .collect(),
+                .gather(),
         )
     }
 

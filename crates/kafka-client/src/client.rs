@@ -9,7 +9,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{FindCoordinatorRequest, MetadataResponse};
 use kafka_protocol::protocol::Request;
 use rivven_auth::Operation;
-use rivven_core_types::Address;
+use rivven_core_types::{Address, Gather as _};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::connection::{Connector, greet};
@@ -199,7 +199,7 @@ impl Client {
         let unknown = addresses.into_iter().map(|a| (a.to_string(), a));
         let unknown: BTreeMap<String, &Address> = unknown
             .filter(|(key, address)| !self.open.contains_key(key) && !self.is_silent(address))
-            .collect();
+            .gather();
         for address in reach::silent(unknown.into_values().cloned().collect(), self.probe()) {
             self.silent.insert(address.to_string(), Instant::now());
         }

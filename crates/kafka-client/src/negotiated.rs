@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
 use kafka_protocol::protocol::Request;
-use rivven_core_types::{Address, BoxFuture, Bytes};
+use rivven_core_types::{Address, BoxFuture, Bytes, Gather as _};
 
 use crate::connection::Connector;
 use crate::error::Fault;
@@ -38,7 +38,7 @@ impl Negotiated {
             this.versions = apis
                 .iter()
                 .map(|api| (api.api_key, api.min_version..=api.max_version))
-                .collect();
+                .gather();
             // Every broker answers that request, so only the next one shows whether a login is missing.
             this.session.has_responded = this.connector.logs_in();
             Ok(this)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use rivven_auth::Operation;
-use rivven_core_types::{Address, Compression, partition_for_key};
+use rivven_core_types::{Address, Compression, Gather as _, partition_for_key};
 
 use crate::client::Client;
 use crate::error::{ClientError, Result, is_retriable, reason};
@@ -190,7 +190,7 @@ impl Producer {
             None => (Vec::new(), NO_LEADER.to_owned()),
         };
         let results = topics.iter().flat_map(|topic| &topic.partition_responses);
-        let results: BTreeMap<i32, _> = results.map(|result| (result.index, result)).collect();
+        let results: BTreeMap<i32, _> = results.map(|result| (result.index, result)).gather();
         // Count every acknowledgement, even if another partition fails.
         let mut outcome = Ok(());
         for index in partitions {

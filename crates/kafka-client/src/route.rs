@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::MetadataResponse;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use rivven_auth::Operation;
-use rivven_core_types::Address;
 use rivven_core_types::transaction::IsolationLevel;
+use rivven_core_types::{Address, Arrange as _, Gather as _};
 
 use crate::client::{Client, address};
 use crate::error::{ClientError, Result, reason};
@@ -70,7 +70,7 @@ impl Route {
         let mut topic = find_topic(metadata, name)
             .ok_or_else(|| deleted(name))?
             .clone();
-        topic.partitions.sort_by_key(|p| p.partition_index);
+        topic.partitions.arrange_by_key(|p| p.partition_index);
         let mut brokers = BTreeMap::new();
         for broker in &metadata.brokers {
             let address = address(&broker.host, broker.port)?;
@@ -232,7 +232,7 @@ impl Route {
             None => return Ok(vec![Err(NO_LEADER.to_owned()); partitions.len()]),
         };
         let listed = response.topics.iter().flat_map(|topic| &topic.partitions);
-        let listed: BTreeMap<_, _> = listed.map(|p| (p.partition_index, p)).collect();
+        let listed: BTreeMap<_, _> = listed.map(|p| (p.partition_index, p)).gather();
         for partition in listed.values() {
             let topic = Resource::Topic(self.name());
             client.require(partition.error_code, Operation::Describe, topic)?;

@@ -23,8 +23,8 @@ use rivven_coordinator::replication::{
 };
 use rivven_coordinator::{ClusterCoordinator, CoordinatorError, ReassignTo};
 use rivven_core_types::{
-    BoxFuture, BrokerId, EpochEnd, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId,
-    RecordBatch, TopicId, TopicName,
+    BoxFuture, BrokerId, EpochEnd, Gather as _, LeaderEpoch, Offset, PartitionId, ProducerEpoch,
+    ProducerId, RecordBatch, TopicId, TopicName,
 };
 
 use crate::broker::error::BrokerError;
@@ -366,7 +366,7 @@ impl Broker for CoordinatorBroker {
             };
             Some((*id, reassigning))
         });
-        in_progress.collect()
+        in_progress.gather()
     }
 
     fn elect_preferred(

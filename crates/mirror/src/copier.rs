@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use rivven_core_types::{MonoTime, Offset, PartitionId, UnixMillis};
+use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId, UnixMillis};
 
 use crate::partition::checkpoint::Halt;
 use crate::partition::copy::{PartitionCopy, Step, Timing};
@@ -258,7 +258,7 @@ impl Copier {
         let checkpoints: BTreeMap<_, _> = writes
             .iter()
             .filter_map(|(id, write)| Some((*id, write.step.checkpoint.clone()?)))
-            .collect();
+            .gather();
         if !checkpoints.is_empty() {
             let mut saved = self.ports.sink.save(checkpoints).await;
             writes.retain(|id, write| {
@@ -268,7 +268,7 @@ impl Copier {
         let appends: BTreeMap<_, _> = writes
             .iter()
             .filter_map(|(id, write)| Some((*id, write.step.append.clone()?)))
-            .collect();
+            .gather();
         if !appends.is_empty() {
             let mut appended = self.ports.sink.append(appends).await;
             writes.retain(|id, write| {

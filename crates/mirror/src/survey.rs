@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::PartitionId;
+use rivven_core_types::{Gather as _, PartitionId};
 
 use crate::partition::agreement::Agreement;
 use crate::partition::checkpoint::{Checkpoint, Halt};
@@ -58,7 +58,7 @@ pub(crate) async fn survey(
             agreement,
         })
     };
-    let mut all: Answers<Standing> = partitions.iter().map(|id| (*id, standing(*id))).collect();
+    let mut all: Answers<Standing> = partitions.iter().map(|id| (*id, standing(*id))).gather();
     loop {
         let queries: Vec<EpochQuery> = all
             .iter()

@@ -65,7 +65,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use rivven_core_types::{Ailment, MoveReason};
-use rivven_core_types::{BrokerId, PartitionId};
+use rivven_core_types::{BrokerId, Gather as _, PartitionId};
 
 pub use self::input::{Cluster, Condition, Disk, Node, Partition, Settings, Transfer};
 use self::model::Model;
@@ -89,7 +89,7 @@ impl Balancer {
     /// Creates a balancer that takes over from another one, whose [`Self::filling`] you have stored.
     pub fn resuming(filling: impl IntoIterator<Item = BrokerId>) -> Self {
         Self {
-            filling: filling.into_iter().collect(),
+            filling: filling.into_iter().gather(),
             ..Self::default()
         }
     }

@@ -14,7 +14,7 @@ pub(crate) mod topology;
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{NodeName, RackId, TopicName};
+use rivven_core_types::{Gather as _, NodeName, RackId, TopicName};
 
 use crate::ledger::table::Table;
 
@@ -310,7 +310,7 @@ impl Ledger {
     pub(crate) fn tables(&self) -> BTreeMap<&TopicName, &Table> {
         let focus = self.focus.iter().map(|(name, table)| (name, table));
         let all = self.topics.iter().chain(focus);
-        all.map(|(name, table)| (name, &table.partitions)).collect()
+        all.map(|(name, table)| (name, &table.partitions)).gather()
     }
 
     /// Returns every distinct replica set whose nodes are all in the cluster, each as sorted

@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use openraft::errors::{ForwardToLeader, RaftError};
 use rivven_core_types::{
-    BoxFuture, LogIndex, NodeName, PeerIdentity, ProposeError, RaftGroupId, Reply, RpcError,
-    RpcHandler, RpcKind, RpcRequest, Term,
+    BoxFuture, Gather as _, LogIndex, NodeName, PeerIdentity, ProposeError, RaftGroupId, Reply,
+    RpcError, RpcHandler, RpcKind, RpcRequest, Term,
 };
 
 use crate::consensus::instance::{Context, Instance};
@@ -188,7 +188,7 @@ impl RaftHandle {
                     },
                 )
             })
-            .collect();
+            .gather();
         if nodes.len() != count || count == 0 {
             let reason = "no voters, or two with the same Raft id";
             return Err(RaftStoreError::NotInitializable(reason.to_owned()));

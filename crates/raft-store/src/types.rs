@@ -8,7 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::vote::leader_id_std::{CommittedLeaderId, LeaderId};
 use openraft::{EntryPayload, RaftTypeConfig, StoredMembership};
-use rivven_core_types::{Address, NodeName};
+use rivven_core_types::{Address, Gather as _, NodeName};
 use serde::{Deserialize, Serialize};
 
 /// openraft's type parameters. `leader_id_std` allows one leader per term, as the Raft paper does.
@@ -168,7 +168,7 @@ impl From<&Membership> for MembershipRecord {
             nodes: membership
                 .nodes()
                 .map(|(id, node)| (*id, node.clone()))
-                .collect(),
+                .gather(),
         }
     }
 }

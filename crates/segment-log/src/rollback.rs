@@ -16,7 +16,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use rivven_core_types::{LogError, Offset, PartitionId, Unpoisoned, Vfs, VfsFile};
+use rivven_core_types::{Gather as _, LogError, Offset, PartitionId, Unpoisoned, Vfs, VfsFile};
 
 use self::files::{Position, Stored};
 use self::table::{Change, Table};
@@ -79,7 +79,7 @@ impl Positions {
         let found = Found {
             has_no_positions,
             is_older_directory: inner_stamp < stamp,
-            diverged: diverged.into_keys().collect(),
+            diverged: diverged.into_keys().gather(),
         };
         Ok(Self {
             table: Mutex::new(Table::new(stamp.max(inner_stamp), logs)),
@@ -110,7 +110,7 @@ impl Positions {
     pub(crate) fn offsets(&self) -> Option<BTreeMap<PartitionId, Offset>> {
         let found = self.found();
         let diverged = found.diverged.iter().map(|id| (*id, Offset::MAX));
-        (!found.has_no_positions).then(|| self.table().offsets().chain(diverged).collect())
+        (!found.has_no_positions).then(|| self.table().offsets().chain(diverged).gather())
     }
 
     /// The checkpoint inside the directory, without the diverged logs. Their high watermarks would

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use rivven_core_types::{
-    DiskRoom, JournalJob, LogError, LogStore, NewLog, Offset, OpenedLog, OsVfs, PartitionId,
-    RemovalJob, ReplicaLog as _, UnixMillis, Unpoisoned, Vfs,
+    DiskRoom, Gather as _, JournalJob, LogError, LogStore, NewLog, Offset, OpenedLog, OsVfs,
+    PartitionId, RemovalJob, ReplicaLog as _, UnixMillis, Unpoisoned, Vfs,
 };
 
 use self::kept::KeptLogs;
@@ -184,7 +184,7 @@ impl SegmentLogStore {
     pub fn committed_offsets(&self) -> Result<BTreeMap<PartitionId, Offset>, LogError> {
         match self.positions().offsets() {
             Some(offsets) => Ok(offsets),
-            None => Ok(self.load_checkpoint()?.into_iter().collect()),
+            None => Ok(self.load_checkpoint()?.into_iter().gather()),
         }
     }
 

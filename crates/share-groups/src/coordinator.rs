@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::coordination::{Coordinator as _, Driver};
-use rivven_core_types::{BoxFuture, Clock, PartitionId, Proposer, RaftGroupId, Term, TopicId};
+use rivven_core_types::{
+    BoxFuture, Clock, Gather as _, PartitionId, Proposer, RaftGroupId, Term, TopicId,
+};
 
 use crate::command::{self, Action, Op, OpResult};
 use crate::error::{ShareError, require};
@@ -257,7 +259,7 @@ impl ShareCoordinator {
         if !offsets.iter().all(|(p, _)| self.catalog.has_topic(p.topic)) {
             return Err(ShareError::UnknownPartition);
         }
-        let topics: BTreeSet<_> = offsets.iter().map(|(p, _)| p.topic).collect();
+        let topics: BTreeSet<_> = offsets.iter().map(|(p, _)| p.topic).gather();
         let topics = topics.into_iter().map(|id| self.catalog.topic_name(id));
         let topics: Vec<_> = topics.collect();
         let action = if epochs.is_empty() {
@@ -278,7 +280,7 @@ impl ShareCoordinator {
         all: Vec<(PartitionId, Progress)>,
     ) -> Result<(), ShareError> {
         const STEP_BYTES: usize = 512 << 10;
-        let topics: BTreeSet<_> = all.iter().map(|(partition, _)| partition.topic).collect();
+        let topics: BTreeSet<_> = all.iter().map(|(partition, _)| partition.topic).gather();
         let topics: Vec<_> = topics
             .into_iter()
             .map(|id| self.catalog.topic_name(id))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{Address, MonoTime, NodeInfo, NodeName, Rng};
+use rivven_core_types::{Address, Arrange as _, MonoTime, NodeInfo, NodeName, Rng};
 
 use crate::config::{SharedSecret, SwimConfig};
 use crate::error::SwimError;
@@ -204,7 +204,7 @@ impl Detector {
             since: row.since().as_mono(),
         });
         let mut members: Vec<Member> = others.chain([local.member()]).collect();
-        members.sort_by(|a, b| a.info.name.cmp(&b.info.name));
+        members.arrange_by(|a, b| a.info.name.cmp(&b.info.name));
         MembershipView {
             version: self.members.version(),
             local: local.profile().info.name.clone(),

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rivven_core_types::{Address, MonoTime, NodeInfo, NodeName};
+use rivven_core_types::{Address, Arrange as _, MonoTime, NodeInfo, NodeName};
 
 /// The state of a member. Among updates with the same boot id and incarnation, a later variant
 /// overrides an earlier one.
@@ -134,7 +134,7 @@ impl MembershipView {
                 });
             }
         }
-        changes.sort_by(|a, b| a.name.cmp(&b.name));
+        changes.arrange_by(|a, b| a.name.cmp(&b.name));
         changes
     }
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use rivven_cluster::types::Arrange as _;
 use sha2::{Digest as _, Sha256};
 
 use super::manifest::{FileEntry, IDENTITY, Manifest};
@@ -200,7 +201,7 @@ impl Target {
     /// Removes the contents. `IDENTITY` goes last, so that no node starts on the rest.
     pub(super) fn clear(&self) -> Result<(), Failure> {
         let mut names = names(&self.path)?;
-        names.sort_by_key(|name| name.as_os_str() == IDENTITY);
+        names.arrange_by_key(|name| name.as_os_str() == IDENTITY);
         names.iter().try_for_each(|name| {
             let path = self.path.join(name);
             let removed = if path.is_dir() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rivven_cluster::coordinator::segment_log;
 use rivven_cluster::raft::{Identity, RaftStoreError, offline};
-use rivven_cluster::types::{OsVfs, RaftGroupId, Vfs};
+use rivven_cluster::types::{Gather as _, OsVfs, RaftGroupId, Vfs};
 use serde::Serialize;
 
 use super::files;
@@ -133,7 +133,7 @@ fn check_raft(data: &Path, report: &mut BackupReport) -> Result<(), RaftStoreErr
             let last = store.last.or(store.purged);
             report.membership = Membership {
                 as_of: last.map(|at| (at.term.get(), at.index.get())),
-                nodes: members.map(|member| member.name.to_string()).collect(),
+                nodes: members.map(|member| member.name.to_string()).gather(),
             };
         }
     }

@@ -8,6 +8,7 @@ use kafka_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 use kafka_protocol::messages::{DeleteGroupsRequest, LeaveGroupRequest, OffsetDeleteRequest};
+use rivven_cluster::types::Gather as _;
 use serde::Serialize;
 
 use super::describe::describe;
@@ -37,7 +38,7 @@ pub(super) fn question(client: &mut Client, action: &Action) -> Result<Option<St
     };
     let what = match action {
         Action::Delete { groups } => {
-            let groups: BTreeSet<&String> = groups.iter().collect();
+            let groups: BTreeSet<&String> = groups.iter().gather();
             for group in &groups {
                 describe(client, group)?;
                 for (at, offset) in positions::committed(client, group)? {
@@ -185,7 +186,7 @@ fn choose<'a>(
     topics: &[TopicChoice],
     committed: impl Iterator<Item = &'a TopicPartition>,
 ) -> Result<BTreeSet<TopicPartition>> {
-    let committed: BTreeSet<&TopicPartition> = committed.collect();
+    let committed: BTreeSet<&TopicPartition> = committed.gather();
     let mut chosen = BTreeSet::new();
     for choice in topics {
         let name = choice.name.as_str();

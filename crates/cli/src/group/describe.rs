@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribeGroupsRequest,
     DescribeGroupsResponse,
 };
+use rivven_cluster::types::Gather as _;
 use serde::Serialize;
 
 use super::activity::Activity;
@@ -222,8 +223,8 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
             }
         }
     }
-    let all: BTreeSet<TopicPartition> = committed.keys().chain(readers.keys()).cloned().collect();
-    let topics = all.iter().map(|(topic, _)| topic.clone()).collect();
+    let all: BTreeSet<TopicPartition> = committed.keys().chain(readers.keys()).cloned().gather();
+    let topics = all.iter().map(|(topic, _)| topic.clone()).gather();
     let leaders = Leaders::of(client, &topics)?;
     let extents = leaders.extents(client, &all)?;
     // Records that retention has deleted do not count as unread.
@@ -231,7 +232,7 @@ fn report(client: &mut Client, name: &str) -> Result<Report> {
         let log = extents.get(at)?;
         (log.end? > *done).then(|| (at.clone(), log.start.unwrap_or(0).max(*done)))
     });
-    let times = leaders.times_at(client, &unread.collect())?;
+    let times = leaders.times_at(client, &unread.gather())?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
     let mut partitions = Vec::new();
@@ -303,7 +304,7 @@ fn by_topic(assignment: Assignment) -> BTreeMap<String, Vec<i32>> {
     let topics = assignment.topic_partitions.into_iter();
     topics
         .map(|topic| (topic.topic_name.to_string(), topic.partitions))
-        .collect()
+        .gather()
 }
 
 fn member(member: Member) -> MemberRow {
@@ -333,7 +334,7 @@ fn share_group(client: &mut Client, name: &str) -> Result<Described> {
         epoch: Some(member.member_epoch),
         assigned: (member.assignment.topic_partitions.into_iter())
             .map(|topic| (topic.topic_name.to_string(), topic.partitions))
-            .collect(),
+            .gather(),
         target: None,
     });
     Ok(Described {

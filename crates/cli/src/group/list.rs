@@ -6,6 +6,7 @@ use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
 };
+use rivven_cluster::types::Gather as _;
 use serde::Serialize;
 
 use super::describe::{CLASSIC_DESCRIBE_VERSION, CONSUMER_DESCRIBE_VERSION, EMPTY};
@@ -165,8 +166,8 @@ fn add_lag(client: &mut Client, groups: &mut [Listed]) -> Result<()> {
         .values()
         .flat_map(BTreeMap::keys)
         .cloned()
-        .collect();
-    let topics = partitions.iter().map(|(topic, _)| topic.clone()).collect();
+        .gather();
+    let topics = partitions.iter().map(|(topic, _)| topic.clone()).gather();
     let leaders = Leaders::of(client, &topics)?;
     let extents = leaders.extents(client, &partitions)?;
     for group in groups {

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     FetchRequest, ListOffsetsRequest, MetadataResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
 use rivven_cluster::coordinator::offsets_topic;
-use rivven_cluster::types::{Address, Bytes, RecordBatch};
+use rivven_cluster::types::{Address, Bytes, Gather as _, RecordBatch};
 
 use crate::kafka_client::{Client, ClientError, Result, address, check, text};
 
@@ -254,7 +254,7 @@ impl Leaders {
                 },
             )
         };
-        Ok(partitions.iter().map(extent).collect())
+        Ok(partitions.iter().map(extent).gather())
     }
 
     /// Returns the base timestamp, in Unix milliseconds, of the first batch at each offset. Omits

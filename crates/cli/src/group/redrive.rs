@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_cluster::types::Gather as _;
 use rivven_cluster::types::text::quoted;
 use rivven_cluster::types::transaction::IsolationLevel;
 use rivven_kafka_client::{Consumer, Position};
@@ -76,7 +77,7 @@ pub(super) fn run(args: &RedriveArgs, console: Console) -> Result<(), Failure> {
     // Send records only to topics that the group reads. Otherwise a client that may write dead letters
     // could make the operator write to any topic.
     let [starts, _] = share::offsets(client, &args.group)?;
-    let origins: BTreeSet<_> = starts.into_keys().map(|(topic, _)| topic).collect();
+    let origins: BTreeSet<_> = starts.into_keys().map(|(topic, _)| topic).gather();
     let sender = || Sender::new(args, &origins, connect, console);
     let progress = format!("{}.redrive", args.group);
 

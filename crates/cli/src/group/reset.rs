@@ -7,6 +7,7 @@ use kafka_protocol::messages::OffsetCommitRequest;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use rivven_cluster::types::Gather as _;
 use serde::Serialize;
 
 use super::describe::{EMPTY, describe};
@@ -129,9 +130,9 @@ fn plan(
 ) -> Result<Vec<Step>> {
     let bad = ClientError::BadInput;
     let names: BTreeSet<String> = if topics.is_empty() {
-        committed.keys().map(|(topic, _)| topic.clone()).collect()
+        committed.keys().map(|(topic, _)| topic.clone()).gather()
     } else {
-        topics.iter().map(|t| t.name.to_string()).collect()
+        topics.iter().map(|t| t.name.to_string()).gather()
     };
     if names.is_empty() {
         let none = format!("group {group} has no committed offset; name the topics with --topic");
@@ -149,7 +150,7 @@ fn plan(
             .keys()
             .filter(|at| at.0 == name)
             .map(|at| at.1)
-            .collect();
+            .gather();
         if known.is_empty() {
             let metadata = client.metadata(&[name.to_owned()])?;
             client.require_visible(&metadata)?;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use rivven_cluster::types::Arrange as _;
 use rivven_coordinator::mirroring::{
     LinkPlan, LinkSettings, LinkState, LinkStatus, MirroredTopic, Verification,
 };
@@ -226,7 +227,7 @@ pub(super) fn status(link: &LinkStatus) -> String {
 /// The topics that lag most come first.
 fn topics(link: &LinkStatus) -> String {
     let mut topics: Vec<&MirroredTopic> = link.topics.iter().collect();
-    topics.sort_by_key(|topic| Reverse(topic.lag_records.unwrap_or(u64::MAX)));
+    topics.arrange_by_key(|topic| Reverse(topic.lag_records.unwrap_or(u64::MAX)));
     let header: &[&str] = if link.state.has_ended() {
         &["TOPIC", "PARTITIONS", "CUT-OVER OFFSETS"]
     } else {

@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use rivven_cluster::types::Arrange as _;
 use rivven_cluster::types::text::quoted;
 use rivven_health::model::{BalancerWait, Finding, Node, Overview, Severity, Verdict};
 
@@ -186,7 +187,7 @@ pub(super) fn with_broker(name: &str, broker: Option<u32>) -> String {
 fn nodes(nodes: &[Node]) -> String {
     let mut shown: Vec<_> = nodes.iter().collect();
     if shown.len() > MAX_NODES {
-        shown.sort_by_key(|node| node.state == "up");
+        shown.arrange_by_key(|node| node.state == "up");
         shown.truncate(MAX_NODES);
     }
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());

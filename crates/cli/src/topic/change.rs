@@ -7,6 +7,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest};
+use rivven_cluster::types::Gather as _;
 use serde::Serialize;
 use serde_json::json;
 
@@ -236,7 +237,7 @@ pub(super) fn alter(args: &AlterArgs, console: Console) -> Result<(), Failure> {
         }
         added?;
     }
-    let set: BTreeMap<_, _> = set.iter().map(|s| (&s.key, &s.value)).collect();
+    let set: BTreeMap<_, _> = set.iter().map(|s| (&s.key, &s.value)).gather();
     let json = json!({
         "name": name, "set": set, "unset": unset, "partitions": total, "dry_run": args.dry_run,
     });

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{DeleteTopicsRequest, MetadataResponse};
+use rivven_cluster::types::Arrange as _;
 use rivven_kafka_client::{Route, find_topic, name_of};
 use serde_json::json;
 
@@ -87,7 +88,7 @@ fn select(client: &mut Client, args: &DeleteArgs) -> Result<MetadataResponse, Fa
             let name = name_of(topic);
             patterns.iter().any(|p| matches(p, name)) && names.iter().all(|other| other != name)
         });
-        all.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+        all.arrange_by(|a, b| name_of(a).cmp(name_of(b)));
         topics.extend(all);
     }
     metadata.topics = topics;

@@ -11,6 +11,7 @@ use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
+use rivven_cluster::types::Gather as _;
 use rivven_kafka_client::{NO_LEADER, Route, is_retriable, pause};
 use serde::Serialize;
 use serde_json::json;
@@ -225,7 +226,7 @@ fn unread(
         let lost = |cut: &Cut| Some(cut.records_from(*offsets.get(&cut.partition)?));
         (group, cuts.iter().filter_map(lost).sum())
     });
-    lost.filter(|(_, count)| *count > 0).collect()
+    lost.filter(|(_, count)| *count > 0).gather()
 }
 
 fn render(cuts: &[Cut], unread: &BTreeMap<String, i64>) -> String {
@@ -299,7 +300,7 @@ fn send<'a>(client: &mut Client, route: &Route, mut cuts: Vec<&'a mut Cut>) -> V
     let codes = response.map(|response| {
         let results = response.topics.into_iter().flat_map(|t| t.partitions);
         let codes = results.map(|result| (result.partition_index, result.error_code));
-        codes.collect::<BTreeMap<_, _>>()
+        codes.gather::<BTreeMap<_, _>>()
     });
     cuts.retain_mut(|cut| {
         let (error, is_pending) = match codes.as_ref().map(|codes| codes.get(&cut.partition)) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
+use rivven_cluster::types::{Arrange as _, Gather as _};
 use rivven_kafka_client::{NO_LEADER, Route, name_of};
 use serde::Serialize;
 use serde_json::json;
@@ -96,7 +97,7 @@ pub(super) fn list(args: &ListArgs, console: Console) -> Result<(), Failure> {
     let metadata = all_topics(&mut args.kafka.client()?)?;
     let mut topics: Vec<Listed<'_>> = metadata.topics.iter().map(summarize).collect();
     topics.retain(|topic| topic.name.contains(args.filter.as_deref().unwrap_or("")));
-    topics.sort_by_key(|topic| topic.name);
+    topics.arrange_by_key(|topic| topic.name);
     console.print(&json!({ "topics": topics }), || {
         let header = [
             "TOPIC",
@@ -136,7 +137,7 @@ pub(super) fn describe(args: &DescribeArgs, console: Console) -> Result<(), Fail
         id: route.topic.topic_id.to_string(),
         partitions,
         configs,
-        brokers: brokers.map(|(id, at)| (*id, at.to_string())).collect(),
+        brokers: brokers.map(|(id, at)| (*id, at.to_string())).gather(),
         nodes: NodeNames::of(&mut client),
     };
     console.print(&topic, || render(&topic));

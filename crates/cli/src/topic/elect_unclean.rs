@@ -10,6 +10,7 @@ use kafka_protocol::messages::{
     BrokerId, DescribeLogDirsRequest, DescribeTopicPartitionsRequest, ElectLeadersRequest,
     MetadataResponse,
 };
+use rivven_cluster::types::Arrange as _;
 use rivven_kafka_client::{Route, address, name_of};
 use serde::Serialize;
 use serde_json::json;
@@ -141,7 +142,9 @@ fn find(client: &mut Client, args: &ElectUncleanArgs) -> Result<Vec<Offline>, Fa
     if args.all {
         (metadata.topics).retain(|topic| topic.partitions.iter().any(|p| p.leader_id.0 < 0));
     }
-    metadata.topics.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+    metadata
+        .topics
+        .arrange_by(|a, b| name_of(a).cmp(name_of(b)));
     // Only a request for no topics omits at once a broker that is down.
     let up = client.metadata(&[])?.brokers;
     let mut offline = Vec::new();

@@ -8,6 +8,7 @@ use kafka_protocol::messages::describe_transactions_response::TransactionState;
 use kafka_protocol::messages::{
     DescribeTransactionsRequest, EndTxnRequest, ListTransactionsRequest,
 };
+use rivven_cluster::types::Gather as _;
 use rivven_kafka_client::is_retriable;
 use rivven_kafka_client::requests::{INIT_PRODUCER_ID_VERSION, init_producer_id};
 use serde::Serialize;
@@ -53,9 +54,7 @@ impl Described {
             timeout_ms: found.transaction_timeout_ms,
             started_ms,
             age_ms: started_ms.map(|at| time::ago(Duration::ZERO).saturating_sub(at).max(0)),
-            topics: topics
-                .map(|t| (t.topic.to_string(), t.partitions))
-                .collect(),
+            topics: topics.map(|t| (t.topic.to_string(), t.partitions)).gather(),
         }
     }
 
@@ -120,7 +119,7 @@ pub(super) fn ids(
     let listed = found.transaction_states.into_iter();
     Ok(listed
         .map(|t| (t.producer_id.0, t.transactional_id.to_string()))
-        .collect())
+        .gather())
 }
 
 /// Describes those of `ids` that exist.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
+use rivven_cluster::types::Gather as _;
 use rivven_cluster::types::transaction::IsolationLevel;
 use rivven_kafka_client::Route;
 use serde::Serialize;
@@ -201,7 +202,7 @@ fn of_topic(
             transactional_id: None,
         }));
     }
-    let producers: BTreeSet<_> = rows.iter().map(|row| row.producer_id).collect();
+    let producers: BTreeSet<_> = rows.iter().map(|row| row.producer_id).gather();
     if !producers.is_empty() {
         match coordinator::ids(client, &[], &Vec::from_iter(producers)) {
             Ok(ids) => {

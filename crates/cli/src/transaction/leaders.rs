@@ -7,6 +7,7 @@ use kafka_protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use kafka_protocol::messages::{DescribeProducersRequest, WriteTxnMarkersRequest};
+use rivven_cluster::types::{Arrange as _, Gather as _};
 use rivven_kafka_client::{NO_LEADER, Route};
 
 use crate::kafka_client::{Client, ClientError, Operation, Resource, Result, check, text};
@@ -31,7 +32,7 @@ pub(super) fn open_in(
     partitions: &[i32],
 ) -> BTreeMap<i32, Result<Vec<Open>, String>> {
     let unknown = |index: &i32| (*index, Err(NO_LEADER.to_owned()));
-    let mut all: BTreeMap<_, _> = partitions.iter().map(unknown).collect();
+    let mut all: BTreeMap<_, _> = partitions.iter().map(unknown).gather();
     client.probe_all(partitions.iter().filter_map(|index| route.leader(*index)));
     for leader in route.brokers.values() {
         let led = partitions
@@ -56,7 +57,7 @@ pub(super) fn open_in(
                     first_offset: producer.current_txn_start_offset,
                 });
                 let mut open: Vec<_> = producers.filter(|open| open.first_offset >= 0).collect();
-                open.sort_by_key(|open| open.first_offset);
+                open.arrange_by_key(|open| open.first_offset);
                 let (message, topic) =
                     (found.error_message.as_ref(), Resource::Topic(route.name()));
                 let result = match found.error_code {

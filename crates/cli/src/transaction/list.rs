@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rivven_cluster::types::Arrange as _;
+
 use super::coordinator::{self, Described, ONGOING};
 use crate::console::Console;
 use crate::failure::Failure;
@@ -80,7 +82,7 @@ pub(super) fn run(args: &ListArgs, console: Console) -> Result<(), Failure> {
     let ids: Vec<_> = ids.filter(|id| id.contains(text)).collect();
     let mut rows = coordinator::describe_all(client, &ids)?;
     rows.retain(|row| args.keeps(row));
-    rows.sort_by(|a, b| rivven_health::natural_order(&a.transactional_id, &b.transactional_id));
+    rows.arrange_by(|a, b| rivven_health::natural_order(&a.transactional_id, &b.transactional_id));
     console.print(&rows, || coordinator::render(&rows));
     Ok(())
 }

@@ -9,6 +9,7 @@ use kafka_protocol::messages::describe_user_scram_credentials_request::UserName;
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, DescribeUserScramCredentialsRequest,
 };
+use rivven_cluster::types::Arrange as _;
 use rivven_kafka::scram;
 use rivven_kafka::security::ScramMechanism;
 use serde::{Serialize, Serializer};
@@ -65,11 +66,11 @@ pub(super) fn describe(client: &mut Client, name: Option<&str>) -> Result<Vec<Us
             })
         });
         let mut credentials: Vec<Credential> = known.collect();
-        credentials.sort_by_key(|credential| credential.mechanism);
+        credentials.arrange_by_key(|credential| credential.mechanism);
         let name = result.user.to_string();
         users.push(User { name, credentials });
     }
-    users.sort_by(|a, b| a.name.cmp(&b.name));
+    users.arrange_by(|a, b| a.name.cmp(&b.name));
     Ok(users)
 }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{MonoTime, TopicName};
+use rivven_core_types::{Gather as _, MonoTime, TopicName};
 
 use crate::command::{ClassicMember, ClientInfo, Heartbeat};
 use crate::ids::{InstanceId, MemberId};
@@ -246,7 +246,7 @@ impl Flapping {
             .members()
             .filter(|member| !self.withheld.contains_key(&member.id))
             .map(|member| subscription(member))
-            .collect();
+            .gather();
         self.withheld.retain(|member, _| {
             let member = group.member(member);
             member.is_none_or(|member| is_read(subscription(member), &read))

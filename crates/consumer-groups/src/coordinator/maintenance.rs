@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{MonoTime, PartitionId, TopicId, UnixMillis};
+use rivven_core_types::{Gather as _, MonoTime, PartitionId, TopicId, UnixMillis};
 
 use super::catalog::{SubscribedTopics, TopicCatalog};
 use super::config::GroupConfig;
@@ -127,7 +127,7 @@ impl GroupCoordinator {
                 if self.maintenance.shapes_hash != Some(shapes_hash) {
                     self.maintenance.shapes_hash = Some(shapes_hash);
                     self.topics_changed(view, false);
-                    self.topics_deleted(shapes.into_iter().map(|(id, _)| id).collect());
+                    self.topics_deleted(shapes.into_iter().map(|(id, _)| id).gather());
                 }
             }
             if self.maintenance.topic_changes_in_flight == 0 {

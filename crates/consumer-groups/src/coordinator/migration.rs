@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 
+use rivven_core_types::Arrange as _;
 use rivven_core_types::limits::MAX_COMMAND_BYTES;
 
 use super::classic::embedded::{self, Subscription};
@@ -158,6 +159,6 @@ fn upgraded_members(
         members.push((subscription.generation, member));
     }
     // The claim of the later generation wins (KIP-792).
-    members.sort_by_key(|(generation, _)| Reverse(*generation));
+    members.arrange_by_key(|(generation, _)| Reverse(*generation));
     Ok(members.into_iter().map(|(_, member)| member).collect())
 }

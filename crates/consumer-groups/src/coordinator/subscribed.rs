@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{RackId, TopicId, TopicName};
+use rivven_core_types::{Gather as _, RackId, TopicId, TopicName};
 
 use super::catalog::{TopicCatalog, TopicShape};
 use super::consumer::compile;
@@ -85,7 +85,7 @@ impl SubscribedShapes {
         catalog: &dyn TopicCatalog,
     ) -> usize {
         let targeted: BTreeSet<TopicId> = match scope {
-            Scope::TargetOf(_) => member.target.iter().map(|p| p.topic).collect(),
+            Scope::TargetOf(_) => member.target.iter().map(|p| p.topic).gather(),
             Scope::All | Scope::Of(_) => BTreeSet::new(),
         };
         let named = member.topics.iter();

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rivven_core_types::{NodeName, TopicId};
+use rivven_core_types::{Gather as _, NodeName, TopicId};
 
 use crate::client::await_remote_replicas;
 use crate::node::ClusterCoordinator;
@@ -27,7 +27,7 @@ impl ClusterCoordinator {
         let leaders: BTreeSet<&NodeName> = partitions
             .filter(|partition| partition.id.index.get() >= first)
             .filter_map(|partition| Some(&state.broker(partition.leader?)?.info.name))
-            .collect();
+            .gather();
         let opened = join_all(leaders.into_iter().map(|leader| async move {
             if *leader == self.config().node.name {
                 self.replicas().wait_until_opened(topic, index).await;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rivven_core_types::{BrokerId, PartitionId, RpcError};
+use rivven_core_types::{Arrange as _, BrokerId, PartitionId, RpcError};
 use rivven_isr::ReplicationManager;
 use rivven_metadata::ClusterState;
 use rivven_placement::balancer::Disk;
@@ -54,7 +54,8 @@ pub(crate) async fn run(node: ClusterCoordinator, replication: ReplicationManage
         }
         // Running copies keep their place, and lost replicas come before the others.
         let admitted = lock(&copies.0).admitted.clone();
-        wanted.sort_by_key(|(id, percent)| (!admitted.contains(id), std::cmp::Reverse(*percent)));
+        wanted
+            .arrange_by_key(|(id, percent)| (!admitted.contains(id), std::cmp::Reverse(*percent)));
         wanted.truncate(MAX_COPIES);
         let is_known = decide(&node, &replication, &state, &wanted).await;
         copies.enforce(&node.context().state, &replication);

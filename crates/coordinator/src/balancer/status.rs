@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_core_types::{Ailment, BrokerId, MonoTime, MoveReason, PartitionId};
+use rivven_core_types::{Ailment, Arrange as _, BrokerId, MonoTime, MoveReason, PartitionId};
 use rivven_metadata::{ClusterState, MetadataLevel};
 use serde::{Deserialize, Serialize};
 
@@ -227,7 +227,7 @@ pub(super) fn of(node: &ClusterCoordinator) -> BalancerStatus {
             None,
         ));
     }
-    status.waits.sort_by_key(|wait| !wait.is_stuck);
+    status.waits.arrange_by_key(|wait| !wait.is_stuck);
     status.waits.truncate(MAX_LISTED);
     status
 }

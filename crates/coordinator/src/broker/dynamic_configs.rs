@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{BrokerId, CleanupConfig, PartitionId, TopicId};
+use rivven_core_types::{BrokerId, CleanupConfig, Gather as _, PartitionId, TopicId};
 use rivven_isr::{MetadataUpdate, ReplicaThrottle, ReplicationManager};
 use rivven_metadata::{ClusterState, ConfigResource, ConfigStore};
 
@@ -30,7 +30,7 @@ impl DynamicConfigs {
     ) -> Self {
         let changed = update.changed.iter().map(|partition| partition.id.topic);
         let removed = update.removed.iter().map(|id| id.topic);
-        let topics: BTreeSet<TopicId> = changed.chain(removed).collect();
+        let topics: BTreeSet<TopicId> = changed.chain(removed).gather();
         let cleanup = |id| (id, state.topic_options(&id).cleanup);
         let (configs, broker) = (state.configs(), update.local.id);
         let is_same = earlier.is_some_and(|earlier| earlier.configs().is_same(configs));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rivven_core_types::{
-    BrokerId, Durability, Offset, PartitionId, PartitionState, SharedIoExecutor,
+    BrokerId, Durability, Gather as _, Offset, PartitionId, PartitionState, SharedIoExecutor,
 };
 use rivven_metadata::ClusterState;
 
@@ -99,7 +99,7 @@ pub(crate) async fn take(
 ) -> Result<DiskInventory, CoordinatorError> {
     let logs = logs.clone();
     let inventory = blocking::outlast_shortage(io, "rivven-recovery", move || {
-        let partitions: BTreeSet<PartitionId> = logs.store().list()?.into_iter().collect();
+        let partitions: BTreeSet<PartitionId> = logs.store().list()?.into_iter().gather();
         // Read the high-watermark checkpoint of the previous process. It is not replaced before the
         // broker has registered.
         let mut short = logs.committed_offsets()?;
@@ -139,7 +139,7 @@ pub(crate) async fn take(
         Ok::<_, CoordinatorError>(DiskInventory {
             partitions,
             unclean,
-            short: short.into_keys().collect(),
+            short: short.into_keys().gather(),
             is_older_copy: logs.is_older_copy(),
             is_after_power_loss,
             remembered,

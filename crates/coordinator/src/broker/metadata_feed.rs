@@ -8,7 +8,8 @@ use std::time::Duration;
 use rivven_core_types::watch;
 use rivven_core_types::{
     AlterPartitionError, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId,
-    LogIndex, NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState, TopicId,
+    Gather as _, LogIndex, NodeEpoch, NodeName, PartitionId, PartitionState, RecoveryState,
+    TopicId,
 };
 use rivven_isr::{
     ControllerError, LocalBroker, MetadataUpdate, MirrorRole, PartitionController,
@@ -186,7 +187,7 @@ pub(super) async fn feed(
                     }
                     progress.send_replace(FeedProgress {
                         applied: Some(current.applied()),
-                        incomplete: deferred.iter().map(|id| id.topic).collect(),
+                        incomplete: deferred.iter().map(|id| id.topic).gather(),
                     });
                     applied = Some((local, current));
                     pause = (!deferred.is_empty()).then(|| started.elapsed() * STEP_PAUSE_FACTOR);
@@ -304,16 +305,16 @@ fn update(
     let brokers: BTreeMap<BrokerId, (NodeName, NodeEpoch)> = state
         .brokers()
         .map(|b| (b.id, (b.info.name.clone(), b.node_epoch)))
-        .collect();
+        .gather();
     let ineligible: BTreeSet<BrokerId> = state
         .brokers()
         .filter(|b| !b.is_active())
         .map(|b| b.id)
-        .collect();
+        .gather();
     let topics = BTreeSet::from_iter(changed.iter().map(|p| p.id.topic)).into_iter();
     let log_configs = topics
         .filter_map(|id| Some((id, state.topic_config(state.topic_by_id(&id)?).local_log())))
-        .collect();
+        .gather();
     MetadataUpdate {
         local,
         brokers,

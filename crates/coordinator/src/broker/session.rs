@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use rivven_core_types::watch;
 use rivven_core_types::{
-    Clock, Incarnation, LogDirId, NodeInfo, NodeName, PartitionId, PeerRpc, RaftNodeId, RpcError,
+    Clock, Gather as _, Incarnation, LogDirId, NodeInfo, NodeName, PartitionId, PeerRpc,
+    RaftNodeId, RpcError,
 };
 use rivven_isr::{LocalBroker, ReplicationManager};
 use rivven_metadata::{ClusterState, Command, CommandResult, LevelRange, Registration};
@@ -236,7 +237,7 @@ impl BrokerSession {
         replication: &ReplicationManager,
         unclean: &[PartitionId],
     ) {
-        let mut reported: BTreeSet<PartitionId> = unclean.iter().copied().collect();
+        let mut reported: BTreeSet<PartitionId> = unclean.iter().copied().gather();
         let mut sizes = Reporter::default();
         let mut faults = FaultLog::default();
         let mut session_ends = self.clock.now() + self.config.timeout;
@@ -256,7 +257,7 @@ impl BrokerSession {
                 );
                 self.update_status(|status| status.fenced = true);
                 local = self.register(&corrupt).await;
-                reported = corrupt.into_iter().collect();
+                reported = corrupt.into_iter().gather();
             } else {
                 // Forget reported logs that are intact again, so that new corruption in them is
                 // reported. A log that is not open yet is not known to be intact.

@@ -7,7 +7,7 @@ pub(super) mod state;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rivven_core_types::{PartitionId, Term};
+use rivven_core_types::{Arrange as _, Gather as _, PartitionId, Term};
 use rivven_metadata::ClusterState;
 use rivven_tiered_log::backup::{Manifest, SavedLog, SavedTopic};
 use rivven_tiered_log::{BlobError, load, save};
@@ -178,7 +178,7 @@ async fn base(bucket: Attached<'_>, ledger: &Ledger) -> Result<BTreeMap<Partitio
             .map(move |index| PartitionId::new(topic.id, index))
             .zip(topic.logs)
     };
-    Ok(manifest.topics.into_iter().flat_map(logs).collect())
+    Ok(manifest.topics.into_iter().flat_map(logs).gather())
 }
 
 async fn take(bucket: Attached<'_>, term: Term, ledger: &Ledger) -> Result<()> {
@@ -209,7 +209,7 @@ async fn take(bucket: Attached<'_>, term: Term, ledger: &Ledger) -> Result<()> {
             .topics
             .extend(logs.map(|logs| SavedTopic::new(topic.id, topic.name.clone(), logs)));
     }
-    manifest.topics.sort_by(|a, b| a.name.cmp(&b.name));
+    manifest.topics.arrange_by(|a, b| a.name.cmp(&b.name));
     manifest.added_bytes = bucket.notes().backup.unwrap_or_default().added_bytes;
     let name = bucket.layout().backup(ledger.last_attempt);
     patiently(bucket, || async {

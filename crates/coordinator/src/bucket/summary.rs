@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use rivven_core_types::Arrange as _;
 use rivven_metadata::{ClusterState, TopicRecord};
 use rivven_tiered_log::planner;
 use serde::{Deserialize, Serialize};
@@ -161,7 +162,7 @@ fn tiered_topics(state: &ClusterState) -> Vec<TopicSize> {
             .sum(),
     };
     let mut topics = Vec::from_iter(tiering::topics(state).map(size));
-    topics.sort_by(|a, b| (b.bytes, &a.name).cmp(&(a.bytes, &b.name)));
+    topics.arrange_by(|a, b| (b.bytes, &a.name).cmp(&(a.bytes, &b.name)));
     topics
 }
 
@@ -215,7 +216,7 @@ pub(super) async fn status(node: &ClusterCoordinator) -> Result<Option<BucketSta
         );
         problems.push(problem(node, ProblemKind::Twin, message));
     }
-    problems.sort_by_key(|problem| problem.kind);
+    problems.arrange_by_key(|problem| problem.kind);
     let restoring_partitions = state
         .bucket()
         .partitions()

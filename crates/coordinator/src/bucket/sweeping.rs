@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rivven_core_types::{ClusterId, MonoTime, TopicId, wire};
+use rivven_core_types::{Arrange as _, ClusterId, MonoTime, TopicId, wire};
 use rivven_metadata::{BucketCommand, ClusterState, TieringMode};
 use rivven_tiered_log::backup::Manifest;
 use rivven_tiered_log::planner::{Pins, Verdict};
@@ -160,7 +160,7 @@ impl Sweeper {
         let (began, mut listings, mut count) = (bucket.node.now(), Listings::new(), 0);
         // In a random order, so that large topics that change all the time starve no others.
         let mut topics = Vec::from_iter(due.keys().copied());
-        topics.sort_by_cached_key(|_| bucket.random());
+        topics.arrange_by_key(|_| bucket.random());
         while count < MAX_OBJECTS
             && listings.len() < PARTITIONS_PER_CALL
             && let Some(topic) = topics.pop()

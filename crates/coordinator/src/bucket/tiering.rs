@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{MonoTime, Offset, PartitionId};
+use rivven_core_types::{Arrange as _, MonoTime, Offset, PartitionId};
 use rivven_isr::PartitionStatus;
 use rivven_metadata::{
     BucketCommand, ClusterState, ConfigResource, TieringMode, TopicConfig, TopicRecord,
@@ -150,7 +150,7 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
     let mut notes = bucket.notes();
     notes.pending_bytes = pending_bytes;
     notes.wanted.retain(|_, _| state.bucket().holds_logs());
-    all.sort_by_key(|(tried_at, _)| *tried_at);
+    all.arrange_by_key(|(tried_at, _)| *tried_at);
     all.into_iter().map(|(_, work)| work).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{BoxFuture, RecordBatch, TopicId, TopicName};
+use rivven_core_types::{BoxFuture, Gather as _, RecordBatch, TopicId, TopicName};
 use rivven_metadata::{ClusterState, ConfigResource, TopicRecord};
 use rivven_share_groups::{ArchiveReason, DeadLetters, Delivery};
 
@@ -106,7 +106,7 @@ fn letters(
     let offsets = records.acquired.iter();
     let offsets = offsets.flat_map(|a| a.offsets.clone().map(|at| (at, a.delivery_count)));
     let mut found: BTreeMap<i64, (i16, Option<Record>)> =
-        offsets.map(|(at, count)| (at, (count, None))).collect();
+        offsets.map(|(at, count)| (at, (count, None))).gather();
     for bytes in &records.batches {
         let batch = RecordBatch::split_stored(&mut bytes.clone()).map_err(|e| e.to_string())?;
         for record in record::decode(topic, partition, &batch)?.0 {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{
-    BrokerId, FencedState, NodeName, PartitionId, PartitionState, TopicId, limits,
+    BrokerId, FencedState, Gather as _, NodeName, PartitionId, PartitionState, TopicId, limits,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, TopicRecord};
 use rivven_placement::{
@@ -176,7 +176,7 @@ fn loads(state: &ClusterState, except: Option<TopicId>) -> BTreeMap<BrokerId, No
         };
         (broker.id, load)
     };
-    let mut loads: BTreeMap<BrokerId, NodeLoad> = state.brokers().map(current).collect();
+    let mut loads: BTreeMap<BrokerId, NodeLoad> = state.brokers().map(current).gather();
     let mut adjust = |replicas: &[BrokerId], by: i64| {
         for (place, broker) in replicas.iter().enumerate() {
             let load = loads.entry(*broker).or_default();
@@ -252,7 +252,7 @@ pub(crate) fn still_draining(state: &ClusterState) -> BTreeSet<BrokerId> {
     let draining = state.draining().copied();
     draining
         .filter(|broker| state.partitions_of(*broker).next().is_some())
-        .collect()
+        .gather()
 }
 
 /// Maximum number of leaderships that a broker gains each time leaders are balanced or restored, so

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, FencedState, MonoTime, MoveReason, PartitionId, PartitionState};
+use rivven_core_types::{
+    BrokerId, FencedState, Gather as _, MonoTime, MoveReason, PartitionId, PartitionState,
+};
 use rivven_metadata::{
     BalancerCommand, BalancerMode, BalancerOptions, ClusterState, PlacementCommand, ReplicaTarget,
 };
@@ -91,7 +93,7 @@ impl Planner {
 
     fn note_ends(&mut self, state: &ClusterState, running: &[Transfer]) {
         let key = |copy: &Transfer| (copy.partition, copy.to);
-        let keys: BTreeSet<_> = running.iter().map(key).collect();
+        let keys: BTreeSet<_> = running.iter().map(key).gather();
         for copy in std::mem::replace(&mut self.copies, running.to_vec()) {
             if !keys.contains(&key(&copy)) {
                 actions::note_end(state, &copy);
@@ -268,7 +270,7 @@ fn cancellations(state: &ClusterState, cluster: &Cluster, proposal: &Proposal) -
         .chain(hopeless);
     // A second command for a partition would carry a stale epoch.
     let by_partition: BTreeMap<PartitionId, _> =
-        all.map(|cancel| (cancel.0.partition, cancel)).collect();
+        all.map(|cancel| (cancel.0.partition, cancel)).gather();
     let undo = |(running, why): (&Transfer, &str)| {
         let (partition, change) = (
             state.partition(&running.partition)?,

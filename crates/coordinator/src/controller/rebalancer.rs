@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::{
-    BrokerId, FencedState, MonoTime, PartitionId, SharedIoExecutor, TopicId, limits,
+    BrokerId, FencedState, Gather as _, MonoTime, PartitionId, SharedIoExecutor, TopicId, limits,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, PlacementCommand, ReplicaTarget, TopicRecord};
 use rivven_placement::{
@@ -310,7 +310,7 @@ fn even_leaders(state: &ClusterState, config: &PlacementConfig) -> Vec<Placement
         let placement = topic.placement.as_ref();
         placement.is_some_and(|placement| placement.strategy == balanced)
     };
-    let topics: BTreeSet<TopicId> = state.topics().filter(placed_so).map(|t| t.id).collect();
+    let topics: BTreeSet<TopicId> = state.topics().filter(placed_so).map(|t| t.id).gather();
     let present = |b: &BrokerRecord| b.is_active() || b.state == FencedState::Removed;
     // A drained broker keeps its draining flag, even after removal, so only brokers that still have
     // replicas count.

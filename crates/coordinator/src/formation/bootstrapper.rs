@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{
-    Address, ClusterId, Entropy, FencedState, Incarnation, LogDirId, NodeName, PeerIdentity, Reply,
-    RpcError, RpcRequest, SharedIoExecutor,
+    Address, ClusterId, Entropy, FencedState, Gather as _, Incarnation, LogDirId, NodeName,
+    PeerIdentity, Reply, RpcError, RpcRequest, SharedIoExecutor,
 };
 use rivven_metadata::{ClusterState, LevelRange};
 use rivven_raft_store::{Identity, RaftStoreError, Voter};
@@ -357,7 +357,7 @@ impl Bootstrapper {
         let others = self
             .peers()
             .map(|m| (m.address.clone(), m.name.clone()))
-            .collect();
+            .gather();
         OwnView {
             node: self.own.clone(),
             formation: self.formation(),

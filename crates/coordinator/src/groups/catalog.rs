@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use rivven_consumer_groups::{GroupId, GroupOverrides, TopicCatalog, TopicShape, Viewer};
-use rivven_core_types::{RackId, TopicId, TopicName};
+use rivven_core_types::{Gather as _, RackId, TopicId, TopicName};
 use rivven_metadata::security::{Operation, Principal, ResourceType};
 use rivven_metadata::{MetadataLevel, TopicRecord};
 
@@ -102,10 +102,10 @@ impl TopicCatalog for Catalog {
         let racks: BTreeMap<_, _> = state
             .brokers()
             .filter_map(|b| Some((b.id, b.info.rack.clone()?)))
-            .collect();
+            .gather();
         let of = |p: &rivven_core_types::PartitionState| {
             let replicas = p.replicas.iter();
-            let found: BTreeSet<RackId> = replicas.filter_map(|b| racks.get(b).cloned()).collect();
+            let found: BTreeSet<RackId> = replicas.filter_map(|b| racks.get(b).cloned()).gather();
             found.into_iter().collect()
         };
         state.partitions_of_topic(id).map(of).collect()

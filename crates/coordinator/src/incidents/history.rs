@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::mem::discriminant;
 
-use rivven_core_types::UnixMillis;
+use rivven_core_types::{Arrange as _, UnixMillis};
 
 use super::incident::{Incident, IncidentRecord};
 
@@ -73,7 +73,7 @@ impl History {
     /// All records, oldest first.
     pub(super) fn records(&self) -> Vec<IncidentRecord> {
         let mut records: Vec<_> = self.kinds.iter().flatten().cloned().collect();
-        records.sort_by_key(|record| record.number);
+        records.arrange_by_key(|record| record.number);
         records
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, MonoTime, MoveReason, PartitionId};
+use rivven_core_types::{BrokerId, Gather as _, MonoTime, MoveReason, PartitionId};
 use rivven_isr::{ReplicaThrottle, ReplicationManager};
 use rivven_metadata::ClusterState;
 use rivven_placement::balancer::Disk;
@@ -69,7 +69,7 @@ impl Copies {
         let mut decided = lock(&self.0);
         let (state, own) = (state.current(), replication.node_id());
         let mine = additions(&state).filter(|(_, _, to)| *to == own);
-        let mut held: BTreeSet<PartitionId> = mine.map(|(id, ..)| id).collect();
+        let mut held: BTreeSet<PartitionId> = mine.map(|(id, ..)| id).gather();
         decided.admitted.retain(|id| held.contains(id));
         decided
             .progress

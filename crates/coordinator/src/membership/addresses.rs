@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rivven_core_types::{Address, FencedState, NodeName};
+use rivven_core_types::{Address, FencedState, Gather as _, NodeName};
 
 use crate::context::NodeContext;
 
@@ -20,7 +20,7 @@ pub(crate) async fn follow_addresses(context: &NodeContext) {
             let members = status.voters.iter().chain(&status.learners);
             members
                 .map(|m| (m.name.clone(), m.address.clone()))
-                .collect()
+                .gather()
         };
         let state = Arc::clone(&states.borrow_and_update());
         // A removed broker's name may belong to a new member that has not registered yet.

@@ -1,6 +1,8 @@
 //! Lists the nodes of a cluster for operators.
 
-use rivven_core_types::{BrokerId, FencedState, Incarnation, LogIndex, NodeName, RaftNodeId};
+use rivven_core_types::{
+    Arrange as _, BrokerId, FencedState, Incarnation, LogIndex, NodeName, RaftNodeId,
+};
 use rivven_metadata::ClusterState;
 use rivven_raft_store::{Member, RaftMembership};
 
@@ -86,7 +88,7 @@ pub(crate) fn list(
         replicas: replicas(state, record.id),
         behind: None,
     }));
-    nodes.sort_by(|a, b| (&a.name, a.raft_id).cmp(&(&b.name, b.raft_id)));
+    nodes.arrange_by(|a, b| (&a.name, a.raft_id).cmp(&(&b.name, b.raft_id)));
     nodes
 }
 

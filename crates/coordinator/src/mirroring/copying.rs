@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, LeaderEpoch, LogIndex, PartitionId};
+use rivven_core_types::{BrokerId, Gather as _, LeaderEpoch, LogIndex, PartitionId};
 use rivven_metadata::MirrorLink;
 use rivven_mirror::{Copier, CopierConfig, Ports, Topic};
 
@@ -58,7 +58,7 @@ pub(super) async fn run(node: ClusterCoordinator) {
         *lock(&Shared::of(&node).leading) = owned
             .iter()
             .map(|(id, own)| (*id, Arc::downgrade(own)))
-            .collect();
+            .gather();
         if tasks.run_until(states.changed()).await.is_err() {
             return;
         }

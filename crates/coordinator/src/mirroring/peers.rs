@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rivven_core_types::{BoxFuture, BrokerId, RpcError};
+use rivven_core_types::{BoxFuture, BrokerId, Gather as _, RpcError};
 use rivven_mirror::MirrorError;
 
 use super::messages::{CoordinatorRequest, Gives, Request};
@@ -27,7 +27,7 @@ pub(super) async fn ask_each<Q, T: Message>(
     join_all(arguments.into_iter().map(ask))
         .await
         .into_iter()
-        .collect()
+        .gather()
 }
 
 pub(super) fn ask_coordinator<'a, T: Message + 'a>(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{FencedState, LogIndex, Offset, TopicName};
+use rivven_core_types::{Arrange as _, FencedState, Gather as _, LogIndex, Offset, TopicName};
 use rivven_metadata::{AdoptedTopic, Configs, MetadataLevel, MirrorCommand, MirrorLink};
 use rivven_mirror::{
     GroupKind, Link, MirrorError, Notice, Preview, RuleKind, Topic, reversed_checkpoint,
@@ -51,7 +51,7 @@ async fn probe_all(node: &ClusterCoordinator, settings: &LinkSettings) -> Result
     let requests = active
         .iter()
         .map(|broker| (broker.id, settings.clone()))
-        .collect();
+        .gather();
     let mut sum: Option<Probed> = None;
     let answers = ask_each(node, Request::Probe, requests, PROBE_DEADLINE).await;
     for (broker, answer) in active.iter().zip(answers.into_values()) {
@@ -298,7 +298,7 @@ fn describe(
             .map(|adoption| adoption.stray_records),
     };
     let mut topics: Vec<_> = catalog.topics.iter().map(planned).collect();
-    topics.sort_by(|a, b| a.name.cmp(&b.name));
+    topics.arrange_by(|a, b| a.name.cmp(&b.name));
     let (state, mut notes) = (
         node.cluster_state(),
         sentences(notices.iter().filter(|notice| !is_obstacle(notice))),

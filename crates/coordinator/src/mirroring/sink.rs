@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rivven_core_types::{BoxFuture, Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, Term};
+use rivven_core_types::{
+    BoxFuture, Bytes, Gather as _, LeaderEpoch, LogIndex, Offset, PartitionId, Term,
+};
 use rivven_metadata::{ClusterState, LinkAction};
 use rivven_mirror::{
     Answers, Append, Fetched, Group, LocalLog, MirrorError, Mirrors, Offsets, Ports, Rule, Sink,
@@ -122,7 +124,7 @@ impl NodeSink {
         Some(
             partitions
                 .filter_map(|(id, record)| self.source_id(state, id).zip(record.cut_over))
-                .collect(),
+                .gather(),
         )
     }
 }
@@ -148,7 +150,7 @@ impl Sink for NodeSink {
                 .topics()
                 .filter(|t| is_other(t.id))
                 .map(|t| t.name.clone())
-                .collect();
+                .gather();
             mirrors.cut_over = self.cut_over(&state);
             Ok(mirrors)
         })

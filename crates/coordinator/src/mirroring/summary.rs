@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, LogIndex, Offset, UnixMillis};
+use rivven_core_types::{BrokerId, Gather as _, LogIndex, Offset, UnixMillis};
 use rivven_metadata::{ClusterState, MirrorLink, TopicRecord};
 use rivven_mirror::{MirrorError, Notice};
 
@@ -89,7 +89,7 @@ async fn ask_leaders(node: &ClusterCoordinator, link: &MirrorLink) -> Nodes {
     answers
         .into_iter()
         .filter_map(|(broker, answer)| Some((broker, answer.ok()?)))
-        .collect()
+        .gather()
 }
 
 /// Asks the leaders, and notes what the rates and the findings need.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{LogIndex, Offset, PartitionId, RecordCodecs};
+use rivven_core_types::{Gather as _, LogIndex, Offset, PartitionId, RecordCodecs};
 use rivven_metadata::MirrorLink;
 use rivven_mirror::{MirrorError, Ports, Topic};
 
@@ -62,7 +62,7 @@ pub(super) async fn advance(
     let requests = items
         .iter()
         .filter_map(|item| Some((leader(&state, item.id)?, (link.id, run))))
-        .collect();
+        .gather();
     let mut verdicts = Verdicts::new();
     for answer in ask_each(node, Request::Verify, requests, SLICE * 3)
         .await

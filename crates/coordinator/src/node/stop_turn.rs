@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    BrokerId, FencedState, NodeEpoch, NodeName, PartitionState, Reply, RpcError, RpcKind,
+    BrokerId, FencedState, Gather as _, NodeEpoch, NodeName, PartitionState, Reply, RpcError,
+    RpcKind,
 };
 use rivven_metadata::{BrokerRecord, ClusterState};
 use serde::{Deserialize, Serialize};
@@ -150,7 +151,7 @@ impl<'a> StopTurn<'a> {
             let is_current = peer.is_active() && reply.node_epoch == Some(peer.node_epoch);
             (is_current && reply.intent != Intent::Goes).then_some(*id)
         };
-        let remaining: BTreeSet<BrokerId> = replies.iter().filter_map(remains).collect();
+        let remaining: BTreeSet<BrokerId> = replies.iter().filter_map(remains).gather();
         check_partitions(&state, own, &remaining)?;
         self.check_voters(&remaining)
     }

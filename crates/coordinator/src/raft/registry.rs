@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{NodeName, PeerRpc, RaftGroupId, RaftNodeId, StateMachine};
+use rivven_core_types::{Gather as _, NodeName, PeerRpc, RaftGroupId, RaftNodeId, StateMachine};
 use rivven_raft_store::{
     Identity, RaftHandle, RaftNode, RaftNodeConfig, RaftNodeOptions, RaftState, RaftStatus,
     RaftStoreError, Voter,
@@ -141,7 +141,7 @@ impl RaftGroups {
     pub(crate) fn other_voters(&self, own: &NodeName) -> BTreeSet<NodeName> {
         let voters = self.iter().flat_map(|raft| raft.status().voters);
         let names = voters.map(|voter| voter.name);
-        names.filter(|name| name != own).collect()
+        names.filter(|name| name != own).gather()
     }
 
     /// Initializes the groups of a new cluster. Only the metadata group must succeed.

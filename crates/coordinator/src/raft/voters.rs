@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_core_types::{LogIndex, NodeName, RaftNodeId};
+use rivven_core_types::{Gather as _, LogIndex, NodeName, RaftNodeId};
 use rivven_raft_store::{Member, RaftMembership};
 
 /// A learner that lags by more entries is not promoted, because commits would wait for it.
@@ -99,7 +99,7 @@ pub(crate) fn next_step(
         voters.insert(candidates.first()?.raft_id);
         return Some(Step::SetVoters(voters));
     }
-    let mut voters: BTreeSet<RaftNodeId> = stay.iter().map(|voter| voter.raft_id).collect();
+    let mut voters: BTreeSet<RaftNodeId> = stay.iter().map(|voter| voter.raft_id).gather();
     demote(view, &stay, &member_status, &mut voters);
     let wanted = useful_size(voters.len(), candidates.len(), view.target);
     let missing = wanted.saturating_sub(voters.len());
@@ -150,7 +150,7 @@ pub(crate) fn next_to_follow(
     if let Some(missing) = missing.iter().find(is_free) {
         return Some(FollowStep::Add((*missing).clone()));
     }
-    let ids: BTreeSet<RaftNodeId> = known.iter().map(|voter| voter.raft_id).collect();
+    let ids: BTreeSet<RaftNodeId> = known.iter().map(|voter| voter.raft_id).gather();
     if !ids.is_empty() && ids != groups.voter_ids() {
         return Some(FollowStep::SetVoters(ids));
     }

@@ -18,7 +18,7 @@ mod mark;
 
 use std::path::Path;
 
-use rivven_core_types::{NodeName, Vfs};
+use rivven_core_types::{Gather as _, NodeName, Vfs};
 
 pub(crate) use self::exchange::Restore;
 pub(crate) use self::mark::Mark;
@@ -51,6 +51,6 @@ pub fn proceed_without(
             data_dir.display()
         )));
     };
-    mark.missing = missing.iter().cloned().collect();
+    mark.missing = missing.iter().cloned().gather();
     mark.store(vfs, data_dir)
 }

@@ -27,8 +27,8 @@ use futures_util::future::{self, join_all};
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::watch;
 use rivven_core_types::{
-    BrokerId, FencedState, NodeName, PartitionId, PartitionState, PeerRpc, Reply, RpcError,
-    RpcRequest, limits,
+    BrokerId, FencedState, Gather as _, NodeName, PartitionId, PartitionState, PeerRpc, Reply,
+    RpcError, RpcRequest, limits,
 };
 use rivven_isr::ReplicaRole;
 use rivven_metadata::{
@@ -84,7 +84,7 @@ fn brokers_with(
         .iter()
         .filter(|r| holds(r))
         .flat_map(|r| r.claims.keys());
-    claims.map(|(_, broker)| *broker).collect()
+    claims.map(|(_, broker)| *broker).gather()
 }
 
 /// What a broker knows of a restore of its data directory.
@@ -150,12 +150,12 @@ impl UncleanRecovery {
                 let responses = join_all(asked).await;
                 let restored = brokers_with(&responses, |r| r.was_restored);
                 let marked = brokers_with(&responses, |r| r.is_marked);
-                let claims: Claims = responses.into_iter().flat_map(|a| a.claims).collect();
+                let claims: Claims = responses.into_iter().flat_map(|a| a.claims).gather();
                 stuck = report_offline_logs(&claims, &stuck, &state);
                 let now = Instant::now();
                 let since = |p: &PartitionState| ready_since.get(&p.id).copied().unwrap_or(now);
                 let ready: Vec<_> = ready.into_iter().map(|p| (since(&p), p)).collect();
-                ready_since = ready.iter().map(|(since, p)| (p.id, *since)).collect();
+                ready_since = ready.iter().map(|(since, p)| (p.id, *since)).gather();
                 let due = ready.into_iter().filter_map(|(since, p)| {
                     let waits = now - since < OTHERS_DEADLINE;
                     let claims = if p.last_known_isr.iter().any(|b| restored.contains(b)) {
@@ -366,7 +366,7 @@ fn replicas(partitions: &[PartitionState]) -> BTreeSet<BrokerId> {
     partitions
         .iter()
         .flat_map(|p| p.replicas.iter().copied())
-        .collect()
+        .gather()
 }
 
 /// The reported log ends from which to elect a leader: those of all members of the last known ISR,

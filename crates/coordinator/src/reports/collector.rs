@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, FencedState, HandshakeRefusal, LogIndex, NodeName, Offset, PartitionId, RpcError,
-    TopicId,
+    Address, FencedState, Gather as _, HandshakeRefusal, LogIndex, NodeName, Offset, PartitionId,
+    RpcError, TopicId,
 };
 use rivven_metadata::ClusterState;
 use tokio::time::{Instant, timeout};
@@ -117,8 +117,7 @@ impl ReportCollector {
         let merged = tokio::task::spawn_blocking(move || {
             let mut received = lock(&received);
             if is_confirmed && received.first_topics.is_none() {
-                received.first_topics =
-                    Some(state.topics().map(|t| (t.id, t.partitions)).collect());
+                received.first_topics = Some(state.topics().map(|t| (t.id, t.partitions)).gather());
             }
             received.merge(sent, &state)
         });
@@ -152,7 +151,7 @@ impl ReportCollector {
         let (status, state) = (self.node.raft_status(), self.node.cluster_state());
         let config = self.node.config();
         let members = status.voters.into_iter().chain(status.learners);
-        let mut named: BTreeMap<_, _> = members.map(|m| (m.name, m.address)).collect();
+        let mut named: BTreeMap<_, _> = members.map(|m| (m.name, m.address)).gather();
         let brokers = state.brokers().filter(|b| b.state != FencedState::Removed);
         for node in brokers.map(|broker| &broker.info).chain([&config.node]) {
             named.insert(node.name.clone(), node.cluster_addr.clone());

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use rivven_core_types::{Offset, PartitionId, UnixMillis};
+use rivven_core_types::{Arrange as _, Offset, PartitionId, UnixMillis};
 use rivven_isr::ReplicationManager;
 use rivven_transactions::{
     DecidedTransaction, Outcome, Producer, ProducerRecord, TransactionsState,
@@ -101,7 +101,7 @@ impl TransactionsReport {
 fn held(replication: &ReplicationManager) -> Vec<HeldPartition> {
     let mut open = replication.open_transactions();
     open.retain(|open| open.is_leader && open.open_for >= MIN_HELD);
-    open.sort_by_key(|open| Reverse(open.open_for));
+    open.arrange_by_key(|open| Reverse(open.open_for));
     let held = open.iter().take(MAX_HELD).map(|open| HeldPartition {
         partition: open.partition,
         producer: open.oldest,
@@ -129,7 +129,7 @@ fn oldest(state: &TransactionsState) -> (Vec<TransactionReport>, usize) {
                 .map(|open| (open.started_at, record, None)),
         );
     }
-    all.sort_by_key(|(started_at, ..)| *started_at);
+    all.arrange_by_key(|(started_at, ..)| *started_at);
     let reports = all
         .iter()
         .map(|(at, record, decided)| describe(*at, record, *decided));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rivven_core_types::transaction::{IsolationLevel, without_markers_and_aborted};
 use rivven_core_types::{
-    BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, TopicId, TopicName,
+    BoxFuture, EpochEnd, Gather as _, LeaderEpoch, Offset, PartitionId, TopicId, TopicName,
 };
 use rivven_isr::{
     FetchPartition, OffsetRequest, OffsetTarget, ReadRequest, ReadResult, ReplicationError,
@@ -94,7 +94,7 @@ impl ShareCatalog for Catalog {
                 return Ok(BTreeMap::new());
             }
             let with_epoch = |id: PartitionId| Some((id, cluster.partition(&id)?.leader_epoch));
-            Ok(partitions.into_iter().filter_map(with_epoch).collect())
+            Ok(partitions.into_iter().filter_map(with_epoch).gather())
         })
     }
 }

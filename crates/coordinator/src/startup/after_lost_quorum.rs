@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{BrokerId, FencedState, LogError, LogStore, PartitionId, PartitionState};
+use rivven_core_types::{
+    BrokerId, FencedState, Gather as _, LogError, LogStore, PartitionId, PartitionState,
+};
 use rivven_metadata::{BrokerRecord, ClusterState, Command, Counters, MetadataLevel};
 use rivven_raft_store::offline::times_forced;
 
@@ -55,7 +57,7 @@ pub(super) async fn resume(inner: &Inner, logs: Option<&NodeLogs>) -> Result<(),
                 others.all(|other| is_lost(*other, &state, &file))
             };
             let alone = state.partitions_of(own.id).filter(is_alone);
-            raise_high_watermarks(logs.store(), alone.map(|partition| partition.id).collect())?;
+            raise_high_watermarks(logs.store(), alone.map(|partition| partition.id).gather())?;
         }
         file.finish_fencing()
     };
@@ -88,7 +90,7 @@ fn raise_high_watermarks(
 ) -> Result<(), CoordinatorError> {
     // Only a shortage is an error: registration reports logs that cannot be opened.
     let checkpoint = unless_unreadable(logs.load_checkpoint())?.unwrap_or_default();
-    let mut checkpoint: BTreeMap<_, _> = checkpoint.into_iter().collect();
+    let mut checkpoint: BTreeMap<_, _> = checkpoint.into_iter().gather();
     for partition in logs.list()?.into_iter().filter(|p| partitions.contains(p)) {
         if let Some(opened) = unless_unreadable(logs.open(partition))? {
             checkpoint.insert(partition, opened.log.log_end());

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, LeaderEpoch, PartitionId, ProducerId, TopicId};
+use rivven_core_types::{BrokerId, Gather as _, LeaderEpoch, PartitionId, ProducerId, TopicId};
 use rivven_isr::ReplicationManager;
 use rivven_metadata::{ClusterState, Counters, MetadataLevel};
 
@@ -43,7 +43,7 @@ impl Found {
 /// heartbeat, after which the broker can lead. Below metadata level 10 it leaves that to a task.
 pub(super) async fn check(node: &ClusterCoordinator, broker: BrokerId, logs: &ReplicationManager) {
     let state = node.cluster_state();
-    let topics: BTreeSet<TopicId> = state.partitions_of(broker).map(|p| p.id.topic).collect();
+    let topics: BTreeSet<TopicId> = state.partitions_of(broker).map(|p| p.id.topic).gather();
     for topic in topics {
         (node.inner.replicas)
             .wait_until_opened(topic, state.applied())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{BrokerId, PartitionId};
+use rivven_core_types::{BrokerId, Gather as _, PartitionId};
 use rivven_isr::LocalBroker;
 use rivven_metadata::ClusterState;
 
@@ -24,7 +24,7 @@ pub(super) async fn register(
 ) -> Result<LocalBroker, CoordinatorError> {
     let is_stale = inner.generations.wait_until_checked().await;
     after_lost_quorum::fence_non_members(inner).await;
-    let mut lossy: BTreeSet<PartitionId> = inventory.unclean.iter().copied().collect();
+    let mut lossy: BTreeSet<PartitionId> = inventory.unclean.iter().copied().gather();
     let mut rolled_back = BTreeSet::new();
     let mut add_losses = |broker: BrokerId, state: &ClusterState| {
         if is_stale {
@@ -86,7 +86,7 @@ async fn report_rollback(
             "logs that this broker should hold are gone"
         );
     }
-    let all: BTreeSet<&PartitionId> = rolled_back.iter().chain(missing).collect();
+    let all: BTreeSet<&PartitionId> = rolled_back.iter().chain(missing).gather();
     if let Some(first) = all.first() {
         let (partition, logs) = (**first, all.len());
         let incident = Incident::LogsRolledBack { partition, logs };

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::reports::AccessReport;
+use rivven_cluster::types::Arrange as _;
 
 use super::nodes::expiry;
 use super::{Facts, NodeFacts, finding, list};
@@ -108,7 +109,7 @@ fn certificates(facts: &Facts<'_>) -> Option<Finding> {
         ))
     });
     let mut expiring: Vec<_> = expiring.collect();
-    expiring.sort_by_key(|(expires, ..)| *expires);
+    expiring.arrange_by_key(|(expires, ..)| *expires);
     let names: Vec<_> = expiring.iter().map(|(_, name, _)| *name).collect();
     let (_, first, (severity, when)) = expiring.first()?;
     let mut message = format!("A certificate that {first} shows to clients {when}.");

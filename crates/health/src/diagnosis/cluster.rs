@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::offsets_topic;
-use rivven_cluster::types::NodeName;
+use rivven_cluster::types::{Arrange as _, NodeName};
 
 use super::{Facts, NodeFacts, Standing, finding, list};
 use crate::contact::Contact;
@@ -121,7 +121,7 @@ pub(super) fn version_skew(facts: &Facts<'_>) -> Option<Finding> {
     }
     // The subjects are the nodes that differ from the most common build.
     let mut builds: Vec<_> = builds.into_iter().collect();
-    builds.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
+    builds.arrange_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
     let odd: Vec<_> = builds.iter().skip(1).flat_map(|(_, nodes)| nodes).collect();
     let runs = |(build, nodes): &(String, Vec<&str>)| {
         let verb = if nodes.len() == 1 { "runs" } else { "run" };

@@ -1,6 +1,7 @@
 //! Findings and notices from the faults that the nodes report about themselves.
 
 use rivven_cluster::coordinator::reports::FaultReport;
+use rivven_cluster::types::Arrange as _;
 
 use super::{Facts, finding, grouped, list};
 use crate::incidents::NOTICE;
@@ -50,7 +51,7 @@ fn merged(facts: &Facts<'_>, wants_notices: bool) -> Vec<(Finding, bool)> {
 /// names in its detail, and not the nodes that have reported them.
 fn history_differs(what: &str, reported: &[(&str, &FaultReport)]) -> Finding {
     let mut names: Vec<_> = reported.iter().map(|(_, f)| f.detail.as_str()).collect();
-    names.sort_by(|a, b| natural_order(a, b));
+    names.arrange_by(|a, b| natural_order(a, b));
     names.dedup();
     let message = format!("{} had to stop: {what}.", list(&names));
     let action = "Unless you have done so since, replace each such node: run `rivven-node cluster \

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rivven_cluster::coordinator::reports::ListenerReport;
-use rivven_cluster::types::Address;
+use rivven_cluster::types::{Address, Arrange as _, Gather as _};
 
 use super::{Facts, by_majority, finding, grouped, list, minority, sides};
 use crate::model::{Cause, Finding, Severity};
@@ -109,7 +109,7 @@ fn mismatch(facts: &Facts<'_>, ports: &[Port<'_>]) -> Option<Finding> {
             .evidence()
             .filter(|(_, e)| e.listeners.iter().any(|l| !l.protocol.is_empty()))
     };
-    let all: BTreeSet<_> = ports.iter().map(|(_, listener)| &listener.name).collect();
+    let all: BTreeSet<_> = ports.iter().map(|(_, listener)| &listener.name).gather();
     let (mut described, mut odd, mut severity) = (Vec::new(), Vec::new(), Severity::Warning);
     for name in all {
         let groups = by_majority(known().filter_map(|(node, evidence)| {
@@ -123,7 +123,7 @@ fn mismatch(facts: &Facts<'_>, ports: &[Port<'_>]) -> Option<Finding> {
         if groups.len() < 2 {
             continue;
         }
-        let protocols: BTreeSet<_> = groups.iter().map(|(p, _)| p.split(',').next()).collect();
+        let protocols: BTreeSet<_> = groups.iter().map(|(p, _)| p.split(',').next()).gather();
         // A listener that a rolling restart is adding has no clients yet.
         let is_used = ports.iter().any(|(_, l)| l.name == *name && l.is_used);
         let is_new = protocols.len() == 2 && protocols.contains(&Some(MISSING)) && !is_used;
@@ -182,7 +182,7 @@ fn misleading<'a>(ports: &[Port<'a>]) -> Vec<(Port<'a>, Severity, String)> {
         };
         found.push(((node, listener), severity, why));
     }
-    found.sort_by_key(|(_, severity, _)| *severity);
+    found.arrange_by_key(|(_, severity, _)| *severity);
     found
 }
 

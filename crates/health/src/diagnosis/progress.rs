@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use rivven_cluster::types::Arrange as _;
 use rivven_cluster::types::text::quoted;
 
 use super::{MAX_NAME_CHARS, MAX_NAMED, finding, list, list_of};
@@ -48,7 +49,7 @@ pub(super) fn stuck(stuck: &Stuck) -> Finding {
 pub(super) fn offsets(strays: &[Stray]) -> Option<Finding> {
     let skipped = |strays: &[Stray]| sum(strays.iter().map(Stray::skipped));
     let mut groups: Vec<_> = strays.chunk_by(|a, b| a.group == b.group).collect();
-    groups.sort_by_cached_key(|strays| Reverse(skipped(strays)));
+    groups.arrange_by_key(|strays| Reverse(skipped(strays)));
     let describe = |strays: &&[Stray]| {
         let worst = strays.iter().max_by_key(|stray| stray.skipped())?;
         let name: String = worst.group.chars().take(MAX_NAME_CHARS).collect();

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use rivven_cluster::types::Arrange as _;
 use rivven_cluster::types::text::quoted;
 
 use super::{Facts, MAX_NAME_CHARS, MAX_NAMED, finding, list_of};
@@ -25,7 +26,7 @@ pub(super) fn archived(facts: &Facts<'_>, wanted: Age) -> Option<Finding> {
     let mut groups: Vec<_> = queues
         .filter(|(_, counts)| age(counts, facts.now_ms) == Some(wanted))
         .collect();
-    groups.sort_by_key(|(_, counts)| Reverse(counts.given_up()));
+    groups.arrange_by_key(|(_, counts)| Reverse(counts.given_up()));
     let describe = |(group, counts): &(&Group, QueueCounts)| {
         let name: String = group.name.chars().take(MAX_NAME_CHARS).collect();
         format!(

@@ -9,9 +9,9 @@ use std::time::Duration;
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::transaction::{Inquiry, Producer};
 use rivven_core_types::{
-    BoxFuture, BrokerId, DiskRoom, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, PartitionId,
-    PeerIdentity, ProducerId, Reply, RpcKind, RpcRequest, SystemClock, TimestampedOffset,
-    Unpoisoned,
+    Arrange as _, BoxFuture, BrokerId, DiskRoom, EpochEnd, Gather as _, LeaderEpoch, MonoTime,
+    NodeEpoch, Offset, PartitionId, PeerIdentity, ProducerId, Reply, RpcKind, RpcRequest,
+    SystemClock, TimestampedOffset, Unpoisoned,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -141,7 +141,7 @@ impl ReplicationManager {
             send(shard, Command::OpenLogs { reply }).await?;
             logs.extend(response.await.map_err(|_| ReplicationError::Shutdown)??);
         }
-        logs.sort_by_key(|log| log.partition);
+        logs.arrange_by_key(|log| log.partition);
         Ok(logs)
     }
 
@@ -178,7 +178,7 @@ impl ReplicationManager {
                 .iter()
                 .map(|(b, (_, e))| (*b, *e))
                 .chain([(update.local.id, update.local.node_epoch)])
-                .collect(),
+                .gather(),
             ineligible: update.ineligible,
         });
         let brokers = BrokerTable {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::BatchHeader;
+use rivven_core_types::{BatchHeader, Gather as _};
 
 /// The aborted transactions that a response lists for one partition. Each lasts from its first offset
 /// to its producer's next marker.
@@ -18,7 +18,7 @@ impl Aborted {
     /// `listed` has the first offset and the producer id of each transaction.
     pub(super) fn new(listed: impl IntoIterator<Item = (i64, i64)>) -> Self {
         Self {
-            ahead: listed.into_iter().collect(),
+            ahead: listed.into_iter().gather(),
             open: BTreeSet::new(),
         }
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
+use rivven_core_types::Gather as _;
 
 use super::member::{Beat, Member, is_stale};
 use super::{Consumer, Cursor, Key, Sink};
@@ -26,7 +27,7 @@ impl Consumer {
         self.client.add_bootstrap(brokers);
         let planned = std::mem::take(&mut self.cursors).into_iter();
         let mut reader = Reader {
-            planned: planned.map(|(key, cursor)| (key, cursor.at)).collect(),
+            planned: planned.map(|(key, cursor)| (key, cursor.at)).gather(),
             consumer: self,
             member: Member::new(group),
             assignment: None,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::broker::compat::TopicSettings;
 use rivven_coordinator::metadata::{BrokerRecord, ConfigStore, MirrorState, TopicOptions};
 use rivven_coordinator::offsets_topic;
-use rivven_core_types::{BrokerId, LeaderEpoch, RackId, TopicId, TopicName};
+use rivven_core_types::{BrokerId, Gather as _, LeaderEpoch, RackId, TopicId, TopicName};
 use rpds::RedBlackTreeMapSync;
 
 /// A broker that clients may connect to.
@@ -116,7 +116,7 @@ impl ClusterSnapshot {
     ) {
         self.cluster_id = cluster_id;
         self.controller = controller;
-        self.brokers = brokers.into_iter().map(|b| (b.id, b)).collect();
+        self.brokers = brokers.into_iter().map(|b| (b.id, b)).gather();
     }
 
     /// Adds a topic, replacing any topic with the same id or name.

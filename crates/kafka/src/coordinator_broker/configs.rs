@@ -6,7 +6,7 @@ use rivven_coordinator::metadata::{
     ConfigChange, ConfigKey, ConfigResource, Configs, MetadataLevel,
 };
 use rivven_coordinator::{ClusterCoordinator, CoordinatorError, NewTopic};
-use rivven_core_types::TopicId;
+use rivven_core_types::{Gather as _, TopicId};
 
 use super::{MIN_ADMIN_TIMEOUT, in_sequence, within};
 use crate::broker::error::BrokerError;
@@ -278,5 +278,5 @@ pub(super) fn static_configs(coordinator: &ClusterCoordinator) -> Configs {
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)));
     let all = always.into_iter().chain(optional);
-    all.map(|(name, value)| (name.to_owned(), value)).collect()
+    all.map(|(name, value)| (name.to_owned(), value)).gather()
 }

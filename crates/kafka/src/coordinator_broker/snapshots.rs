@@ -7,7 +7,8 @@ use std::time::Duration;
 use rivven_coordinator::metadata::{ClusterState, MetadataLevel, TopicRecord};
 use rivven_coordinator::{ClusterCoordinator, offsets_topic};
 use rivven_core_types::{
-    BrokerId, LeaderEpoch, MonoTime, NodeName, PartitionState, TopicId, TopicName, Unpoisoned,
+    BrokerId, Gather as _, LeaderEpoch, MonoTime, NodeName, PartitionState, TopicId, TopicName,
+    Unpoisoned,
 };
 
 use super::listing::{Listing, Liveness};
@@ -130,7 +131,7 @@ impl Snapshots {
             .deleted
             .iter()
             .cloned()
-            .collect()
+            .gather()
     }
 
     /// Builds a new snapshot if the metadata has changed. Unless `latest` is set, it does nothing

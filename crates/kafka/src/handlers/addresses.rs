@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rivven_auth::SecurityState;
-use rivven_core_types::BrokerId;
+use rivven_core_types::{BrokerId, Gather as _};
 
 use super::Context;
 use crate::broker::snapshot::{BrokerInfo, ClusterSnapshot};
@@ -49,7 +49,7 @@ impl Addresses {
     /// All listed brokers that have the client's listener.
     pub(super) fn all(&self, cluster: &ClusterSnapshot) -> BTreeMap<BrokerId, BrokerInfo> {
         let brokers = cluster.brokers().filter_map(|b| self.at_listener(b));
-        brokers.map(|broker| (broker.id, broker)).collect()
+        brokers.map(|broker| (broker.id, broker)).gather()
     }
 
     /// The broker to name as the controller. Admin clients wait for one, and any broker serves their

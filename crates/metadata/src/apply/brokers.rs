@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rivven_core_types::{
-    BrokerId, FencedState, LogIndex, NodeEpoch, PartitionId, PartitionState, limits,
+    BrokerId, FencedState, Gather as _, LogIndex, NodeEpoch, PartitionId, PartitionState, limits,
 };
 
 use super::placement::complete;
@@ -67,7 +67,7 @@ pub(super) fn register(
         leaving: false,
     });
     state.set_levels(id, levels);
-    let lossy: BTreeSet<PartitionId> = lossy.into_iter().collect();
+    let lossy: BTreeSet<PartitionId> = lossy.into_iter().gather();
     remove_from_isrs(state, index, id, |partition| {
         all_lost || lossy.contains(partition)
     });

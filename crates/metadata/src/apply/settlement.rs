@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{LogIndex, TopicId};
+use rivven_core_types::{Gather as _, LogIndex, TopicId};
 
 use super::topics;
 use crate::command::TopicChange;
@@ -30,7 +30,7 @@ pub(super) fn after_raise(state: &mut ClusterState, index: LogIndex, from: Metad
 
 /// Applies [`crate::LevelCommand::SettleConfigs`]. Idempotent.
 pub(super) fn apply(state: &mut ClusterState, index: LogIndex, settlement: Settlement) {
-    let inheriting: BTreeMap<_, _> = settlement.inheriting.into_iter().collect();
+    let inheriting: BTreeMap<_, _> = settlement.inheriting.into_iter().gather();
     let ids: Vec<TopicId> = state.unsettled_topics().copied().collect();
     for id in ids {
         let inheriting = inheriting.get(&id).copied().unwrap_or_default();

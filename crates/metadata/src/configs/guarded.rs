@@ -2,6 +2,7 @@
 //! accepted but not stored. A cluster default that takes the place of that override can lose
 //! records.
 
+use rivven_core_types::Gather as _;
 use serde::{Deserialize, Serialize};
 
 use super::{Configs, TopicConfig};
@@ -116,6 +117,6 @@ impl Guarded {
         };
         let open = Self::ALL.into_iter().filter(|key| is_open(*key));
         open.filter_map(|key| Some((key.name().to_owned(), value(key)?)))
-            .collect()
+            .gather()
     }
 }

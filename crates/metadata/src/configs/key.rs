@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rivven_core_types::Gather as _;
+
 use super::ConfigResource;
 use super::keys::{BROKER, CLUSTER, GROUP, TOPIC};
 use crate::levels::MetadataLevel;
@@ -209,7 +211,7 @@ impl ConfigKey {
 
     pub(super) fn subtract(&self, name: &str, list: &str, less: &str) -> Result<String, String> {
         self.check_list(name)?;
-        let less: BTreeSet<&str> = items(less).collect();
+        let less: BTreeSet<&str> = items(less).gather();
         let rest = items(list).filter(|item| !less.contains(item));
         self.parse(name, &distinct(rest))
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{MonoTime, PartitionId, UnixMillis};
+use rivven_core_types::{Gather as _, MonoTime, PartitionId, UnixMillis};
 
 use super::view::View;
 use crate::notice::Notice;
@@ -67,7 +67,7 @@ pub(super) fn commits(
     renews: bool,
     notices: &mut Vec<Notice>,
 ) -> Vec<Group> {
-    let local: BTreeMap<&str, &Group> = local.iter().map(|g| (g.name.as_str(), g)).collect();
+    let local: BTreeMap<&str, &Group> = local.iter().map(|g| (g.name.as_str(), g)).gather();
     let mut commits = Vec::new();
     for mut group in wanted {
         if let Some(here) = local.get(group.name.as_str()) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::PartitionId;
+use rivven_core_types::{Gather as _, PartitionId};
 
 use super::config::LinkConfig;
 use super::{offsets, rules, topics};
@@ -47,7 +47,7 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
     );
     notices.extend(unreadable(ports, &catalog.topics).await);
 
-    let ids: BTreeSet<_> = catalog.topics.iter().map(|topic| topic.id).collect();
+    let ids: BTreeSet<_> = catalog.topics.iter().map(|topic| topic.id).gather();
     let mut groups = source
         .groups()
         .await

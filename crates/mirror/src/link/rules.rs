@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rivven_core_types::{Arrange as _, Gather as _};
+
 use crate::notice::Notice;
 use crate::ports::values::{Rule, RuleKind};
 
@@ -26,7 +28,7 @@ pub(super) fn plan(source: Vec<Rule>, local: Vec<Rule>, notices: &mut Vec<Notice
         rules
             .into_iter()
             .map(|rule| ((rule.kind, rule.key.clone()), rule))
-            .collect()
+            .gather()
     };
     let (mut local, mut changes) = (by_key(local), Vec::new());
     for (key, rule) in by_key(source) {
@@ -44,6 +46,6 @@ pub(super) fn plan(source: Vec<Rule>, local: Vec<Rule>, notices: &mut Vec<Notice
     }
     let obsolete = local.into_values().filter(|rule| rule.is_mirrored);
     changes.extend(obsolete.map(Change::Remove));
-    changes.sort_by_key(Change::may_grant_access);
+    changes.arrange_by_key(Change::may_grant_access);
     changes
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rivven_core_types::Gather as _;
+
 use crate::notice::Notice;
 use crate::ports::MirrorError;
 use crate::ports::sink::Mirrors;
@@ -34,13 +36,13 @@ pub(super) fn plan(
     check_config: impl Fn(&str, &str) -> Result<(), MirrorError>,
     notices: &mut Vec<Notice>,
 ) -> Plan {
-    let ids: BTreeSet<_> = source.iter().map(|topic| topic.id).collect();
+    let ids: BTreeSet<_> = source.iter().map(|topic| topic.id).gather();
     for gone in mirrors.topics.iter().filter(|t| !ids.contains(&t.id)) {
         notices.push(Notice::TopicGone {
             topic: gone.name.clone(),
         });
     }
-    let by_name: BTreeMap<_, _> = mirrors.topics.iter().map(|t| (&t.name, t)).collect();
+    let by_name: BTreeMap<_, _> = mirrors.topics.iter().map(|t| (&t.name, t)).gather();
     let mut plan = Plan::default();
     for mut topic in source {
         let mirror = by_name.get(&topic.name).copied();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rivven_core_types::{PartitionId, TopicId, TopicName};
+use rivven_core_types::{Arrange as _, Gather as _, PartitionId, TopicId, TopicName};
 
 use crate::notice::Notice;
 use crate::partition::checkpoint::{Checkpoint, Halt};
@@ -18,7 +18,7 @@ pub(super) struct View {
 
 impl View {
     pub(super) fn new(topics: &[Topic], partitions: Answers<Standing>) -> Self {
-        let names = topics.iter().map(|t| (t.id, t.name.clone())).collect();
+        let names = topics.iter().map(|t| (t.id, t.name.clone())).gather();
         Self { names, partitions }
     }
 
@@ -68,7 +68,7 @@ impl View {
             }
             !group.offsets.is_empty() || !group.subscribed.is_empty()
         });
-        groups.sort_by(|a, b| a.name.cmp(&b.name));
+        groups.arrange_by(|a, b| a.name.cmp(&b.name));
     }
 
     /// The partitions of a reversed link whose stray records are to be set aside.

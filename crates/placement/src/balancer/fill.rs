@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{BrokerId, MoveReason};
+use rivven_core_types::{Arrange as _, BrokerId, Gather as _, MoveReason};
 
 use super::model::{Freedom, Load, Model, traffic_of};
 use super::timers::Timers;
@@ -53,7 +53,7 @@ pub(super) fn plan(
         .update(now, short.map(|node| id_of(model, node)));
 
     let mut due = Vec::new();
-    let takers: BTreeSet<usize> = model.takers().collect();
+    let takers: BTreeSet<usize> = model.takers().gather();
     for node in takers {
         let id = id_of(model, node);
         let timer = if filling.contains(&id) {
@@ -74,7 +74,7 @@ pub(super) fn plan(
     let partitions = &model.cluster.partitions;
     for load in &mut model.nodes {
         load.held
-            .sort_by_key(|partition| partitions[*partition].bytes);
+            .arrange_by_key(|partition| partitions[*partition].bytes);
     }
     for node in due {
         take_bytes(model, node, totals);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, MoveReason};
+use rivven_core_types::{Arrange as _, BrokerId, MoveReason};
 
 use super::Condition;
 use super::model::{Freedom, Model, RELIEF_POINTS};
@@ -53,7 +53,7 @@ fn relieve(model: &mut Model<'_>, node: usize, mut excess: u64) {
     let mut candidates: Vec<usize> = (model.nodes[node].held.iter().copied())
         .filter(may_move)
         .collect();
-    candidates.sort_by_key(|partition| Reverse(model.bytes_of(*partition)));
+    candidates.arrange_by_key(|partition| Reverse(model.bytes_of(*partition)));
     let known = model.proposal.obstacles.clone();
     // The largest that the excess covers comes first. If there is none, the smallest ends it.
     while excess > 0 && !candidates.is_empty() {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, MoveReason, RackId};
+use rivven_core_types::{Arrange as _, BrokerId, MoveReason, RackId};
 
 use super::model::{Freedom, HARD_LIMIT_PERCENT, Model};
 use super::timers::Timers;
@@ -104,7 +104,7 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &mut BTr
             && known.bytes.is_some()
             && !known.in_sync.is_empty()
     });
-    lost.sort_by_key(|(partition, _)| {
+    lost.arrange_by_key(|(partition, _)| {
         let known = &partitions[*partition];
         (known.in_sync.len(), Reverse(known.bytes))
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, MoveReason, PartitionId};
+use rivven_core_types::{BrokerId, Gather as _, MoveReason, PartitionId};
 
 use super::model::Model;
 use super::{Condition, Obstacle};
@@ -19,7 +19,7 @@ impl Since {
     /// Keeps the timers of `nodes`, and starts the missing ones.
     pub(super) fn update(&mut self, now: Duration, nodes: impl Iterator<Item = BrokerId>) {
         let timer = |node| (node, self.0.get(&node).copied().unwrap_or(now));
-        self.0 = nodes.map(timer).collect();
+        self.0 = nodes.map(timer).gather();
     }
 
     /// The rest of `delay`, or `None` if the condition does not hold.

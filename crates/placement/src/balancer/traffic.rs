@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use rivven_core_types::{BrokerId, MoveReason};
+use rivven_core_types::{Arrange as _, BrokerId, MoveReason};
 
 use super::Obstacle;
 use super::fill::is_short_without;
@@ -29,7 +29,7 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &BTreeSe
         |model: &Model<'_>, node: usize| model.nodes[node].traffic > hot_above(model, node);
     let mut hot: Vec<usize> = model.takers().filter(|node| is_hot(model, *node)).collect();
     (timers.hot).update(model.now, hot.iter().map(|node| model.nodes[*node].node.id));
-    hot.sort_by_key(|node| Reverse(model.weighted(*node, model.nodes[*node].traffic)));
+    hot.arrange_by_key(|node| Reverse(model.weighted(*node, model.nodes[*node].traffic)));
     for node in hot {
         let id = model.nodes[node].node.id;
         if !timers
@@ -43,7 +43,7 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &BTreeSe
         let mut led: Vec<usize> = held
             .filter(|partition| model.replicas[*partition][0] == node)
             .collect();
-        led.sort_by_key(|partition| Reverse(traffic_of(&partitions[*partition])));
+        led.arrange_by_key(|partition| Reverse(traffic_of(&partitions[*partition])));
         let before = model.proposal.leaders.len();
         shed(model, node, &led, total, move_leader);
         if model.proposal.leaders.len() > before {

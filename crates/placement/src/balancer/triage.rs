@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{Ailment, BrokerId};
+use rivven_core_types::{Ailment, BrokerId, Gather as _};
 
 use super::Settings;
 
@@ -91,7 +91,7 @@ impl Triage {
         Self(
             slow.into_iter()
                 .map(|(id, ailment)| (id, patient(ailment)))
-                .collect(),
+                .gather(),
         )
     }
 
@@ -102,13 +102,13 @@ impl Triage {
         vitals: &[Vitals],
         settings: &Settings,
     ) -> BTreeMap<BrokerId, Ailment> {
-        let members: BTreeSet<BrokerId> = vitals.iter().map(|node| node.id).collect();
+        let members: BTreeSet<BrokerId> = vitals.iter().map(|node| node.id).gather();
         self.0.retain(|id, _| members.contains(id));
         for node in vitals {
             self.0.entry(node.id).or_default().observe(now, node);
         }
         let up: Vec<&Vitals> = vitals.iter().filter(|node| node.is_up).collect();
-        let known: BTreeSet<BrokerId> = self.slow().map(|(id, _)| id).collect();
+        let known: BTreeSet<BrokerId> = self.slow().map(|(id, _)| id).gather();
         let suspects = symptoms(&up, &known, settings, 1);
         // A slow node must get well below the limits, so that it does not hover around them.
         let lingering = match known.is_empty() {
@@ -130,7 +130,7 @@ impl Triage {
                 slow += 1;
             }
         }
-        self.slow().collect()
+        self.slow().gather()
     }
 
     fn slow(&self) -> impl Iterator<Item = (BrokerId, Ailment)> {
@@ -244,7 +244,7 @@ fn bad_links(
     known: &BTreeSet<BrokerId>,
     limit: Limit,
 ) -> BTreeMap<BrokerId, Ailment> {
-    let is_up: BTreeSet<BrokerId> = up.iter().map(|node| node.id).collect();
+    let is_up: BTreeSet<BrokerId> = up.iter().map(|node| node.id).gather();
     let mut links: BTreeMap<[BrokerId; 2], Duration> = BTreeMap::new();
     for node in up {
         for (peer, time) in node

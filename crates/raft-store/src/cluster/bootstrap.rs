@@ -22,8 +22,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, ClusterId, Lane, NodeName, PeerIdentity, PeerRpc as _, RaftGroupId, RaftNodeId,
-    RpcError, RpcKind, RpcRequest, RpcResponse,
+    Address, ClusterId, Gather as _, Lane, NodeName, PeerIdentity, PeerRpc as _, RaftGroupId,
+    RaftNodeId, RpcError, RpcKind, RpcRequest, RpcResponse,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -94,7 +94,7 @@ fn roster(client: &RaftClient) -> Roster {
     let listed = client.handle.context().config.initial_members.iter();
     let mut roster: Roster = listed
         .map(|member| (member.name.clone(), Some(member.address.clone())))
-        .collect();
+        .gather();
     roster.entry(client.name.clone()).or_default();
     roster
 }
@@ -159,7 +159,7 @@ pub(crate) async fn call<T: DeserializeOwned>(
 pub(super) fn invitation(client: &RaftClient) -> Option<Request> {
     let voters = client.handle.status().voters.into_iter();
     let voters = voters.map(|voter| (voter.name, Some(voter.address)));
-    let (cluster, voters) = (client.link.cluster()?, voters.collect());
+    let (cluster, voters) = (client.link.cluster()?, voters.gather());
     Some(Request::Invite { cluster, voters })
 }
 

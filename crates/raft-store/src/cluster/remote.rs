@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use rivven_core_types::{
-    Address, ClusterId, Endpoint, Incarnation, NodeName, OsEntropy, ProposeError, Proposed,
-    RaftGroupId, RpcError,
+    Address, ClusterId, Endpoint, Gather as _, Incarnation, NodeName, OsEntropy, ProposeError,
+    Proposed, RaftGroupId, RpcError,
 };
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,7 @@ pub(super) fn location(client: &RaftClient) -> Location {
         cluster: client.link.cluster(),
         leads: client.handle.is_followed(lease),
         committed: status.committed.map_or(0, |index| index.get()),
-        voters: (status.voters.into_iter().map(|v| (v.name, v.address))).collect(),
+        voters: (status.voters.into_iter().map(|v| (v.name, v.address))).gather(),
     }
 }
 

@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, EntryPayload, Precondition, RaftMetrics, ServerState};
-use rivven_core_types::{Address, LogIndex, RaftNodeId};
+use rivven_core_types::{Address, Gather as _, LogIndex, RaftNodeId};
 
 use super::RaftHandle;
 use crate::consensus::instance::Instance;
@@ -53,7 +53,7 @@ impl RaftMembership {
 
     /// The ids of the voters.
     pub fn voter_ids(&self) -> BTreeSet<RaftNodeId> {
-        self.voters.iter().map(|voter| voter.raft_id).collect()
+        self.voters.iter().map(|voter| voter.raft_id).gather()
     }
 }
 
@@ -78,7 +78,7 @@ impl RaftHandle {
         let membership = metrics.membership_config.membership();
         let configs = membership.get_joint_config();
         let newest = configs.last().cloned().unwrap_or_default();
-        let all: BTreeSet<u64> = configs.iter().flatten().copied().collect();
+        let all: BTreeSet<u64> = configs.iter().flatten().copied().gather();
         let id = |id: &u64| RaftNodeId::new(*id);
         let own = metrics.id;
         let committed = metrics.committed_membership_config.log_id();
@@ -93,7 +93,7 @@ impl RaftHandle {
             matched: matched
                 .filter(|(member, _)| **member != own)
                 .filter_map(|(member, at)| Some((id(member), LogIndex::new(at.as_ref()?.index))))
-                .collect(),
+                .gather(),
             silent_for: heartbeats
                 .filter(|(member, _)| **member != own)
                 .filter_map(|(member, at)| {
@@ -103,7 +103,7 @@ impl RaftHandle {
                         .last_promise(*member, metrics.current_term);
                     Some((id(member), now - at.map(|at| *at).max(rested)?))
                 })
-                .collect(),
+                .gather(),
             committed: metrics.membership_config.log_id() == committed,
         })
     }
@@ -252,7 +252,7 @@ impl RaftHandle {
         if voters.is_empty() {
             return Err(refused("a group needs at least one voter"));
         }
-        let ids = voters.iter().map(|id| id.get()).collect();
+        let ids = voters.iter().map(|id| id.get()).gather();
         self.change(Change::Voters(ids), deadline).await
     }
 
@@ -388,7 +388,7 @@ async fn change_voters(
     let mut last_membership_log_id = *observed.log_id();
     for sets in joint.into_iter().chain([vec![goal]]) {
         let nodes = observed.nodes().map(|(id, node)| (*id, node.clone()));
-        let next = Membership::new(sets, nodes.collect::<BTreeMap<_, _>>()).map_err(refused)?;
+        let next = Membership::new(sets, nodes.gather::<BTreeMap<_, _>>()).map_err(refused)?;
         let unchanged = [Precondition::LastMembershipLogId {
             last_membership_log_id,
         }];

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use openraft::EntryPayload;
-use rivven_core_types::{RaftGroupId, Term, Vfs};
+use rivven_core_types::{Gather as _, RaftGroupId, Term, Vfs};
 
 use super::{LogPosition, NOT_A_MEMBER, StoreReport, inspect_required_files};
 use crate::error::RaftStoreError;
@@ -111,8 +111,8 @@ fn force(
         let (name, address) = (voter.name.clone(), voter.address.clone());
         (voter.raft_id.get(), PeerNode { name, address })
     };
-    let nodes: BTreeMap<u64, PeerNode> = voters.iter().map(node).collect();
-    let ids: BTreeSet<u64> = nodes.keys().copied().collect();
+    let nodes: BTreeMap<u64, PeerNode> = voters.iter().map(node).gather();
+    let ids: BTreeSet<u64> = nodes.keys().copied().gather();
     let membership = Membership::new(vec![ids], nodes).or_else(|e| refused(e.to_string()))?;
 
     let db = Db::open(vfs, &database_path(data_dir, report.group), report.group)?;

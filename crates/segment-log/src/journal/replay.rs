@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rivven_core_types::{
-    JournalError, LogError, Offset, OpenMode, PartitionId, SectorJournal, Vfs, VfsFile,
+    Gather as _, JournalError, LogError, Offset, OpenMode, PartitionId, SectorJournal, Vfs, VfsFile,
 };
 
 use super::entries::{Piece, Pieces, apply_frame};
@@ -97,7 +97,7 @@ fn replay(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(SectorJournal, usize)>, L
 /// Returns the logs that the next start will replay journal entries into.
 pub(crate) fn incomplete(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<PartitionId>, LogError> {
     let found = read(vfs, dir, OpenMode::Read)?;
-    Ok(found.map_or_else(BTreeSet::new, |found| found.pieces.into_keys().collect()))
+    Ok(found.map_or_else(BTreeSet::new, |found| found.pieces.into_keys().gather()))
 }
 
 /// An opened journal and the entries that still have to be replayed.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use rivven_core_types::{LogError, Offset, PartitionId, Vfs};
+use rivven_core_types::{Gather as _, LogError, Offset, PartitionId, Vfs};
 
 use super::files::{self, Position, SLOT_BYTES, Stored};
 use crate::disk::frame::{self, FRAME_BYTES, Fields, FileKind};
@@ -60,7 +60,7 @@ pub(super) fn load(
     // The last entry of a partition wins.
     all.sort_unstable();
     let logs = all.into_iter().map(|(id, at)| (id, Position::at(at)));
-    let logs = logs.collect();
+    let logs = logs.gather();
     Ok(Some(Stored { stamp, logs }))
 }
 

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rivven_core_types::{LeaderEpoch, Offset, OpenMode, PartitionId, Vfs, VfsFile};
+use rivven_core_types::{Gather as _, LeaderEpoch, Offset, OpenMode, PartitionId, Vfs, VfsFile};
 
 use crate::disk::frame::{self, FRAME_BYTES, Fields, FileKind};
 
@@ -58,7 +58,7 @@ pub(super) fn load(vfs: &dyn Vfs, dir: &Path) -> io::Result<Option<Stored>> {
     let bytes = read_slots(vfs, &dir.with_file_name(POSITIONS))?;
     Ok(bytes.map(|bytes| Stored {
         stamp: decode_stamp(&bytes).unwrap_or(0),
-        logs: bytes.chunks(SLOT_BYTES).filter_map(decode).collect(),
+        logs: bytes.chunks(SLOT_BYTES).filter_map(decode).gather(),
     }))
 }
 

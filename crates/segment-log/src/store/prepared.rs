@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, MutexGuard};
 
-use rivven_core_types::{Durability, LogError, NewLog, Offset, PartitionId, Unpoisoned};
+use rivven_core_types::{
+    Durability, Gather as _, LogError, NewLog, Offset, PartitionId, Unpoisoned,
+};
 
 use super::SegmentLogStore;
 use crate::disk::errors::is_shortage;
@@ -52,7 +54,7 @@ impl SegmentLogStore {
                 && !self.0.removals.is_delayed(log.partition)
                 && matches!(self.is_stored(log.partition), Ok(false))
         };
-        let logs: BTreeMap<_, _> = logs.iter().filter(is_new).map(initial_state).collect();
+        let logs: BTreeMap<_, _> = logs.iter().filter(is_new).map(initial_state).gather();
         // List each group just before it is created. After a crash, a listed log without a
         // directory counts as lost.
         for some in Vec::from_iter(logs).chunks(MAX_TOGETHER) {

@@ -2,6 +2,7 @@
 
 use axum::extract::{FromRef, State};
 use axum::http::Uri;
+use rivven_core_types::Arrange as _;
 use rivven_core_types::text::quoted;
 use rivven_health::Monitor;
 use rivven_health::model::{
@@ -129,7 +130,7 @@ pub(super) async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Re
     let snapshot = monitor.current().await;
     render(move || {
         let mut rows: Vec<_> = snapshot.transactions().iter().collect();
-        rows.sort_by_cached_key(|row| natural(&row.name()));
+        rows.arrange_by_key(|row| natural(&row.name()));
         json(&selection.page(|| rows.iter().copied().cloned()))
     })
     .await
@@ -137,7 +138,7 @@ pub(super) async fn transactions(State(monitor): State<Monitor>, uri: Uri) -> Re
 
 fn in_natural_order<T>(rows: &[T], name: fn(&T) -> &String) -> Vec<&T> {
     let mut rows: Vec<_> = rows.iter().collect();
-    rows.sort_by_cached_key(|row| natural(name(row)));
+    rows.arrange_by_key(|row| natural(name(row)));
     rows
 }
 

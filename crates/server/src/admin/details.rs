@@ -7,6 +7,7 @@ use axum::http::{StatusCode, Uri};
 use rivven_cluster::coordinator::MemberDescription;
 use rivven_cluster::metadata::{ClusterState, ConfigKey, ConfigResource};
 use rivven_cluster::types::TopicName;
+use rivven_core_types::Arrange as _;
 use rivven_core_types::text::quoted;
 use serde::Serialize;
 
@@ -71,7 +72,7 @@ pub(super) async fn configs(State(admin): State<Admin>, uri: Uri) -> Reply {
         })
     };
     let mut configs: Vec<_> = ConfigKey::TOPIC.iter().filter_map(config).collect();
-    configs.sort_by_key(|config| config.name);
+    configs.arrange_by_key(|config| config.name);
     json(&selection.page(|| configs.iter().cloned()))
 }
 
@@ -86,7 +87,7 @@ pub(super) async fn members(State(admin): State<Admin>, uri: Uri) -> Reply {
     let state = admin.coordinator.cluster_state();
     render(move || {
         let mut members: Vec<_> = members.into_iter().map(|m| member(m, &state)).collect();
-        members.sort_by_cached_key(|member| natural(&member.name()));
+        members.arrange_by_key(|member| natural(&member.name()));
         json(&selection.page(|| members.iter().cloned()))
     })
     .await
@@ -102,7 +103,7 @@ fn member(member: MemberDescription, state: &ClusterState) -> Member {
                 Some(Assigned { topic, partitions })
             });
         let mut named: Vec<_> = named.collect();
-        named.sort_by_cached_key(|assigned| natural(&assigned.topic));
+        named.arrange_by_key(|assigned| natural(&assigned.topic));
         named
     });
     Member {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use rivven_cluster::coordinator::{ClusterCoordinator, CoordinatorError};
 use rivven_cluster::metadata::Rejection;
-use rivven_cluster::types::{BrokerId, NodeName, PartitionId, TopicId, TopicName};
+use rivven_cluster::types::{BrokerId, Gather as _, NodeName, PartitionId, TopicId, TopicName};
 
 use super::reply::Refusal;
 
@@ -20,8 +20,8 @@ impl Names {
         let state = coordinator.cluster_state();
         let brokers = state.brokers().map(|b| (b.id, b.info.name.clone()));
         Self {
-            brokers: brokers.collect(),
-            topics: state.topics().map(|t| (t.id, t.name.clone())).collect(),
+            brokers: brokers.gather(),
+            topics: state.topics().map(|t| (t.id, t.name.clone())).gather(),
         }
     }
 

@@ -13,7 +13,9 @@ use axum::http::{StatusCode, Uri};
 use rivven_cluster::coordinator::ReassignTo;
 use rivven_cluster::metadata::{ClusterState, TopicRecord};
 use rivven_cluster::placement::PlacementConfig;
-use rivven_cluster::types::{BrokerId, FencedState, PartitionState, TopicName, limits};
+use rivven_cluster::types::{
+    BrokerId, FencedState, Gather as _, PartitionState, TopicName, limits,
+};
 use serde::Serialize;
 
 use self::choice::{Broker, Chooser};
@@ -149,7 +151,7 @@ fn plan(admin: &Admin, parameters: &Parameters) -> Result<(Plan, Vec<ReassignTo>
         topic_id,
         replicas: count,
         changes,
-        nodes: (state.brokers().map(|b| (b.id.get(), names.broker(b.id)))).collect(),
+        nodes: (state.brokers().map(|b| (b.id.get(), names.broker(b.id)))).gather(),
         warnings,
     };
     Ok((plan, reassignments))
@@ -182,7 +184,7 @@ fn placement_warnings(
     changes: &[Change],
 ) -> Vec<String> {
     let targets = changes.iter().flat_map(|change| &change.to).copied();
-    let absent: BTreeSet<BrokerId> = targets.filter(|id| !state.is_active(*id)).collect();
+    let absent: BTreeSet<BrokerId> = targets.filter(|id| !state.is_active(*id)).gather();
     let waits = |id| format!("{} is down, and its partitions wait for it", names.node(id));
     let mut warnings: Vec<String> = absent.into_iter().map(waits).collect();
     if let crowded @ 1.. = changes.iter().filter(|c| chooser.is_crowded(&c.to)).count() {

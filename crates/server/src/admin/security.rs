@@ -3,6 +3,7 @@
 use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
+use rivven_core_types::Arrange as _;
 use rivven_kafka::security::{Acl, Operation, Permission, User};
 use serde::Serialize;
 
@@ -49,7 +50,7 @@ pub(super) async fn users(
     };
     render(move || {
         let mut users: Vec<_> = state.users().collect();
-        users.sort_by_cached_key(|user| natural(user.name()));
+        users.arrange_by_key(|user| natural(user.name()));
         json(&selection.page(|| users.iter().map(row)))
     })
     .await
@@ -73,7 +74,7 @@ pub(super) async fn acls(
     };
     render(move || {
         let mut acls: Vec<_> = state.acls().iter().collect();
-        acls.sort_by_cached_key(|acl| natural(&acl.principal().to_string()));
+        acls.arrange_by_key(|acl| natural(&acl.principal().to_string()));
         json(&selection.page(|| acls.iter().map(row)))
     })
     .await

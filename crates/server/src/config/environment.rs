@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
+use rivven_core_types::Gather as _;
+
 use super::host;
 use super::keys::{self, Key, SECRETS, VARIABLE_PREFIX};
 
@@ -32,7 +34,7 @@ impl<K: Into<String>, V: Into<OsString>> FromIterator<(K, V)> for Environment {
             variables
                 .into_iter()
                 .map(|(k, v)| (k.into(), v.into()))
-                .collect(),
+                .gather(),
         )
     }
 }
@@ -139,7 +141,7 @@ impl Environment {
             .iter()
             .map(|key| (key.name, Key::variable(key)))
             .chain(secrets)
-            .collect();
+            .gather();
         let warning = |(name, value): (&String, &OsString)| {
             let upper = name.to_ascii_uppercase();
             let rest = upper.strip_prefix(VARIABLE_PREFIX)?;

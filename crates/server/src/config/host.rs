@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs as _};
 use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
+use rivven_core_types::Arrange as _;
+
 /// How long the lookup of the host's name may take.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -86,7 +88,7 @@ fn interfaces() -> Vec<IpAddr> {
         fields.next().filter(|_| fields.next() == Some("00000000"))
     });
     let mut all = if_addrs::get_if_addrs().unwrap_or_default();
-    all.sort_by_key(|i| {
+    all.arrange_by_key(|i| {
         (
             Some(i.name.as_str()) != default,
             !i.is_oper_up(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use rivven_cluster::types::Address;
+use rivven_cluster::types::{Address, Gather as _};
 use rivven_coordinator::settings::{self, ClusterConfig, LogFormatKind, Resolved};
 
 use super::host::{self, Host};
@@ -49,7 +49,7 @@ pub(super) fn resolve(mut layers: Layers<'_>, memory: Option<u64>) -> Result<Loa
     warn(&mut layers, &resolved);
     let settings = layers.settings.iter().filter(|(_, s)| !s.value.is_null());
     let sources = settings.map(|(name, setting)| (*name, layers.describe(&setting.source)));
-    let sources: BTreeMap<_, _> = sources.collect();
+    let sources: BTreeMap<_, _> = sources.gather();
     let series = config.metrics.max_labelled_series;
     Ok(Loaded {
         kafka: limits::kafka(&config.clients, resolved.memory_bytes),

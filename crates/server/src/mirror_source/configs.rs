@@ -8,7 +8,7 @@ use kafka_protocol::messages::describe_configs_response::DescribeConfigsResource
 use rivven_cluster::coordinator::mirroring::Origin;
 use rivven_cluster::metadata::{ConfigKey, Configs, MirrorState};
 use rivven_cluster::mirror::{Catalog, LinkConfig, MirrorError, Topic};
-use rivven_cluster::types::TopicId;
+use rivven_cluster::types::{Gather as _, TopicId};
 use rivven_kafka_client::requests::text;
 
 use super::connections::{Result, check};
@@ -66,7 +66,7 @@ async fn describe(
             let entries = result.configs.into_iter().filter(keeps);
             let configs = entries
                 .filter_map(|entry| Some((entry.name.to_string(), entry.value?.to_string())));
-            all.insert(result.resource_name.to_string(), configs.collect());
+            all.insert(result.resource_name.to_string(), configs.gather());
         }
     }
     Ok(all)
@@ -151,5 +151,5 @@ pub(super) async fn origins(
             Origin::parse(configs.get(topic.name.as_str())?.get(key)?)?,
         ))
     };
-    Ok(topics.iter().filter_map(origin).collect())
+    Ok(topics.iter().filter_map(origin).gather())
 }

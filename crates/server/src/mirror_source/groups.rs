@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Request as _, StrBytes};
 use rivven_cluster::mirror::{Group, GroupKind, LinkConfig, MirrorError, Offsets};
-use rivven_cluster::types::{Address, Offset};
+use rivven_cluster::types::{Address, Gather as _, Offset};
 
 use super::connections::{Result, check};
 use super::routes::{Cluster, Routes};
@@ -50,7 +50,7 @@ pub(super) async fn list(cluster: &Cluster, config: LinkConfig) -> Result<Vec<Gr
         .read(&config)
     };
     let lists = try_join_all(routes.brokers.values().map(of_broker)).await?;
-    let by_name: BTreeMap<_, _> = lists.into_iter().flatten().collect();
+    let by_name: BTreeMap<_, _> = lists.into_iter().flatten().gather();
     Ok(by_name.into_values().collect())
 }
 

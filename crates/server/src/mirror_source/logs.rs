@@ -16,7 +16,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request as _;
 use rivven_cluster::mirror::{Answers, Bounds, EpochQuery, Fetch, Fetched, MirrorError};
-use rivven_cluster::types::{Address, EpochEnd, LeaderEpoch, Offset, PartitionId, TopicId};
+use rivven_cluster::types::{
+    Address, EpochEnd, Gather as _, LeaderEpoch, Offset, PartitionId, TopicId,
+};
 use rivven_kafka_client::requests::{self, EARLIEST, LATEST};
 use tokio::time::Instant;
 
@@ -78,7 +80,7 @@ fn divide<'a, T, A>(
 }
 
 fn all_failed<A>(ids: impl IntoIterator<Item = PartitionId>, error: &MirrorError) -> Answers<A> {
-    ids.into_iter().map(|id| (id, Err(error.clone()))).collect()
+    ids.into_iter().map(|id| (id, Err(error.clone()))).gather()
 }
 
 fn merge<T, A>(
@@ -177,7 +179,7 @@ async fn bounds_at(
     Ok(found
         .into_iter()
         .map(|(id, offsets)| (id, bounds(id, offsets)))
-        .collect())
+        .gather())
 }
 
 pub(super) async fn epoch_ends(
@@ -395,10 +397,10 @@ async fn current_ids(cluster: &Cluster, part: &Part<'_, Fetch>) -> Result<BTreeS
         .topics
         .iter()
         .filter_map(|(topic, _)| Some(topic.name.as_ref()?.as_str()))
-        .collect();
+        .gather();
     let response = cluster
         .connections
         .call(part.to, METADATA_VERSIONS, requests::metadata(names))
         .await?;
-    Ok(response.topics.iter().map(id_of).collect())
+    Ok(response.topics.iter().map(id_of).gather())
 }

@@ -14,7 +14,7 @@ use kafka_protocol::messages::read_share_group_state_response::PartitionResult;
 use kafka_protocol::messages::{FindCoordinatorRequest, ReadShareGroupStateRequest};
 use kafka_protocol::protocol::StrBytes;
 use rivven_cluster::mirror::{Group, MirrorError};
-use rivven_cluster::types::{Address, Offset, PartitionId, TopicId};
+use rivven_cluster::types::{Address, Arrange as _, Gather as _, Offset, PartitionId, TopicId};
 use rivven_kafka_client::is_denial;
 
 use super::connections::{Result, check};
@@ -50,7 +50,7 @@ pub(super) async fn skip_finished(
         .offsets
         .keys()
         .map(|id| (key(id).into(), *id))
-        .collect();
+        .gather();
     let lookup = FindCoordinatorRequest::default()
         .with_key_type(SHARE_COORDINATOR)
         .with_coordinator_keys(ids.keys().cloned().collect());
@@ -108,7 +108,9 @@ pub(super) async fn skip_finished(
 }
 
 fn first_unfinished(mut state: PartitionResult) -> Option<Offset> {
-    state.state_batches.sort_by_key(|batch| batch.first_offset);
+    state
+        .state_batches
+        .arrange_by_key(|batch| batch.first_offset);
     let mut start = state.start_offset;
     for batch in state.state_batches {
         if (batch.first_offset..=batch.last_offset).contains(&start)

@@ -11,7 +11,9 @@ use futures_util::stream::FuturesUnordered;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use rivven_cluster::coordinator::mirroring::{MirrorError, SourceLocation};
-use rivven_cluster::types::{Address, BoxFuture, BrokerId, PartitionId, TopicId, Unpoisoned};
+use rivven_cluster::types::{
+    Address, Arrange as _, BoxFuture, BrokerId, Gather as _, PartitionId, TopicId, Unpoisoned,
+};
 
 use super::connections::{Connections, Result};
 
@@ -73,7 +75,7 @@ impl Routes {
             }
             topic
                 .partitions
-                .sort_by_key(|partition| partition.partition_index);
+                .arrange_by_key(|partition| partition.partition_index);
             routes.ids.insert(name, id_of(&topic));
             routes.topics.insert(id_of(&topic), topic);
         }
@@ -161,7 +163,7 @@ impl Cluster {
     ) -> BTreeMap<PartitionId, BrokerId> {
         let routes = self.latest();
         let leader = |id| Some((id, BrokerId::new(routes.as_ref()?.of(id).ok()?.broker)));
-        partitions.into_iter().filter_map(leader).collect()
+        partitions.into_iter().filter_map(leader).gather()
     }
 
     /// The brokers take turns, because one that is cut off from its controller answers with old routes.

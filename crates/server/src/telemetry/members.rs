@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::metadata::ClusterState;
-use rivven_cluster::types::{Address, BrokerId, FencedState, NodeName};
+use rivven_cluster::types::{Address, BrokerId, FencedState, Gather as _, NodeName};
 use rivven_kafka::audit::TARGET;
 
 /// A node that comes back after its removal has a new id.
@@ -29,7 +29,7 @@ fn members(state: &ClusterState) -> Members {
     let brokers = state.brokers().filter(|b| b.state != FencedState::Removed);
     brokers
         .map(|b| (b.id, (b.info.name.clone(), b.info.cluster_addr.clone())))
-        .collect()
+        .gather()
 }
 
 /// Emits `operation` for each of `members` that `others` lacks.

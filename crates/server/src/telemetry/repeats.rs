@@ -9,7 +9,7 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use rivven_cluster::types::Unpoisoned;
+use rivven_cluster::types::{Arrange as _, Unpoisoned};
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -105,7 +105,7 @@ impl Window {
 
     fn end(self) -> Option<Suppressed> {
         let mut subjects: Vec<_> = self.subjects.into_iter().collect();
-        subjects.sort_by_key(|(_, lines)| std::cmp::Reverse(*lines));
+        subjects.arrange_by_key(|(_, lines)| std::cmp::Reverse(*lines));
         let named = subjects.iter().take(REPORTED_SUBJECTS);
         let named: Vec<_> = named.map(|(s, n)| format!("{s} ({n} lines)")).collect();
         (self.suppressed.count > 0).then(|| Suppressed {

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use rivven_cluster::types::TopicId;
+use rivven_core_types::Arrange as _;
 use rivven_core_types::metrics::Metric;
 use rivven_health::model::{BucketStatus, Finding, Group, LinkStatus, SubjectKind, Topic};
 
@@ -143,7 +144,7 @@ pub(super) fn mirrors(text: &mut String, links: &[LinkStatus]) {
 pub(super) fn queues(text: &mut String, groups: &[Group], max: usize) -> usize {
     let queues = groups.iter().filter_map(|g| Some((&*g.name, g.queue?)));
     let mut queues: Vec<_> = queues.collect();
-    queues.sort_by_key(|(_, counts)| Reverse((counts.exhausted, counts.rejected)));
+    queues.arrange_by_key(|(_, counts)| Reverse((counts.exhausted, counts.rejected)));
     let series = queues.iter().take(max).flat_map(|(group, counts)| {
         let outcomes = [
             ("redelivered", counts.redelivered),

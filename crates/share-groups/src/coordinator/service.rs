@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::coordination::{Coordinator, Event};
-use rivven_core_types::{Clock, LogIndex, MonoTime, ProposeError, UnixMillis};
+use rivven_core_types::{Clock, Gather as _, LogIndex, MonoTime, ProposeError, UnixMillis};
 use tokio::sync::oneshot;
 
 use super::turns::Turns;
@@ -114,7 +114,7 @@ impl Service {
                     members.entry(member.id.clone()).or_insert(until);
                 }
             }
-            let mut deleted: BTreeSet<_> = group.partitions.keys().map(|p| p.topic).collect();
+            let mut deleted: BTreeSet<_> = group.partitions.keys().map(|p| p.topic).gather();
             deleted.extend(group.topics.keys());
             deleted.retain(|topic| !self.catalog.has_topic(*topic));
             for topic in deleted {

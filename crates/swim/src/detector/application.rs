@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_core_types::{MonoTime, NodeName};
+use rivven_core_types::{Gather as _, MonoTime, NodeName};
 
 use super::Detector;
 use crate::error::SwimError;
@@ -119,9 +119,7 @@ impl Detector {
         let changes = changes.into_iter().map(|(key, value)| (key.into(), value));
         let (protocol, mut cx) = self.split(now, out);
         let expires_at = ttl.map(|ttl| cx.now + ttl.into());
-        protocol
-            .states
-            .write(&mut cx, changes.collect(), expires_at)
+        protocol.states.write(&mut cx, changes.gather(), expires_at)
     }
 
     /// Returns the key-value state of this node or of a live member, or `None` if this node has none

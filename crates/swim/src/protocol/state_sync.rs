@@ -15,6 +15,7 @@ mod uploads;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rivven_core_types::Gather as _;
 
 use self::downloads::Downloads;
 use self::expiries::Expiries;
@@ -123,7 +124,7 @@ impl StateSync {
     pub(crate) fn step(&mut self, cx: &mut Context<'_>) {
         if self.expiries.next_due() <= cx.now {
             let deletions = self.expiries.due(cx.now).map(|key| (key.to_owned(), None));
-            let deleted = self.write(cx, deletions.collect(), None);
+            let deleted = self.write(cx, deletions.gather(), None);
             debug_assert!(deleted.is_ok(), "deleting keys exceeds no limit");
         }
         if !self.downloads.is_empty() {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rivven_core_types::UnixMillis;
 use rivven_core_types::text::name_pattern;
 use rivven_core_types::transaction::TransactionalId;
+use rivven_core_types::{Arrange as _, UnixMillis};
 
 use super::{Core, MAX_QUEUED_OPS, RETRY_PAUSE, View};
 use crate::command::Op;
@@ -71,7 +71,7 @@ impl<T> Core<T> {
         let (recent, in_use) = (before(MIN_IDLE), before(self.config.max_timeout));
         let mut idle: Vec<_> = view.state.records().collect();
         idle.retain(|record| is_idle_since(record, recent));
-        idle.sort_by_key(|record| record.updated_at);
+        idle.arrange_by_key(|record| record.updated_at);
         let target = self.config.max_state_bytes / 8 * EIGHTHS.1;
         let (mut size, mut commonest) = (view.state.size_bytes(), None);
         for record in idle {

@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Address, ClusterId, Incarnation, NodeName, OsEntropy, PeerIdentity};
+use rivven_core_types::{
+    Address, Arrange as _, ClusterId, Incarnation, NodeName, OsEntropy, PeerIdentity,
+};
 use tokio::time::timeout;
 
 use super::link::resolve::resolve;
@@ -280,7 +282,7 @@ async fn listen_addresses(
     let address = parse_address(LISTEN, listen)?;
     let reason = match timeout(limit, resolve(&address)).await {
         Ok(Ok(mut found)) => {
-            found.sort_by_key(SocketAddr::is_ipv6);
+            found.arrange_by_key(SocketAddr::is_ipv6);
             return Ok(found);
         }
         Ok(Err(error)) => format!("cannot resolve the host name: {error}"),

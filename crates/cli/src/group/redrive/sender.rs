@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rivven_cluster::types::text::quoted;
-use rivven_cluster::types::{Compression, TopicId};
+use rivven_cluster::types::{Arrange as _, Compression, TopicId};
 use rivven_kafka_client::{Consumer, Position, Producer, Record, Route, Sink};
 
 use super::letter::Letter;
@@ -154,7 +154,7 @@ impl Sink for Sender<'_> {
 
     fn flush(&mut self) -> Result<()> {
         let (mut taken, to) = (std::mem::take(&mut self.taken), self.args.to.as_ref());
-        taken.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+        taken.arrange_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         for letters in taken.chunk_by(|a, b| (&a.topic, a.partition) == (&b.topic, b.partition)) {
             let records = self.records(letters)?;
             let (count, first) = (records.len(), &letters[0]);

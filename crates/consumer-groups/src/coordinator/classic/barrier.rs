@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::MonoTime;
+use rivven_core_types::{Gather as _, MonoTime};
 
 use crate::command::ClassicMember;
 use crate::coordinator::budget::Reservation;
@@ -56,7 +56,7 @@ impl Share {
     fn of(member: &ClassicMember) -> Self {
         let names = member.protocols.iter().map(|(name, _)| name.clone());
         Self {
-            assignors: names.collect(),
+            assignors: names.gather(),
             bytes: member.bytes_in_a_round(),
         }
     }
@@ -256,7 +256,7 @@ impl Barrier {
         let common = |name: &str| all.iter().all(|m| knows(m, name));
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         let names = self.totals.known.keys().map(String::as_str);
-        let candidates: BTreeSet<&str> = names.filter(|n| common(n)).collect();
+        let candidates: BTreeSet<&str> = names.filter(|n| common(n)).gather();
         for member in all {
             let mut known = member.protocols.iter().map(|(name, _)| name.as_str());
             if let Some(first) = known.find(|name| candidates.contains(name)) {

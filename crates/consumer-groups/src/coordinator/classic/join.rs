@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rivven_core_types::Gather as _;
+
 use super::barrier::Barrier;
 use super::embedded::{consumer_topics, has_to_revoke};
 use crate::command::{ClassicMember, ClassicRound, Op, OpResult};
@@ -433,7 +435,7 @@ fn assignment_still_valid(
     }
     let topics = |metadata: &bytes::Bytes| {
         let topics = is_consumer.then(|| consumer_topics(metadata.clone()))??;
-        Some(topics.into_iter().collect::<BTreeSet<_>>())
+        Some(topics.into_iter().gather::<BTreeSet<_>>())
     };
     before == now || topics(&before).is_some_and(|before| Some(before) == topics(&now))
 }

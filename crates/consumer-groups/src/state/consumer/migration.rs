@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rivven_core_types::PartitionId;
+use rivven_core_types::{Gather as _, PartitionId};
 
 use super::operations::fresh_member;
 use super::{ConsumerGroup, ConsumerMember, MemberState, in_range};
@@ -114,7 +114,7 @@ impl Group {
         let Some(classic) = self.classic().filter(|c| c.member_count() > 0).cloned() else {
             return self.join(&upgrade.join).map(drop);
         };
-        let ids: BTreeSet<&MemberId> = upgrade.members.iter().map(|m| &m.id).collect();
+        let ids: BTreeSet<&MemberId> = upgrade.members.iter().map(|m| &m.id).gather();
         if (self.epoch, classic.settled) != (upgrade.generation, upgrade.settled)
             || upgrade.members.len() != classic.member_count()
             || !classic.members().map(|m| &m.id).eq(ids)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rivven_consumer_groups::GroupsState;
-use rivven_core_types::{BoxFuture, BrokerId, LeaderEpoch, PartitionId, Term};
+use rivven_core_types::{BoxFuture, BrokerId, Gather as _, LeaderEpoch, PartitionId, Term};
 use rivven_isr::{ExportRequest, ReplicationError};
 use rivven_metadata::ClusterState;
 use rivven_share_groups::ShareState;
@@ -80,7 +80,7 @@ async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {
             asked.push(async move { errands::send(bucket.node, leader, request, deadline).await? });
         }
     }
-    Ok(try_join_all(asked).await?.into_iter().flatten().collect())
+    Ok(try_join_all(asked).await?.into_iter().flatten().gather())
 }
 
 pub(in crate::bucket) async fn of_leader(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rivven_core_types::{Bytes, PartitionId, ProducerId, TopicId, wire};
+use rivven_core_types::{Bytes, Gather as _, PartitionId, ProducerId, TopicId, wire};
 use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
 use rivven_metadata::{ClusterState, ConfigResource, Configs};
 use rivven_share_groups::Progress;
@@ -86,10 +86,10 @@ impl SavedState {
         });
         Ok(Self {
             next_producer_id: state.next_producer_id(),
-            topics: topics.collect(),
+            topics: topics.gather(),
             defaults: state.configs().get(&ConfigResource::Cluster).clone(),
-            groups: groups.collect(),
-            queues: queues.collect(),
+            groups: groups.gather(),
+            queues: queues.gather(),
             rules,
         })
     }
@@ -116,7 +116,7 @@ impl Rules {
                         user.credentials().cloned().collect(),
                     )
                 })
-                .collect();
+                .gather();
             let plain = wire::encode(VERSION, &users, MAX_BYTES)?.into();
             let sealed = blocking::run(&bucket.node.ports().io, "rivven-backup", move || {
                 key.seal(plain)

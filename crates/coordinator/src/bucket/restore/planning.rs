@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{LeaderEpoch, TopicId};
+use rivven_core_types::{Gather as _, LeaderEpoch, TopicId};
 use rivven_metadata::{
     BucketPartition, ClusterState, ConfigChange, ConfigKey, ConfigResource, Configs, Download,
     TieringMode,
@@ -97,7 +97,7 @@ pub(super) fn select(
                 .into_iter()
                 .chain(overrides)
                 .chain(options.configs.clone())
-                .collect(),
+                .gather(),
         );
         let configs =
             state
@@ -151,7 +151,7 @@ fn differing_defaults(state: &ClusterState, saved: &Configs, options: &RestoreOp
             .filter(|_| will_differ)?;
         Some((key.name().to_owned(), value.to_owned()))
     };
-    ConfigKey::TOPIC.iter().filter_map(differing).collect()
+    ConfigKey::TOPIC.iter().filter_map(differing).gather()
 }
 
 async fn choose(bucket: Attached<'_>, options: &RestoreOptions) -> Result<Backup> {

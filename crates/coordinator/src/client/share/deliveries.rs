@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use rivven_core_types::{BoxFuture, NodeName, PartitionId};
+use rivven_core_types::{BoxFuture, Gather as _, NodeName, PartitionId};
 use rivven_share_groups::{Assignment, ShareError};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep_until};
@@ -178,7 +178,7 @@ impl Deliveries {
     fn start_fetches(&mut self, records: u32, assignment: Assignment) {
         let assigned = assignment.into_iter();
         let assigned = assigned.flat_map(|(t, all)| all.map(move |i| PartitionId::new(t, i)));
-        let assigned: BTreeSet<_> = assigned.collect();
+        let assigned: BTreeSet<_> = assigned.gather();
         self.failing_since.retain(|p, _| assigned.contains(p));
         let state = self.member.client.node.cluster_state();
         let (mut led, leaderless) = leaders::by_leader(&state, assigned);

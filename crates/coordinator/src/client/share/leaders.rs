@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rivven_core_types::{NodeName, Offset, PartitionId, RpcError};
+use rivven_core_types::{Gather as _, NodeName, Offset, PartitionId, RpcError};
 use rivven_metadata::ClusterState;
 use rivven_share_groups::ShareError;
 use tokio::time::timeout_at;
@@ -166,7 +166,7 @@ pub(super) struct Catch {
 
 pub(super) async fn fetch(member: &Member, leader: &NodeName, fetch: Fetch) -> Catch {
     let (partitions, number) = (fetch.partitions.clone(), fetch.number);
-    let all = |cause: String| partitions.iter().map(|p| (*p, cause.clone())).collect();
+    let all = |cause: String| partitions.iter().map(|p| (*p, cause.clone())).gather();
     let mut catch = Catch::default();
     let answer = call(member, (leader, &partitions), Call::Fetch(fetch), MAX_WAIT).await;
     let fetched = match answer {

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{BrokerId, FencedState, MonoTime, PartitionId, PartitionState};
+use rivven_core_types::{
+    BrokerId, FencedState, Gather as _, MonoTime, PartitionId, PartitionState,
+};
 use rivven_metadata::{BrokerRecord, ClusterState, MetadataLevel};
 use rivven_placement::balancer::{Cluster, Condition, Disk, Node, Partition, Transfer};
 
@@ -69,7 +71,7 @@ pub(super) fn cluster(
         .filter_map(|broker| loads.of_node(now, broker));
     cluster.is_upgrading = reports
         .map(|report| &report.version)
-        .collect::<BTreeSet<_>>()
+        .gather::<BTreeSet<_>>()
         .len()
         > 1;
     cluster.is_operator_at_work = state.is_rebalancing() || !still_draining(state).is_empty();

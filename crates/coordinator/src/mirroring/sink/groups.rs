@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt as _, stream};
 use rivven_consumer_groups::OffsetToCommit;
-use rivven_core_types::Offset;
+use rivven_core_types::{Gather as _, Offset};
 use rivven_metadata::{ConfigChange, ConfigResource};
 use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
@@ -61,7 +61,7 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
         group.offsets = local
             .partitions()
             .filter_map(|(id, progress)| located(id, progress.start()))
-            .collect();
+            .gather();
         groups.push(group);
     }
     Ok(groups)

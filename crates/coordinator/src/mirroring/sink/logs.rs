@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{BrokerId, Bytes, LeaderEpoch, Offset, PartitionId};
+use rivven_core_types::{BrokerId, Bytes, Gather as _, LeaderEpoch, Offset, PartitionId};
 use rivven_isr::{FetchPartition, ReadRequest, ReplicationManager};
 use rivven_metadata::{ClusterState, LinkAction};
 use rivven_mirror::{Answers, Append, Fetched, LocalLog, MirrorError};
@@ -86,7 +86,7 @@ pub(in crate::mirroring) async fn of_cluster(
         let answers = ask_each(node, Request::Logs, by_leader.clone(), ASK_DEADLINE).await;
         for (ids, answer) in by_leader.into_values().zip(answers.into_values()) {
             logs.extend(answer.unwrap_or_else(|error| {
-                ids.iter().map(|id| (*id, Err(error.to_string()))).collect()
+                ids.iter().map(|id| (*id, Err(error.to_string()))).gather()
             }));
         }
     }
@@ -117,7 +117,7 @@ pub(super) async fn describe(sink: &NodeSink, partitions: Vec<PartitionId>) -> A
             log.checkpoint,
         ))
     };
-    partitions.into_iter().map(|id| (id, answer(id))).collect()
+    partitions.into_iter().map(|id| (id, answer(id))).gather()
 }
 
 /// The local id of a log, and the leader epoch in which it was described.

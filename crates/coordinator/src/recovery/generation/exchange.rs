@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Address, Incarnation, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError, RpcRequest,
-    SharedIoExecutor,
+    Address, Gather as _, Incarnation, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError,
+    RpcRequest, SharedIoExecutor,
 };
 
 use super::gate::{Access, SharedGate};
@@ -282,7 +282,7 @@ impl Generations {
     async fn compare_with_all(&self, peers: &BTreeSet<NodeName>) -> BTreeMap<NodeName, Report> {
         let compare = async |peer: NodeName| Some((peer.clone(), self.compare_with(&peer).await?));
         let reports = join_all(peers.iter().cloned().map(compare)).await;
-        reports.into_iter().flatten().collect()
+        reports.into_iter().flatten().gather()
     }
 
     /// Compares generations with every voter as soon as it can be reached.
@@ -400,7 +400,7 @@ impl Generations {
         let earlier = reports.iter();
         let mut earlier: BTreeMap<_, _> = earlier
             .map(|(peer, r)| (peer.clone(), of_original(r)))
-            .collect();
+            .gather();
         earlier.entry(witness.clone()).or_insert(Some(seen.current));
         let mut peers = self.witnesses();
         peers.insert(witness.clone());
@@ -460,13 +460,13 @@ impl Generations {
     fn learn_leaders(&self, reports: &BTreeMap<NodeName, Report>) -> BTreeSet<NodeName> {
         let groups = reports.values().flat_map(|report| &report.groups);
         let leaders = groups.filter_map(|group| group.leader.clone());
-        let leaders: BTreeMap<_, _> = leaders.filter(|(name, _)| *name != self.name).collect();
+        let leaders: BTreeMap<_, _> = leaders.filter(|(name, _)| *name != self.name).gather();
         for (name, address) in &leaders {
             if !reports.contains_key(name) {
                 self.network.add_peer(name.clone(), address.clone());
             }
         }
-        leaders.into_keys().collect()
+        leaders.into_keys().gather()
     }
 
     /// Drops the generations of former members.

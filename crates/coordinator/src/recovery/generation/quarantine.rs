@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{LogIndex, NodeName, RaftNodeId, Term};
+use rivven_core_types::{Gather as _, LogIndex, NodeName, RaftNodeId, Term};
 use rivven_raft_store::RaftHandle;
 
 use super::gate::{Access, SharedGate};
@@ -103,7 +103,7 @@ impl Quarantines {
             };
             let of_group = reports.iter();
             let of_group = of_group.filter_map(|(name, r)| Some((name, r.groups.get(index)?)));
-            let decided = quarantine.decide(&local, &of_group.collect());
+            let decided = quarantine.decide(&local, &of_group.gather());
             let access = &mut gate.lock().access[index];
             if *access != Access::Open {
                 *access = decided;

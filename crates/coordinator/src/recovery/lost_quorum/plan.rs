@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rivven_core_types::{
-    BrokerId, Durability, FencedState, NodeName, PartitionId, PartitionState, RaftGroupId,
-    RaftNodeId, TopicName, UnixMillis, Vfs,
+    BrokerId, Durability, FencedState, Gather as _, NodeName, PartitionId, PartitionState,
+    RaftGroupId, RaftNodeId, TopicName, UnixMillis, Vfs,
 };
 use rivven_metadata::ClusterState;
 use rivven_raft_store::Member;
@@ -91,10 +91,10 @@ impl RecoveryPlan {
         let metadata = &reports[index_of(RaftGroupId::METADATA)];
         let state = read_metadata(vfs, data_dir)?;
         let earlier = Record::load(&**vfs, data_dir)?;
-        let names: BTreeSet<&NodeName> = survivors.iter().chain([&metadata.node]).collect();
+        let names: BTreeSet<&NodeName> = survivors.iter().chain([&metadata.node]).gather();
         let resolve = |name| find_survivor(name, metadata, &state, &earlier);
         let survivors: Vec<Member> = names.into_iter().map(resolve).collect::<Result<_, _>>()?;
-        let ids: BTreeSet<RaftNodeId> = survivors.iter().map(|s| s.raft_id).collect();
+        let ids: BTreeSet<RaftNodeId> = survivors.iter().map(|s| s.raft_id).gather();
         let lost = state
             .brokers()
             .filter(|b| b.state != FencedState::Removed && !ids.contains(&b.raft_id));
@@ -214,7 +214,7 @@ fn next_record(
     let known = known.chain(earlier.lost).chain(earlier.cohort.survivors);
     Record {
         stage: Stage::Forcing,
-        lost: known.filter(|id| !survivors.contains(id)).collect(),
+        lost: known.filter(|id| !survivors.contains(id)).gather(),
         cohort: Cohort {
             times_forced: 0,
             survivors,
@@ -294,7 +294,7 @@ fn classify_all(
     let dir = dir.map_err(CoordinatorError::DataDir)?;
     let logs = rivven_segment_log::inspect(&**vfs, &dir, false)?;
     let incomplete = logs.iter().filter(|log| is_incomplete(log));
-    let incomplete: BTreeSet<PartitionId> = incomplete.map(|log| log.partition).collect();
+    let incomplete: BTreeSet<PartitionId> = incomplete.map(|log| log.partition).gather();
     let broker = |id| state.broker_by_raft_id(id).map(|broker| broker.id);
     let own = broker(own);
     let survivors: Vec<BrokerId> = survivors.iter().filter_map(|s| broker(s.raft_id)).collect();

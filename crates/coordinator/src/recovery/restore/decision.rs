@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{Address, LogIndex, NodeName, RaftNodeId, Term};
+use rivven_core_types::{Address, Arrange as _, Gather as _, LogIndex, NodeName, RaftNodeId, Term};
 use rivven_raft_store::Member;
 use serde::{Deserialize, Serialize};
 
@@ -129,9 +129,9 @@ pub(super) fn decide(own: &Standing, responses: &Responses) -> Decision {
     let mut plan = Plan {
         number: survivors().map(|s| s.recoveries).max().unwrap_or(0) + 1,
         survivors: survivors().map(|standing| standing.node.clone()).collect(),
-        lost: lost.iter().map(|member| member.raft_id).collect(),
+        lost: lost.iter().map(|member| member.raft_id).gather(),
     };
-    plan.survivors.sort_by_key(|survivor| survivor.raft_id);
+    plan.survivors.arrange_by_key(|survivor| survivor.raft_id);
     // A node that is not a survivor waits, and learns from the others that it was removed or
     // excluded.
     match own.is_due_for(&plan) {

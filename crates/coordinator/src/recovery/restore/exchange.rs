@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest, SharedIoExecutor, Vfs,
-    limits,
+    Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
+    SharedIoExecutor, Vfs, limits,
 };
 use rivven_raft_store::Member;
 use rivven_raft_store::offline::times_forced;
@@ -305,7 +305,7 @@ impl Restore {
         tracing::info!(nodes = ?names, missing = plan.lost.len(), "restoring the cluster from the newest data of these nodes");
         let cohort = Cohort {
             times_forced: plan.number,
-            survivors: survivors.iter().map(|s| s.raft_id).collect(),
+            survivors: survivors.iter().map(|s| s.raft_id).gather(),
         };
         // The operator has given up the missing nodes, and the records that only they had.
         let accept_loss = self.is_restored() && !plan.lost.is_empty();

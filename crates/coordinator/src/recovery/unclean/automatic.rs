@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream;
-use rivven_core_types::{BrokerId, LeaderEpoch, PartitionId, PartitionState, limits};
+use rivven_core_types::{BrokerId, Gather as _, LeaderEpoch, PartitionId, PartitionState, limits};
 use rivven_metadata::{ClusterState, Command};
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ impl UncleanRecovery {
             .collect();
         let (now, key) = (Instant::now(), |p: &PartitionState| (p.id, p.leader_epoch));
         let since = |p| (key(p), due_since.get(&key(p)).copied().unwrap_or(now));
-        *due_since = due.iter().map(since).collect();
+        *due_since = due.iter().map(since).gather();
         let running = self.running_but_inactive(&due, &state).await;
         due.retain(|p| {
             let is_overdue = |since: &Instant| now - *since >= RECOVERY_DEADLINE;
@@ -57,7 +57,7 @@ impl UncleanRecovery {
             .await
             .into_iter()
             .flat_map(|a| a.claims)
-            .collect();
+            .gather();
         let commands: Vec<Command> = due
             .iter()
             .filter_map(|p| election(p, &claims, &state))
@@ -77,14 +77,14 @@ impl UncleanRecovery {
             .iter()
             .flat_map(holders)
             .filter(|b| !state.is_active(*b));
-        let inactive: BTreeSet<BrokerId> = inactive.collect();
+        let inactive: BTreeSet<BrokerId> = inactive.gather();
         let request = &ClaimsRequest {
             partitions: Vec::new(),
         };
         let asked = inactive.into_iter().map(|broker| async move {
             self.ask(broker, request, state).await.ok().map(|_| broker)
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(asked).await.into_iter().flatten().gather()
     }
 
     /// The new leader logs and counts the election.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{BrokerId, PartitionId};
+use rivven_core_types::{BrokerId, Gather as _, PartitionId};
 use rivven_metadata::{ClusterState, CommandResult};
 
 use super::Claims;
@@ -42,7 +42,7 @@ pub(super) fn report_offline_logs(
         partition.is_some_and(|p| p.last_known_isr.contains(broker))
     };
     let offline = offline.map(|(replica, _)| *replica).filter(is_awaited);
-    let offline: BTreeSet<_> = offline.collect();
+    let offline: BTreeSet<_> = offline.gather();
     for (partition, broker) in offline.difference(reported) {
         tracing::error!(
             topic = %Topic(state, partition), %partition, %broker,

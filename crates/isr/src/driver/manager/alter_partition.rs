@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{AlterPartitionProposal, PartitionId};
+use rivven_core_types::{AlterPartitionProposal, Gather as _, PartitionId};
 use tokio::sync::mpsc;
 
 use crate::driver::api::PartitionController;
@@ -25,7 +25,7 @@ pub(super) async fn run(
     while queue.recv_many(&mut group, MAX_GROUP).await > 0 {
         // A proposal supersedes an older one of the same partition.
         let proposals: BTreeMap<PartitionId, AlterPartitionProposal> =
-            group.drain(..).map(|p| (p.partition, p)).collect();
+            group.drain(..).map(|p| (p.partition, p)).gather();
         let call = controller.alter_partitions(proposals.values().cloned().collect());
         let outcomes = match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(Ok(outcomes)) => outcomes,
@@ -38,7 +38,7 @@ pub(super) async fn run(
         let mut results: BTreeMap<_, _> = outcomes
             .into_iter()
             .map(|outcome| (outcome.partition, outcome.result))
-            .collect();
+            .gather();
         let mut by_shard: Vec<Vec<_>> = shards.iter().map(|_| Vec::new()).collect();
         for (partition, proposal) in proposals {
             let response = results.remove(&partition);

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use rivven_core_types::{CleaningProgress, PartitionId};
+use rivven_core_types::{Arrange as _, CleaningProgress, PartitionId};
 use tokio::sync::oneshot;
 
 use self::backlog::Backlog;
@@ -107,7 +107,7 @@ impl Cleaner {
                 }
             }
         }
-        due.sort_by(|a, b| a.0.total_cmp(&b.0));
+        due.arrange_by(|a, b| a.0.total_cmp(&b.0));
         self.backlog
             .found(due.iter().map(|(_, partition)| *partition));
         let mut has_more = false;

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use rivven_core_types::limits::MAX_BROKERS;
 use rivven_core_types::{
-    BrokerId, Entropy, LeaderEpoch, NodeEpoch, NodeName, Offset, OsEntropy, PartitionId,
-    PartitionState, PeerIdentity, Reply, RpcError, RpcRequest,
+    BrokerId, Entropy, Gather as _, LeaderEpoch, NodeEpoch, NodeName, Offset, OsEntropy,
+    PartitionId, PartitionState, PeerIdentity, Reply, RpcError, RpcRequest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -112,7 +112,7 @@ impl Peers {
                 id: manager.node_id(),
                 node_epoch: self.node_epoch,
             },
-            brokers: self.peers.iter().map(entry).collect(),
+            brokers: self.peers.iter().map(entry).gather(),
             ineligible: BTreeSet::new(),
             changed: record.into_iter().map(Arc::new).collect(),
             log_configs: BTreeMap::new(),

@@ -8,7 +8,7 @@ use kafka_protocol::messages::create_topics_response::{
 use rivven_auth::Operation::{Create, DescribeConfigs};
 use rivven_coordinator::metadata::{ConfigChange, ConfigResource, Configs, Rejection, TopicLayout};
 use rivven_coordinator::reports::Blame;
-use rivven_core_types::{BrokerId, InvalidId, TopicId, TopicName};
+use rivven_core_types::{Arrange as _, BrokerId, Gather as _, InvalidId, TopicId, TopicName};
 use uuid::Uuid;
 
 use super::describe_configs::RESOURCE_BYTES;
@@ -247,7 +247,7 @@ fn with_configs(
     let given = request.configs.iter();
     let given =
         given.filter_map(|(key, value)| Some((key.to_string(), value.as_ref()?.to_string())));
-    let (change, store) = (ConfigChange::setting(given.collect()), cluster.configs());
+    let (change, store) = (ConfigChange::setting(given.gather()), cluster.configs());
     let resource = ConfigResource::Topic(TopicId::from_bytes([0; 16]));
     let overrides = store
         .changed(&resource, Configs::new(), &change)
@@ -336,7 +336,7 @@ fn count<T: TryFrom<i32>>(
 /// Returns the replicas of each partition in index order. Each index from 0 must appear once.
 fn assignments(topic: &TopicRequest) -> Result<Vec<Vec<BrokerId>>, TopicFailure> {
     let mut sorted: Vec<_> = topic.assignments.iter().collect();
-    sorted.sort_by_key(|(index, _)| *index);
+    sorted.arrange_by_key(|(index, _)| *index);
     if (0i32..)
         .zip(&sorted)
         .any(|(expected, (index, _))| *index != expected)

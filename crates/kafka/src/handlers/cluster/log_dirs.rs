@@ -9,7 +9,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
 use rivven_coordinator::replication::{PartitionStatus, ReplicaRole, ReplicationManager};
-use rivven_core_types::PartitionId;
+use rivven_core_types::{Gather as _, PartitionId};
 
 use super::{node, reply, require, signed};
 use crate::broker::error::BrokerError;
@@ -96,7 +96,7 @@ fn by_topic<'a>(
                 let id = |index: &i32| partition_id(cluster, name, *index);
                 indexes.iter().filter_map(id)
             });
-            let ids: BTreeSet<PartitionId> = ids.collect();
+            let ids: BTreeSet<PartitionId> = ids.gather();
             let ids = ids.into_iter();
             ids.filter_map(|id| replication.status(id)).collect()
         }

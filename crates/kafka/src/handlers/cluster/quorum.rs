@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rivven_auth::DEFAULT_LISTENER;
 use rivven_coordinator::metadata::BrokerRecord;
 use rivven_coordinator::{CoordinatorError, QuorumMember, QuorumStatus};
-use rivven_core_types::{LogIndex, RpcError};
+use rivven_core_types::{Arrange as _, LogIndex, RpcError};
 
 use super::{NO_BROKER, node, reply, require, signed};
 use crate::broker::TopicFailure;
@@ -139,7 +139,7 @@ async fn quorum(
     let state = node.cluster_state();
     let registered = |m: &QuorumMember| Some((*m, state.broker_by_raft_id(m.raft_id)?.clone()));
     let mut members: Vec<_> = status.members.iter().filter_map(registered).collect();
-    members.sort_by_key(|(_, broker)| broker.id);
+    members.arrange_by_key(|(_, broker)| broker.id);
     Ok((status, members))
 }
 

@@ -8,7 +8,7 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
 use rivven_coordinator::metadata::ClusterState;
 use rivven_coordinator::offsets_topic;
-use rivven_core_types::{BrokerId, PartitionId, PartitionState, TopicName};
+use rivven_core_types::{BrokerId, Gather as _, PartitionId, PartitionState, TopicName};
 
 use super::{NO_BROKER, reply};
 use crate::access::{Resource, Rights};
@@ -71,7 +71,7 @@ fn page<'a>(
     rights: &Rights,
     request: &'a Request,
 ) -> (Vec<Entry<'a>>, Option<(&'a str, usize)>) {
-    let named: BTreeSet<&str> = request.topics.iter().map(StrBytes::as_str).collect();
+    let named: BTreeSet<&str> = request.topics.iter().map(StrBytes::as_str).gather();
     let cursor = request.cursor.as_ref();
     let (first, index) = cursor.map_or(("", 0), |(name, index)| (name.as_str(), *index));
     let is_named = cursor.is_none() || named.is_empty() || named.contains(first);

@@ -16,6 +16,7 @@ use rivven_coordinator::consumer_groups::{
     ClassicMember, ConsumerMember, Group, GroupError, GroupsState, MemberState, Op, Partitions,
     Request, chosen_assignor,
 };
+use rivven_core_types::Gather as _;
 use uuid::Uuid;
 
 use super::{done, group_id, size_of_groups, text};
@@ -275,7 +276,7 @@ fn require_assigned(
             .chain(m.revoking.iter())
             .chain(m.target.iter())
     });
-    let ids: BTreeSet<_> = partitions.map(|partition| partition.topic).collect();
+    let ids: BTreeSet<_> = partitions.map(|partition| partition.topic).gather();
     let mut topics = ids.iter().filter_map(|id| cluster.topic_by_id(id));
     topics.try_for_each(|t| rights.require(Operation::Describe, Resource::Topic(t.name.as_str())))
 }

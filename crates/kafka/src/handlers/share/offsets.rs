@@ -9,7 +9,7 @@ use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
 use rivven_coordinator::PartitionOffsets;
 use rivven_coordinator::share_groups::{Progress, ShareError, ShareGroup};
-use rivven_core_types::{BoxFuture, PartitionId, TopicId};
+use rivven_core_types::{BoxFuture, Gather as _, PartitionId, TopicId};
 
 use super::{refused, service, write_error};
 use crate::access::{Resource, Rights};
@@ -92,7 +92,7 @@ async fn log_bounds(
         .await
         .into_iter()
         .flatten()
-        .collect()
+        .gather()
 }
 
 /// The offsets in the log that are neither acknowledged nor archived (KIP-1226).
@@ -242,7 +242,7 @@ pub(in crate::handlers) async fn delete(
                 .group(&group)
                 .cloned()
                 .unwrap_or_default();
-            let stored: BTreeSet<TopicId> = stored.partitions().map(|(id, _)| id.topic).collect();
+            let stored: BTreeSet<TopicId> = stored.partitions().map(|(id, _)| id.topic).gather();
             let mut ids = Vec::new();
             for topic in all.iter_mut().flatten() {
                 topic.take_if(|topic| !stored.contains(&topic.id));

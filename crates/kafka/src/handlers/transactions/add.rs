@@ -6,8 +6,8 @@ use kafka_protocol::ResponseError as Kafka;
 use rivven_auth::Operation;
 use rivven_coordinator::offsets_topic;
 use rivven_coordinator::transactions::TransactionsState;
-use rivven_core_types::PartitionId;
 use rivven_core_types::transaction::TransactionError;
+use rivven_core_types::{Gather as _, PartitionId};
 use tokio::time::Instant;
 
 use super::{ask, code_of, outcome, require_write, write_codes};
@@ -138,7 +138,7 @@ fn verify(
     if record.producer != request.producer {
         return Err(TransactionError::Fenced);
     }
-    let added: BTreeSet<_> = record.open.iter().flat_map(|o| o.partitions()).collect();
+    let added: BTreeSet<_> = record.open.iter().flat_map(|o| o.partitions()).gather();
     let code = |partition| match added.contains(partition) {
         true => 0,
         false => Kafka::TransactionAbortable.code(),

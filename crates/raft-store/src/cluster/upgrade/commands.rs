@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rivven_core_types::{ProposeError, RaftNodeId};
+use rivven_core_types::{Arrange as _, ProposeError, RaftNodeId};
 
 use super::{Upgrade, peers};
 use crate::cluster::client::{Outcomes, RaftClient};
@@ -87,7 +87,7 @@ fn older(client: &RaftClient, needed: u32) -> Result<Vec<(Member, Build)>, Propo
     let behind = known.iter().filter(|(_, build)| build.version < needed);
     let member = |(id, build): (&RaftNodeId, &Build)| Some((client.handle.member(*id)?, *build));
     let mut older: Vec<_> = behind.filter_map(member).collect();
-    older.sort_by_key(|(_, build)| build.version);
+    older.arrange_by_key(|(_, build)| build.version);
     Ok(older)
 }
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_cluster::types::{BrokerId, RackId};
+use rivven_cluster::types::{BrokerId, Gather as _, RackId};
 
 /// What the choice knows about a broker.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub(super) struct Chooser {
 impl Chooser {
     pub(super) fn new(brokers: BTreeMap<BrokerId, Broker>, cap: Option<usize>) -> Self {
         let usable = brokers.values().filter(|broker| broker.takes_replicas());
-        let racks = usable.map(|b| &b.rack).collect::<BTreeSet<_>>().len();
+        let racks = usable.map(|b| &b.rack).gather::<BTreeSet<_>>().len();
         Self {
             brokers,
             cap,
@@ -79,7 +79,7 @@ impl Chooser {
 
     /// Whether `replicas` could use more racks.
     pub(super) fn is_crowded(&self, replicas: &[BrokerId]) -> bool {
-        let racks: BTreeSet<_> = self.racks_of(replicas).collect();
+        let racks: BTreeSet<_> = self.racks_of(replicas).gather();
         racks.len() < replicas.len().min(self.racks)
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{NodeName, PeerIdentity, Reply, RpcError, RpcRequest};
+use rivven_core_types::{Gather as _, NodeName, PeerIdentity, Reply, RpcError, RpcRequest};
 
 use super::super::gate::Access;
 use super::super::messages::Report;
@@ -30,7 +30,7 @@ impl Generations {
         let mut members = self.restore.survivors();
         members.extend(status.voters.into_iter().chain(status.learners));
         members.retain(|m| m.name != self.name && self.recovery.is_survivor(m.raft_id));
-        members.into_iter().map(|member| member.name).collect()
+        members.into_iter().map(|member| member.name).gather()
     }
 
     /// Keeps the node out of Raft, and takes its restore one step further.
@@ -44,7 +44,7 @@ impl Generations {
                 self.save().await?;
                 lock(&self.progress).has_saved_staleness = true;
             }
-            let compared = reports.keys().cloned().collect();
+            let compared = reports.keys().cloned().gather();
             self.restore.step(&compared, has_leader).await
         };
         if let Err(error) = step.await {

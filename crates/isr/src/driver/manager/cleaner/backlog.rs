@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{CleaningProgress, PartitionId};
+use rivven_core_types::{CleaningProgress, Gather as _, PartitionId};
 use tokio::time::Instant;
 
 use crate::driver::api::cleaner::CleanerFault;
@@ -26,8 +26,8 @@ impl Backlog {
     pub(super) fn found(&mut self, due: impl Iterator<Item = PartitionId>) {
         let now = Instant::now();
         let since = |partition| (partition, self.due.get(&partition).copied().unwrap_or(now));
-        self.due = due.map(since).collect();
-        self.by_time = self.due.iter().map(|(id, since)| (*since, *id)).collect();
+        self.due = due.map(since).gather();
+        self.by_time = self.due.iter().map(|(id, since)| (*since, *id)).gather();
         self.failing
             .retain(|partition, _| self.due.contains_key(partition));
     }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rivven_core_types::{
-    LogError, NodeEpoch, Offset, PartitionId, PartitionMap, ProducerId, Shortage, Unpoisoned,
+    Gather as _, LogError, NodeEpoch, Offset, PartitionId, PartitionMap, ProducerId, Shortage,
+    Unpoisoned,
 };
 
 use super::replica::Replica;
@@ -167,7 +168,7 @@ impl Logs {
             loaded
                 .into_iter()
                 .filter(|(p, _)| context.owns(*p))
-                .collect()
+                .gather()
         });
         let hint = checkpoint.remove(&partition).unwrap_or(Offset::ZERO);
         let opened = context.logs.open(partition)?;

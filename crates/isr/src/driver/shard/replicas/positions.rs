@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rivven_core_types::{
-    BrokerId, Durability, MonoTime, Offset, PartitionId, PartitionMap, Unpoisoned,
+    BrokerId, Durability, Gather as _, MonoTime, Offset, PartitionId, PartitionMap, Unpoisoned,
 };
 
 use super::logs::Logs;
@@ -104,7 +104,7 @@ impl FetchPositions {
     ) -> BTreeSet<BrokerId> {
         match added {
             Some(added) => self.leaders.extend(added),
-            None => self.leaders = logs.replicas().filter_map(|r| r.core.follows()).collect(),
+            None => self.leaders = logs.replicas().filter_map(|r| r.core.follows()).gather(),
         }
         self.changed
             .retain(|leader, _| self.leaders.contains(leader));

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rivven_core_types::{
-    Address, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId, Entropy, NodeName,
-    Offset, OsEntropy, RpcKind,
+    Address, AlterPartitionOutcome, AlterPartitionProposal, BoxFuture, BrokerId, Entropy,
+    Gather as _, NodeName, Offset, OsEntropy, RpcKind,
 };
 use tokio::time::Instant;
 
@@ -102,7 +102,7 @@ impl ControllerClient {
         let is_intact = |log: &&LocalLog| {
             log.failed.is_none() && log.cut_bytes == 0 && log.log_end > Offset::ZERO
         };
-        let intact: BTreeSet<_> = logs.iter().filter(is_intact).map(|l| l.partition).collect();
+        let intact: BTreeSet<_> = logs.iter().filter(is_intact).map(|l| l.partition).gather();
         let deadline = Instant::now() + TIMEOUT;
         let mut state = State::default();
         loop {

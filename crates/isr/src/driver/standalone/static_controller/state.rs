@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::limits::{MAX_BROKERS, MAX_REPLICATION_FACTOR};
 use rivven_core_types::{
-    Address, AlterPartitionError, AlterPartitionProposal, BrokerId, Durability, LeaderEpoch,
-    NodeEpoch, NodeName, Offset, PartitionEpoch, PartitionId, PartitionState, RecoveryState,
+    Address, AlterPartitionError, AlterPartitionProposal, BrokerId, Durability, Gather as _,
+    LeaderEpoch, NodeEpoch, NodeName, Offset, PartitionEpoch, PartitionId, PartitionState,
+    RecoveryState,
 };
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +48,7 @@ impl State {
         min_isr: u32,
     ) -> Result<(), SetupError> {
         let count = replicas.len();
-        let distinct = replicas.iter().collect::<BTreeSet<_>>().len();
+        let distinct = replicas.iter().gather::<BTreeSet<_>>().len();
         if distinct != count || !(1..=MAX_REPLICATION_FACTOR).contains(&count) {
             return Err(SetupError::invalid(format!(
                 "the replicas {replicas:?} are not 1 to {MAX_REPLICATION_FACTOR} distinct brokers"
