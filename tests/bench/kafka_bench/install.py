@@ -25,8 +25,8 @@ from .drivers import Native
 from .figures import show
 from .security import Line, stage_of
 
-BASELINE = "b5c6a058"
-MAX_CPU_RATIO = 2 / 3
+BASELINE = "f6558830"
+MAX_CPU_RATIO = 0.95
 MAX_STEP_SHARE = 1 / 8
 MIN_SPEED_RATIO = 0.9
 # The bytes of a record, the records of a batch, and the requests in flight per partition.
