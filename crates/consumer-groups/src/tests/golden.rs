@@ -1,7 +1,7 @@
 //! The released encoding of every operation, its result and a snapshot. A build with another
 //! encoding would diverge from the nodes that run this one.
 //!
-//! After a purely additive change, `UPDATE_GOLDEN=1 cargo test -p rivven-consumer-groups golden`
+//! After a purely additive change, `UPDATE_GOLDEN=1 cargo xtask test -p rivven-consumer-groups golden`
 //! rewrites the file. Existing lines must not change.
 
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! The config keys of each metadata level. Their names, values and defaults decide the result of
 //! replicated commands, so a build that differs in them would diverge from nodes that run a release.
 //!
-//! After adding a key or a level, `UPDATE_GOLDEN=1 cargo test -p rivven-metadata golden` rewrites
+//! After adding a key or a level, `UPDATE_GOLDEN=1 cargo xtask test -p rivven-metadata golden` rewrites
 //! the file. Existing lines must not change, and that includes the number of keys of a level.
 
 use rivven_core_types::StateMachine;

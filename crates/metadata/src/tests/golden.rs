@@ -1,7 +1,7 @@
 //! The released encoding of every command, its result, and a snapshot. A build that encodes them
 //! differently would diverge from nodes that run the release.
 //!
-//! After a change that only adds, `UPDATE_GOLDEN=1 cargo test -p rivven-metadata golden` rewrites
+//! After a change that only adds, `UPDATE_GOLDEN=1 cargo xtask test -p rivven-metadata golden` rewrites
 //! the file. Existing lines must not change.
 
 use rivven_core_types::StateMachine;

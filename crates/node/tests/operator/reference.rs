@@ -18,7 +18,7 @@ mod topic_configs;
 
 use rivven_harness::process::workspace_root;
 
-const UPDATE: &str = "UPDATE_GOLDEN=1 cargo test -p rivven-node --test operator reference::";
+const UPDATE: &str = "UPDATE_GOLDEN=1 cargo xtask test -p rivven-node --test operator reference::";
 
 /// Compares the page `name` with `body`, which was generated from `source`.
 fn assert_current(name: &str, source: &str, body: &str) {
