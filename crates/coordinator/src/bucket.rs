@@ -33,10 +33,12 @@ pub use self::status::{
     RestorePlan, TopicSize,
 };
 use crate::errands::{self, Message, OPERATOR_DEADLINE};
-use crate::node::{ClusterCoordinator, custody};
+use crate::jobs::Job;
+use crate::node::ClusterCoordinator;
+use crate::node::jobs::Runner;
 
-/// How often a node checks whether it is the group coordinator.
-const ROLE_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a job checks whether the node has registered.
+const START_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The bucket of a cluster. Any node takes any call.
 ///
@@ -54,14 +56,35 @@ impl<'a> Bucket<'a> {
 
     /// Lets this node use a bucket until it stops. Call it once on every node, right after its start.
     pub fn start(self, options: BucketOptions) {
-        if let Some(reader) = Shared::attach(self.0, options) {
-            self.0
-                .lifecycle()
-                .spawn_data(async move { reader.run().await });
-            self.0
-                .lifecycle()
-                .spawn_data(run(custody::unowned(Arc::clone(&self.0.inner))));
-        }
+        let Some(reader) = Shared::attach(self.0, options) else {
+            return;
+        };
+        let runner = Runner::data(self.0);
+        runner.start(Job::new("the reading of history"), move |_| {
+            let reader = Arc::clone(&reader);
+            async move { reader.run().await }
+        });
+        runner.start(Job::new("the set-up of the bucket"), ledger::create);
+        let start = |job, work: Work| runner.start(job, move |node| run(node, work));
+        let directing = |name| Job::new(name).during(self.0.groups().terms());
+        start(Job::new("the upload of history"), |bucket| {
+            Box::pin(tiering::run(bucket))
+        });
+        start(Job::new("the download of a restore"), |bucket| {
+            Box::pin(restore::download::run(bucket))
+        });
+        start(Job::new("the check of the bucket"), |bucket| {
+            Box::pin(watching::run(bucket))
+        });
+        start(directing("the deletion of objects"), |bucket| {
+            Box::pin(sweeping::run(bucket))
+        });
+        start(directing("the taking of backups"), |bucket| {
+            Box::pin(backup::run(bucket))
+        });
+        start(directing("the restore from the bucket"), |bucket| {
+            Box::pin(restore::run(bucket))
+        });
     }
 
     /// What is in the bucket, what runs and what fails. `None` if the cluster uses no bucket.
@@ -142,41 +165,16 @@ pub(crate) fn handle(
     errands::handle::<Request>(node, request)
 }
 
-/// Runs until the node stops.
-async fn run(node: ClusterCoordinator) {
-    ledger::create(&node).await;
-    let bucket = loop {
-        match Attached::of(&node) {
-            Ok(bucket) => break bucket,
-            Err(_starting) => tokio::time::sleep(ROLE_INTERVAL / 10).await,
-        }
-    };
-    tokio::join!(
-        Box::pin(tiering::run(bucket)),
-        Box::pin(restore::download::run(bucket)),
-        Box::pin(watching::run(bucket)),
-        Box::pin(coordinate(bucket))
-    );
-}
+type Work = fn(Attached<'_>) -> BoxFuture<'_, ()>;
 
-/// Does the group coordinator's work during each of this node's terms.
-async fn coordinate(bucket: Attached<'_>) {
+/// Does `work` once the cluster has a ledger, and this node has registered.
+async fn run(node: ClusterCoordinator, work: Work) {
+    let mut states = node.watch_cluster_state();
+    while node.cluster_state().bucket().ledger().is_none() && states.changed().await.is_ok() {}
     loop {
-        if let Some(term) = bucket.leading_term().await {
-            let lost = async {
-                while bucket.leading_term().await == Some(term) {
-                    tokio::time::sleep(ROLE_INTERVAL).await;
-                }
-            };
-            tokio::select! {
-                biased;
-                () = lost => {}
-                () = Box::pin(sweeping::run(bucket)) => {}
-                () = Box::pin(backup::run(bucket, term)) => {}
-                () = Box::pin(restore::run(bucket)) => {}
-            }
-            bucket.notes().resign();
+        match Attached::of(&node) {
+            Ok(bucket) => return work(bucket).await,
+            Err(_starting) => tokio::time::sleep(START_INTERVAL).await,
         }
-        tokio::time::sleep(ROLE_INTERVAL).await;
     }
 }

@@ -8,6 +8,7 @@ use crate::config::CoordinatorConfig;
 use crate::environment::CoordinatorPorts;
 use crate::environment::network::BoundNetwork;
 use crate::incidents::IncidentLog;
+use crate::jobs::Jobs;
 use crate::messages::MemberInfo;
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::RaftGroups;
@@ -27,6 +28,7 @@ pub(crate) struct NodeContext {
     pub(crate) state: StateWatch,
     pub(crate) proposer: MetadataProposer,
     pub(crate) incidents: IncidentLog,
+    pub(crate) jobs: Jobs,
 }
 
 impl NodeContext {

@@ -12,6 +12,7 @@ use rivven_core_types::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::node::jobs::Runner;
 use crate::node::{ClusterCoordinator, custody};
 use crate::peers::{Codec, Method, Returns};
 
@@ -69,13 +70,13 @@ pub(crate) fn handle<E: Errand>(
 async fn serve(node: &ClusterCoordinator, errand: impl Errand, waited: Duration) -> Answer {
     let (mut reply, response) = tokio::sync::oneshot::channel();
     let serving = errand.serve(custody::unowned(Arc::clone(&node.inner)));
-    node.lifecycle().spawn_data(async move {
+    Runner::data(node).spawn(Box::pin(async move {
         tokio::select! {
             biased;
             () = reply.closed() => {}
             served = serving => drop(reply.send(served)),
         }
-    });
+    }));
     let late = |_| RpcError::Timeout {
         peer: node.context().name().clone(),
         waited,

@@ -214,6 +214,15 @@ pub enum CoordinatorError {
         /// What the node waits for, with the names or addresses of the peers concerned.
         reasons: Vec<String>,
     },
+    /// A background job that cannot start again has panicked, so the node has stopped.
+    #[error(
+        "{job} has panicked, which is a bug; restart the node, and report the panic in its log"
+    )]
+    #[non_exhaustive]
+    JobPanicked {
+        /// The job's name.
+        job: &'static str,
+    },
     /// The node has failed permanently for the given cause, and should be shut down.
     #[error("the node has failed: {0}")]
     Failed(#[source] Arc<Self>),

@@ -90,6 +90,12 @@ impl GroupService {
         self.leadership.term().await
     }
 
+    /// The scope of a job that runs while this node is the coordinator.
+    #[cfg(any(feature = "mirror", feature = "tiered-log"))]
+    pub(crate) fn terms(&self) -> crate::jobs::Scope {
+        crate::jobs::Scope::Terms(self.leadership.leading.subscribe())
+    }
+
     pub(crate) fn prepare_offsets(
         &self,
         offsets: GroupOffsets,

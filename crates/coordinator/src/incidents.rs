@@ -13,20 +13,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Clock, SharedIoExecutor, Vfs, watch};
+use rivven_core_types::{BoxFuture, Clock, SharedIoExecutor, Vfs, watch};
 use tokio::sync::Mutex;
 
+use crate::backoff::Backoff;
 use crate::environment::{CoordinatorPorts, blocking};
 use crate::error::CoordinatorError;
+use crate::jobs::{JobError, Jobs};
 use history::History;
 pub use incident::{Incident, IncidentRecord};
 pub use subscription::{IncidentEvent, IncidentSubscription};
 
+pub(crate) const JOB: &str = "the saving of incidents";
 const IO_TASK: &str = "rivven-incidents";
 /// The writer's pause after a write, so that a burst of incidents shares a few syncs.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 /// The writer's pause after a failed write.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(5));
 
 /// The recent [incidents](Incident) of one node. Clones refer to the same log.
 ///
@@ -117,7 +120,7 @@ impl IncidentLog {
         })
     }
 
-    /// Adds an incident, which [`Self::run`] saves soon. It never waits for the disk.
+    /// Adds an incident, which the writer saves soon. It never waits for the disk.
     pub(crate) fn raise(&self, incident: Incident) {
         let now = self.clock.wall();
         self.history.send_if_modified(|history| {
@@ -127,34 +130,38 @@ impl IncidentLog {
     }
 
     /// Adds an incident, and returns when it is saved or the attempt has failed. It does not need
-    /// [`Self::run`]. Calls that follow each other cost a write each.
+    /// the writer. Calls that follow each other cost a write each.
     pub(crate) async fn raise_durably(&self, incident: Incident) {
         self.raise(incident);
-        self.save().await;
+        let _the_writer_tries_again = self.save().await;
     }
 
-    /// The writer. It never returns, and has no timer while all is saved.
-    pub(crate) fn run(self) -> impl Future<Output = ()> + Send + 'static {
+    /// Returns what starts the writer. Dropping that ends the subscriptions.
+    pub(crate) fn writer(self, jobs: Jobs) -> impl Fn() -> BoxFuture<'static, ()> + Send {
         let closer = Closer(self.history.clone());
-        async move {
-            let _closer = closer;
-            let mut changes = self.history.subscribe();
-            loop {
-                while !self.save().await {
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                tokio::time::sleep(WRITE_PAUSE).await;
-                // The channel stays open, because `self` has a sender.
-                let _is_open = changes.changed().await;
-            }
+        move || {
+            let _kept = &closer;
+            Box::pin(self.clone().write(jobs.clone()))
         }
     }
 
-    /// Writes the file, unless it has all incidents. Returns whether it has them now.
-    pub(crate) async fn save(&self) -> bool {
+    /// It never returns, and has no timer while all is saved.
+    async fn write(self, jobs: Jobs) {
+        let mut changes = self.history.subscribe();
+        loop {
+            jobs.retry(JOB, BACKOFF, &mut || Box::pin(self.save()))
+                .await;
+            tokio::time::sleep(WRITE_PAUSE).await;
+            // The channel stays open, because `self` has a sender.
+            let _is_open = changes.changed().await;
+        }
+    }
+
+    /// Writes the file, unless it has all incidents.
+    pub(crate) async fn save(&self) -> Result<(), JobError> {
         let mut saved = Arc::clone(&self.saved).lock_owned().await;
         if *saved == self.history.borrow().last_number() {
-            return true;
+            return Ok(());
         }
         let records = self.recent();
         let (vfs, path) = (Arc::clone(&self.vfs), self.path.clone());
@@ -166,9 +173,7 @@ impl IncidentLog {
         };
         let written = blocking::run(&self.io, IO_TASK, write).await;
         let written = written.and_then(|result| result.map_err(CoordinatorError::DataDir));
-        if let Err(error) = &written {
-            tracing::warn!(%error, "cannot save the incidents; a restart would forget the latest");
-        }
-        written.is_ok()
+        written
+            .map_err(|error| JobError::Input(format!("{error}; a restart would forget the latest")))
     }
 }

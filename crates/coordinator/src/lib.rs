@@ -26,6 +26,7 @@ mod formation;
 pub mod fuzzing;
 mod groups;
 mod incidents;
+mod jobs;
 mod load;
 mod membership;
 mod messages;
@@ -99,6 +100,7 @@ pub use environment::network::{
 pub use error::CoordinatorError;
 pub use groups::GroupService;
 pub use incidents::{Incident, IncidentEvent, IncidentLog, IncidentRecord, IncidentSubscription};
+pub use jobs::{JobError, JobFailure, Jobs};
 pub use membership::listing::{ClusterNode, MemberRole};
 pub use node::failures::Failures;
 pub use node::health::{ClusterHealth, HealthState};

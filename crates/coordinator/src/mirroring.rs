@@ -35,7 +35,9 @@ pub use self::source::{Inventory, LinkSource, OpenSource, Origin};
 pub use self::status::{
     LinkPlan, LinkProblem, LinkState, LinkStatus, MirroredTopic, PlannedTopic, Verification,
 };
-use crate::node::{ClusterCoordinator, custody};
+use crate::jobs::Job;
+use crate::node::ClusterCoordinator;
+use crate::node::jobs::Runner;
 
 /// The links of a cluster. Any node takes any call.
 ///
@@ -54,10 +56,11 @@ impl<'a> Mirroring<'a> {
     /// Lets this node run links until it stops. Call it once on every node, right after its start.
     pub fn start(self, open: Arc<OpenSource>) {
         if Shared::of(self.0).open.set(open).is_ok() {
-            let node = || custody::unowned(Arc::clone(&self.0.inner));
-            self.0.lifecycle().spawn_data(copying::run(node()));
-            self.0.lifecycle().spawn_data(following_up::run(node()));
-            self.0.lifecycle().spawn_data(running::run(node()));
+            let runner = Runner::data(self.0);
+            runner.start(Job::new("the copying of mirror topics"), copying::run);
+            runner.start(Job::new("the cut-over of mirror topics"), following_up::run);
+            let syncing = Job::new("the sync of mirror links").during(self.0.groups().terms());
+            runner.start(syncing, running::run);
         }
     }
 

@@ -9,9 +9,10 @@ pub(crate) mod failures;
 pub(crate) mod health;
 mod incidents;
 mod isolation;
+pub(crate) mod jobs;
 pub(crate) mod lifecycle;
 mod readiness;
-mod secret_reload;
+pub(crate) mod secret_reload;
 mod shutdown;
 pub(crate) mod stop_turn;
 

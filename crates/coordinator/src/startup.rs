@@ -1,4 +1,4 @@
-//! Starts a node: opens its data directory, builds its components, spawns its tasks, forms or
+//! Starts a node: opens its data directory, builds its components, starts its jobs, forms or
 //! rejoins the cluster, and registers the broker.
 
 mod after_lost_quorum;
@@ -19,7 +19,7 @@ use rivven_core_types::{BoxFuture, PeerRpc, RaftGroupId, StateMachine, watch};
 use rivven_raft_store::{RaftState, RuntimeHooks};
 
 use self::router::Router;
-use crate::balancer;
+use crate::balancer::{self, triage};
 use crate::broker::inventory;
 use crate::broker::logs::{ApplicationStore, NodeLogs};
 use crate::broker::producer_ids::ProducerIds;
@@ -38,15 +38,17 @@ use crate::error::CoordinatorError;
 use crate::formation::bootstrapper::Bootstrapper;
 use crate::groups::GroupService;
 use crate::groups::state_machine::SharedState;
-use crate::incidents::IncidentLog;
+use crate::incidents::{self, IncidentLog};
+use crate::jobs::{Job, Jobs, Scope};
 use crate::membership::addresses::follow_addresses;
 use crate::membership::changes::Members;
 use crate::messages::MemberInfo;
 use crate::node::announcements::Announcements;
 use crate::node::custody::{self, Place};
 use crate::node::extensions::Extensions;
+use crate::node::jobs::Runner;
 use crate::node::lifecycle::Lifecycle;
-use crate::node::{ClusterCoordinator, Inner};
+use crate::node::{ClusterCoordinator, Inner, default_min_isr};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::registry::{GROUP_COUNT, RaftStores};
 use crate::raft::state_watch::StateWatch;
@@ -192,6 +194,7 @@ impl ClusterCoordinator {
             state,
             proposer,
             incidents,
+            jobs: Jobs::default(),
         };
         let file = Arc::clone(&recovery);
         let producer_ids = Arc::new(ProducerIds::new(move || file.is_pending()));
@@ -241,15 +244,15 @@ impl ClusterCoordinator {
         });
         let this = custody::unowned(inner);
         this.serve_and_spawn(logs, boot_id);
-        let watcher = watchers::watch_data_dir(this.clone(), anchored);
-        this.lifecycle().spawn_control(watcher);
+        let watch = move |node| watchers::watch_data_dir(node, Arc::clone(&anchored));
+        Runner::control(&this).start(Job::new("the check of the data directory"), watch);
         Ok(this)
     }
 
-    /// Starts to respond to peers, and spawns the background tasks.
+    /// Starts to respond to peers, and starts the background jobs.
     fn serve_and_spawn(&self, logs: NodeLogs, boot_id: u64) {
         let inner = &self.inner;
-        let (context, tasks) = (&inner.context, &inner.lifecycle);
+        let context = &inner.context;
         let controller = Arc::new(Controller::new(
             context,
             Arc::clone(&inner.bootstrapper),
@@ -266,51 +269,85 @@ impl ClusterCoordinator {
         );
         context.network.rpc.serve(Arc::new(router));
 
-        let raft = context.rafts.metadata().clone();
-        tasks.spawn_control(async move {
-            // Start the recovery's timer only once this node leads. Most nodes never become the
-            // controller.
-            drop(
-                raft.watch_status()
-                    .wait_for(|now| now.state == RaftState::Leader)
-                    .await,
-            );
-            recovery.run(|| raft.is_leader()).await;
-        });
+        let control = Runner::control(self);
+        let metadata = context.rafts.metadata();
+        let as_controller = |name| Job::new(name).during(Scope::Leader(metadata.clone()));
+        // It outlasts a term, because it must still report the recoveries that it has proposed.
+        control.start(
+            Job::new("the recovery of offline partitions"),
+            move |node| {
+                let recovery = Arc::clone(&recovery);
+                async move {
+                    // Start its timer only once this node leads. Most nodes never become the controller.
+                    let raft = node.context().rafts.metadata();
+                    drop(
+                        raft.watch_status()
+                            .wait_for(|now| now.state == RaftState::Leader)
+                            .await,
+                    );
+                    recovery.run(|| raft.is_leader()).await;
+                }
+            },
+        );
         let (sizes, shared) = (Arc::clone(&inner.log_sizes), Arc::clone(&inner.balancer));
-        tasks.spawn_control(Arc::new(Rebalancer::new(context, sizes, shared)).run());
+        let rebalancer = Arc::new(Rebalancer::new(context, sizes, shared));
+        control.start(as_controller("the balancer"), move |_| {
+            Arc::clone(&rebalancer).run()
+        });
         let this = self.clone();
-        tasks.spawn_control(async move {
+        control.start_vital("the broker session", async move {
             if let Err(error) = this.run(controller, logs, boot_id).await {
                 tracing::error!(%error, "the node cannot take part in its cluster");
                 this.lifecycle().fail(error);
             }
         });
-        let this = self.clone();
-        tasks.spawn_control(async move { follow_addresses(this.context()).await });
-        tasks.spawn_control(crate::node::default_min_isr::report(self.clone()));
-        tasks.spawn_control(watchers::watch_generations(Arc::clone(inner)));
-        for raft in context.rafts.iter() {
-            tasks.spawn_control(watchers::watch_raft(Arc::clone(inner), raft.clone()));
-            tasks.spawn_control(watchers::watch_histories(Arc::clone(inner), raft.clone()));
-        }
-        tasks.spawn_control(context.incidents.clone().run());
+        control.start(Job::new("the list of peer addresses"), |node| async move {
+            follow_addresses(node.context()).await;
+        });
+        control.start(Job::new(default_min_isr::JOB), default_min_isr::report);
+        control.start_vital(
+            "the generation check",
+            watchers::watch_generations(Arc::clone(inner)),
+        );
+        control.start(
+            Job::new("the check of the Raft stores"),
+            watchers::watch_rafts,
+        );
+        let writer = context.incidents.clone().writer(context.jobs.clone());
+        control.start(Job::new(incidents::JOB), move |_| writer());
         // The group coordinator runs on the data runtime: a large partition assignment or a burst
         // of offset commits must not delay the controller.
-        tasks.spawn_data(inner.groups.clone().run(context.rafts.metadata().clone()));
-        tasks.spawn_data(inner.transactions.clone().run());
-        let dead_letters = crate::client::dead_letters::DeadLetterTopics::new(self);
-        tasks.spawn_data(inner.share_groups.run(Arc::new(dead_letters)));
-        tasks.spawn_data(crate::reports::activity::follow(self.clone()));
-        for group in context.rafts.secondaries() {
-            let metadata = context.rafts.metadata().clone();
-            tasks.spawn_control(async move { group.follow_voters(&metadata).await });
+        let data = Runner::data(self);
+        data.start_vital(
+            "the group coordinator",
+            inner.groups.clone().run(metadata.clone()),
+        );
+        data.start_vital(
+            "the transaction coordinator",
+            inner.transactions.clone().run(),
+        );
+        let dead_letters = Arc::new(crate::client::dead_letters::DeadLetterTopics::new(self));
+        data.start_vital(
+            "the share coordinator",
+            inner.share_groups.run(dead_letters),
+        );
+        data.start(
+            Job::new("the sampling of groups"),
+            crate::reports::activity::follow,
+        );
+        for group in context.rafts.secondaries().map(Arc::new) {
+            let job = Job::new("the choice of the groups' voters").during(group.leadership());
+            let metadata = metadata.clone();
+            control.start(job, move |_| {
+                Arc::clone(&group).follow_voters(metadata.clone())
+            });
         }
         if context.config.mode == ClusterMode::Cluster {
-            let members = Arc::clone(&inner.members);
-            tasks.spawn_control(async move { members.run().await });
-            tasks.spawn_control(watchers::watch_removal(Arc::clone(inner)));
-            tasks.spawn_control(watchers::rediscover_peers(Arc::clone(inner)));
+            control.start(as_controller("the choice of voters"), |node| async move {
+                node.inner.members.run().await;
+            });
+            control.start(Job::new("the check for a removal"), watchers::watch_removal);
+            control.start(Job::new("the search for peers"), watchers::rediscover_peers);
         }
     }
 
@@ -346,7 +383,7 @@ impl ClusterCoordinator {
         let started = inner
             .detector
             .start(&inner.context, cluster, boot_id, stopped);
-        inner.lifecycle.spawn_control(started.await?);
+        Runner::control(self).start_vital("the boot counter", started.await?);
         Ok(())
     }
 
@@ -356,13 +393,15 @@ impl ClusterCoordinator {
         logs: NodeLogs,
     ) -> Result<(), CoordinatorError> {
         let inner = &self.inner;
-        let (context, tasks) = (&inner.context, &inner.lifecycle);
+        let context = &inner.context;
         after_lost_quorum::resume(inner, Some(&logs)).await?;
-        tasks.spawn_control(after_lost_quorum::follow_restores(Arc::clone(inner)));
-        tasks.spawn_control({
-            let controller = Arc::clone(&controller);
-            async move { controller.run().await }
-        });
+        let control = Runner::control(self);
+        control.start_vital(
+            "the restore",
+            after_lost_quorum::follow_restores(Arc::clone(inner)),
+        );
+        let running = Arc::clone(&controller);
+        control.start_vital("the controller", async move { running.run().await });
         let inventory = inventory::take(&context.ports.io, &logs).await?;
         let session = BrokerSession::new(
             context,
@@ -376,17 +415,31 @@ impl ClusterCoordinator {
         let copies = Arc::clone(&inner.balancer.copies);
         let (replication, feed) =
             (inner.replicas).start(context, &session, local.id, logs, authority, copies);
-        tasks.spawn_data(feed);
-        tasks.spawn_data(balancer::vitals::measure(self.clone()));
+        let data = Runner::data(self);
+        data.start_vital("the metadata feed", feed);
+        data.start(
+            Job::new("the measuring of the node"),
+            balancer::vitals::measure,
+        );
         if self.config().mode == ClusterMode::Cluster {
-            tasks.spawn_data(balancer::copies::run(self.clone(), replication.clone()));
-            tasks.spawn_control(balancer::reporter::run(self.clone()));
-            tasks.spawn_control(balancer::triage::run(self.clone()));
-            tasks.spawn_control(balancer::triage::shun_leadership(self.clone()));
+            let logs = replication.clone();
+            let admit = move |node| balancer::copies::run(node, logs.clone());
+            data.start(Job::new("the admission of new replicas"), admit);
+            control.start(Job::new("the load report"), balancer::reporter::run);
+            let leads = Scope::Leader(context.rafts.metadata().clone());
+            control.start(
+                Job::new("the demotion of slow nodes").during(leads),
+                triage::run,
+            );
+            control.start(
+                Job::new("the hand-over of a slow node"),
+                triage::shun_leadership,
+            );
         }
         counters::check(self, local.id, &replication).await;
         if inner.generations.recovery().accepts_loss() {
-            tasks.spawn_control(after_lost_quorum::elect_accepting_loss(self.clone()));
+            let job = Job::new("the elections after a lost quorum");
+            control.start(job, after_lost_quorum::elect_accepting_loss);
         }
         session.run(local, replication, &inventory.unclean).await;
         Ok(())

@@ -9,6 +9,7 @@ mod contact;
 mod diagnosis;
 mod history;
 mod incidents;
+mod jobs;
 mod lag;
 mod lasting;
 mod listeners;
@@ -31,7 +32,7 @@ use rivven_cluster::coordinator::mirroring::Mirroring;
 use rivven_cluster::coordinator::reports::{
     ClientPortReport, Evidence, FaultReport, ReportCollector,
 };
-use rivven_cluster::coordinator::{Balancing, ClusterCoordinator, IncidentLog};
+use rivven_cluster::coordinator::{Balancing, ClusterCoordinator, IncidentLog, Jobs};
 use rivven_cluster::types::Arrange as _;
 use tokio::sync::{Notify, watch};
 
@@ -207,6 +208,7 @@ impl Monitor {
                 let mut faults = previous.own_faults.clone();
                 faults.extend(self.login_fault(&mut without_users, origin.elapsed()));
                 faults.extend(self.recorded_faults());
+                faults.extend(jobs::faults(&Jobs::of(&self.coordinator)));
                 self.publish(checks, faults);
                 let is_due =
                     !self.is_on_demand() || !previous.own_faults.is_empty() || self.is_copying();
@@ -237,9 +239,10 @@ impl Monitor {
                     observer.observe(report, peers, balancer.ok(), mirrors, bucket, now_ms());
                 (observer, snapshot, started.elapsed())
             });
-            // If this fails, the last snapshot expires.
-            let Ok((returned, snapshot, work)) = observed.await else {
-                return;
+            let (returned, snapshot, work) = match observed.await {
+                Ok(observed) => observed,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Err(_runtime_stops) => return,
             };
             observer = returned;
             let partitions =

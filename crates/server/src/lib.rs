@@ -2,6 +2,7 @@
 #![deny(clippy::print_stdout)]
 
 mod admin;
+mod blocking;
 mod bucket;
 pub mod client_settings;
 pub mod compat;

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::coordinator::mirroring::Mirroring;
+use rivven_cluster::coordinator::{ClusterCoordinator, Jobs};
 use rivven_cluster::metrics::PrometheusHandle;
 use rivven_cluster::transport::TransportRuntimes;
 use rivven_cluster::types::{Address, BoxFuture};
@@ -68,7 +68,6 @@ async fn serve(
     loaded.fit_open_files();
     let lifecycle = loaded.lifecycle();
     let (settings, cluster_ca) = (loaded.shared_settings(), loaded.cluster_ca_file());
-    spawn(Box::pin(loaded.restart.watch(INCIDENTS.clone())));
     let (mut resolved, access) = (loaded.resolved, loaded.access);
     let admin_listener = match &resolved.admin_listen {
         Some(address) => Some(listen(resolve(address).await?).await?),
@@ -85,42 +84,61 @@ async fn serve(
         data: data.clone(),
     });
     let coordinator = started.await.map_err(NodeError::of_start)?;
+    let jobs = || Jobs::of(&coordinator);
+    let vital = |name, job| Jobs::run_vital(&coordinator, name, job);
+    let check = move || loaded.restart.clone().watch(INCIDENTS.clone());
+    spawn(jobs().run("the check of the configuration files", check));
     Mirroring::of(&coordinator).start(Arc::new(crate::mirror_source::open));
     if let Some(bucket) = loaded.bucket {
         rivven_coordinator::bucket::Bucket::of(&coordinator).start(bucket);
     }
     if let Some(tokens) = access.tokens.clone() {
+        let data_dir = resolved.coordinator.data_dir.clone();
+        let reported = jobs();
+        let count = telemetry::metrics::keys_read;
+        let read = move || {
+            tokens
+                .clone()
+                .keep_current(data_dir.clone(), count, reported.clone())
+        };
         // It ends with that runtime.
-        data.spawn(tokens.keep_current(
-            resolved.coordinator.data_dir.clone(),
-            telemetry::metrics::keys_read,
-        ));
+        data.spawn(jobs().run(crate::oauth::JOB, read));
     }
     let takes_clients = Arc::new(AtomicBool::new(false));
     let traffic = Traffic::default();
     let admin_listen = admin_listener.as_ref().and_then(|l| l.local_addr().ok());
-    spawn(Box::pin(client_ports.announce(&coordinator, admin_listen)?));
-    spawn(Box::pin(telemetry::audit_members(coordinator.clone())));
+    let announce = client_ports.announce(&coordinator, admin_listen)?;
+    spawn(vital("the report of the open ports", Box::pin(announce)));
+    let node = coordinator.clone();
+    spawn(jobs().run("the audit of members", move || {
+        telemetry::audit_members(node.clone())
+    }));
     let monitor = monitor(&coordinator, client_port, traffic.clone())
         .with_listeners(client_ports.described(cluster_ca.as_deref()))
         .with_settings(settings)
         .with_incidents(INCIDENTS.clone());
-    spawn(Box::pin(monitor.clone().run()));
-    spawn(Box::pin(telemetry::feed(
-        coordinator.clone(),
-        metrics.clone(),
-        traffic.clone(),
-    )));
-    spawn(Box::pin(reload::run(
+    let diagnosis = monitor.clone();
+    spawn(jobs().run("the diagnosis", move || diagnosis.clone().run()));
+    let sources = (coordinator.clone(), metrics.clone(), traffic.clone());
+    spawn(jobs().run("the update of the metrics", move || {
+        let (node, metrics, traffic) = sources.clone();
+        telemetry::feed(node, metrics, traffic)
+    }));
+    let files = (certificates, audit.clone());
+    let reload = reload::run(
         hangup,
         secrets,
         resolved.security,
-        (certificates, audit.clone()),
+        files,
         coordinator.clone(),
-    )));
+    );
+    spawn(vital("the handling of SIGHUP", Box::pin(reload)));
     if let Some(listener) = admin_listener {
         if let Some(tls) = access.admin.tls.clone() {
-            spawn(Box::pin(async move { tls.watch().await }));
+            spawn(vital(
+                "the admin port",
+                Box::pin(async move { tls.watch().await }),
+            ));
         }
         let max_series = loaded.max_labelled_series;
         let metrics = Exporter::new(
@@ -139,7 +157,7 @@ async fn serve(
             access: access.admin,
             data: data.clone(),
         };
-        spawn(Box::pin(admin.serve(listener)));
+        spawn(vital("the admin port", Box::pin(admin.serve(listener))));
     }
     tracing::info!(
         target: LOG,

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_coordinator::{JobError, Jobs};
 use rivven_core_types::BoxFuture;
 use rivven_kafka::{TokenError, TokenVerifier, VerifiedToken};
 use tokio::sync::{Notify, watch};
@@ -28,7 +29,7 @@ use self::source::Cache;
 pub(crate) use self::source::{Source, read_file};
 
 const LOG: &str = "rivven_node::oauth";
-const JOB: &str = "reading the identity provider's keys";
+pub(crate) const JOB: &str = "reading the identity provider's keys";
 /// The least time between two reads, however many tokens no known key has signed.
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 /// The time after which a failed read is repeated.
@@ -77,7 +78,7 @@ impl Tokens {
     /// Reads the keys until aborted. Those of a URL are also saved in `data_dir`, so that a node can
     /// restart while the provider is down. `count` learns whether each read has succeeded, and how
     /// many keys are known after it.
-    pub(crate) async fn keep_current(self, data_dir: PathBuf, count: fn(bool, usize)) {
+    pub(crate) async fn keep_current(self, data_dir: PathBuf, count: fn(bool, usize), jobs: Jobs) {
         let Shared {
             source,
             known,
@@ -100,6 +101,9 @@ impl Tokens {
                 .map_err(String::clone)
                 .and_then(|text| Keys::parse(text));
             let valid = text.ok().filter(|_| keys.is_ok());
+            let unusable =
+                |error| format!("{source}: {error}; only tokens with a known key are accepted");
+            jobs.report(JOB, keys.as_ref().err().map(unusable).map(JobError::Input));
             self.publish(began, keys);
             count(valid.is_some(), known.borrow().keys.len());
             let pause = match valid {
@@ -120,11 +124,11 @@ impl Tokens {
         let has_failed = read.is_err();
         match &read {
             Err(error) if !before.has_failed => tracing::warn!(
-                target: LOG, failing_job = JOB, %source, %error, known_keys = before.keys.len(),
+                target: LOG, %source, %error, known_keys = before.keys.len(),
                 "only tokens with a known key are accepted"
             ),
             Ok(keys) if before.has_failed || !keys.has_ids_of(&before.keys) => tracing::info!(
-                target: LOG, recovered_job = JOB, %source, keys = keys.len(),
+                target: LOG, %source, keys = keys.len(),
                 "read the identity provider's keys"
             ),
             _ => {}

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use rivven_core_types::{Ailment, BrokerId, FencedState, Term};
+use rivven_core_types::{Ailment, BrokerId, FencedState};
 use rivven_metadata::{BalancerCommand, BalancerMode, BrokerRecord, ClusterState};
 use rivven_placement::balancer::{Triage, Vitals};
-use rivven_raft_store::RaftState;
 
 use super::status;
 use crate::controller::actions::{self, Action};
+use crate::jobs::OnEnd;
 use crate::load::reports::Loads;
 use crate::load::settings;
 use crate::node::ClusterCoordinator;
@@ -25,24 +25,19 @@ const COMMAND_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a controller that demotes itself gives its voters to receive that command.
 const REPLICATION_TIME: Duration = Duration::from_millis(250);
 
-/// Runs until the node stops. It also discards the reports when this node is no longer the controller.
+/// Runs for one term as the controller, and then discards the reports.
 pub(crate) async fn run(node: ClusterCoordinator) {
-    let raft = node.context().rafts.metadata();
-    let (mut status, mut triage) = (raft.watch_status(), None::<(Term, Triage)>);
-    while status
-        .wait_for(|now| now.state == RaftState::Leader)
-        .await
-        .is_ok()
-    {
+    let _discard = OnEnd(|| {
+        *lock(&node.inner.balancer.loads) = Loads::default();
+        crate::metrics::BALANCER_BYTES_LEFT.get().set(0.0);
+    });
+    let mut triage = None;
+    loop {
         tokio::time::sleep(node.config().session.paced(INTERVAL)).await;
-        triage.take_if(|(term, _)| *term != raft.term());
-        if !raft.is_leader() {
-            *lock(&node.inner.balancer.loads) = Loads::default();
-            crate::metrics::BALANCER_BYTES_LEFT.get().set(0.0);
-        } else if raft.is_followed(node.config().session.timeout) {
+        if super::is_in_charge(&node) {
             let state = node.cluster_state();
-            let resumed = || (raft.term(), Triage::resuming(state.slow_brokers()));
-            round(&node, &state, &mut triage.get_or_insert_with(resumed).1).await;
+            let resumed = || Triage::resuming(state.slow_brokers());
+            round(&node, &state, triage.get_or_insert_with(resumed)).await;
         }
     }
 }

@@ -17,6 +17,7 @@ use super::ledger::{self, Extent, Ledger};
 use super::shared::{Attached, RETRY_PAUSE, Result, failed, refused};
 use super::{BackupProgress, BackupSchedule, BucketError, catalog, ownership, restore};
 use crate::backoff::Backoff;
+use crate::jobs::OnEnd;
 
 /// A step is repeated for so many intervals before the backup fails. Retention and compaction then get as long
 /// before a scheduled backup may hold them again.
@@ -66,7 +67,10 @@ pub(super) async fn schedule(bucket: Attached<'_>, schedule: Option<BackupSchedu
     ledger::update(bucket, &set).await.map(drop)
 }
 
-pub(super) async fn run(bucket: Attached<'_>, term: Term) {
+pub(super) async fn run(bucket: Attached<'_>) {
+    let Some(term) = bucket.node.groups().leading_term().await else {
+        return;
+    };
     let mut rested_at = bucket.node.now();
     loop {
         let is_due = |state: &ClusterState| {
@@ -87,11 +91,11 @@ pub(super) async fn run(bucket: Attached<'_>, term: Term) {
             })
         };
         if bucket.wait_for(bucket.intervals(1), &is_due).await {
+            let _ended = OnEnd(|| bucket.notes().backup = None);
             if let Err(error) = attempt(bucket, term).await {
                 tracing::warn!(%error, "a backup has failed");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            bucket.notes().backup = None;
             rested_at = bucket.node.now() + bucket.intervals(PATIENCE);
         }
     }

@@ -81,7 +81,7 @@ impl Ledger {
 }
 
 /// Returns once the cluster has a ledger.
-pub(super) async fn create(node: &ClusterCoordinator) {
+pub(super) async fn create(node: ClusterCoordinator) {
     let mut states = node.watch_cluster_state();
     loop {
         let state = std::sync::Arc::clone(&states.borrow_and_update());

@@ -23,6 +23,7 @@ use super::ledger::{self, Ledger, Restore};
 use super::ownership::{self, Loans};
 use super::shared::{Attached, DEADLINE, Result, failed, refused};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
+use crate::jobs::OnEnd;
 
 const CONCURRENT_TOPICS: usize = 8;
 const CONCURRENT_GROUPS: usize = 64;
@@ -48,6 +49,7 @@ pub(super) fn unfinished(state: &ClusterState) -> Option<u64> {
 }
 
 pub(super) async fn run(bucket: Attached<'_>) {
+    let _resign = OnEnd(|| drop(bucket.notes().faults.remove(&ProblemKind::Restore)));
     loop {
         bucket
             .wait_for(std::time::Duration::MAX, &|state| current(state).is_some())

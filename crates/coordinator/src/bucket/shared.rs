@@ -69,15 +69,6 @@ pub(super) struct Notes {
     pub(super) borrowers: Vec<String>,
 }
 
-impl Notes {
-    /// Forgets what only the group coordinator knows.
-    pub(super) fn resign(&mut self) {
-        self.faults
-            .retain(|kind, _| !matches!(kind, ProblemKind::Deletion | ProblemKind::Restore));
-        (self.backup, self.twins, self.borrowers) = Default::default();
-    }
-}
-
 /// An upload holds its object twice, because it reads it back.
 fn upload_kibibytes(options: &BucketOptions) -> usize {
     (options.memory_bytes / 4 / 1024).max(1)

@@ -17,6 +17,7 @@ use super::ownership::{self, Loans};
 use super::shared::{Attached, PARTITIONS_PER_CALL, Result};
 use super::{ProblemKind, catalog};
 use crate::broker::remote_tier::remote_log;
+use crate::jobs::OnEnd;
 
 /// The periods, in intervals: of the look at tokens and loans, of a token's life, until a changed topic is
 /// swept once more for uploads that arrived late, and until any topic is.
@@ -45,6 +46,12 @@ struct Sweeper {
 type Listings = BTreeMap<TopicId, Vec<StoredObject>>;
 
 pub(super) async fn run(bucket: Attached<'_>) {
+    let _resign = OnEnd(|| {
+        let mut notes = bucket.notes();
+        notes.faults.remove(&ProblemKind::Deletion);
+        notes.twins.clear();
+        notes.borrowers.clear();
+    });
     let mut sweeper = Sweeper::default();
     loop {
         let swept = sweeper.round(bucket).await;

@@ -2,6 +2,7 @@ mod browsing;
 mod cluster;
 mod consuming;
 mod decoding;
+mod jobs;
 mod old_levels;
 mod own_log;
 mod producing;

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::{
-    BrokerId, FencedState, Gather as _, MonoTime, PartitionId, SharedIoExecutor, TopicId, limits,
+    BrokerId, FencedState, Gather as _, PartitionId, SharedIoExecutor, TopicId, limits,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, PlacementCommand, ReplicaTarget, TopicRecord};
 use rivven_placement::{
     Goals, LeaderMove, Limits, Move, Phase, PlacementConfig, PlacementStrategy, Plan,
 };
-use rivven_raft_store::{RaftHandle, RaftState};
+use rivven_raft_store::RaftHandle;
 use std::sync::{Arc, Mutex};
 
 use super::actions::{self, Action};
@@ -74,35 +74,19 @@ impl Rebalancer {
 
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        let (mut leaders_due, mut term) = (None::<MonoTime>, None);
-        let mut status = self.raft.watch_status();
-        while status
-            .wait_for(|now| now.state == RaftState::Leader)
-            .await
-            .is_ok()
-        {
-            tokio::time::sleep(ROUND).await;
-            if self.raft.status().state != RaftState::Leader {
-                leaders_due = None;
-                continue;
-            }
-            if term.replace(self.raft.term()) != term {
-                lock(&self.planner).reset();
-            }
+        // A new controller waits a full `LEADER_ROUND` before it first restores preferred leaders.
+        tokio::time::sleep(ROUND).await;
+        let mut leaders_due = self.clock.now() + LEADER_ROUND;
+        lock(&self.planner).reset();
+        loop {
             self.move_replicas().await;
             let low = self.log_sizes.low_disks(&self.state.current());
             if !low.is_empty() {
                 self.carry_out(move |_, state| leave_low_disks(state, &low))
                     .await;
                 // Preferred leaders are not restored until all disks have free space.
-                continue;
-            }
-            let now = self.clock.now();
-            // A new controller waits a full `LEADER_ROUND` before it first restores preferred
-            // leaders.
-            let due = *leaders_due.get_or_insert(now + LEADER_ROUND);
-            if now >= due {
-                leaders_due = Some(now + LEADER_ROUND);
+            } else if self.clock.now() >= leaders_due {
+                leaders_due = self.clock.now() + LEADER_ROUND;
                 self.carry_out(|this, state| {
                     let mut changes = even_leaders(state, &this.config);
                     lock(&this.planner).keep_cool(state, &mut changes);
@@ -112,6 +96,7 @@ impl Rebalancer {
                 self.carry_out(|_, state| Vec::from_iter(bring_leaders_back(state)))
                     .await;
             }
+            tokio::time::sleep(ROUND).await;
         }
     }
 

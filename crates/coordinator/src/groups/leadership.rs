@@ -39,7 +39,7 @@ pub(super) struct Leadership {
     pub(super) raft: RaftHandle,
     roles: Arc<[Arc<dyn Role>]>,
     /// The Raft term in which this node is the coordinator, if it is.
-    leading: watch::Sender<Option<Term>>,
+    pub(super) leading: watch::Sender<Option<Term>>,
 }
 
 impl Leadership {

@@ -90,17 +90,10 @@ impl Members {
 
     /// Runs until the caller aborts it at shutdown.
     pub(crate) async fn run(&self) {
+        lock(&self.away_since).clear();
         let mut status = self.raft.watch_status();
         loop {
-            if self.raft.is_leader() {
-                self.act().await;
-            } else {
-                lock(&self.away_since).clear();
-                if status.changed().await.is_err() {
-                    return;
-                }
-                continue;
-            }
+            self.act().await;
             if let Ok(Err(_)) = tokio::time::timeout(TICK, status.changed()).await {
                 return;
             }

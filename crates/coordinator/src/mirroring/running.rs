@@ -14,11 +14,10 @@ use super::sink::{self, User};
 use super::source::LinkSource;
 use super::tasks::Tasks;
 use super::{summary, wording};
+use crate::jobs::OnEnd;
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
 
-/// How often a node with links checks whether it is the group coordinator.
-const ROLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause between two rounds is a multiple of a round's time, within these limits.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
@@ -27,37 +26,22 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const INVENTORY_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a request looks for a link that is about to start here.
 const START_CHECKS: u32 = 8;
+const START_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs until the node stops.
+/// Runs for one term as the group coordinator.
 pub(super) async fn run(node: ClusterCoordinator) {
-    let (mut states, mut tasks) = (node.watch_cluster_state(), Tasks::new());
+    let Some(term) = node.groups().leading_term().await else {
+        return;
+    };
+    let running = &Shared::of(&node).running;
+    let _resign = OnEnd(|| lock(running).clear());
+    let mut states = node.watch_cluster_state();
+    let mut tasks = Tasks::new();
     loop {
-        let links: Vec<MirrorLink> = states
-            .borrow_and_update()
-            .mirrors()
-            .links()
-            .cloned()
-            .collect();
-        let (is_idle, mut term) = (links.is_empty(), None);
-        if !is_idle && node.groups().is_coordinator() {
-            term = node.groups().leading_term().await;
-        }
-        let wanted: Vec<_> = links
-            .into_iter()
-            .filter_map(|link| Some((link, term?)))
-            .collect();
-        lock(&Shared::of(&node).running)
-            .retain(|id, _| wanted.iter().any(|(link, _)| link.id == *id));
-        tasks.set(wanted, |(link, term)| Box::pin(run_link(&node, link, term)));
-        let limit = if is_idle {
-            Duration::MAX
-        } else {
-            ROLE_INTERVAL
-        };
-        if let Ok(Err(_closed)) = tasks
-            .run_until(tokio::time::timeout(limit, states.changed()))
-            .await
-        {
+        let links = Vec::from_iter(states.borrow_and_update().mirrors().links().cloned());
+        lock(running).retain(|id, _| links.iter().any(|link| link.id == *id));
+        tasks.set(links, |link| Box::pin(run_link(&node, link, term)));
+        if tasks.run_until(states.changed()).await.is_err() {
             return;
         }
     }
@@ -148,7 +132,7 @@ async fn running_link(node: &ClusterCoordinator, record: &MirrorLink) -> Result<
         {
             return Ok(link);
         }
-        tokio::time::sleep(ROLE_INTERVAL).await;
+        tokio::time::sleep(START_INTERVAL).await;
     }
     Err(MirrorError::new(
         "the link is moving to another node; try again",

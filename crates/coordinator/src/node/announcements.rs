@@ -2,19 +2,20 @@
 //! the node has the current users and ACLs.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, FencedState, NodeEpoch, NodeName};
 use rivven_metadata::security::{Endpoint, ScramCredential, SecurityCommand, SecurityError};
 use rivven_metadata::{ClusterState, MetadataLevel, Rejection};
 
-use super::{ClusterCoordinator, METADATA_POLL_INTERVAL, custody};
+use super::jobs::Runner;
+use super::{ClusterCoordinator, METADATA_POLL_INTERVAL};
 use crate::error::CoordinatorError;
+use crate::jobs::{Job, JobError, PROPOSAL_BACKOFF};
 use crate::sync::lock;
 
-/// Pause after a failed proposal.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const JOB: &str = "the announcement of listeners and users";
 /// How long a starting node waits for metadata level 5 if no other broker rules it out. The level
 /// does not rise while a member that has never registered is down.
 const MAX_LEVEL_WAIT: Duration = Duration::from_secs(10);
@@ -145,8 +146,7 @@ impl ClusterCoordinator {
         let mut wanted = lock(&self.inner.announcements.0);
         change(&mut wanted);
         if !self.lifecycle().is_stopped() && !std::mem::replace(&mut wanted.is_proposing, true) {
-            let task = custody::unowned(Arc::clone(&self.inner)).propose_announcements();
-            self.lifecycle().spawn_control(task);
+            Runner::control(self).start(Job::new(JOB), Self::propose_announcements);
         }
     }
 
@@ -156,11 +156,18 @@ impl ClusterCoordinator {
         // process is rejected for its node epoch.
         let mut session = self.watch_session();
         while self.session().local.is_none() && session.changed().await.is_ok() {}
-        let mut failures = 0u32;
+        let mut propose = || Box::pin(self.propose_due_announcements()) as _;
+        self.context()
+            .jobs
+            .retry(JOB, PROPOSAL_BACKOFF, &mut propose)
+            .await;
+    }
+
+    async fn propose_due_announcements(&self) -> Result<(), JobError> {
         while self.next_announcement().is_some() {
             self.wait_for_security_level().await;
             let Some(command) = self.next_announcement() else {
-                return;
+                break;
             };
             match (self.change_security(command.clone()).await, command) {
                 (Ok(_), command) => tracing::info!(?command, "stored in the cluster metadata"),
@@ -171,15 +178,10 @@ impl ClusterCoordinator {
                     tracing::error!(%error, user = name, "cannot create the bootstrap user");
                     lock(&self.inner.announcements.0).users.remove(&name);
                 }
-                (Err(error), command) => {
-                    failures = failures.saturating_add(1);
-                    if failures.is_power_of_two() {
-                        tracing::warn!(%error, ?command, "cannot change the cluster metadata yet");
-                    }
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
+                (Err(error), _) => return Err(error.into()),
             }
         }
+        Ok(())
     }
 
     /// The next command to propose. After `None`, the proposing task must end.

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use super::ClusterCoordinator;
+use crate::jobs::PROPOSAL_BACKOFF;
 
 /// Timeout of one proposal.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(5);
-/// Pause after a failed proposal.
+/// Pause after a proposal that has changed nothing.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const JOB: &str = "the report of replication.min_isr";
 
 /// Runs until the node stops. It proposes nothing while the metadata has the value, or is below
 /// level 7.
@@ -21,22 +23,21 @@ pub(crate) async fn report(node: ClusterCoordinator) {
         let state = node.cluster_state();
         state.min_isr_report_due(state.broker_by_name(node.context().name())?, min_isr)
     };
-    let (mut states, mut failures) = (node.watch_cluster_state(), 0u32);
-    loop {
-        let Some(command) = due() else {
-            match states.changed().await {
-                Ok(()) => continue,
-                Err(_) => return,
-            }
-        };
-        if let Err(error) = node.proposer().commit(&command, COMMAND_DEADLINE).await {
-            failures = failures.saturating_add(1);
-            if failures.is_power_of_two() {
-                tracing::warn!(%error, min_isr, "cannot report replication.min_isr yet");
-            }
+    let propose = || async {
+        if let Some(command) = due() {
+            node.proposer().commit(&command, COMMAND_DEADLINE).await?;
         }
+        Ok(())
+    };
+    let mut states = node.watch_cluster_state();
+    loop {
+        let jobs = &node.context().jobs;
+        jobs.retry(JOB, PROPOSAL_BACKOFF, &mut || Box::pin(propose()))
+            .await;
         if due().is_some() {
             tokio::time::sleep(RETRY_PAUSE).await;
+        } else if states.changed().await.is_err() {
+            return;
         }
     }
 }

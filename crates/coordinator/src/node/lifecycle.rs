@@ -15,8 +15,6 @@ use crate::sync::lock;
 
 /// Spawns the tasks of a node, and aborts them when the node stops.
 pub(crate) struct Lifecycle {
-    control: Handle,
-    data: Handle,
     hooks: RuntimeHooks,
     failure: watch::Sender<Option<Arc<CoordinatorError>>>,
     leaving: Arc<AtomicBool>,
@@ -30,8 +28,6 @@ pub(crate) struct Lifecycle {
 impl Lifecycle {
     pub(crate) fn new(ports: &CoordinatorPorts) -> Self {
         Self {
-            control: ports.control.clone(),
-            data: ports.data.clone(),
             hooks: ports.runtime.clone(),
             failure: watch::Sender::new(None),
             leaving: Arc::default(),
@@ -42,18 +38,8 @@ impl Lifecycle {
         }
     }
 
-    /// Spawns a task on the runtime of Raft, SWIM and the broker sessions.
-    pub(crate) fn spawn_control(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_on(&self.control, Box::pin(task));
-    }
-
-    /// Spawns a task on the runtime of record I/O.
-    pub(crate) fn spawn_data(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_on(&self.data, Box::pin(task));
-    }
-
     /// Takes a box, so that tokio's task code is compiled once for all tasks.
-    fn spawn_on(&self, runtime: &Handle, task: BoxFuture<'static, ()>) {
+    pub(super) fn spawn_on(&self, runtime: &Handle, task: BoxFuture<'static, ()>) {
         let mut tasks = lock(&self.tasks);
         // Spawn nothing after the stop. A task that is being aborted runs until its next await, and
         // may still call this.

@@ -7,14 +7,14 @@ use tokio::sync::Notify;
 
 use crate::config::ClusterMode;
 use crate::error::CoordinatorError;
+use crate::jobs::{JobError, Jobs};
 use crate::node::ClusterCoordinator;
 use crate::settings::{SecretFiles, Secrets};
 
 /// How often the files are read. They are small, and a change takes two intervals to take effect.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The name of the reload in a diagnosis.
-const JOB: &str = "the reload of the secrets";
+pub(crate) const JOB: &str = "the reload of the secrets";
 
 impl ClusterCoordinator {
     /// Reads the certificate files now, instead of at their next check. New connections use the new
@@ -56,8 +56,9 @@ impl SecretFiles {
             };
             let polled = poll(&mut self, &mut seen, is_requested, &security, &coordinator).await;
             let (file, has_previous) = (self.primary.display(), self.held.previous.is_some());
+            Jobs::of(&coordinator).report(JOB, polled.clone().err().map(JobError::Input));
             if polled.is_ok() && !std::mem::take(&mut last_error).is_empty() {
-                tracing::info!(%file, recovered_job = JOB, "the secret files are valid again");
+                tracing::info!(%file, "the secret files are valid again");
             }
             match polled {
                 Ok(false) => {
@@ -75,7 +76,7 @@ impl SecretFiles {
                 Err(reason) if reason == last_error && !is_requested => {}
                 Err(reason) => {
                     count("failed");
-                    tracing::warn!(%file, %reason, failing_job = JOB, "the new secrets are not used; the old ones stay");
+                    tracing::warn!(%file, %reason, "the new secrets are not used; the old ones stay");
                     last_error = reason;
                 }
             }

@@ -1,12 +1,14 @@
 //! Keeps the voters of a secondary Raft group (any but the metadata group, such as that of the
 //! consumer groups) equal to those of the metadata group.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_core_types::{NodeName, RaftNodeId};
-use rivven_raft_store::{RaftHandle, RaftState, RaftStoreError, Voter};
+use rivven_raft_store::{RaftHandle, RaftStoreError, Voter};
 
 use super::voters::{self, FollowStep};
+use crate::jobs::Scope;
 
 /// How often the voters are compared with those of the metadata group.
 const VOTERS_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,17 +36,16 @@ impl SecondaryGroup {
         }
     }
 
-    /// While this node leads the group, keeps its voters equal to those of the metadata group.
-    pub(crate) async fn follow_voters(&self, metadata: &RaftHandle) {
-        let mut status = self.raft.watch_status();
-        while status
-            .wait_for(|now| now.state == RaftState::Leader)
-            .await
-            .is_ok()
-        {
+    pub(crate) fn leadership(&self) -> Scope {
+        Scope::Leader(self.raft.clone())
+    }
+
+    /// Keeps the group's voters equal to those of the metadata group, for one term as its leader.
+    pub(crate) async fn follow_voters(self: Arc<Self>, metadata: RaftHandle) {
+        loop {
             tokio::time::sleep(VOTERS_INTERVAL).await;
             while self.raft.is_leader() {
-                match self.match_voters(metadata).await {
+                match self.match_voters(&metadata).await {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(error) => {

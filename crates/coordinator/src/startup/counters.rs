@@ -8,12 +8,16 @@ use rivven_core_types::{BrokerId, Gather as _, LeaderEpoch, PartitionId, Produce
 use rivven_isr::ReplicationManager;
 use rivven_metadata::{ClusterState, Counters, MetadataLevel};
 
+use crate::error::CoordinatorError;
+use crate::jobs::{Job, JobError, PROPOSAL_BACKOFF};
 use crate::node::ClusterCoordinator;
+use crate::node::jobs::Runner;
 
 const DEADLINE: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const JOB: &str = "the move of the producer ids and leader epochs";
 
 /// The highest counters in this broker's logs.
+#[derive(Clone)]
 struct Found {
     producer: Option<ProducerId>,
     epochs: Vec<(PartitionId, LeaderEpoch)>,
@@ -63,7 +67,7 @@ pub(super) async fn check(node: &ClusterCoordinator, broker: BrokerId, logs: &Re
     if state.level() >= MetadataLevel::TENTH {
         raise(node.clone(), found).await;
     } else {
-        node.lifecycle().spawn_control(raise(node.clone(), found));
+        Runner::control(node).start(Job::new(JOB), move |node| raise(node, found.clone()));
     }
 }
 
@@ -75,30 +79,24 @@ async fn raise(node: ClusterCoordinator, found: Found) {
             return;
         }
     }
-    loop {
-        // Wait for current metadata, because a follower may have fetched a new producer's batches
-        // before it has applied the allocation of its id.
-        if context
-            .rafts
-            .metadata()
-            .read_barrier(DEADLINE)
-            .await
-            .is_ok()
-        {
-            let Some(counters) = found.due(&context.state.current()) else {
-                return;
-            };
-            match context.proposer.commit(&counters.into(), DEADLINE).await {
-                Ok(_) => {
-                    tracing::warn!(
-                        ?counters,
-                        "logs hold producer ids or leader epochs that the metadata had not issued; moved its counters past them"
-                    );
-                    return;
-                }
-                Err(error) => tracing::warn!(%error, "cannot move the counters yet"),
-            }
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
+    let mut attempt = || Box::pin(commit(&node, &found)) as _;
+    context
+        .jobs
+        .retry(JOB, PROPOSAL_BACKOFF, &mut attempt)
+        .await;
+}
+
+async fn commit(node: &ClusterCoordinator, found: &Found) -> Result<(), JobError> {
+    // Wait for current metadata, because a follower may have fetched a new producer's batches
+    // before it has applied the allocation of its id.
+    let current = node.context().rafts.metadata().read_barrier(DEADLINE).await;
+    current.map_err(CoordinatorError::from)?;
+    if let Some(counters) = found.due(&node.cluster_state()) {
+        node.proposer().commit(&counters.into(), DEADLINE).await?;
+        tracing::warn!(
+            ?counters,
+            "logs hold producer ids or leader epochs that the metadata had not issued; moved its counters past them"
+        );
     }
+    Ok(())
 }

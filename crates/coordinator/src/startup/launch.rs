@@ -14,8 +14,11 @@ use crate::environment::CoordinatorPorts;
 use crate::environment::network::{BoundNetwork, NetworkFactory, NetworkIdentity, SocketNetwork};
 use crate::environment::spare_threads::SpareThreads;
 use crate::error::CoordinatorError;
+use crate::jobs::Job;
 use crate::node::ClusterCoordinator;
 use crate::node::custody::{self, Place};
+use crate::node::jobs::Runner;
+use crate::node::secret_reload;
 use crate::settings::Resolved;
 
 /// Worker threads of the control runtime, which runs Raft, SWIM, broker sessions, and the
@@ -155,8 +158,8 @@ async fn start_here(
     let (config, limits) = (resolved.coordinator, resolved.state_limits);
     let node = ClusterCoordinator::open_and_serve(config, ports, limits, store).await?;
     if let Some(files) = resolved.secrets {
-        node.lifecycle()
-            .spawn_control(files.reload(resolved.security, node.clone()));
+        let reload = move |node| files.clone().reload(resolved.security.clone(), node);
+        Runner::control(&node).start(Job::new(secret_reload::JOB), reload);
     }
     Ok(node)
 }

@@ -1,9 +1,10 @@
-//! Background tasks that find peers at new addresses, and that detect this node's removal, a data
+//! Background jobs that find peers at new addresses, and that detect this node's removal, a data
 //! directory that is an older copy or is gone, or a Raft store that has failed or diverged.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use rivven_core_types::FencedState;
 use rivven_raft_store::{RaftHandle, RaftState};
 
@@ -11,6 +12,7 @@ use crate::environment::anchored::AnchoredVfs;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
 use crate::incidents::Incident;
+use crate::node::jobs::stop_with;
 use crate::node::{ClusterCoordinator, Inner};
 
 /// How often the node checks that its data directory is still there.
@@ -28,24 +30,20 @@ pub(super) async fn watch_data_dir(node: ClusterCoordinator, vfs: Arc<AnchoredVf
             break path;
         }
     };
-    let error = CoordinatorError::DataDirLost { path };
-    tracing::error!(%error, "the data directory is lost");
-    node.lifecycle().fail(error);
-    // Stopping aborts this task, so it needs one of its own.
-    let stopping = node.clone();
-    let stop = ports.runtime.hold(async move { stopping.abandon().await });
-    drop(ports.control.spawn(stop));
+    stop_with(node, CoordinatorError::DataDirLost { path });
 }
 
 /// Finds peers whose addresses changed while this node was down.
-pub(super) async fn rediscover_peers(inner: Arc<Inner>) {
+pub(super) async fn rediscover_peers(node: ClusterCoordinator) {
+    let inner = &node.inner;
     let is_in_session = || inner.session.borrow().is_active();
     inner.bootstrapper.rediscover_peers(is_in_session).await;
 }
 
 /// Reports a fatal error when an operator has removed this node. The node learns that from its own
 /// metadata or, while it has no broker session, from its peers.
-pub(super) async fn watch_removal(inner: Arc<Inner>) {
+pub(super) async fn watch_removal(node: ClusterCoordinator) {
+    let inner = &node.inner;
     let own = &inner.context.own;
     let mut states = inner.context.state.subscribe();
     let removed = async {
@@ -82,12 +80,18 @@ pub(super) async fn watch_generations(inner: Arc<Inner>) {
         let error = inner.generations.run().await;
         inner.lifecycle.fail(error);
     };
-    futures_util::future::join(inner.generations.check_voters(), exchange).await;
+    join(inner.generations.check_voters(), exchange).await;
+}
+
+pub(super) async fn watch_rafts(node: ClusterCoordinator) {
+    let inner = &*node.inner;
+    let watch = |raft| join(watch_raft(inner, raft), watch_histories(inner, raft));
+    join_all(inner.context.rafts.iter().map(watch)).await;
 }
 
 /// Reports a permanently failed Raft store as a fatal error, so that the node stops and another can
 /// take over.
-pub(super) async fn watch_raft(inner: Arc<Inner>, raft: RaftHandle) {
+async fn watch_raft(inner: &Inner, raft: &RaftHandle) {
     let mut status = raft.watch_status();
     let failed = status
         .wait_for(|status| status.state == RaftState::Failed)
@@ -100,7 +104,7 @@ pub(super) async fn watch_raft(inner: Arc<Inner>, raft: RaftHandle) {
 }
 
 /// Raises an incident for each member that has stopped because its history is not the group's.
-pub(super) async fn watch_histories(inner: Arc<Inner>, raft: RaftHandle) {
+async fn watch_histories(inner: &Inner, raft: &RaftHandle) {
     let (mut diverged, mut reported) = (raft.watch_diverged(), 0);
     loop {
         let names = diverged.borrow_and_update().clone();

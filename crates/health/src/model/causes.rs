@@ -235,9 +235,10 @@ causes! {
     ];
     /// A background job of a node keeps failing, or the node has logged an error or a panic.
     ///
-    /// The finding quotes the log line, even if `RUST_LOG` hides it.
+    /// The finding names the job and its error, or quotes the log line even if `RUST_LOG` hides it.
     JobFailing = "job_failing", [
-        "Remove the cause that the line names. The finding ends by itself once the failures stop.",
+        "Remove the cause that it names. The finding ends by itself once the failures stop.",
+        "A job that has panicked starts again by itself. Report the panic, which is in the node's log, as a bug.",
         "If a reload of secrets or certificates has failed, correct the file. The finding lasts until a reload \
          succeeds.",
     ], see "operate/troubleshooting.md#the-node-keeps-running";

@@ -98,9 +98,11 @@ fn coordinator_error(error: &CoordinatorError, operation: Operation) -> BrokerEr
             BrokerError::TimedOut
         }
         // This node is starting or stopping. A retry may succeed, here or at another broker.
-        E::NotRegistered | E::NotReady { .. } | E::Shutdown | E::Failed(_) => {
-            BrokerError::Unavailable
-        }
+        E::NotRegistered
+        | E::NotReady { .. }
+        | E::Shutdown
+        | E::Failed(_)
+        | E::JobPanicked { .. } => BrokerError::Unavailable,
         E::DataDir(_) | E::LogStore(_) | E::Log(_) => BrokerError::Storage,
         // These errors keep a node from starting, so no request should cause them.
         E::Config(_)

@@ -130,10 +130,7 @@ impl RestartCheck {
         let mut has_failed = false;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let checked = tokio::task::spawn_blocking(move || (self.fault(), self));
-            let Ok((fault, check)) = checked.await else {
-                return;
-            };
+            let (fault, check) = crate::blocking::run(move || (self.fault(), self)).await;
             self = check;
             let is_repeated = std::mem::replace(&mut has_failed, fault.is_some());
             incidents.set_restart_fault(fault.as_deref().filter(|_| is_repeated));

@@ -141,15 +141,6 @@ impl Group {
         denied.chain(revoked).any(|list| list == path)
     }
 
-    /// The name under which `status` shows a refusal.
-    fn job(&self) -> String {
-        let port = self.ports.first().map(|port| port.name.as_str());
-        format!(
-            "the certificate reload for {}",
-            port.unwrap_or("the peer port")
-        )
-    }
-
     fn is_due(&mut self) -> bool {
         let stamp = FileStamp::of(self.paths());
         let is_settled = std::mem::replace(&mut self.seen, stamp) == self.seen;
@@ -180,7 +171,7 @@ impl Group {
         };
         let Err(reason) = switch(&parts[0].or(&parts[1]), is_requested) else {
             if self.refusal.take().is_some() {
-                tracing::info!(target: LOG, recovered_job = self.job(), "the certificate files are no longer refused");
+                tracing::info!(target: LOG, "the certificate files are no longer refused");
             }
             return;
         };
@@ -247,6 +238,6 @@ impl Group {
                 .increment(1);
         }
         let of = self.peers.as_ref().map_or(" for clients", |_| "");
-        tracing::warn!(target: LOG, failing_job = self.job(), %reason, "the new certificates{of} are not used, the old ones stay");
+        tracing::warn!(target: LOG, %reason, "the new certificates{of} are not used, the old ones stay");
     }
 }

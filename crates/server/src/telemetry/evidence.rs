@@ -1,8 +1,7 @@
 //! Passes the log's warnings and errors on to the diagnosis, whatever `RUST_LOG` hides.
 //!
-//! A job needs nothing but a warning for each failed attempt. One that logs only the first failure
-//! adds the field `failing_job`, and logs `recovered_job` with the same value when it works again.
-//! Notices of lost records do not come from here, but from the node's `IncidentLog`.
+//! It catches what the libraries only log. The failures of jobs come from the node's `Jobs`.
+//! Notices of lost records come from its `IncidentLog`.
 
 use std::fmt::{self, Write as _};
 
@@ -19,11 +18,10 @@ use super::audit::is_audit;
 use super::repeats::SUBJECT_FIELDS;
 use crate::incidents::INCIDENTS;
 
-const FAILING: &str = "failing_job";
-const RECOVERED: &str = "recovered_job";
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
-const KNOWN: [&str; 4] = [
+const KNOWN: [&str; 5] = [
+    "rivven_coordinator::jobs",
     "rivven_coordinator::broker::partition_events",
     "rivven_kafka::server",
     "rivven_node::telemetry::logging",
@@ -38,12 +36,11 @@ pub(super) struct Tap {
 
 fn is_evidence(metadata: &Metadata<'_>) -> bool {
     let (target, level) = (metadata.target(), *metadata.level());
-    let is_warning =
-        || level <= Level::WARN && !KNOWN.iter().any(|known| target.starts_with(known));
     metadata.is_event()
+        && level <= Level::WARN
         && target.starts_with("rivven")
+        && !KNOWN.iter().any(|known| target.starts_with(known))
         && !is_audit(metadata)
-        && (is_warning() || metadata.fields().field(RECOVERED).is_some())
 }
 
 impl Tap {
@@ -54,11 +51,6 @@ impl Tap {
             "" => line.message,
             fields => format!("{} ({fields})", line.message),
         };
-        if let Some((job, is_failing)) = line.job {
-            return self
-                .incidents
-                .set_failing(&job, is_failing.then_some(&*text));
-        }
         let has = |name| metadata.fields().field(name).is_some();
         let gravity = match *metadata.level() {
             Level::ERROR => Gravity::Error,
@@ -137,8 +129,6 @@ struct Line {
     message: String,
     fields: String,
     subject: String,
-    /// The job, and whether it fails.
-    job: Option<(String, bool)>,
 }
 
 impl Visit for Line {
@@ -150,7 +140,6 @@ impl Visit for Line {
         let value = format!("{value:?}");
         match field.name() {
             "message" => self.message = value,
-            name @ (FAILING | RECOVERED) => self.job = Some((value, name == FAILING)),
             name => {
                 // Writing to a String cannot fail.
                 write!(self.fields, " {name}={value}").unwrap_or_default();
@@ -186,9 +175,6 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(tap), || {
             tracing::error!(target: "openraft", "not ours");
             tracing::warn!(target: "rivven_new", "only once");
-            tracing::warn!(target: "rivven_new", failing_job = "a job", file = "f", "it fails");
-            assert_eq!(details(), ["it fails (file=f)"]);
-            tracing::info!(target: "rivven_new", recovered_job = "a job", "it works");
             tracing::error!(target: "rivven_new", "broken");
             assert_eq!(details(), ["broken"]);
         });

@@ -15,7 +15,7 @@ async fn saved(log: &IncidentLog) {
             polls.tick().await;
         }
     };
-    tokio::time::timeout(4 * RETRY_PAUSE, wait).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -46,7 +46,7 @@ async fn a_durable_incident_outlives_a_power_loss_with_its_time_and_count() {
 async fn a_flood_of_one_kind_costs_few_syncs_and_crowds_out_no_other() {
     let vfs = disk();
     let log = open(&vfs).await;
-    tokio::spawn(log.clone().run());
+    tokio::spawn(log.clone().writer(Jobs::default())());
     let before = vfs.syncs();
     log.raise(rolled_back());
     for index in 0..10_000 {
@@ -67,17 +67,21 @@ async fn a_flood_of_one_kind_costs_few_syncs_and_crowds_out_no_other() {
 async fn an_incident_is_saved_once_a_full_disk_has_room() {
     let vfs = disk();
     let log = open(&vfs).await;
-    tokio::spawn(log.clone().run());
+    let jobs = Jobs::default();
+    let writer = log.clone().writer(jobs.clone());
+    tokio::spawn(writer());
     vfs.inject(file::NAME, DiskFault::Full);
     log.raise_durably(rolled_back()).await;
     assert!(
-        tokio::time::timeout(RETRY_PAUSE, saved(&log))
+        tokio::time::timeout(Duration::from_secs(5), saved(&log))
             .await
             .is_err()
     );
     assert!(open(&vfs).await.recent().is_empty());
+    assert_eq!(jobs.failures()[0].job, JOB);
     vfs.heal();
     saved(&log).await;
+    assert!(jobs.failures().is_empty());
     assert_eq!(open(&vfs).await.recent()[0].incident, rolled_back());
 }
 

@@ -17,7 +17,7 @@ fn incident(event: Option<IncidentEvent>) -> Incident {
 #[tokio::test(start_paused = true)]
 async fn a_subscriber_gets_new_incidents_in_order_until_the_node_stops() {
     let log = open(&disk()).await;
-    let writer = log.clone().run();
+    let writer = log.clone().writer(Jobs::default());
     log.raise(repaired(0));
     let mut subscription = log.subscribe();
     assert_eq!(subscription.recv().now_or_never(), None, "cancelled");
@@ -50,7 +50,7 @@ async fn a_slow_subscriber_learns_how_many_incidents_it_has_missed() {
 async fn the_stream_begins_at_the_subscription_and_wakes_its_task() {
     fn has_auto_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>(_: &T) {}
     let log = open(&disk()).await;
-    let writer = log.clone().run();
+    let writer = log.clone().writer(Jobs::default());
     let mut subscription = log.subscribe();
     has_auto_traits(&subscription);
     log.raise(repaired(0));

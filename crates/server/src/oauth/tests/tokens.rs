@@ -57,7 +57,7 @@ async fn keys_rotate_at_once_and_outlast_a_broken_source() {
     tokio::spawn(
         tokens
             .clone()
-            .keep_current(dir.path().to_owned(), |_, _| ()),
+            .keep_current(dir.path().to_owned(), |_, _| (), Default::default()),
     );
     let check_after = async |text: String, signer: &Signer| {
         std::fs::write(&path, text).unwrap();
@@ -109,7 +109,7 @@ async fn a_node_that_restarts_beside_a_silent_provider_has_its_saved_keys() {
     tokio::spawn(
         tokens
             .clone()
-            .keep_current(dir.path().to_owned(), |_, _| ()),
+            .keep_current(dir.path().to_owned(), |_, _| (), Default::default()),
     );
     tokens.check(&signer.token(&[])).await.unwrap();
     assert_eq!(
