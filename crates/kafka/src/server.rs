@@ -196,6 +196,12 @@ impl KafkaServer {
         self.admission.observer.set(Box::new(observer));
     }
 
+    /// Completes if the server has ended by itself, because a listener, the check of the sessions or
+    /// the reload of certificates has panicked. All ports are then closed. It may be cancelled.
+    pub async fn failed(&self) {
+        self.stop.closed().await;
+    }
+
     /// Stops accepting connections and reading requests, responds to the requests in flight for up
     /// to [`KafkaConfig::shutdown_grace`], and closes all connections.
     pub async fn shutdown(self) {
@@ -226,7 +232,11 @@ async fn run(ports: Vec<(TcpListener, Shared)>, stop: watch::Receiver<bool>) {
     }
     let listen = |(port, shared)| listen(port, shared, stop.clone());
     let listeners: JoinSet<()> = ports.into_iter().map(listen).collect();
-    listeners.join_all().await;
+    tokio::select! {
+        _ = listeners.join_all() => {}
+        // Without a watcher that has panicked, a deleted user's sessions would stay open.
+        Some(Err(error)) = watchers.join_next() => tracing::error!(%error, "closing the Kafka ports"),
+    }
     watchers.shutdown().await;
 }
 

@@ -131,5 +131,7 @@ async fn serve_on_own_thread(port: Port, listener: TcpListener) -> io::Result<()
         let outcome = runtime.and_then(|runtime| runtime.block_on(serve));
         drop(done.send(outcome));
     })?;
-    result.await.map_err(io::Error::other)?
+    // The thread has panicked if it sends nothing. The job's runner must learn of that.
+    let outcome = result.await;
+    outcome.unwrap_or_else(|lost| std::panic::resume_unwind(Box::new(lost)))
 }

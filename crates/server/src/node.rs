@@ -172,13 +172,13 @@ async fn serve(
     );
     let mut kafka = None;
     let serve_clients = async {
-        kafka = Some(
-            client_ports
-                .serve(&coordinator, loaded.kafka, traffic, data)
-                .await?,
-        );
+        let server = client_ports
+            .serve(&coordinator, loaded.kafka, traffic, data)
+            .await?;
         takes_clients.store(true, Ordering::Relaxed);
-        Ok::<(), NodeError>(())
+        kafka.insert(server).failed().await;
+        let text = "the Kafka port has panicked, which is a bug; restart the node, and report the panic in its log";
+        Err::<(), _>(NodeError::Failed(text.to_owned()))
     };
     let mut outcome = tokio::select! {
         () = stop.recv() => Ok(()),

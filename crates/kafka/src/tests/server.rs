@@ -276,6 +276,24 @@ async fn an_idle_connection_is_closed_but_not_one_that_long_polls() {
 }
 
 #[tokio::test]
+async fn the_panic_of_a_listener_ends_the_server_visibly() {
+    let config = KafkaConfig {
+        max_connections_per_source: 1,
+        ..KafkaConfig::default()
+    };
+    let (_broker, server) = serve(config).await;
+    let mut first = Client::connect(&server).await;
+    first.send(9, 1, &produce("v", 1)).await;
+    first.receive::<kp::ProduceRequest>(9, 1).await;
+    assert!(timeout(Duration::ZERO, server.failed()).await.is_err());
+    // The listener's task reports a connection that it refuses.
+    server.observe(|_| unreachable!("the test's panic"));
+    let _refused = Client::connect(&server).await;
+    timeout(DEADLINE, server.failed()).await.unwrap();
+    assert!(first.is_closed().await);
+}
+
+#[tokio::test]
 async fn connections_beyond_the_limit_are_closed_and_places_come_back() {
     let config = KafkaConfig {
         max_connections_per_source: 1,
