@@ -11,6 +11,7 @@ use rivven_placement::balancer::Transfer;
 use rivven_raft_store::RaftHandle;
 
 use super::names::{Names, purpose};
+use crate::jobs::OnEnd;
 use crate::raft::proposals;
 use crate::raft::state_watch::StateWatch;
 
@@ -195,7 +196,10 @@ pub(crate) async fn commit(
         Ok(bytes) => bytes,
         Err(error) => return tracing::error!(%error, "a placement command cannot be proposed"),
     };
+    // The end of the term cancels this call, and the command may still take effect.
+    let cancelled = OnEnd(|| action.event.iter().for_each(audit_unknown_outcome));
     let proposed = raft.propose(RaftGroupId::METADATA, bytes, deadline).await;
+    std::mem::forget(cancelled);
     match proposed.map(|proposed| CommandResult::decode(&proposed.result)) {
         Ok(Ok(CommandResult::Placed { partitions_changed })) => {
             let changed = crate::metrics::PLACEMENT_PARTITIONS_CHANGED.get();
@@ -213,16 +217,21 @@ pub(crate) async fn commit(
         Err(error) => {
             tracing::debug!(%error, "cannot commit a placement command");
             // A slow controller hands over while its own demotion is in flight.
-            if let Some(Event {
-                operation: operation @ "demote_node",
-                resource,
-                detail,
-                ..
-            }) = action.event
+            if let Some(event) = &action.event
+                && event.operation == "demote_node"
             {
-                let (event, principal, outcome) = ("change", "balancer", "unknown");
-                tracing::info!(target: AUDIT, event, principal, operation, resource, outcome, detail);
+                audit_unknown_outcome(event);
             }
         }
     }
+}
+
+fn audit_unknown_outcome(event: &Event) {
+    let Event {
+        operation,
+        resource,
+        detail,
+        ..
+    } = event;
+    tracing::info!(target: AUDIT, event = "change", principal = "balancer", operation, resource, outcome = "unknown", detail);
 }

@@ -72,7 +72,7 @@ impl Rebalancer {
         }
     }
 
-    /// Runs until the caller aborts it at shutdown.
+    /// Runs for one term as the controller.
     pub(crate) async fn run(self: Arc<Self>) {
         // A new controller waits a full `LEADER_ROUND` before it first restores preferred leaders.
         tokio::time::sleep(ROUND).await;

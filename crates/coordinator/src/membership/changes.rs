@@ -88,7 +88,7 @@ impl Members {
         }
     }
 
-    /// Runs until the caller aborts it at shutdown.
+    /// Runs for one term as the controller.
     pub(crate) async fn run(&self) {
         lock(&self.away_since).clear();
         let mut status = self.raft.watch_status();
