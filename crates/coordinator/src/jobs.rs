@@ -22,7 +22,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 /// For a job whose attempts commit a command.
 pub(crate) const PROPOSAL_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
-/// A job that has started again has recovered once it has run for so long.
+/// A job that has panicked has recovered once it has run for so long.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// Why a job does not do its work.
@@ -187,12 +187,14 @@ impl Jobs {
     ) {
         let _forget = OnEnd(|| self.report(job, None));
         let mut failures = 0_u32;
+        let mut has_panicked = false;
         loop {
             let mut running = pin!(AssertUnwindSafe(async { attempt().await }).catch_unwind());
             let ended = match timeout(RECOVERY_TIME, &mut running).await {
                 Ok(ended) => ended,
-                Err(_has_recovered) => {
-                    if std::mem::take(&mut failures) > 0 {
+                Err(_runs_on) => {
+                    if has_panicked {
+                        failures = 0;
                         self.report(job, None);
                         backoff.reset();
                     }
@@ -202,6 +204,7 @@ impl Jobs {
             let Err(error) = ended.unwrap_or(Err(JobError::Panicked)) else {
                 return;
             };
+            has_panicked = error == JobError::Panicked;
             failures = failures.saturating_add(1);
             if failures.is_power_of_two() {
                 tracing::warn!(job, %error, failures, "a job has failed, and starts again");
@@ -239,6 +242,19 @@ mod tests {
         assert_eq!((failure.error, failure.since), (JobError::Panicked, began));
         assert!(timeout(RECOVERY_TIME, starts.recv()).await.is_err());
         assert!(jobs.failures().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_that_hangs_is_no_recovery_from_an_error() {
+        let jobs = Jobs::default();
+        let mut first = Some(JobError::Attempt("no leader".to_owned()));
+        let mut attempt = || match first.take() {
+            Some(error) => std::future::ready(Err(error)).boxed(),
+            None => pending().boxed(),
+        };
+        let mut retrying = pin!(jobs.retry("a job", BACKOFF, &mut attempt));
+        assert!(timeout(RECOVERY_TIME * 2, &mut retrying).await.is_err());
+        assert_eq!(jobs.failures().len(), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -56,7 +56,9 @@ impl SecretFiles {
             };
             let polled = poll(&mut self, &mut seen, is_requested, &security, &coordinator).await;
             let (file, has_previous) = (self.primary.display(), self.held.previous.is_some());
-            Jobs::of(&coordinator).report(JOB, polled.clone().err().map(JobError::Input));
+            let refused =
+                |reason| JobError::Input(format!("{file}: {reason}; the old secrets stay"));
+            Jobs::of(&coordinator).report(JOB, polled.as_ref().err().map(refused));
             if polled.is_ok() && !std::mem::take(&mut last_error).is_empty() {
                 tracing::info!(%file, "the secret files are valid again");
             }

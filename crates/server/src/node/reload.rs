@@ -76,8 +76,9 @@ async fn watch(all: Arc<Mutex<Certificates>>, node: ClusterCoordinator, request:
             all.poll(is_requested, &|| {
                 node.reload_certificates().map_err(|e| e.to_string())
             });
-            let refusals = Vec::from_iter(all.refusals()).join("; ");
-            let error = (!refusals.is_empty()).then_some(JobError::Input(refusals));
+            let refusals = Vec::from_iter(all.refusals());
+            let text = || format!("{}; the old certificates stay", refusals.join("; "));
+            let error = (!refusals.is_empty()).then(text).map(JobError::Input);
             Jobs::of(&node).report(CERTIFICATES, error);
         };
         crate::blocking::run(poll).await;

@@ -20,8 +20,10 @@ use crate::incidents::INCIDENTS;
 
 /// The modules whose lines are about something that the diagnosis learns at first hand, or about the
 /// log itself.
-const KNOWN: [&str; 5] = [
+const KNOWN: [&str; 7] = [
     "rivven_coordinator::jobs",
+    "rivven_coordinator::node::secret_reload",
+    "rivven_node::node::reload",
     "rivven_coordinator::broker::partition_events",
     "rivven_kafka::server",
     "rivven_node::telemetry::logging",
@@ -175,6 +177,8 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(tap), || {
             tracing::error!(target: "openraft", "not ours");
             tracing::warn!(target: "rivven_new", "only once");
+            tracing::error!(target: "rivven_node::node::reload", "its job reports it");
+            assert!(details().is_empty());
             tracing::error!(target: "rivven_new", "broken");
             assert_eq!(details(), ["broken"]);
         });

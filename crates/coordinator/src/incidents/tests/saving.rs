@@ -15,7 +15,9 @@ async fn saved(log: &IncidentLog) {
             polls.tick().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(20), wait)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
