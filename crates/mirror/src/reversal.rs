@@ -56,7 +56,7 @@ pub(crate) async fn settle(
         };
         let (theirs, ours) = (first(theirs.batches)?, first(ours.batches)?);
         if ours.is_same(&theirs) && ours.end == shared && ours.batch.record_count() > 0 {
-            checkpoint.note_epoch(theirs.epoch, theirs.base);
+            checkpoint.note_epoch(theirs.epoch, theirs.base..theirs.end);
         } else {
             shared = Offset::ZERO;
         }

@@ -80,9 +80,21 @@ impl Checkpoint {
         Self { halt: None, ..self }
     }
 
-    /// Notes that the offsets from `start` on have `epoch`. Returns whether the epoch is new.
-    pub(crate) fn note_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
-        // Entries from here on were stored for records that the log does not have.
+    /// Whether the entries give all these offsets this epoch.
+    fn describes(&self, epoch: LeaderEpoch, offsets: &Range<Offset>) -> bool {
+        let begun = |entry: &&EpochStart| entry.start <= offsets.start || entry.start < offsets.end;
+        let last = self.epochs.iter().rfind(begun);
+        last.is_some_and(|last| last.epoch == epoch && last.start <= offsets.start)
+    }
+
+    /// Notes that these offsets have `epoch`. Returns whether the epoch is new.
+    pub(crate) fn note_epoch(&mut self, epoch: LeaderEpoch, offsets: Range<Offset>) -> bool {
+        // Later entries were stored for an append that this leader lacks. They stay while the source
+        // agrees with them, because a replica that has that append may still be elected.
+        if self.describes(epoch, &offsets) {
+            return false;
+        }
+        let start = offsets.start;
         self.epochs.retain(|entry| entry.start < start);
         let is_new = self.epochs.last().is_none_or(|last| last.epoch < epoch);
         if is_new {
@@ -127,6 +139,25 @@ mod tests {
         assert_eq!(checkpoint.encode(), Ok(bytes.clone()));
         assert_eq!(decode(bytes.clone()), Ok(checkpoint));
         assert!(decode(bytes.slice(..5)).is_err());
+    }
+
+    #[test]
+    fn the_epochs_of_a_lost_append_stay_until_the_source_contradicts_them() {
+        let at = |offset| Offset::new(offset).unwrap();
+        let note = |checkpoint: &mut Checkpoint, epoch, start, end| {
+            checkpoint.note_epoch(LeaderEpoch::new(epoch), at(start)..at(end));
+            let entries = checkpoint.epochs.iter();
+            Vec::from_iter(entries.map(|entry| (entry.epoch.get(), entry.start.get())))
+        };
+        let mut checkpoint = Checkpoint::default();
+        for (epoch, start) in [(0, 0), (1, 10), (2, 20)] {
+            note(&mut checkpoint, epoch, start, start + 10);
+        }
+        // The next leader has only the offsets below 5.
+        assert_eq!(note(&mut checkpoint, 0, 5, 10), [(0, 0), (1, 10), (2, 20)]);
+        assert_eq!(note(&mut checkpoint, 1, 10, 15), [(0, 0), (1, 10), (2, 20)]);
+        assert_eq!(note(&mut checkpoint, 1, 15, 21), [(0, 0), (1, 10)]);
+        assert_eq!(note(&mut checkpoint, 3, 5, 6), [(0, 0), (3, 5)]);
     }
 
     #[test]

@@ -188,7 +188,7 @@ impl PartitionCopy {
         if position < first {
             self.checkpoint.floor = first;
             self.checkpoint.epochs.clear();
-            self.checkpoint.note_epoch(self.leader_epoch, first);
+            self.checkpoint.note_epoch(self.leader_epoch, first..first);
         }
     }
 
@@ -217,7 +217,10 @@ impl PartitionCopy {
         batches::fill(&mut batches, self.end, self.checkpoint.floor)?;
         self.end = self.position();
         for located in fetched {
-            new_epochs += usize::from(self.checkpoint.note_epoch(located.epoch, self.end));
+            new_epochs += usize::from(
+                self.checkpoint
+                    .note_epoch(located.epoch, self.end..located.end),
+            );
             batches::fill(&mut batches, self.end, located.base)?;
             batches.push(located.batch);
             self.end = located.end;
