@@ -1,4 +1,4 @@
-# A tag such as v0.1.7 makes a draft release with the artefacts of `cargo xtask dist`.
+# A tag such as v0.1.8 makes a draft release with the artefacts of `cargo xtask dist`.
 name: Release
 
 on:

@@ -4,7 +4,7 @@
 name: rivven
 
 x-node: &node
-  image: ${RIVVEN_IMAGE:-localhost/rivven-node:0.1.7}
+  image: ${RIVVEN_IMAGE:-localhost/rivven-node:0.1.8}
   restart: unless-stopped
   # A node needs up to 20 s to hand over its leaderships and to flush its logs.
   stop_grace_period: 30s

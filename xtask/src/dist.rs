@@ -64,7 +64,7 @@ impl Release {
         self.target.split('-').next().unwrap_or_default()
     }
 
-    /// The name of an artefact without its extension, such as `rivven-node-0.1.7-x86_64-linux`.
+    /// The name of an artefact without its extension, such as `rivven-node-0.1.8-x86_64-linux`.
     fn name(&self) -> String {
         let is_musl = self.target.ends_with("musl");
         let libc = if is_musl { "-musl" } else { "" };

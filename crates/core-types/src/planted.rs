@@ -348,6 +348,10 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
         "SWIM section 4.1: a gossip update is retransmitted without limit",
     ),
     bug(
+        "tiered-log.backup-follows-deletions",
+        "a backup lacks the records that DeleteRecords removes while it runs",
+    ),
+    bug(
         "tiered-log.backup-lets-markers-pass",
         "a backup holds the commit markers of transactions whose offsets it lacks",
     ),
@@ -358,6 +362,18 @@ pub const PLANTED_BUGS: &[PlantedBug] = &[
     bug(
         "tiered-log.forgets-aborted-transactions",
         "a read from the bucket names no aborted transactions",
+    ),
+    bug(
+        "tiered-log.lost-marker-stays-lost",
+        "a leader that has lost the marker of a tiered transaction does not write it again",
+    ),
+    bug(
+        "tiered-log.lost-object-hides-others",
+        "a search gives up at a lost object, although it needs only that object's index",
+    ),
+    bug(
+        "tiered-log.schedule-trusts-the-clock",
+        "a backup that a step of the clock has caused prunes an older one",
     ),
     bug(
         "tiered-log.sweeps-pinned-objects",

@@ -6,7 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{BoxFuture, ClusterId, LeaderEpoch, Offset, PartitionId};
+use crate::transaction::Marker;
+use crate::{BoxFuture, ClusterId, Entropy, LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// Why a bucket has not delivered. None of these says anything about a local log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,6 +47,12 @@ pub trait BlobStore: Debug + Send + Sync + 'static {
         folder: &'a str,
         visit: &'a mut (dyn FnMut(&str) + Send),
     ) -> BoxFuture<'a, Result<(), BlobError>>;
+
+    /// The topmost folders. With them, a cluster's backups are found although the object that names it is lost.
+    /// The default finds none.
+    fn folders(&self) -> BoxFuture<'_, Result<Vec<String>, BlobError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// Deletes an object, if it exists.
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BlobError>>;
@@ -115,6 +122,11 @@ impl Chain {
         self.written_bytes.saturating_sub(self.expired_bytes)
     }
 
+    /// Whether it only stands for offsets whose records were given up. It then has no objects.
+    pub fn is_hollow(&self) -> bool {
+        self.head == ObjectId::default()
+    }
+
     /// Its part from `start` on, unless that is empty.
     pub fn from(self, start: Offset) -> Option<Self> {
         let start = self.start.max(start);
@@ -182,4 +194,44 @@ impl RemoteLog {
             first.expired_bytes = first.expired_bytes.max(expired_bytes);
         }
     }
+}
+
+/// The marker of a transaction that has records in a remote log, and ends behind it. If an unclean election
+/// loses the marker, the new leader writes it again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LateMarker {
+    /// The marker.
+    pub marker: Marker,
+    /// Its offset.
+    pub offset: Offset,
+    /// The leader epoch of its batch.
+    pub leader_epoch: LeaderEpoch,
+}
+
+impl LateMarker {
+    /// A value with these fields.
+    pub const fn new(marker: Marker, offset: Offset, leader_epoch: LeaderEpoch) -> Self {
+        Self {
+            marker,
+            offset,
+            leader_epoch,
+        }
+    }
+}
+
+/// A restored topic keeps the bytes of its original's id from this index on.
+const INHERITED_FROM: usize = 8;
+
+/// A new id for a topic that is restored with its whole cluster. Other restored records may name the `original`,
+/// as dead letters do.
+pub fn restored_topic_id(original: TopicId, entropy: &dyn Entropy) -> TopicId {
+    let mut bytes = *TopicId::random(entropy).as_bytes();
+    bytes[INHERITED_FROM..].copy_from_slice(&original.as_bytes()[INHERITED_FROM..]);
+    TopicId::from_bytes(bytes)
+}
+
+/// Whether two ids are equal, or linked by any number of calls of [`restored_topic_id`].
+pub fn is_same_lineage(a: TopicId, b: TopicId) -> bool {
+    a.as_bytes()[INHERITED_FROM..] == b.as_bytes()[INHERITED_FROM..]
 }

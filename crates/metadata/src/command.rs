@@ -428,7 +428,7 @@ impl Command {
             Self::RaiseCounters(counters) => counters.level(),
             Self::Balance(_) => MetadataLevel::ELEVENTH,
             Self::Mirror(_) => MetadataLevel::TWELFTH,
-            Self::Bucket(_) => MetadataLevel::THIRTEENTH,
+            Self::Bucket(command) => command.level(),
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),
         }

@@ -62,6 +62,12 @@ impl MetadataLevel {
     pub const TWELFTH: Self = Self(12);
     /// The thirteenth level, which adds tiered topics and backups in a bucket ([`crate::BucketCommand`]).
     pub const THIRTEENTH: Self = Self(13);
+    /// The fourteenth level, which makes these changes:
+    ///
+    /// - Deleted records stay while a backup needs them ([`crate::BucketState::pending_deletion`]).
+    /// - The markers of tiered transactions are recorded ([`crate::BucketState::late_markers`]).
+    /// - Damaged history can be given up ([`crate::RemoteChange::Skip`]).
+    pub const FOURTEENTH: Self = Self(14);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -100,7 +106,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::THIRTEENTH,
+        max: MetadataLevel::FOURTEENTH,
     };
 
     /// Returns whether the level is in the range.

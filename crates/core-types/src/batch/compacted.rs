@@ -10,6 +10,9 @@ use super::{BatchError, BatchHeader, CRC_COVERS_FROM, HEADER_BYTES, RecordBatch,
 use crate::cluster::epochs::Offset;
 use crate::limits::MAX_LARGE_BATCH_BYTES;
 
+/// The producer epoch of a [`RecordBatch::lost`] gap. Clients ignore it in a batch without a producer.
+const LOST_EPOCH: i16 = -2;
+
 impl BatchHeader {
     /// Whether the batch has a record at each of its offsets, as a producer's batch must.
     pub const fn is_dense(&self) -> bool {
@@ -19,6 +22,11 @@ impl BatchHeader {
     /// Whether the batch only stands for offsets whose batches compaction has removed.
     pub const fn is_gap(&self) -> bool {
         self.record_count == 0 && self.producer_id < 0
+    }
+
+    /// Whether the batch is from [`RecordBatch::lost`].
+    pub const fn is_lost(&self) -> bool {
+        self.is_gap() && self.producer_epoch == LOST_EPOCH
     }
 
     /// The header of a gap with the offsets and the leader epoch of this batch.
@@ -57,6 +65,16 @@ impl RecordBatch {
             producer_epoch: -1,
             base_sequence: -1,
             record_count: 0,
+        };
+        Some(Self::assemble(header, &[]))
+    }
+
+    /// Like [`Self::gap`], for offsets whose batches are lost. Unlike those that compaction removes, they may have
+    /// had the marker of an earlier record.
+    pub fn lost(base: Offset, end: Offset) -> Option<Self> {
+        let header = BatchHeader {
+            producer_epoch: LOST_EPOCH,
+            ..Self::gap(base, end)?.header
         };
         Some(Self::assemble(header, &[]))
     }

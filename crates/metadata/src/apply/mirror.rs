@@ -221,6 +221,8 @@ fn act(
                 is_local,
                 "the records to set aside are tiered; fail over to keep them, or turn the topic's tiering off to delete them",
             )?;
+            // The log may come to end below the start that clients have seen.
+            state.set_pending_deletion(id, None);
             rewind(state, index, partition, end);
         }
         LinkAction::Rule {

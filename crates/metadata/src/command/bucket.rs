@@ -1,10 +1,10 @@
 //! The commands of tiered topics, backups and restores.
 
-use rivven_core_types::remote::{Chain, ObjectId, RemoteLog};
+use rivven_core_types::remote::{Chain, LateMarker, ObjectId, RemoteLog};
 use rivven_core_types::{Bytes, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Configs, TopicSpec};
+use crate::{Configs, MetadataLevel, TopicSpec};
 
 /// The argument of [`crate::Command::Bucket`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,13 +42,40 @@ pub enum BucketCommand {
 pub enum RemoteChange {
     /// See [`rivven_core_types::remote::RemoteLog::extend`].
     Extend(ObjectId, Chain),
-    /// See [`rivven_core_types::remote::RemoteLog::trim`].
+    /// See [`rivven_core_types::remote::RemoteLog::trim`]. From level 14 on, it becomes a
+    /// [`crate::BucketState::pending_deletion`] if a backup runs or the topic is not tiered.
     Trim(Offset, u64),
     /// All records of the backup are committed. The partition serves clients from its next leader epoch.
     Downloaded,
     /// Shortens the remote log to these chains, if it still ends with this object. The leader has found
     /// damage, and uploads the rest again.
     Rewind(ObjectId, Vec<Chain>),
+    /// Like [`Self::Extend`], with the new [`crate::BucketState::late_markers`].
+    ExtendWithMarkers(ObjectId, Chain, Vec<LateMarker>),
+    /// Completes a [`crate::BucketState::pending_deletion`] up to this offset, unless a backup runs. The replicas of
+    /// an untiered partition must have deleted the records.
+    Deleted(Offset),
+    /// Gives up the tiered records from the first offset up to the second, which cannot be read.
+    Skip(Offset, Offset),
+}
+
+impl BucketCommand {
+    pub(crate) fn level(&self) -> MetadataLevel {
+        let is_later = |change: &RemoteChange| {
+            matches!(
+                change,
+                RemoteChange::ExtendWithMarkers(..)
+                    | RemoteChange::Deleted(_)
+                    | RemoteChange::Skip(..)
+            )
+        };
+        match self {
+            Self::Change(changes) if changes.iter().any(|(.., change)| is_later(change)) => {
+                MetadataLevel::FOURTEENTH
+            }
+            _ => MetadataLevel::THIRTEENTH,
+        }
+    }
 }
 
 /// A partition that is tiered, or was restored from a backup.

@@ -1,6 +1,7 @@
 //! What the metadata knows of the bucket. It has one record for each partition, and none for an object.
 
-use rivven_core_types::{Bytes, LogIndex, PartitionId, TopicId};
+use rivven_core_types::remote::LateMarker;
+use rivven_core_types::{Bytes, LogIndex, Offset, PartitionId, TopicId};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,8 @@ pub(crate) enum BucketRecord {
     Ledger(Ledger),
     Partition(PartitionId, BucketPartition),
     DeletedTopic(TopicId),
+    PendingDeletion(PartitionId, Offset),
+    LateMarkers(PartitionId, Vec<LateMarker>),
 }
 
 /// A cluster's use of its bucket. Cloning is O(1).
@@ -30,6 +33,8 @@ pub struct BucketState {
     pub(crate) ledger: Option<Ledger>,
     partitions: RedBlackTreeMapSync<PartitionId, BucketPartition>,
     deleted: RedBlackTreeSetSync<TopicId>,
+    pending_deletions: RedBlackTreeMapSync<PartitionId, Offset>,
+    late_markers: RedBlackTreeMapSync<PartitionId, Vec<LateMarker>>,
 }
 
 impl BucketState {
@@ -59,13 +64,39 @@ impl BucketState {
         self.deleted.iter().copied()
     }
 
+    /// The log start offset that clients see, while the records below it are still stored for a backup.
+    pub fn pending_deletion(&self, id: PartitionId) -> Option<Offset> {
+        self.pending_deletions.get(&id).copied()
+    }
+
+    /// Iterates over the partitions that have a [`Self::pending_deletion`].
+    pub fn pending_deletions(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        self.pending_deletions
+            .iter()
+            .map(|(id, start)| (*id, *start))
+    }
+
+    /// The markers of the transactions that span the end of a partition's remote log.
+    pub fn late_markers(&self, id: PartitionId) -> &[LateMarker] {
+        self.late_markers.get(&id).map_or(&[], Vec::as_slice)
+    }
+
     pub(crate) fn records(&self) -> impl Iterator<Item = BucketRecord> {
         let partitions = self
             .partitions()
             .map(|(id, record)| BucketRecord::Partition(id, record.clone()));
+        let deletions = self
+            .pending_deletions()
+            .map(|(id, start)| BucketRecord::PendingDeletion(id, start));
+        let markers = self
+            .late_markers
+            .iter()
+            .map(|(id, markers)| BucketRecord::LateMarkers(*id, markers.clone()));
         (self.ledger.clone().map(BucketRecord::Ledger).into_iter())
             .chain(partitions)
             .chain(self.deleted_topics().map(BucketRecord::DeletedTopic))
+            .chain(deletions)
+            .chain(markers)
     }
 }
 
@@ -95,6 +126,29 @@ impl ClusterState {
         }
     }
 
+    pub(crate) fn set_pending_deletion(&mut self, id: PartitionId, new: Option<Offset>) {
+        let record = |start| BucketRecord::PendingDeletion(id, start);
+        let before = self.bucket.pending_deletion(id).map(record);
+        self.rehash(Kind::Bucket, before.as_ref(), new.map(record).as_ref());
+        match new {
+            Some(start) => self.bucket.pending_deletions.insert_mut(id, start),
+            None => drop(self.bucket.pending_deletions.remove_mut(&id)),
+        }
+    }
+
+    pub(crate) fn set_late_markers(&mut self, id: PartitionId, new: Vec<LateMarker>) {
+        let record = |markers: &[LateMarker]| {
+            (!markers.is_empty()).then(|| BucketRecord::LateMarkers(id, markers.to_vec()))
+        };
+        let before = record(self.bucket.late_markers(id));
+        self.rehash(Kind::Bucket, before.as_ref(), record(&new).as_ref());
+        if new.is_empty() {
+            self.bucket.late_markers.remove_mut(&id);
+        } else {
+            self.bucket.late_markers.insert_mut(id, new);
+        }
+    }
+
     pub(crate) fn set_awaits_sweep(&mut self, id: TopicId, awaits: bool) {
         let (record, awaited) = (
             BucketRecord::DeletedTopic(id),
@@ -112,9 +166,11 @@ impl ClusterState {
 
     pub(super) fn forget_bucket_topic(&mut self, topic: &TopicRecord) {
         if self.bucket.ledger.is_some() {
-            topic
-                .partition_ids()
-                .for_each(|id| self.set_bucket_partition(id, BucketPartition::default()));
+            for id in topic.partition_ids() {
+                self.set_bucket_partition(id, BucketPartition::default());
+                self.set_pending_deletion(id, None);
+                self.set_late_markers(id, Vec::new());
+            }
             self.set_awaits_sweep(topic.id, true);
         }
     }
@@ -123,7 +179,15 @@ impl ClusterState {
     pub(crate) fn restore_bucket(&mut self, record: BucketRecord) -> bool {
         match record {
             BucketRecord::Ledger(ledger) => self.set_ledger(ledger),
-            BucketRecord::Partition(id, _) if self.partition(&id).is_none() => return false,
+            BucketRecord::Partition(id, _)
+            | BucketRecord::PendingDeletion(id, _)
+            | BucketRecord::LateMarkers(id, _)
+                if self.partition(&id).is_none() =>
+            {
+                return false;
+            }
+            BucketRecord::PendingDeletion(id, start) => self.set_pending_deletion(id, Some(start)),
+            BucketRecord::LateMarkers(id, markers) => self.set_late_markers(id, markers),
             BucketRecord::Partition(id, record) => self.set_bucket_partition(id, record),
             BucketRecord::DeletedTopic(id) => self.set_awaits_sweep(id, true),
         }

@@ -1,7 +1,8 @@
 //! Tiered and restored topics.
 
-use rivven_core_types::remote::{Chain, ObjectId, RemoteLog};
-use rivven_core_types::{ClusterId, LeaderEpoch, Offset, PartitionId};
+use rivven_core_types::remote::{Chain, LateMarker, ObjectId, RemoteLog};
+use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
+use rivven_core_types::{ClusterId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId};
 
 use super::configs::{alter, delete, set, topic};
 use super::levels::{raise, upgrade};
@@ -107,6 +108,103 @@ pub(super) fn step(c: &Cluster, number: u64) -> Command {
 
 pub(super) fn run_steps(c: &mut Cluster, numbers: std::ops::Range<u64>) {
     numbers.for_each(|number| drop(c.ok(&step(c, number))));
+}
+
+const LATER: PartitionId = PartitionId::new(topic_id(132), 0);
+pub(super) const LATER_STEPS: u64 = 8;
+
+fn hold(c: &Cluster, holds_logs: bool) -> Command {
+    Command::Bucket(BucketCommand::Save {
+        as_of: c.state().applied(),
+        ledger: "ledger".into(),
+        holds_logs,
+    })
+}
+
+/// A step in the life of a tiered topic at level 14.
+pub(super) fn later_step(c: &Cluster, number: u64) -> Command {
+    let producer = Producer::new(ProducerId::new(7), ProducerEpoch::new(1));
+    let marker = Marker::new(producer, TransactionNumber::new(2), Outcome::Abort);
+    let late = LateMarker::new(marker, at(30_001), LeaderEpoch::new(0));
+    let topic = TopicSpec {
+        replicas: vec![ids(&[2, 3, 4])],
+        ..spec(132, 2)
+    };
+    let extend = RemoteChange::ExtendWithMarkers(ObjectId::default(), chain(LATER, 3), vec![late]);
+    match number {
+        0 => hold(c, true),
+        1 => Command::CreateTopicWithConfigs(
+            topic,
+            configs([(ENABLE, "true"), ("cleanup.policy", "delete")]),
+        ),
+        2 => change(c, LATER, extend),
+        3 => change(c, LATER, RemoteChange::Skip(at(10_000), at(20_000))),
+        4 => change(c, LATER, RemoteChange::Trim(at(5), 0)),
+        5 => hold(c, false),
+        6 => change(c, LATER, RemoteChange::Deleted(at(5))),
+        _ => Command::DeleteTopic { name: topic.name },
+    }
+}
+
+pub(super) fn run_later_steps(c: &mut Cluster, numbers: std::ops::Range<u64>) {
+    numbers.for_each(|number| drop(c.ok(&later_step(c, number))));
+}
+
+fn after_later(steps: u64) -> Cluster {
+    let mut c = Cluster::with_brokers(4);
+    reach(&mut c, 14);
+    run_later_steps(&mut c, 0..steps);
+    c
+}
+
+#[test]
+fn a_deletion_waits_until_the_backup_has_ended() {
+    let starts = |c: &Cluster| {
+        let bucket = c.state().bucket();
+        (
+            bucket.partition(LATER).unwrap().remote.start,
+            bucket.pending_deletion(LATER),
+        )
+    };
+    let mut c = after_later(5);
+    c.ok(&later_step(&c, 6));
+    c.ok(&change(&c, LATER, RemoteChange::Trim(at(3), 0)));
+    assert_eq!(starts(&c), (at(0), Some(at(5))));
+    c.ok(&change(&c, LATER, RemoteChange::Trim(at(9), 0)));
+    run_later_steps(&mut c, 5..7);
+    assert_eq!(starts(&c), (at(5), Some(at(9))));
+    c.ok(&change(&c, LATER, RemoteChange::Deleted(at(9))));
+    assert_eq!(starts(&c), (at(9), None));
+}
+
+#[test]
+fn an_upload_that_began_before_a_skip_brings_no_skipped_offset_back() {
+    let mut c = after_later(4);
+    assert_eq!(c.state().bucket().late_markers(LATER).len(), 1);
+    let extend = RemoteChange::ExtendWithMarkers(chain(LATER, 3).head, chain(LATER, 4), Vec::new());
+    c.ok(&change(&c, LATER, extend));
+    let remote = &c.state().bucket().partition(LATER).unwrap().remote;
+    let parts = remote
+        .chains
+        .iter()
+        .map(|it| (it.start.get(), it.end.get(), it.is_hollow()));
+    let expected = [
+        (0, 10_000, false),
+        (10_000, 20_000, true),
+        (20_000, 40_000, false),
+    ];
+    assert_eq!(Vec::from_iter(parts), expected);
+    assert_eq!(remote.bytes(), 3 << 23);
+    assert_eq!(c.state().bucket().late_markers(LATER), []);
+}
+
+#[test]
+fn the_later_changes_need_level_14() {
+    let mut c = after(0);
+    run_later_steps(&mut c, 0..2);
+    for number in [2, 3, 6] {
+        c.refused(&later_step(&c, number));
+    }
 }
 
 fn reach(c: &mut Cluster, level: u16) {

@@ -90,7 +90,7 @@ pub(super) const COMMANDS: usize = 44;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 13);
+    let mut c = unformed(1, 14);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -351,12 +351,20 @@ fn tiering(c: &mut Cluster) {
     c.refused(&outdated);
 }
 
+/// A tiered partition with a late marker, a skipped range and a pending deletion.
+fn deferring(c: &mut Cluster) {
+    (2..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 14))));
+    c.ok(&raise(13, 14));
+    (2..=5).for_each(|broker| c.unfence(broker));
+    super::bucket::run_later_steps(c, 0..5);
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 20] = [
+    let more: [fn(&mut Cluster); 22] = [
         |_| (),
         later,
         raised,
@@ -377,6 +385,8 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         |c| super::mirror::run_steps(c, 11..super::mirror::STEPS),
         tiering,
         |c| super::bucket::run_steps(c, 5..super::bucket::STEPS),
+        deferring,
+        |c| super::bucket::run_later_steps(c, 5..super::bucket::LATER_STEPS),
     ];
     for more in more {
         more(&mut c);
@@ -438,7 +448,7 @@ fn each_command_keeps_its_proposers() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 13);
+    let mut c = unformed(1, 14);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();
