@@ -1,8 +1,14 @@
-//! The manifest of a backup. It is written last, and keeps the objects of its chains from being deleted.
+//! The manifest of a backup. It is written last, and keeps the objects of its chains from being deleted. Until
+//! then a [`Draft`] has the backup's cut, and the [`Step`] that each partition has reached.
+
+mod draft;
+mod step;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Bytes, Chain, LeaderEpoch, Offset, TopicId, TopicName, UnixMillis};
+pub use self::draft::{Base, Draft};
+pub use self::step::{LedLog, Next, Step};
+use crate::{Bytes, Chain, LeaderEpoch, Offset, PartitionId, TopicId, TopicName, UnixMillis};
 
 /// A cluster at one point in time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +83,14 @@ impl SavedLog {
 }
 
 impl Manifest {
+    /// The logs of all partitions.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = (PartitionId, &SavedLog)> {
+        self.topics.iter().flat_map(|topic| {
+            let ids = (0..).map(|index| PartitionId::new(topic.id, index));
+            ids.zip(&topic.logs)
+        })
+    }
+
     /// The chains of all partitions.
     pub fn chains(&self) -> impl Iterator<Item = &Chain> {
         self.topics

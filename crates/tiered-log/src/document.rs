@@ -1,5 +1,7 @@
 //! A value with a checksum: a little-endian CRC-32C, followed by the versioned `wire` encoding.
 
+use std::ops::Range;
+
 use rivven_core_types::wire::{self, WireError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -55,7 +57,29 @@ pub async fn save(
     create_verified(store, name, &[encode(value)?]).await
 }
 
+/// Reads bytes, and lets `check` decode them. They count as damaged only if a second read returns the same ones,
+/// so that a fault on the way never leads to a repair or a loss.
+pub(crate) async fn read_checked<T>(
+    store: &dyn BlobStore,
+    name: &str,
+    range: Option<Range<u64>>,
+    check: impl Fn(&Bytes) -> Result<T, BlobError> + Send,
+) -> Result<T, BlobError> {
+    let first = store.read(name, range.clone()).await?;
+    match check(&first) {
+        Err(BlobError::Damaged(_)) => {}
+        checked => return checked,
+    }
+    let second = store.read(name, range).await?;
+    match check(&second) {
+        Err(BlobError::Damaged(_)) if second != first => Err(BlobError::Unavailable(format!(
+            "two reads of {name} have returned different bytes"
+        ))),
+        checked => checked,
+    }
+}
+
 /// Reads what [`save`] has stored.
 pub async fn load<T: DeserializeOwned>(store: &dyn BlobStore, name: &str) -> Result<T, BlobError> {
-    decode(name, &store.read(name, None).await?)
+    read_checked(store, name, None, |bytes| decode(name, bytes)).await
 }

@@ -55,6 +55,16 @@ impl Layout {
         format!("{}/{id}", self.backups())
     }
 
+    /// The folder of the drafts of unfinished backups.
+    pub(crate) fn drafts(self) -> String {
+        format!("{}/drafts", self.0)
+    }
+
+    /// The note on the cluster from which this one was restored.
+    pub(crate) fn origin(self) -> String {
+        format!("{}/origin", self.0)
+    }
+
     fn topic(self, topic: TopicId) -> String {
         format!("{}/topics/{topic}", self.0)
     }
@@ -73,6 +83,29 @@ impl Layout {
             .await?;
         objects.sort_unstable();
         Ok(objects)
+    }
+
+    /// Lists the objects of one chain, sorted.
+    pub(crate) async fn siblings(
+        store: &dyn BlobStore,
+        of: StoredObject,
+    ) -> Result<Vec<ObjectId>, BlobError> {
+        let layout = Self::of(of.cluster);
+        let PartitionId { topic, index, .. } = of.partition;
+        let mut ids = Vec::new();
+        let mut visit = |name: &str| {
+            let object = layout.parse(topic, &format!("{index}/{name}"));
+            ids.extend(
+                object
+                    .filter(|object| object.chain == of.chain)
+                    .map(|object| object.id),
+            );
+        };
+        store
+            .list(&format!("{}/{index}", layout.topic(topic)), &mut visit)
+            .await?;
+        ids.sort_unstable();
+        Ok(ids)
     }
 
     fn parse(self, topic: TopicId, name: &str) -> Option<StoredObject> {
@@ -115,6 +148,12 @@ impl StoredObject {
             "{topic}/{index}/{:016x}-{start:020}-{end:020}-{:016x}",
             self.chain, self.id.nonce
         )
+    }
+
+    /// Its offsets within `chain`, if it has any. A search may also pass through an object that has none.
+    pub fn offsets_in(&self, chain: &Chain) -> Option<std::ops::Range<Offset>> {
+        let offsets = self.id.start.max(chain.start)..self.id.end.min(chain.end);
+        (self.is_within(chain) && !offsets.is_empty()).then_some(offsets)
     }
 
     /// Whether a reader of `chain` may need it.

@@ -2,26 +2,37 @@
 #![deny(clippy::print_stdout)]
 
 pub mod backup;
+pub mod checking;
 mod document;
+pub mod folder;
 mod layout;
+pub mod ledger;
 mod object;
+mod obstacle;
+pub mod ownership;
 pub mod planner;
 mod reader;
+pub mod restore;
+pub mod schedule;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
+mod sizes;
+pub mod sweeping;
 #[cfg(test)]
 mod tests;
+pub mod tiering;
 mod writer;
 
 pub use document::{load, save};
 pub use layout::{Layout, StoredObject};
+pub use obstacle::Obstacle;
 pub use reader::retention::{Retained, Retention};
-pub use reader::{Reader, Slice};
-pub use rivven_core_types::remote::{BlobError, BlobStore, Chain, ObjectId, RemoteLog};
+pub use reader::{Hole, Reader, Slice};
+pub use rivven_core_types::remote::{BlobError, BlobStore, Chain, LateMarker, ObjectId, RemoteLog};
 pub use rivven_core_types::transaction::AbortedTransaction;
 pub use rivven_core_types::{
-    BatchBuilder, BatchError, BoxFuture, Bytes, ClusterId, Entropy, EpochEnd, LeaderEpoch, Offset,
-    OsEntropy, PartitionId, TimestampedOffset, TopicId, TopicName, UnixMillis,
+    BatchBuilder, BatchError, BoxFuture, Bytes, ClusterId, Entropy, EpochEnd, LeaderEpoch,
+    MonoTime, Offset, OsEntropy, PartitionId, TimestampedOffset, TopicId, TopicName, UnixMillis,
     split_stored_batches,
 };
 pub use writer::{Upload, Writer};

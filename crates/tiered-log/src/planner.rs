@@ -7,7 +7,8 @@ use std::time::Duration;
 use rivven_core_types::LogConfig;
 
 use crate::backup::{Cut, SavedLog};
-use crate::{Chain, Offset, PartitionId, StoredObject};
+pub use crate::sizes::estimate;
+use crate::{Chain, ObjectId, Offset, PartitionId, StoredObject};
 
 /// An object is finished once it has this size.
 pub const OBJECT_BYTES: usize = 8 << 20;
@@ -25,10 +26,24 @@ pub fn patience(local: &LogConfig) -> Duration {
         .min(MAX_WAIT)
 }
 
-/// Estimates the size of a `part` of a log from the size of the `whole`.
-pub fn estimate(part: Range<Offset>, whole: Range<Offset>, whole_bytes: u64) -> u64 {
-    let bytes = u128::from(whole_bytes) * u128::from(part.end.since(part.start));
-    u64::try_from(bytes / u128::from(whole.end.since(whole.start).max(1))).unwrap_or(u64::MAX)
+/// The offsets of a chain that no object of a sorted listing has.
+pub(crate) fn missing(chain: &Chain, objects: &[StoredObject]) -> Vec<Range<Offset>> {
+    if chain.is_hollow() {
+        return Vec::new();
+    }
+    let first = StoredObject::of(chain, ObjectId::default());
+    let own = objects[objects.partition_point(|object| *object < first)..]
+        .iter()
+        .take_while(|object| **object == StoredObject::of(chain, object.id));
+    let mut holes = Vec::new();
+    let mut reached = chain.start;
+    for offsets in own.filter_map(|object| object.offsets_in(chain)) {
+        holes.push(reached..offsets.start);
+        reached = reached.max(offsets.end);
+    }
+    holes.push(reached..chain.end);
+    holes.retain(|hole| !hole.is_empty());
+    holes
 }
 
 /// The copy of an earlier backup that the one with `cut` may continue from `from` on. The leader must still
@@ -59,7 +74,11 @@ pub fn misses_tombstones(end: Offset, known: Offset, current: Offset) -> bool {
 pub struct Pins {
     chains: BTreeMap<(PartitionId, u64), BTreeSet<Chain>>,
     uploading: BTreeMap<PartitionId, Offset>,
+    /// For each damaged manifest, the cuts of the nearest intact ones before and after it.
+    unknown: Vec<[Cuts; 2]>,
 }
+
+pub(crate) type Cuts = BTreeMap<PartitionId, Cut>;
 
 /// What to do with an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +107,11 @@ impl Pins {
         self.uploading.insert(partition, remote_end);
     }
 
+    /// Keeps all that a backup between two others may need. A partition's start and end only rise.
+    pub(crate) fn keep_between(&mut self, earlier: Cuts, later: Cuts) {
+        self.unknown.push([earlier, later]);
+    }
+
     /// Judges each object of a sorted listing. The listing must be older than the pins.
     pub fn judge(&self, objects: &[StoredObject]) -> Vec<Verdict> {
         let mut verdicts = Vec::with_capacity(objects.len());
@@ -112,6 +136,14 @@ impl Pins {
             .get(&object.partition)
             .is_some_and(|end| object.id.end > *end)
         {
+            return Verdict::Keep;
+        }
+        let lies_between = |[earlier, later]: &[Cuts; 2]| {
+            let id = &object.partition;
+            earlier.get(id).is_none_or(|cut| cut.start < object.id.end)
+                && later.get(id).is_none_or(|cut| object.id.start < cut.end)
+        };
+        if self.unknown.iter().any(lies_between) {
             return Verdict::Keep;
         }
         let chains = self

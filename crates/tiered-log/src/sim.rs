@@ -38,6 +38,7 @@ struct State {
     faults: Faults,
     rng: Rng,
     requests: u64,
+    downloaded_bytes: u64,
 }
 
 impl State {
@@ -67,6 +68,7 @@ impl MemoryStore {
             faults: Faults::default(),
             rng: Rng::new(seed),
             requests: 0,
+            downloaded_bytes: 0,
         }))
     }
 
@@ -83,6 +85,18 @@ impl MemoryStore {
     /// The number of requests so far.
     pub fn requests(&self) -> u64 {
         self.state().requests
+    }
+
+    /// The bytes that reads have returned so far.
+    pub fn downloaded_bytes(&self) -> u64 {
+        self.state().downloaded_bytes
+    }
+
+    /// Replaces an object at once, or without `bytes` removes it, whatever the faults are.
+    pub fn tamper(&self, name: &str, bytes: Option<Bytes>) {
+        let mut state = self.state();
+        state.objects.remove(name);
+        state.apply(name.to_owned(), bytes);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -151,6 +165,7 @@ impl BlobStore for MemoryStore {
                 .ok_or_else(|| BlobError::NotFound(name.to_owned()))?;
             let within = |at| usize::try_from(at).unwrap_or(usize::MAX).min(whole.len());
             let part = whole.slice(within(range.start)..within(range.end));
+            state.downloaded_bytes += part.len() as u64;
             Ok(state.garble(part))
         })
     }
@@ -169,6 +184,17 @@ impl BlobStore for MemoryStore {
                 .map_while(|(name, _)| name.strip_prefix(&prefix))
                 .for_each(visit);
             Ok(())
+        })
+    }
+
+    fn folders(&self) -> BoxFuture<'_, Result<Vec<String>, BlobError>> {
+        Box::pin(async move {
+            self.request().await?;
+            let state = self.state();
+            let paths = state.objects.keys().filter_map(|name| name.split_once('/'));
+            let mut folders = Vec::from_iter(paths.map(|(top, _)| top.to_owned()));
+            folders.dedup();
+            Ok(folders)
         })
     }
 

@@ -1,7 +1,15 @@
-//! The reader against a plain list of records, and the planner's rules.
+//! The reader against a plain list of records, and models of the cores.
 
+mod backups;
+mod cost;
+mod damage;
 mod deletion;
 mod reading;
+mod restores;
+mod schedules;
+mod sweeps;
+mod twins;
+mod uploads;
 
 use std::sync::{Arc, Mutex};
 
@@ -22,6 +30,18 @@ impl Entropy for Seeded {
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 const PARTITION: PartitionId = PartitionId::new(TopicId::from_bytes([2; 16]), 3);
 const NOW: UnixMillis = UnixMillis(1_000_000);
+
+fn second(seconds: u64) -> MonoTime {
+    MonoTime::from_origin(std::time::Duration::from_secs(seconds))
+}
+
+/// A moment on which both clocks agree.
+fn time(seconds: u64) -> schedule::Time {
+    schedule::Time {
+        wall: UnixMillis((seconds * 1_000).cast_signed()),
+        uptime_ms: seconds * 1_000,
+    }
+}
 
 fn at(offset: i64) -> Offset {
     Offset::new(offset).unwrap()

@@ -1,5 +1,9 @@
 //! Turns batches into the next objects of a chain.
 
+use std::collections::BTreeSet;
+
+use rivven_core_types::ProducerId;
+
 use crate::object::{Chunk, Header};
 use crate::{
     AbortedTransaction, BatchError, BlobError, BlobStore, Bytes, Chain, Entropy, Offset,
@@ -14,6 +18,8 @@ pub struct Writer {
     header: Header,
     parts: Vec<Bytes>,
     has_undated_batch: bool,
+    /// The producers whose last batch so far is part of a transaction.
+    open: BTreeSet<ProducerId>,
 }
 
 /// A finished object that is not stored yet.
@@ -22,6 +28,7 @@ pub struct Writer {
 pub struct Upload {
     chain: Chain,
     parts: Vec<Bytes>,
+    open: BTreeSet<ProducerId>,
 }
 
 impl Writer {
@@ -47,6 +54,7 @@ impl Writer {
             header,
             parts: Vec::new(),
             has_undated_batch: false,
+            open: BTreeSet::new(),
         }
     }
 
@@ -107,6 +115,13 @@ impl Writer {
             is_undated |=
                 header.record_count > 0 && header.max_timestamp < header.base_timestamp.max(0);
         }
+        for header in batches.iter().map(|batch| batch.header()) {
+            match header.producer() {
+                Some((id, ..)) if header.is_control() => drop(self.open.remove(&id)),
+                Some((id, ..)) if header.is_transactional() => drop(self.open.insert(id)),
+                _ => {}
+            }
+        }
         let crc = crc32c::crc32c(&bytes);
         self.header.chunks.push(Chunk {
             end,
@@ -149,15 +164,22 @@ impl Writer {
         let mut parts = vec![self.header.encode()?];
         parts.append(&mut self.parts);
         self.header.become_head(&mut self.chain);
-        *self = Self::continuing(self.chain, self.header.successor());
+        self.header = self.header.successor();
+        self.has_undated_batch = false;
         Ok(Upload {
             chain: self.chain,
             parts,
+            open: self.open.clone(),
         })
     }
 }
 
 impl Upload {
+    /// The producers that have a transaction with records from this object's writer, and no marker up to its end.
+    pub fn open_producers(&self) -> BTreeSet<ProducerId> {
+        self.open.clone()
+    }
+
     /// Stores the object, reads it back and compares it. Returns the chain that ends with it, which is
     /// whole once the writer's earlier uploads have succeeded too.
     ///

@@ -8,42 +8,36 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::part::{Loaded, Part, Slot};
 use crate::object::Header;
-use crate::{BlobError, BlobStore, Bytes, StoredObject};
-use crate::{Chain, ObjectId, Offset};
+use crate::{BlobError, Chain, ObjectId, Offset, StoredObject};
 
-/// How long a downloaded chunk is kept for the reader that has yet to come for it.
+/// How long a downloaded part is kept for the reader that has yet to come for it.
 const RESERVED_FOR: Duration = Duration::from_secs(2);
-/// How long an error is returned before the download is tried again.
+/// How long a chunk is kept for a reader that takes it in pieces. Such a reader would download it again for each.
+const HALF_READ_FOR: Duration = Duration::from_secs(10);
+/// A chunk of this size is cheaper to download again than to wait for.
+const SMALL_BYTES: usize = 64 << 10;
+/// How long an error is returned before the download is tried again. Finding damage costs two downloads.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_DAMAGED_AFTER: Duration = Duration::from_secs(30);
 /// An entry that nobody has used for this long is dropped.
 const MAX_IDLE: Duration = Duration::from_secs(60);
-/// Each entry counts as at least this, which bounds their number.
-const MIN_BYTES: usize = 32 << 10;
-/// A decoded header takes about so many times its size.
-const HEADER_FACTOR: usize = 3;
 /// More headers than one search reads.
 const SEARCH_HEADERS: usize = 8;
 /// Further readers that wait for the same thing wake the earlier ones, which may be gone.
 const MAX_WAITING: usize = 4096;
+/// The most objects whose errors are remembered.
+const MAX_FAULTS: usize = 100;
 
-/// An object's header, or with an index one of its chunks.
-pub(super) type Key = (StoredObject, Option<usize>);
-
-/// What to download.
-#[derive(Debug, Clone)]
-pub(super) enum Part {
-    Header { bytes: u32 },
-    Chunk(Arc<Header>, usize),
-}
-
-/// A header, with the bytes of a chunk if one was asked for.
-pub(super) type Loaded = Result<(Arc<Header>, Bytes), BlobError>;
+pub(super) type Key = (StoredObject, Slot);
 
 /// Who wants a part.
 #[derive(Clone, Copy)]
 pub(super) enum Demand<'a> {
     Reader(&'a Waker),
+    /// A reader that takes a chunk in pieces.
+    Nibbler(&'a Waker),
     /// A reader that is so many chunks ahead will probably want it.
     Ahead(usize),
 }
@@ -74,55 +68,50 @@ pub(super) struct Cache {
     /// The readers that wait for memory.
     pub(super) starved: Vec<Waker>,
     pub(super) damaged: BTreeMap<StoredObject, BlobError>,
-}
-
-impl Part {
-    pub(super) const fn key(&self, object: StoredObject) -> Key {
-        match self {
-            Self::Header { .. } => (object, None),
-            Self::Chunk(_, index) => (object, Some(*index)),
-        }
-    }
-
-    fn memory(&self) -> usize {
-        MIN_BYTES.max(match self {
-            Self::Header { bytes } => *bytes as usize * HEADER_FACTOR,
-            Self::Chunk(header, index) => header.chunks[*index].bytes,
-        })
-    }
-
-    fn range(&self) -> Range<u64> {
-        match self {
-            Self::Header { bytes } => 0..u64::from(*bytes),
-            Self::Chunk(header, index) => {
-                let at = |count| u64::from(header.own.header_bytes) + header.chunk_bytes(count);
-                at(*index)..at(index + 1)
-            }
-        }
-    }
-
-    pub(super) async fn download(self, store: &dyn BlobStore, object: StoredObject) -> Loaded {
-        let bytes = store.read(&object.name(), Some(self.range())).await?;
-        match self {
-            Self::Header { .. } => Ok((Arc::new(Header::decode(&object, &bytes)?), Bytes::new())),
-            Self::Chunk(header, index) if header.chunks[index].matches(&bytes) => {
-                Ok((header, bytes))
-            }
-            Self::Chunk(..) => Err(BlobError::Damaged(object.name())),
-        }
-    }
+    /// The downloads that the store has not served.
+    pub(super) unreadable: BTreeMap<StoredObject, (Part, BlobError)>,
 }
 
 impl Entry {
     fn is_reserved(&self, now: Instant) -> bool {
-        self.loaded.as_ref().is_none_or(|loaded| {
-            loaded.is_ok() && !self.is_claimed && now < self.used_at + RESERVED_FOR
-        })
+        let is_large = self.bytes > SMALL_BYTES;
+        let time = match &self.loaded {
+            None => return true,
+            Some(Err(_)) => return false,
+            Some(Ok(_)) if !self.is_claimed && is_large && self.window > 0 => MAX_IDLE,
+            Some(Ok((_, chunk))) if is_large && !chunk.is_empty() && !self.is_finished => {
+                HALF_READ_FOR
+            }
+            Some(Ok(_)) if !self.is_claimed => RESERVED_FOR,
+            Some(Ok(_)) => return false,
+        };
+        now < self.used_at + time
+    }
+}
+
+impl Demand<'_> {
+    /// The sixths of the memory that may be reserved with this demand. What is kept for long thus never blocks a
+    /// reader of whole chunks.
+    const fn sixths(self) -> usize {
+        match self {
+            Self::Reader(_) => 6,
+            Self::Nibbler(_) => 5,
+            Self::Ahead(_) => 4,
+        }
+    }
+}
+
+const fn retry_after(error: &BlobError, slot: Slot) -> Duration {
+    match (error, slot) {
+        (BlobError::Damaged(_), _) | (BlobError::NotFound(_), Slot::Predecessor) => {
+            RETRY_DAMAGED_AFTER
+        }
+        _ => RETRY_AFTER,
     }
 }
 
 fn enlist(waiting: &mut Vec<Waker>, demand: Demand<'_>) {
-    if let Demand::Reader(waker) = demand
+    if let Demand::Reader(waker) | Demand::Nibbler(waker) = demand
         && !waiting.iter().any(|known| known.will_wake(waker))
     {
         if waiting.len() == MAX_WAITING {
@@ -140,7 +129,8 @@ impl Cache {
         part: Part,
         demand: Demand<'_>,
     ) -> Poll<Loaded> {
-        let (key, now) = (part.key(object), Instant::now());
+        let key = (object, part.slot());
+        let now = Instant::now();
         self.turns += 1;
         match self.entries.get_mut(&key) {
             Some(Entry {
@@ -158,25 +148,29 @@ impl Cache {
                 turn,
                 ..
             }) => {
-                (*used_at, *turn) = (now, self.turns);
-                *is_claimed |= key.1.is_none() || matches!(demand, Demand::Reader(_));
+                // The result of a listing must expire, because an object may be put back.
+                if key.1 != Slot::Predecessor {
+                    *used_at = now;
+                }
+                *turn = self.turns;
+                *is_claimed |= !key.1.is_chunk() || !matches!(demand, Demand::Ahead(_));
                 return Poll::Ready(Ok(loaded.clone()));
             }
             Some(Entry {
                 loaded: Some(Err(error)),
                 used_at,
                 ..
-            }) if now < *used_at + RETRY_AFTER => {
+            }) if now < *used_at + retry_after(error, key.1) => {
                 return Poll::Ready(Err(error.clone()));
             }
             _ => drop(self.entries.remove(&key)),
         }
         let window = match demand {
             Demand::Ahead(window) => window,
-            Demand::Reader(_) => 0,
+            Demand::Reader(_) | Demand::Nibbler(_) => 0,
         };
         let (bytes, mut waiting) = (part.memory(), Vec::new());
-        if self.make_room(&part, window > 0, now) {
+        if self.make_room(&part, demand, now) {
             enlist(&mut waiting, demand);
             self.entries.insert(
                 key,
@@ -186,7 +180,7 @@ impl Cache {
                     bytes,
                     used_at: now,
                     turn: self.turns,
-                    is_claimed: key.1.is_none() && window > 0,
+                    is_claimed: !key.1.is_chunk() && window > 0,
                     head: None,
                     is_finished: false,
                     window,
@@ -202,12 +196,10 @@ impl Cache {
 
     /// Evicts entries for a new one, unless too many are reserved. Headers and chunks have separate shares,
     /// so that no step of a read takes the memory of its other steps.
-    fn make_room(&mut self, part: &Part, is_ahead: bool, now: Instant) -> bool {
-        let (is_header, bytes, quarter) = (
-            matches!(part, Part::Header { .. }),
-            part.memory(),
-            self.max_bytes / 4,
-        );
+    fn make_room(&mut self, part: &Part, demand: Demand<'_>, now: Instant) -> bool {
+        let is_header = !part.slot().is_chunk();
+        let bytes = part.memory();
+        let quarter = self.max_bytes / 4;
         let (share, reservable, least) = if is_header {
             (quarter, quarter / SEARCH_HEADERS, SEARCH_HEADERS)
         } else {
@@ -217,7 +209,7 @@ impl Cache {
         for (key, entry) in self
             .entries
             .iter()
-            .filter(|(key, _)| key.1.is_none() == is_header)
+            .filter(|(key, _)| key.1.is_chunk() != is_header)
         {
             used += entry.bytes;
             if entry.is_reserved(now) {
@@ -226,10 +218,8 @@ impl Cache {
                 free.push((!entry.is_finished, entry.turn, *key));
             }
         }
-        // Reading ahead leaves a third to readers.
-        if (reserved > 0 || is_ahead)
-            && reserved + bytes > reservable - usize::from(is_ahead) * (reservable / 3)
-        {
+        let is_ahead = matches!(demand, Demand::Ahead(_));
+        if (reserved > 0 || is_ahead) && reserved + bytes > reservable / 6 * demand.sixths() {
             return false;
         }
         while used > share
@@ -257,7 +247,7 @@ impl Cache {
         next.start = offset.checked_add(1)?;
         let before = self
             .entries
-            .range(..(StoredObject::of(chain, next), None))
+            .range(..(StoredObject::of(chain, next), Slot::Header))
             .rev();
         let mut same =
             before.take_while(|((object, _), _)| object.is_within(chain) && offset < object.id.end);
@@ -278,22 +268,56 @@ impl Cache {
         })
     }
 
-    pub(super) fn fill(&mut self, key: Key, loaded: Loaded) {
-        if let Err(error) = &loaded {
-            self.note(key.0, error);
-        }
+    pub(super) fn fill(&mut self, object: StoredObject, part: Part, loaded: Loaded) {
+        let key = (object, part.slot());
+        self.note(object, part, loaded.as_ref().err());
         if let Some(entry) = self.entries.get_mut(&key) {
-            (entry.loaded, entry.used_at) = (Some(loaded), Instant::now());
+            entry.loaded = Some(loaded);
+            entry.used_at = Instant::now();
             entry.waiting.drain(..).for_each(Waker::wake);
         }
     }
 
-    /// Remembers an object that is missing or damaged.
-    pub(super) fn note(&mut self, object: StoredObject, error: &BlobError) {
-        const MAX_DAMAGED: usize = 100;
-        if !matches!(error, BlobError::Unavailable(_)) && self.damaged.len() < MAX_DAMAGED {
-            self.damaged.insert(object, error.clone());
+    /// Remembers the outcome of a download.
+    pub(super) fn note(&mut self, object: StoredObject, part: Part, error: Option<&BlobError>) {
+        self.unreadable.remove(&object);
+        match (error, part) {
+            (Some(error @ BlobError::Unavailable(_)), part) => {
+                if self.unreadable.len() < MAX_FAULTS {
+                    self.unreadable.insert(object, (part, error.clone()));
+                }
+            }
+            (Some(_), Part::Predecessor) => {}
+            (Some(error), _) => {
+                if self.damaged.len() < MAX_FAULTS {
+                    self.damaged.insert(object, error.clone());
+                }
+            }
+            (None, Part::Whole) => {
+                self.damaged.retain(|known, _| {
+                    let is_sibling = *known
+                        == StoredObject {
+                            id: known.id,
+                            ..object
+                        };
+                    let has_its_start = (object.id.start..object.id.end).contains(&known.id.start);
+                    *known != object && !(is_sibling && known.id.nonce == 0 && has_its_start)
+                });
+                let has_failed = |entry: &Entry| matches!(entry.loaded, Some(Err(_)));
+                self.entries
+                    .retain(|key, entry| key.0 != object || !has_failed(entry));
+            }
+            (None, _) => {}
         }
+    }
+
+    /// Remembers lost objects whose names only another lost object had. One with the nonce 0 stands for them.
+    pub(super) fn note_unnamed(&mut self, chain: &Chain, offsets: Range<Offset>) {
+        let mut id = ObjectId::default();
+        id.start = offsets.start.max(chain.start);
+        id.end = offsets.end;
+        let error = BlobError::NotFound(format!("with offset {}", id.start));
+        self.note(StoredObject::of(chain, id), Part::Whole, Some(&error));
     }
 
     /// Frees idle entries, and lets the starved readers try again. Returns whether any entry is left.

@@ -1,6 +1,9 @@
 //! Finds where a remote log starts under its retention settings. Whole objects expire.
 
-use super::Reader;
+use std::ops::Range;
+
+use super::{Miss, Reader};
+use crate::object::Span;
 use crate::{BlobError, Offset, RemoteLog, UnixMillis};
 
 /// Kafka's `retention.ms` and `retention.bytes`. `None` is no limit.
@@ -50,46 +53,66 @@ impl Retained {
 }
 
 impl Reader {
-    /// Finds the first object that has not expired.
+    /// Finds the first object that has not expired. A lost object, whose age is unknown, expires with the next one.
     pub async fn retained(
         &self,
         log: &RemoteLog,
         retention: Retention,
         now: UnixMillis,
     ) -> Result<Retained, BlobError> {
-        let (cutoff, mut later) = (retention.cutoff(now), log.bytes());
-        for chain in &log.chains {
-            later = later.saturating_sub(chain.bytes());
-            let fits = |written| {
-                retention
-                    .bytes
-                    .is_none_or(|max| chain.written_bytes.saturating_sub(written) + later < max)
-            };
-            let Some(header) = self
-                .first(chain, chain.start, &|span| {
-                    fits(span.written_bytes) && span.newest >= cutoff
-                })
-                .await?
-            else {
-                continue;
-            };
-            let (own, expired_bytes) = (&header.own, header.bytes_before());
-            let oldest = Some((
-                own.newest,
-                own.written_bytes
-                    .min(chain.written_bytes)
-                    .saturating_sub(expired_bytes),
-            ));
-            return Ok(Retained {
-                start: own.last.start.max(chain.start),
-                expired_bytes,
-                oldest,
-            });
-        }
-        Ok(Retained {
-            start: log.end(),
+        let cutoff = retention.cutoff(now);
+        let mut later = log.bytes();
+        // The lost offsets that no expired object is known to follow.
+        let mut lost: Option<Range<Offset>> = None;
+        let from_lost = |lost: Range<Offset>| Retained {
+            start: lost.start,
             expired_bytes: 0,
             oldest: None,
-        })
+        };
+        for chain in &log.chains {
+            later = later.saturating_sub(chain.bytes());
+            let is_kept = |span: &Span| {
+                let after = chain.written_bytes.saturating_sub(span.written_bytes) + later;
+                retention.bytes.is_none_or(|max| after < max) && span.newest >= cutoff
+            };
+            let mut from = chain.start;
+            let found = loop {
+                match self.first(chain, from, &is_kept).await {
+                    Ok(found) => break found,
+                    Err(Miss::Lost(hole)) => {
+                        from = hole.offsets.end;
+                        lost = Some(match lost {
+                            Some(known) if known.end >= hole.offsets.start => known.start..from,
+                            _ => hole.offsets,
+                        });
+                    }
+                    Err(Miss::Failed(error)) => return Err(error),
+                }
+            };
+            if let Some(known) = &mut lost
+                && chain.is_hollow()
+                && known.end == chain.start
+            {
+                known.end = chain.end;
+            }
+            let Some(header) = found else {
+                continue;
+            };
+            let start = header.own.last.start.max(chain.start);
+            if let Some(lost) = lost.filter(|lost| lost.end >= start) {
+                return Ok(from_lost(lost));
+            }
+            let expired_bytes = header.bytes_before();
+            let end = header.own.written_bytes.min(chain.written_bytes);
+            return Ok(Retained {
+                start,
+                expired_bytes,
+                oldest: Some((header.own.newest, end.saturating_sub(expired_bytes))),
+            });
+        }
+        let nothing = log.end()..log.end();
+        Ok(from_lost(
+            lost.filter(|lost| lost.end >= log.end()).unwrap_or(nothing),
+        ))
     }
 }

@@ -6,44 +6,94 @@ use std::task::{Poll, ready};
 
 use rivven_core_types::RecordBatch;
 
-use super::cache::{Cache, Demand, Part};
-use super::{Reader, outside};
+use super::cache::{Cache, Demand};
+use super::part::Part;
+use super::{Hole, Miss, Reader, outside};
 use crate::object::{Header, Span};
 use crate::{
-    BlobError, Chain, EpochEnd, LeaderEpoch, Offset, StoredObject, TimestampedOffset,
+    BlobError, Chain, EpochEnd, LeaderEpoch, ObjectId, Offset, StoredObject, TimestampedOffset,
     split_stored_batches,
 };
 
 /// It must hold for a span if it holds for one of the span's objects.
 type Condition<'a> = &'a (dyn Fn(&Span) -> bool + Sync);
-type Found = Result<Option<Arc<Header>>, BlobError>;
+type Found = Result<Option<Arc<Header>>, Miss>;
 
-/// The first object that ends above `from` and meets the condition. It reads no object that ends at or
-/// below the chain's start, because that may be deleted.
-fn first(
-    cache: &mut Cache,
-    chain: &Chain,
+/// A search for the first object that ends above `from` and meets a condition.
+#[derive(Clone, Copy)]
+pub(super) struct Search<'a> {
+    chain: &'a Chain,
     from: Offset,
-    holds: Condition<'_>,
-    demand: Demand<'_>,
-) -> Poll<Found> {
-    let head = (chain.head, chain.head_header_bytes);
-    let (mut from, (mut id, mut bytes)) = (from.max(chain.start), head);
-    while from < chain.end.min(chain.head.end) {
-        let (header, _) =
-            ready!(cache.get(StoredObject::of(chain, id), Part::Header { bytes }, demand))?;
-        match header
-            .earlier
-            .iter()
-            .find(|span| span.last.end > from && holds(span))
-        {
-            Some(span) => (id, bytes) = (span.last, span.header_bytes),
-            None if holds(&header.own) => return Poll::Ready(Ok(Some(header))),
-            // Only the part of this span below `from` has met the condition.
-            None => (from, (id, bytes)) = (id.end, head),
+    holds: Condition<'a>,
+    /// Whether a listing may stand in for the index of a lost object.
+    pub(super) passes_damage: bool,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(chain: &'a Chain, from: Offset, holds: Condition<'a>) -> Self {
+        Self {
+            chain,
+            from: from.max(chain.start),
+            holds,
+            passes_damage: true,
         }
     }
-    Poll::Ready(Ok(None))
+
+    /// It reads no object that ends at or below the chain's start, because that may be deleted.
+    fn poll(mut self, cache: &mut Cache, demand: Demand<'_>) -> Poll<Found> {
+        let chain = self.chain;
+        let head = (chain.head, chain.head_header_bytes);
+        let mut next = head;
+        while self.from < chain.end.min(chain.head.end) {
+            let (id, bytes) = next;
+            let part = Part::Header { bytes };
+            let header = match ready!(cache.get(StoredObject::of(chain, id), part, demand)) {
+                Ok((header, _)) => header,
+                Err(error) => ready!(self.before(id, error, cache, demand))?,
+            };
+            let meets = |span: &&Span| span.last.end > self.from && (self.holds)(span);
+            match header.earlier.iter().find(meets) {
+                Some(span) => next = (span.last, span.header_bytes),
+                None if (self.holds)(&header.own) => return Poll::Ready(Ok(Some(header))),
+                // Only the part of this span below `from` has met the condition.
+                None => {
+                    self.from = header.own.last.end;
+                    next = head;
+                }
+            }
+        }
+        Poll::Ready(Ok(None))
+    }
+
+    /// The header with which the search goes on in the place of one that cannot be read.
+    fn before(
+        self,
+        lost: ObjectId,
+        error: BlobError,
+        cache: &mut Cache,
+        demand: Demand<'_>,
+    ) -> Poll<Result<Arc<Header>, Miss>> {
+        if !self.passes_damage || matches!(error, BlobError::Unavailable(_)) {
+            return Poll::Ready(Err(Miss::Failed(error)));
+        }
+        let mut start = lost.start;
+        if self.from < lost.start {
+            let object = StoredObject::of(self.chain, lost);
+            start = match ready!(cache.get(object, Part::Predecessor, demand)) {
+                Ok((header, _)) if header.own.last.end > self.from => {
+                    return Poll::Ready(Ok(header));
+                }
+                Ok((header, _)) => header.own.last.end,
+                Err(BlobError::NotFound(_)) => Offset::ZERO,
+                Err(error) => return Poll::Ready(Err(Miss::Failed(error))),
+            };
+        }
+        if start < lost.start {
+            cache.note_unnamed(self.chain, start..lost.start);
+        }
+        let hole = Hole::within(self.chain, start..lost.end, error);
+        Poll::Ready(Err(Miss::Lost(hole)))
+    }
 }
 
 /// The object that has `offset`.
@@ -52,39 +102,27 @@ pub(super) fn locate(
     chain: &Chain,
     offset: Offset,
     demand: Demand<'_>,
-) -> Poll<Result<Arc<Header>, BlobError>> {
-    first(cache, chain, offset, &|_| true, demand)
-        .map(|found| found?.ok_or_else(|| outside(offset)))
+) -> Poll<Result<Arc<Header>, Miss>> {
+    let found = Search::new(chain, offset, &|_| true).poll(cache, demand);
+    found.map(|found| found?.ok_or_else(|| outside(offset).into()))
 }
 
 impl Reader {
+    pub(super) async fn search(&self, search: Search<'_>) -> Found {
+        poll_fn(|context| search.poll(&mut self.cache(), Demand::Reader(context.waker()))).await
+    }
+
     pub(super) async fn first(&self, chain: &Chain, from: Offset, holds: Condition<'_>) -> Found {
-        poll_fn(|context| {
-            first(
-                &mut self.cache(),
-                chain,
-                from,
-                holds,
-                Demand::Reader(context.waker()),
-            )
-        })
-        .await
+        self.search(Search::new(chain, from, holds)).await
     }
 
     pub(super) async fn header_at(
         &self,
         chain: &Chain,
         offset: Offset,
-    ) -> Result<Arc<Header>, BlobError> {
-        poll_fn(|context| {
-            locate(
-                &mut self.cache(),
-                chain,
-                offset,
-                Demand::Reader(context.waker()),
-            )
-        })
-        .await
+    ) -> Result<Arc<Header>, Miss> {
+        let found = self.first(chain, offset, &|_| true).await?;
+        found.ok_or_else(|| outside(offset).into())
     }
 
     /// Finds the first record whose timestamp is at least `timestamp`. For a compressed batch it returns

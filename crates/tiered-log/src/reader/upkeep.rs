@@ -1,11 +1,14 @@
 //! The reads with which chains are continued, shortened and checked.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 
-use super::Reader;
-use super::cache::{Demand, Part};
+use super::cache::Demand;
+use super::part::Part;
+use super::search::Search;
+use super::{Hole, Miss, Reader};
 use crate::object::Header;
-use crate::{BlobError, Chain, Layout, Offset, StoredObject, Writer};
+use crate::{BlobError, Chain, Layout, Offset, StoredObject, Writer, sizes};
 
 impl Reader {
     /// A writer for the objects after the chain's head.
@@ -42,44 +45,137 @@ impl Reader {
             else {
                 continue;
             };
-            if part.start > whole.start {
-                part.expired_bytes = self.header_at(whole, part.start).await?.bytes_before();
+            if part.start > whole.start
+                && let Some(header) = self.intact_header(whole, part.start).await?
+            {
+                part.expired_bytes = header.bytes_before();
             }
             if offsets.end < whole.end {
-                let header = self
-                    .first(whole, part.start, &|span| span.last.end >= offsets.end)
-                    .await?;
-                let header = header.ok_or_else(|| super::outside(offsets.end))?;
-                header.become_head(&mut part);
+                let last = Offset::new(offsets.end.get() - 1).unwrap_or_default();
+                part.written_bytes = match self.intact_header(whole, last).await? {
+                    Some(header) => {
+                        header.become_head(&mut part);
+                        header.bytes_before() + header.chunk_bytes(header.chunk_at(offsets.end))
+                    }
+                    // The part keeps its head, and is whole again if the object is put back.
+                    None => sizes::bytes_below(whole, offsets.end),
+                };
                 part.end = offsets.end;
-                part.written_bytes =
-                    header.bytes_before() + header.chunk_bytes(header.chunk_at(offsets.end));
             }
             parts.push(part);
         }
         Ok(parts)
     }
 
-    /// The object that has `offset`, or the first one if the chain starts later.
+    /// The header of the object that has `offset`, unless that is lost.
+    async fn intact_header(
+        &self,
+        chain: &Chain,
+        offset: Offset,
+    ) -> Result<Option<Arc<Header>>, BlobError> {
+        match self.first(chain, offset, &|_| true).await {
+            Ok(found) => Ok(found),
+            Err(Miss::Lost(_)) => Ok(None),
+            Err(Miss::Failed(error)) => Err(error),
+        }
+    }
+
+    /// The object that has `offset`, or the first one if the chain starts later. Unlike a read, it goes only by
+    /// the index, and fails if an object on the way is lost.
     pub async fn locate(&self, chain: &Chain, offset: Offset) -> Result<StoredObject, BlobError> {
-        Ok(StoredObject::of(
-            chain,
-            self.header_at(chain, offset).await?.own.last,
-        ))
+        let mut search = Search::new(chain, offset, &|_| true);
+        search.passes_damage = false;
+        let header = self.search(search).await?;
+        let header = header.ok_or_else(|| super::outside(offset))?;
+        Ok(StoredObject::of(chain, header.own.last))
+    }
+
+    /// The object that a read of `offset` would use.
+    pub(crate) async fn object_at(
+        &self,
+        chain: &Chain,
+        offset: Offset,
+    ) -> Result<StoredObject, Miss> {
+        let header = self.header_at(chain, offset).await?;
+        Ok(StoredObject::of(chain, header.own.last))
     }
 
     /// Downloads a whole object past the cache, and checks every byte. Returns the size of its batches.
     pub async fn verify(&self, object: StoredObject) -> Result<u64, BlobError> {
-        let header = self
-            .download(object)
-            .await
-            .inspect_err(|error| self.cache().note(object, error))?;
-        self.cache().damaged.remove(&object);
+        let loaded = Part::Whole.download(&*self.store, object).await;
+        self.cache()
+            .note(object, Part::Whole, loaded.as_ref().err());
+        let (header, _) = loaded?;
         Ok(header.chunk_bytes(header.chunks.len()))
     }
 
-    async fn download(&self, object: StoredObject) -> Result<Header, BlobError> {
-        Header::verify(&object, &self.store.read(&object.name(), None).await?)
+    /// Like [`Self::verify`], for the object of a chain that has `offset`. Only a failure of the store is an error.
+    pub async fn inspect(
+        &self,
+        chain: &Chain,
+        offset: Offset,
+    ) -> Result<Result<u64, Hole>, BlobError> {
+        if chain.is_hollow() {
+            return Ok(Ok(0));
+        }
+        let verified = match self.object_at(chain, offset).await {
+            Ok(object) => self.verify_in(chain, object).await,
+            Err(miss) => Err(miss),
+        };
+        match verified {
+            Ok(bytes) => Ok(Ok(bytes)),
+            Err(Miss::Lost(hole)) => self.widened(chain, hole).await.map(Err),
+            Err(Miss::Failed(error)) => Err(error),
+        }
+    }
+
+    /// Adds the lost objects on both sides of a hole, up to a limit.
+    async fn widened(&self, chain: &Chain, mut hole: Hole) -> Result<Hole, BlobError> {
+        const MAX_STEPS: usize = 64;
+        for is_downward in [true, false] {
+            for _ in 0..MAX_STEPS {
+                let next = if is_downward {
+                    Offset::new(hole.offsets.start.get() - 1).ok()
+                } else {
+                    Some(hole.offsets.end)
+                };
+                let Some(next) = next.filter(|next| (chain.start..chain.end).contains(next)) else {
+                    break;
+                };
+                let more = match self.object_at(chain, next).await {
+                    Ok(_) => break,
+                    Err(Miss::Lost(more)) => more.offsets,
+                    Err(Miss::Failed(error)) => return Err(error),
+                };
+                hole.offsets = hole.offsets.start.min(more.start)..hole.offsets.end.max(more.end);
+            }
+        }
+        Ok(hole)
+    }
+
+    pub(crate) async fn verify_in(&self, chain: &Chain, object: StoredObject) -> Result<u64, Miss> {
+        let verified = self.verify(object).await;
+        verified.map_err(|error| Miss::of(chain, object.id.start..object.id.end, error))
+    }
+
+    /// Repeats the downloads that the store has not served, and returns one that still fails. Those that are not
+    /// `needed` are forgotten.
+    pub async fn retry_unreadable(
+        &self,
+        is_needed: impl Fn(&StoredObject) -> bool,
+    ) -> Option<(StoredObject, BlobError)> {
+        self.cache()
+            .unreadable
+            .retain(|object, _| is_needed(object));
+        let failed = self.cache().unreadable.clone();
+        for (object, (part, _)) in failed {
+            let error = part.download(&*self.store, object).await.err();
+            self.cache().note(object, part, error.as_ref());
+            if let Some(error @ BlobError::Unavailable(_)) = error {
+                return Some((object, error));
+            }
+        }
+        None
     }
 
     /// Up to 100 objects that were found missing or damaged, and have not passed [`Self::verify`] since.
@@ -106,8 +202,8 @@ impl Reader {
             {
                 continue;
             }
-            let header = match self.download(object).await {
-                Ok(header) => header,
+            let header = match Part::Whole.download(&*self.store, object).await {
+                Ok((header, _)) => header,
                 Err(error @ BlobError::Unavailable(_)) => return Err(error),
                 Err(_) => continue,
             };

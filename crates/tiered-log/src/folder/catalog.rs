@@ -1,0 +1,151 @@
+//! Finds and reads the backups of all clusters in a bucket.
+
+use super::{Folder, intact};
+use crate::backup::Manifest;
+use crate::ledger::Ledger;
+use crate::obstacle::lasting;
+use crate::restore::{self, Candidate, Origin, RestoreOptions};
+use crate::{BlobError, ClusterId, Layout, Obstacle, load, save};
+
+impl Folder<'_> {
+    /// The ids of the cluster's manifests, oldest first. Some may be pruned or unfinished.
+    pub async fn manifests(self) -> Result<Vec<u64>, BlobError> {
+        let names = self.list(&self.layout().backups()).await?;
+        let mut ids = Vec::from_iter(names.iter().flat_map(|name| name.parse::<u64>()));
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    /// Reads a manifest of any cluster.
+    pub async fn manifest(self, cluster: ClusterId, id: u64) -> Result<Manifest, BlobError> {
+        load(self.store(), &Layout::of(cluster).backup(id)).await
+    }
+
+    /// Reads a manifest of this cluster, unless it is lost.
+    pub async fn intact_manifest(self, id: u64) -> Result<Option<Manifest>, BlobError> {
+        intact(self.manifest(self.cluster, id).await)
+    }
+
+    pub(super) async fn clusters(self) -> Result<Vec<ClusterId>, BlobError> {
+        let mut names = self.list(Layout::CLUSTERS).await?;
+        names.extend(self.store().folders().await?);
+        names.sort_unstable();
+        names.dedup();
+        Ok(names.iter().flat_map(|name| name.parse()).collect())
+    }
+
+    /// The manifests of all clusters, oldest first. Pass them to [`Self::complete`].
+    pub async fn all_manifests(self) -> Result<Vec<(u64, ClusterId)>, BlobError> {
+        let mut all = Vec::new();
+        for cluster in self.clusters().await? {
+            let ids = self.of(cluster).manifests().await?;
+            all.extend(ids.into_iter().map(|id| (id, cluster)));
+        }
+        all.sort_unstable();
+        Ok(all)
+    }
+
+    /// Leaves out what this cluster has pruned or not finished, by a ledger that was read after the listing.
+    pub fn complete(
+        self,
+        mut all: Vec<(u64, ClusterId)>,
+        ledger: &Ledger,
+    ) -> Vec<(u64, ClusterId)> {
+        all.retain(|(id, cluster)| *cluster != self.cluster || ledger.keeps(*id));
+        all
+    }
+
+    /// The cluster among `all` backups that has taken this one.
+    pub fn owner(self, all: &[(u64, ClusterId)], id: u64) -> Result<ClusterId, Obstacle> {
+        match Vec::from_iter(all.iter().filter(|(its, _)| *its == id))[..] {
+            [] => Err(lasting(format!("the bucket has no backup {id}"))),
+            [(_, cluster)] => Ok(*cluster),
+            _ if all.contains(&(id, self.cluster)) => Ok(self.cluster),
+            _ => Err(lasting(format!(
+                "two clusters have a backup {id}; take another one"
+            ))),
+        }
+    }
+
+    /// Notes that this cluster is restored from `cluster`, for the choice of later restores.
+    pub async fn note_origin(self, cluster: ClusterId, is_drill: bool) -> Result<(), BlobError> {
+        let name = self.layout().origin();
+        let origin = Origin { cluster, is_drill };
+        if self.origin().await? != Some(origin) {
+            // An earlier restore was cancelled.
+            self.store().delete(&name).await?;
+            save(self.store(), &name, &origin).await?;
+        }
+        Ok(())
+    }
+
+    async fn origin(self) -> Result<Option<Origin>, BlobError> {
+        intact(load(self.store(), &self.layout().origin()).await)
+    }
+
+    /// This cluster's newest backup that fits the options.
+    async fn candidate(
+        self,
+        all: &[(u64, ClusterId)],
+        options: &RestoreOptions,
+        origin: Option<Origin>,
+    ) -> Result<Option<Candidate>, Obstacle> {
+        for &(backup, cluster) in all.iter().rev().filter(|(_, its)| *its == self.cluster) {
+            let Some(Manifest { topics, .. }) = self.intact_manifest(backup).await? else {
+                return Err(lasting(format!(
+                    "the manifest of backup {backup} is damaged; name another backup from `bucket list`"
+                )));
+            };
+            let has = |name: &crate::TopicName| topics.iter().any(|topic| topic.name == *name);
+            if options.topic.as_ref().is_none_or(has) {
+                return Ok(Some(Candidate {
+                    cluster,
+                    backup,
+                    has_topics: !topics.is_empty(),
+                    origin,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Chooses among `all` backups the one that a restore into this cluster takes.
+    pub async fn choose(
+        self,
+        all: &[(u64, ClusterId)],
+        options: &RestoreOptions,
+    ) -> Result<(u64, ClusterId), Obstacle> {
+        let mut all = all.to_vec();
+        if let Some(id) = options.backup {
+            all = vec![(id, self.owner(&all, id)?)];
+        }
+        if options.topic.is_some()
+            && let Some(own) = self.candidate(&all, options, None).await?
+        {
+            return Ok((own.backup, own.cluster));
+        }
+        let mut clusters = Vec::from_iter(all.iter().map(|(_, cluster)| *cluster));
+        clusters.sort_unstable();
+        clusters.dedup();
+        let mut candidates = Vec::new();
+        for folder in clusters.into_iter().map(|cluster| self.of(cluster)) {
+            let origin = folder.origin().await?;
+            if options.backup.is_some() || !origin.is_some_and(|origin| origin.is_drill) {
+                candidates.extend(folder.candidate(&all, options, origin).await?);
+            }
+        }
+        if let Some(chosen) = restore::choose(candidates)? {
+            return Ok((chosen.backup, chosen.cluster));
+        }
+        let id = options.backup.map(|id| format!(" {id}"));
+        let rest = match &options.topic {
+            Some(name) => format!(" with the topic {name}"),
+            None if all.is_empty() => String::new(),
+            None => " but those of drills; name one from `bucket list`".to_owned(),
+        };
+        Err(lasting(format!(
+            "the bucket has no backup{}{rest}",
+            id.unwrap_or_default()
+        )))
+    }
+}

@@ -1,0 +1,95 @@
+//! Finds what chains lack: cheaply by listings, or surely by downloading them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::Instant;
+
+use super::Folder;
+use crate::reader::Miss;
+use crate::{BlobError, Chain, ClusterId, Hole, Layout, Offset, TopicId, planner};
+
+const CONCURRENT_LISTINGS: usize = 8;
+/// One step of a check begins no further download after this time.
+const STEP_TIME: Duration = Duration::from_secs(3);
+
+/// One step of [`Folder::verify`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Checked {
+    /// The bytes that it has found intact.
+    pub bytes: u64,
+    /// What cannot be read, each with the index of its log.
+    pub holes: Vec<(usize, Hole)>,
+    /// Where to go on, unless this was the last step.
+    pub next: Option<(usize, Offset)>,
+}
+
+impl Folder<'_> {
+    /// The offsets of the chains, of any cluster, for which the bucket lists no object. It lists each topic once.
+    pub async fn missing(
+        self,
+        chains: Vec<Chain>,
+    ) -> Result<Vec<(Chain, Range<Offset>)>, BlobError> {
+        let mut topics = BTreeMap::<(ClusterId, TopicId), Vec<Chain>>::new();
+        for chain in chains {
+            let topic = (chain.cluster, chain.partition.topic);
+            topics.entry(topic).or_default().push(chain);
+        }
+        let check = |((cluster, topic), chains): ((ClusterId, TopicId), Vec<Chain>)| async move {
+            let objects = Layout::of(cluster).objects(self.store(), topic).await?;
+            let mut holes = Vec::new();
+            for chain in chains {
+                let missing = planner::missing(&chain, &objects);
+                holes.extend(missing.into_iter().map(|offsets| (chain, offsets)));
+            }
+            Ok(holes)
+        };
+        let checks = stream::iter(topics).map(check);
+        checks.buffered(CONCURRENT_LISTINGS).try_concat().await
+    }
+
+    /// Downloads and checks objects for a few seconds, `concurrency` at a time. Each log has its chains in order.
+    /// Begin at the default position.
+    pub async fn verify(
+        self,
+        logs: &[&[Chain]],
+        position: (usize, Offset),
+        concurrency: usize,
+    ) -> Result<Checked, BlobError> {
+        let (mut index, mut offset) = position;
+        let mut checked = Checked::default();
+        let end = Instant::now() + STEP_TIME;
+        while index < logs.len() && Instant::now() < end {
+            let mut checks = Vec::new();
+            while checks.len() < concurrency.max(1) && index < logs.len() {
+                let is_next = |chain: &&Chain| offset < chain.end && !chain.is_hollow();
+                let Some(chain) = logs[index].iter().find(is_next) else {
+                    index += 1;
+                    offset = Offset::ZERO;
+                    continue;
+                };
+                let found = self.reader.object_at(chain, offset).await;
+                offset = match found {
+                    Ok(object) => object.id.end.min(chain.end),
+                    Err(Miss::Lost(ref hole)) => hole.offsets.end,
+                    Err(Miss::Failed(error)) => return Err(error),
+                };
+                let verified = async move { self.reader.verify_in(chain, found?).await };
+                checks.push(async move { (index, verified.await) });
+            }
+            for (index, verified) in join_all(checks).await {
+                match verified {
+                    Ok(bytes) => checked.bytes += bytes,
+                    Err(Miss::Lost(hole)) => checked.holes.push((index, hole)),
+                    Err(Miss::Failed(error)) => return Err(error),
+                }
+            }
+        }
+        checked.next = (index < logs.len()).then_some((index, offset));
+        Ok(checked)
+    }
+}

@@ -1,0 +1,151 @@
+//! Turns a backup's chains into the batches of a new log.
+
+use rivven_core_types::RecordBatch;
+use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
+
+use crate::obstacle::passing;
+use crate::reader::{Miss, chain_at};
+use crate::{
+    AbortedTransaction, BlobError, Chain, Hole, LeaderEpoch, Obstacle, Offset, Reader, Slice,
+    UnixMillis, object, split_stored_batches,
+};
+
+/// What follows the end of a log that is being restored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Piece {
+    /// Batches to append. There are none once the log is complete.
+    Batches(Vec<RecordBatch>),
+    /// Offsets that cannot be read.
+    Damaged(Hole),
+    /// Offsets that were given up before the backup was taken.
+    GivenUp(Hole),
+}
+
+/// The piece for a log that ends at `log_end`, and has to reach `end`. A gap stands for the offsets before the
+/// backup's first batch.
+pub async fn next_piece(
+    reader: &Reader,
+    chains: &[Chain],
+    log_end: Offset,
+    end: Offset,
+) -> Result<Piece, Obstacle> {
+    let start = chains.first().map_or(end, |first| first.start);
+    let from = start.max(log_end);
+    let hole = |to, reason: &str| Hole {
+        offsets: from..to,
+        error: BlobError::Unavailable(reason.to_owned()),
+    };
+    let mut batches = Vec::new();
+    match chain_at(chains, from) {
+        Some(chain) if chain.is_hollow() => {
+            let reason =
+                "they were given up, and are too few for the markers of the open transactions";
+            return Ok(Piece::GivenUp(hole(chain.end, reason)));
+        }
+        None if from >= end => {}
+        _ => match reader.chunk(chains, from).await {
+            Ok(slice) => batches = settled(reader, chains, slice).await?,
+            Err(Miss::Lost(hole)) => return Ok(Piece::Damaged(hole)),
+            Err(Miss::Failed(error)) => return Err(error.into()),
+        },
+    }
+    if let Some(first) = batches.first_mut()
+        && let Some(rest) = first.gap_from(log_end)
+    {
+        *first = rest;
+    }
+    let first = batches.first().map(RecordBatch::header);
+    let base = first.and_then(|first| first.base()).unwrap_or(from);
+    if base < log_end {
+        let to = first.and_then(|first| first.end_offset()).unwrap_or(end);
+        let reason = "the markers for skipped offsets have taken a part of their batch";
+        return Ok(Piece::Damaged(hole(to, reason)));
+    }
+    let gap = RecordBatch::gap(log_end, base);
+    Ok(Piece::Batches(gap.map_or(batches, |gap| vec![gap])))
+}
+
+/// The batches of a slice, without those of aborted transactions whose markers an unclean election has lost.
+async fn settled(
+    reader: &Reader,
+    chains: &[Chain],
+    mut slice: Slice,
+) -> Result<Vec<RecordBatch>, Obstacle> {
+    let first = object::batches(&slice.bytes).next();
+    let newest_epoch = chains.iter().map(|chain| chain.last_epoch).max();
+    let has_had_election = first.and_then(|(_, first)| first.epoch()) < newest_epoch;
+    let mut unmarked = Vec::new();
+    for aborted in &slice.aborted {
+        let is_doubtful = has_had_election && aborted.last_offset >= slice.next;
+        if is_doubtful && !has_marker(reader, chains, aborted).await? {
+            unmarked.push(*aborted);
+        }
+    }
+    slice.drop_aborted(|aborted| unmarked.contains(aborted));
+    split_stored_batches(slice.bytes).map_err(passing)
+}
+
+async fn has_marker(
+    reader: &Reader,
+    chains: &[Chain],
+    aborted: &AbortedTransaction,
+) -> Result<bool, BlobError> {
+    if chain_at(chains, aborted.last_offset).is_none() {
+        return Ok(false);
+    }
+    let mut bytes = match reader.chunk(chains, aborted.last_offset).await {
+        Ok(slice) => slice.bytes,
+        Err(Miss::Lost(_)) => return Ok(false),
+        Err(Miss::Failed(error)) => return Err(error),
+    };
+    let batch = RecordBatch::split_stored(&mut bytes).ok();
+    let marker = batch.and_then(|batch| Marker::from_batch(&batch).ok().flatten());
+    Ok(marker.is_some_and(|marker| {
+        marker.producer.id == aborted.producer_id && !marker.outcome.is_commit()
+    }))
+}
+
+/// Whether the transaction that begins at `first` was aborted. Only tiered records know that, because they are
+/// uploaded after their markers were written.
+pub async fn is_aborted(
+    reader: &Reader,
+    chains: &[Chain],
+    producer: Producer,
+    first: Offset,
+) -> Result<bool, BlobError> {
+    let aborted = reader.read(chains, first, 1).await?.aborted;
+    Ok(aborted
+        .iter()
+        .any(|it| it.producer_id == producer.id && it.first_offset <= first))
+}
+
+/// The batches that stand for a hole in a log that ends at `log_end`, and has to reach `end`.
+///
+/// They end the `open` transactions with `outcome`, because the hole may have had their markers. If that takes more offsets
+/// than the hole has, they reach beyond it.
+pub fn fill_hole(
+    hole: &Hole,
+    open: &[Producer],
+    outcome: Outcome,
+    log_end: Offset,
+    end: Offset,
+    now: UnixMillis,
+) -> Vec<RecordBatch> {
+    let mut batches = Vec::new();
+    let mut next = log_end;
+    for producer in open {
+        let marker = Marker::new(*producer, TransactionNumber::new(0), outcome);
+        if next < end
+            && let Ok(batch) = marker.to_batch(now)
+        {
+            batches.push(batch.restamped(next, LeaderEpoch::default()));
+            next = next.checked_add(1).unwrap_or(end);
+        }
+    }
+    while let Some(gap) = RecordBatch::gap(next, hole.offsets.end) {
+        next = gap.header().end_offset().unwrap_or(end);
+        batches.push(gap);
+    }
+    batches
+}

@@ -1,0 +1,115 @@
+//! The choice of a backup, and the batches of a download.
+
+use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
+use rivven_core_types::{ProducerEpoch, ProducerId};
+
+use super::*;
+use crate::restore::{Candidate, Origin, Piece, choose, fill_hole, next_piece};
+
+const PRODUCER: Producer = Producer::new(ProducerId::new(1), ProducerEpoch::new(0));
+
+#[test]
+fn only_a_cluster_that_its_source_has_outlived_or_an_empty_one_is_passed_over() {
+    let candidate = |cluster, backup, has_topics, source: Option<u8>| Candidate {
+        cluster: ClusterId::from_bytes([cluster; 16]),
+        backup,
+        has_topics,
+        origin: source.map(|source| Origin {
+            cluster: ClusterId::from_bytes([source; 16]),
+            is_drill: false,
+        }),
+    };
+    for (other, expected) in [
+        (candidate(2, 9, true, Some(1)), Some(10)),
+        (candidate(2, 11, false, None), Some(10)),
+        (candidate(2, 11, true, Some(1)), None),
+        (candidate(2, 9, true, None), None),
+    ] {
+        let chosen = choose(vec![candidate(1, 10, true, None), other]);
+        assert_eq!(
+            chosen.ok().flatten().map(|it| it.backup),
+            expected,
+            "{other:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_aborted_record_whose_marker_is_lost_is_not_downloaded() {
+    for (second_outcome, has_record) in [(Outcome::Abort, true), (Outcome::Commit, false)] {
+        let bucket = Bucket::with([]).await;
+        let record = BatchBuilder::new(0)
+            .producer(PRODUCER.id, PRODUCER.epoch, 0)
+            .transactional();
+        let record = record.record(0, None, Some(b"aborted")).build().unwrap();
+        let marker = Marker::new(PRODUCER, TransactionNumber::new(0), second_outcome);
+        let mut writer = Writer::new(CLUSTER, PARTITION, at(0), &bucket.entropy);
+        let aborted = vec![AbortedTransaction::new(PRODUCER.id, at(0), at(1))];
+        writer
+            .push(
+                record.restamped(at(0), LeaderEpoch::new(0)).bytes().clone(),
+                aborted,
+            )
+            .unwrap();
+        let marker = marker
+            .to_batch(NOW)
+            .unwrap()
+            .restamped(at(1), LeaderEpoch::new(1));
+        writer.push(marker.bytes().clone(), Vec::new()).unwrap();
+        let chains = [bucket.upload(&mut writer, &[]).await.unwrap()];
+        let piece = next_piece(&bucket.reader(), &chains, at(0), at(2)).await;
+        let Ok(Piece::Batches(batches)) = piece else {
+            panic!("{piece:?}");
+        };
+        assert_eq!(batches[0].record_count() == 1, has_record);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_stops_at_damage_and_its_hole_aborts_the_open_transactions() {
+    let bucket = Bucket::with(0..12).await;
+    bucket.store.tamper(&bucket.objects().await[1].name(), None);
+    let reader = bucket.reader();
+    let mut log = Vec::new();
+    let mut end = at(0);
+    while end < at(12) {
+        let batches = match next_piece(&reader, &bucket.log.chains, end, at(12))
+            .await
+            .unwrap()
+        {
+            Piece::Batches(batches) => batches,
+            Piece::Damaged(hole) | Piece::GivenUp(hole) => {
+                fill_hole(&hole, &[PRODUCER], Outcome::Abort, end, at(12), NOW)
+            }
+        };
+        for header in batches.iter().map(|batch| batch.header()) {
+            assert_eq!(header.base(), Some(end));
+            end = header.end_offset().unwrap();
+            log.push(if header.is_control() {
+                'a'
+            } else if header.is_gap() {
+                '-'
+            } else {
+                'r'
+            });
+        }
+    }
+    assert_eq!(String::from_iter(log), "rrrra-rrrr");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backups_are_found_without_the_clusters_marker_and_a_damaged_manifest_is_named() {
+    let bucket = Bucket::with([]).await;
+    bucket
+        .store
+        .tamper(&Layout::of(CLUSTER).backup(7), Some("damaged".into()));
+    let reader = bucket.reader();
+    let folder = crate::folder::Folder::new(&reader, ClusterId::from_bytes([99; 16]));
+    let all = folder.all_manifests().await.unwrap();
+    assert_eq!(all, [(7, CLUSTER)]);
+    let refusal = folder.choose(&all, &Default::default()).await.unwrap_err();
+    assert!(
+        refusal.reason.contains("backup 7 is damaged; name another"),
+        "{refusal:?}"
+    );
+}
