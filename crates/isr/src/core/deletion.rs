@@ -60,6 +60,27 @@ impl PartitionReplica {
         }
     }
 
+    /// Acknowledges a valid deletion, and leaves its records in place. The [`Output::Ack`] has the requested start
+    /// as its base. Returns `false`, and does nothing, if the deletion would fail or remove no record.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn defer_deletion(
+        &self,
+        input: DeleteIn,
+        log: &dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let base = input.before.unwrap_or(self.high_watermark);
+        let log_start = log.log_start();
+        if self.check_leader(None).is_err() || base <= log_start || base > self.high_watermark {
+            return false;
+        }
+        out.push(Output::Ack {
+            id: input.id,
+            result: Ok(super::types::Acked { base, log_start }),
+        });
+        true
+    }
+
     fn try_delete(
         &mut self,
         now: MonoTime,

@@ -7,7 +7,7 @@
 
 use rivven_core_types::transaction::{Marker, Outcome};
 use rivven_core_types::{
-    LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog, UnixMillis,
+    BatchHeader, LeaderEpoch, LogError, MonoTime, Offset, RecordBatch, ReplicaLog, UnixMillis,
 };
 
 use super::partition::{PartitionReplica, Role};
@@ -172,6 +172,17 @@ impl PartitionReplica {
         let required = required.ok_or(ReplicationError::InvalidRequest(
             "a copied batch does not begin at the log end",
         ))?;
+        // The source sends lost offsets first in a fetch. Its producer's next marker may have another outcome.
+        let headers = copy.batches.iter().map(RecordBatch::header);
+        let has_lost = headers
+            .take_while(|header| header.is_gap())
+            .any(BatchHeader::is_lost);
+        if has_lost && self.producers.transactions().open_count() > 0 {
+            return Err(ReplicationError::InvalidRequest(
+                "the source has skipped the next offsets, which may have ended a transaction; the copy goes on \
+                 once `topic delete-records` has removed them and all earlier records at the source",
+            ));
+        }
         self.append_unchecked(copy.batches, log, out)?;
         let waiting = Waiting {
             id: copy.id,
@@ -186,7 +197,7 @@ impl PartitionReplica {
     }
 
     /// Appends batches that have their offsets already.
-    fn append_unchecked(
+    pub(super) fn append_unchecked(
         &mut self,
         batches: &[RecordBatch],
         log: &mut dyn ReplicaLog,

@@ -5,9 +5,11 @@
 )]
 
 use bytes::Bytes;
-use rivven_core_types::remote::RemoteLog;
+use rivven_core_types::remote::{LateMarker, RemoteLog};
 use rivven_core_types::transaction::AbortedTransaction;
-use rivven_core_types::{LeaderEpoch, LogError, Offset, ReplicaLog, aborted_transactions};
+use rivven_core_types::{
+    LeaderEpoch, LogError, Offset, ReplicaLog, UnixMillis, aborted_transactions,
+};
 
 use super::partition::PartitionReplica;
 use super::shortage::Delay;
@@ -123,6 +125,48 @@ impl PartitionReplica {
         } else {
             log.log_start()
         })
+    }
+
+    /// Whether the transaction that `late` ends has no marker in this log.
+    fn lacks(&self, late: &LateMarker, remote_end: Offset, log: &dyn ReplicaLog) -> bool {
+        let end = late.offset.checked_add(1).unwrap_or(Offset::MAX);
+        let transactions = self.producers.transactions();
+        let id = late.marker.producer.id;
+        // An earlier leader may have written it again. It must not end a later transaction.
+        let is_replaced = transactions
+            .last_marker(id)
+            .is_some_and(|last| last.offset >= remote_end);
+        let has_later = transactions
+            .open_of(id)
+            .is_some_and(|open| open.first >= remote_end);
+        !continues(log, end, Some(late.leader_epoch)) && !is_replaced && !has_later
+    }
+
+    /// On a leader, writes the markers of tiered transactions that an unclean election has lost. A copy of the
+    /// partition would otherwise end such a transaction with the producer's next marker. Returns their number.
+    pub(crate) fn restore_markers(
+        &mut self,
+        markers: &[LateMarker],
+        remote_end: Offset,
+        wall: UnixMillis,
+        log: &mut dyn ReplicaLog,
+        out: &mut Vec<Output>,
+    ) -> Result<usize, ReplicationError> {
+        // A mirror copies the markers again.
+        if self.check_leader(None).is_err() || self.has_copied_producers() {
+            return Ok(0);
+        }
+        let mut count = 0;
+        for late in markers {
+            if self.lacks(late, remote_end, log)
+                && let Ok(batch) = late.marker.to_batch(wall)
+            {
+                let batch = batch.restamped(log.log_end(), self.state.leader_epoch);
+                self.append_unchecked(&[batch], log, out)?;
+                count += 1;
+            }
+        }
+        Ok(count)
     }
 
     /// Empties the log, and lets the replica lead from the remote end.

@@ -406,8 +406,7 @@ impl ReplicationManager {
                 reply,
             })
             .await?;
-        self.find_remote_offset(partition, request.target, local)
-            .await
+        self.find_remote_offset(partition, request, local).await
     }
 
     /// Returns the leader's greatest epoch not above `asked`, with its end offset (KIP-320).
@@ -464,11 +463,16 @@ impl ReplicationManager {
         timeout: Duration,
     ) -> Result<Offset, ReplicationError> {
         let before = self.trim_remote(partition, before, None, timeout).await?;
-        let local_start = self.delete_local(partition, before, timeout).await?;
-        // The topic may have become tiered meanwhile.
-        self.trim_remote(partition, before.or(Some(local_start)), None, timeout)
+        let local = self.delete_local(partition, before, timeout).await?;
+        // The topic may have become tiered meanwhile, or a backup may have begun.
+        self.trim_remote(partition, Some(local.base_offset), None, timeout)
             .await?;
-        Ok(self.log_start_with_remote(partition, local_start))
+        let start = self.log_start_with_remote(partition, local.log_start);
+        if start < local.base_offset {
+            // That backup has ended again, so neither step has deleted the records.
+            return Err(ReplicationError::RequestTimedOut { waited: timeout });
+        }
+        Ok(start)
     }
 
     async fn delete_local(
@@ -476,7 +480,7 @@ impl ReplicationManager {
         partition: PartitionId,
         before: Option<Offset>,
         timeout: Duration,
-    ) -> Result<Offset, ReplicationError> {
+    ) -> Result<Produced, ReplicationError> {
         let deadline = self.inner.ports.clock.now() + timeout;
         let (reply, response) = oneshot::channel();
         let command = Command::DeleteRecords {
@@ -486,7 +490,7 @@ impl ReplicationManager {
             reply,
         };
         self.try_send(partition, command)?;
-        Ok(acknowledged(response, timeout).await?.log_start)
+        acknowledged(response, timeout).await
     }
 
     /// Handles a follower's `REPLICA_FETCH` request and, if the manager has no controller, its

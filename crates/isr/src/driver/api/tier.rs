@@ -2,7 +2,7 @@
 
 use std::task::{Poll, Waker};
 
-use rivven_core_types::remote::{BlobError, RemoteLog};
+use rivven_core_types::remote::{BlobError, LateMarker, RemoteLog};
 use rivven_core_types::{BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, TimestampedOffset};
 
 use crate::{ControllerError, FetchPartition, ReadResult};
@@ -26,7 +26,8 @@ pub trait RemoteTier: std::fmt::Debug + Send + Sync + 'static {
     /// Whether any partition may be tiered or backed up. If not, no other method is called.
     fn is_used(&self) -> bool;
 
-    /// The committed remote log of a partition, or `None` if it is not tiered.
+    /// The committed remote log of a partition, or `None` if it is not tiered. An untiered partition has one
+    /// without chains while it stores records that were deleted for its clients.
     fn log(&self, partition: PartitionId) -> Option<RemoteLog>;
 
     /// The limits for a log whose settings are those of this leader epoch.
@@ -34,6 +35,17 @@ pub trait RemoteTier: std::fmt::Debug + Send + Sync + 'static {
 
     /// Whether retention and compaction should wait for a backup. They do while the disk has room.
     fn holds_logs(&self) -> bool;
+
+    /// Whether deleted records must stay in the logs for a backup. A deletion then only calls [`Self::trim`],
+    /// also for an untiered partition, and the tier repeats it later.
+    fn defers_deletions(&self) -> bool {
+        false
+    }
+
+    /// The markers of the transactions that span the end of a partition's remote log.
+    fn late_markers(&self, _partition: PartitionId) -> Vec<LateMarker> {
+        Vec::new()
+    }
 
     /// Sets the `bytes` and the `aborted_transactions` of `result`, and returns the offset after the batches.
     fn poll_read(

@@ -75,11 +75,32 @@ impl ReplicationManager {
         tier.log(partition).map(|remote| (tier, remote))
     }
 
+    /// Whether the local log still has all records of the remote one.
+    async fn is_all_local(
+        &self,
+        partition: PartitionId,
+        mut request: OffsetRequest,
+        remote: &RemoteLog,
+    ) -> Result<bool, ReplicationError> {
+        if remote.chains.is_empty() {
+            return Ok(true);
+        }
+        request.target = OffsetTarget::EarliestLocal;
+        let first = self.ask(partition, |reply| Command::ListOffset {
+            partition,
+            request,
+            reply,
+        });
+        Ok(first
+            .await?
+            .is_some_and(|first| first.offset <= remote.start))
+    }
+
     /// Completes a lookup. The `local` one comes first, so that no record moves out of sight in between.
     pub(super) async fn find_remote_offset(
         &self,
         partition: PartitionId,
-        target: OffsetTarget,
+        request: OffsetRequest,
         local: Option<TimestampedOffset>,
     ) -> Result<Option<TimestampedOffset>, ReplicationError> {
         let Some((tier, remote)) = self.remote(partition) else {
@@ -97,7 +118,12 @@ impl ReplicationManager {
             offset: found.offset.max(remote.start),
             ..found
         });
-        Ok(match target {
+        Ok(match request.target {
+            OffsetTarget::Timestamp(_) | OffsetTarget::MaxTimestamp
+                if self.is_all_local(partition, request, &remote).await? =>
+            {
+                local
+            }
             OffsetTarget::Latest | OffsetTarget::EarliestLocal => local,
             OffsetTarget::Earliest => local.map(|found| TimestampedOffset {
                 offset: log_start(&remote, found.offset),
@@ -129,10 +155,10 @@ impl ReplicationManager {
         let Some((tier, remote)) = self.remote(partition) else {
             return Ok(local);
         };
-        if self
-            .status(partition)
-            .is_some_and(|log| log.log_start < local.end)
-        {
+        let is_local = |log: crate::PartitionStatus| {
+            log.log_start < local.end || log.log_start <= remote.start
+        };
+        if remote.chains.is_empty() || self.status(partition).is_some_and(is_local) {
             return Ok(local);
         }
         Ok(looked_up(tier.epoch_end(&remote, local.epoch))
@@ -140,7 +166,7 @@ impl ReplicationManager {
             .unwrap_or(local))
     }
 
-    /// Commits the new start of a tiered partition, and returns it. `copier` is the epoch in which a mirror follows
+    /// Commits the new start of a partition that is tiered or being backed up, and returns it. `copier` is the epoch in which a mirror follows
     /// its source. The local log is trimmed second, so that no hole can lie between the two.
     pub(super) async fn trim_remote(
         &self,
@@ -149,12 +175,17 @@ impl ReplicationManager {
         copier: Option<LeaderEpoch>,
         timeout: Duration,
     ) -> Result<Option<Offset>, ReplicationError> {
-        let Some((tier, remote)) = self
-            .remote(partition)
-            .filter(|(_, remote)| before.is_none_or(|start| start > remote.start))
-        else {
+        let Some(tier) = self.inner.cleanup.tier() else {
             return Ok(before);
         };
+        let remote = match tier.log(partition) {
+            Some(remote) => remote,
+            None if tier.defers_deletions() => RemoteLog::default(),
+            None => return Ok(before),
+        };
+        if before.is_some_and(|start| start <= remote.start) {
+            return Ok(before);
+        }
         let (epoch, end) = if let Some(epoch) = copier {
             (epoch, self.mirror_log(partition).await?.end)
         } else {

@@ -37,13 +37,17 @@ pub(super) fn delete_records(
         before,
         deadline,
     };
+    let tier = replicas.context().cleanup.tier();
+    let defers = tier.is_some_and(|tier| tier.defers_deletions());
     let done = replicas.drive(partition, |core, log, _view, now, out| {
         match copier {
             Some(epoch) => core.check_copier(epoch)?,
             None if core.is_mirror() => return Err(ReplicationError::ReadOnlyMirror),
             None => {}
         }
-        core.delete_records(now, input, log, out);
+        if !defers || !core.defer_deletion(input, log, out) {
+            core.delete_records(now, input, log, out);
+        }
         Ok(())
     });
     if let Err(error) = done.flatten() {
@@ -141,6 +145,7 @@ impl Retention {
                 let _open = replicas.drive(partition, |core, log, view, now, out| {
                     core.resume(now, view, log, out);
                 });
+                super::tier::restore_markers(replicas, partition);
             }
         } else if replicas.logs().has_delayed() {
             self.next_retry.get_or_insert(now + RETRY_INTERVAL);

@@ -63,6 +63,9 @@ pub(super) fn apply(replicas: &mut Replicas, update: &ShardUpdate) -> ShardUpdat
             core.apply(now, record, view, log, out);
             *core.record() == **record
         });
+        if record.leader == Some(me) {
+            super::tier::restore_markers(replicas, partition);
+        }
         let after = following(replicas, partition);
         if before != after {
             touched.extend(before.into_iter().chain(after).map(|(leader, ..)| leader));

@@ -42,8 +42,13 @@ pub(super) fn export(replicas: &mut Replicas, mut export: Box<Export>) {
     else {
         let eviction =
             replica.and_then(|replica| replica.log.evict_behind(request.from, request.max_bytes));
+        let trimmed_to = replicas.trims().goal(partition);
         let exported = replicas.drive(partition, |core, log, _view, _now, out| {
-            core.export(&request, log, out)
+            let mut exported = core.export(&request, log, out)?;
+            // A copy cannot count on records whose deletion has begun.
+            let doomed_to = trimmed_to.min(core.high_watermark());
+            exported.local_start = exported.local_start.max(doomed_to);
+            Ok(exported)
         });
         if let Some(evict) = eviction {
             replicas
@@ -96,5 +101,30 @@ pub(super) fn prepare_leader(replicas: &mut Replicas, partition: PartitionId, ep
     });
     if matches!(restarted, Ok(Ok(()))) && old_end > Offset::ZERO {
         tracing::warn!(%partition, %old_end, remote_end = %remote.end(), "a new leader lacks tiered records, and continues behind them");
+    }
+}
+
+/// Lets a replica that has just become the leader write the markers that it lacks, before it takes any write.
+pub(super) fn restore_markers(replicas: &mut Replicas, partition: PartitionId) {
+    let Some(tier) = replicas.context().cleanup.tier() else {
+        return;
+    };
+    let markers = tier.late_markers(partition);
+    if markers.is_empty() {
+        return;
+    }
+    let remote_end = tier.log(partition).unwrap_or_default().end();
+    let wall = replicas.context().clock.wall();
+    let written = replicas.drive(partition, |core, log, _view, _now, out| {
+        core.restore_markers(&markers, remote_end, wall, log, out)
+    });
+    match written.flatten() {
+        Ok(0) => {}
+        Ok(count) => {
+            tracing::warn!(%partition, count, "a new leader lacks the markers of tiered transactions, and writes them again")
+        }
+        Err(error) => {
+            tracing::error!(%partition, %error, "cannot write the markers of tiered transactions")
+        }
     }
 }

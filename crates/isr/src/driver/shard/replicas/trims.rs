@@ -23,6 +23,7 @@ const MAX_JOB_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct Running {
     number: u64,
+    start: Offset,
     due: MonoTime,
 }
 
@@ -41,6 +42,13 @@ pub(crate) struct Trims {
 impl Trims {
     pub(super) fn is_resting(&self, partition: PartitionId, now: MonoTime) -> bool {
         self.resting.get(&partition).is_some_and(|end| now < *end)
+    }
+
+    /// The start that a log gets from its queued and running trims.
+    pub(crate) fn goal(&self, partition: PartitionId) -> Offset {
+        let running = self.running.get(&partition).map(|job| job.start);
+        let queued = self.wanted.get(&partition).copied();
+        running.max(queued).unwrap_or_default()
     }
 
     pub(crate) fn overdue(&self, now: MonoTime) -> Option<PartitionId> {
@@ -135,7 +143,7 @@ impl Replicas {
             let (number, due) = (self.trims.last_number, self.context.now() + MAX_JOB_TIME);
             self.trims
                 .running
-                .insert(partition, Running { number, due });
+                .insert(partition, Running { number, start, due });
             let queue = self.context.queue.clone();
             let work = async move {
                 job();
