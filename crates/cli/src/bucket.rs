@@ -2,20 +2,20 @@
 
 mod args;
 pub(crate) mod output;
+mod restore;
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 use hyper::StatusCode;
 use rivven_coordinator::bucket::{
-    BackupCheck, BackupSchedule, BackupSummary, BucketStatus, ProblemKind, RestorePlan,
+    BackupCheck, BackupSchedule, BackupSummary, BucketProblem, BucketStatus, ProblemKind,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 pub(crate) use self::args::BucketArgs;
-use self::args::{Action, Change, Restore};
+use self::args::{Action, Change};
 use crate::admin_client::{AdminArgs, AdminClient, AdminError};
 use crate::console::{Console, counted};
 use crate::failure::Failure;
@@ -47,6 +47,7 @@ pub(crate) fn run(args: BucketArgs, console: Console) -> Result<(), Failure> {
             .status()
             .map(|status| console.print(&status, || output::status(&status))),
         Action::Backup { full, admin } => of(&admin)?.back_up(full),
+        Action::CancelBackup { admin } => of(&admin)?.change("cancel-backup", &[]),
         Action::Schedule {
             every, keep, admin, ..
         } => of(&admin)?.schedule(every.zip(keep)),
@@ -72,7 +73,7 @@ pub(crate) fn run(args: BucketArgs, console: Console) -> Result<(), Failure> {
             &format!("deletes the cluster's backups except for the newest {keep}"),
         )?
         .prune(keep),
-        Action::Restore(restore) => of(&restore.admin)?.restore(restore),
+        Action::Restore(restore) => of(&restore.admin)?.restore(&restore),
         Action::CancelRestore(change) => {
             confirmed(change, "deletes the restored topics that are not open yet")?
                 .change("cancel-restore", &[])
@@ -91,6 +92,33 @@ pub(crate) fn run(args: BucketArgs, console: Console) -> Result<(), Failure> {
             "gives up the tiered records and the backups that this bucket lacks",
         )?
         .change("accept", &[]),
+        Action::Skip {
+            topic,
+            partition,
+            offset,
+            change,
+        } => {
+            let effect = format!(
+                "gives up the records of {topic}-{partition} that cannot be read at offset {offset}"
+            );
+            let parameters = [
+                ("topic", topic.to_string()),
+                ("partition", partition.to_string()),
+                ("offset", offset.to_string()),
+            ];
+            confirmed(change, &effect)?.change("skip", &parameters)
+        }
+        Action::Remove { id, change } => {
+            let effect = format!(
+                "deletes all backups and tiered records of the cluster {id}, even if that is only stopped"
+            );
+            confirmed(change, &effect)?.remove(&id)
+        }
+        Action::GiveUp(change) => confirmed(
+            change,
+            "removes the schedule, and leaves the old bucket's objects to you",
+        )?
+        .change("give-up", &[]),
     }
 }
 
@@ -99,7 +127,7 @@ fn explain(error: AdminError) -> Failure {
         AdminError::Refused {
             status: StatusCode::NOT_FOUND,
             ..
-        } => Failure::Failed("that node runs a version without buckets".to_owned()),
+        } => Failure::Failed("that node runs a version without this command".to_owned()),
         error => error.into(),
     }
 }
@@ -115,6 +143,11 @@ fn patiently<T>(request: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> 
             result => return result,
         }
     }
+}
+
+/// Whether a restore waits at damaged records.
+fn is_blocked(problem: &BucketProblem) -> bool {
+    problem.kind == ProblemKind::Download && problem.seconds.is_none()
 }
 
 impl Bucket {
@@ -193,20 +226,18 @@ impl Bucket {
         let after =
             self.post::<Value>("take-backup", &[("full", is_full.to_string())])?["after"].as_u64();
         let id = self.wait(|status| {
-            let problem = status.problems.iter().find(|problem| {
-                problem.kind == ProblemKind::BackupFailed && status.failed_backup > after
-            });
-            let failure = problem.map(|problem| {
-                Err(Failure::Failed(format!(
-                    "the backup has failed: {}",
-                    problem.message
-                )))
-            });
-            status
-                .newest_backup
-                .filter(|id| Some(*id) > after)
-                .map(Ok)
-                .or(failure)
+            if status.newest_backup > after {
+                return status.newest_backup.map(Ok);
+            }
+            if status.failed_backup <= after {
+                return None;
+            }
+            let mut problems = status.problems.iter();
+            let text = match problems.find(|problem| problem.kind == ProblemKind::BackupFailed) {
+                Some(problem) => format!("the backup has failed: {}", problem.message),
+                None => "the backup was cancelled".to_owned(),
+            };
+            Some(Err(Failure::Failed(text)))
         })?;
         let backup = patiently(|| self.describe(id))?;
         self.console.print(&backup, || {
@@ -217,12 +248,13 @@ impl Bucket {
             )
         });
         let problems = patiently(|| self.status())?.problems;
-        let damage = problems
-            .iter()
-            .find(|problem| problem.kind == ProblemKind::Damage);
+        let damage = problems.iter().find(|problem| {
+            matches!(problem.kind, ProblemKind::Damage | ProblemKind::Unreadable)
+                || is_blocked(problem)
+        });
         damage.map_or(Ok(()), |damage| {
             self.console.note(&format!(
-                "warning: it shares damaged history: {}",
+                "warning: it shares records that cannot be read: {}",
                 damage.message
             ));
             Err(DAMAGED)
@@ -268,27 +300,30 @@ impl Bucket {
         outcome
     }
 
+    /// Takes all steps of a check. Returns the intact bytes, and the problems.
+    fn check(&self, route: &str, fixed: &[(&str, String)]) -> Result<(u64, Vec<String>), Failure> {
+        let mut next = Some((0, 0));
+        let mut bytes = 0;
+        let mut problems = Vec::new();
+        while let Some((chain, offset)) = next {
+            let position = [("chain", chain.to_string()), ("offset", offset.to_string())];
+            let step: BackupCheck = patiently(|| self.post(route, &[fixed, &position].concat()))?;
+            next = step.next;
+            bytes += step.bytes;
+            problems.extend(step.problems);
+            if next.is_some() {
+                self.console.note(&format!("Checked {}", ByteSize(bytes)));
+            }
+        }
+        Ok((bytes, problems))
+    }
+
     fn verify(&self, backup: Option<u64>) -> Result<(), Failure> {
         let id = backup
             .or(self.status()?.newest_backup)
             .or(self.get::<Vec<u64>>("/bucket/backups")?.pop());
         let id = id.ok_or_else(|| Failure::BadInput("the bucket has no backups".to_owned()))?;
-        let (mut next, mut bytes, mut problems) = (Some((0, 0)), 0, Vec::new());
-        while let Some((chain, offset)) = next {
-            let step: BackupCheck = patiently(|| {
-                self.post(
-                    "verify",
-                    &[
-                        ("backup", id.to_string()),
-                        ("chain", chain.to_string()),
-                        ("offset", offset.to_string()),
-                    ],
-                )
-            })?;
-            (next, bytes) = (step.next, bytes + step.bytes);
-            problems.extend(step.problems);
-            next.inspect(|_| self.console.note(&format!("Checked {}", ByteSize(bytes))));
-        }
+        let (bytes, problems) = self.check("verify", &[("backup", id.to_string())])?;
         self.console.print(
             &json!({"id": id, "bytes": bytes, "problems": problems}),
             || match problems[..] {
@@ -315,61 +350,17 @@ impl Bucket {
         Ok(())
     }
 
-    fn restore(&self, restore: Restore) -> Result<(), Failure> {
-        let mut parameters = vec![
-            ("dry_run", restore.dry_run.to_string()),
-            ("offsets", restore.offsets.to_string()),
-            (
-                "configs",
-                json!(BTreeMap::from_iter(
-                    restore
-                        .set
-                        .into_iter()
-                        .map(|setting| (setting.key, setting.value))
-                ))
-                .to_string(),
-            ),
-        ];
-        parameters.extend(restore.backup.map(|id| ("backup", id.to_string())));
-        parameters.extend(restore.topic.map(|name| ("topic", name.to_string())));
-        parameters.extend(restore.new_name.map(|name| ("as", name.to_string())));
-        let plan: RestorePlan = self.post("restore", &parameters)?;
-        plan.notes
-            .iter()
-            .for_each(|note| self.console.note(&format!("note: {note}")));
-        if !restore.dry_run {
-            self.wait(|status| {
-                let stalled = status.problems.iter().find(|problem| {
-                    problem.kind >= ProblemKind::Restore
-                        && problem.seconds > Some(PATIENCE.as_secs())
-                });
-                let failure = stalled.map(|problem| {
-                    format!(
-                        "the restore is stalled, and goes on once this is mended: {}",
-                        problem.message
-                    )
-                });
-                let failure = failure.or_else(|| {
-                    (status.cancelled_restore == Some(plan.id))
-                        .then(|| "the restore was cancelled".to_owned())
-                });
-                failure
-                    .map(|text| Err(Failure::Failed(text)))
-                    .or_else(|| (!status.is_restoring).then_some(Ok(())))
-            })?;
+    fn remove(&self, cluster: &str) -> Result<(), Failure> {
+        let step = || self.post::<Value>("remove", &[("cluster", cluster.to_owned())]);
+        let mut outcome = step()?;
+        self.console
+            .note("Waiting for a sign that the cluster runs, and then deleting its folder");
+        while outcome["is_removed"] != true {
+            std::thread::park_timeout(POLL_INTERVAL * 5);
+            outcome = patiently(step)?;
         }
-        let (done, verb) = if restore.dry_run {
-            ("Would restore", "would download")
-        } else {
-            ("Restored", "downloaded")
-        };
-        self.console.print(&plan, || {
-            format!(
-                "{done} from the {}. The nodes {verb} {}.",
-                output::contents(&plan.backup),
-                ByteSize(plan.download_bytes)
-            )
-        });
+        self.console
+            .print(&outcome, || format!("Removed the folder of {cluster}"));
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Tiered topics, and backups of the running cluster, in object storage. The formats are those of
-//! [`rivven_tiered_log`], and `docs/decisions/0032-history-and-backups-in-a-bucket.md` has the rules.
+//! Tiered topics, and backups of the running cluster, in object storage. The formats and the decisions
+//! are those of [`rivven_tiered_log`], and `docs/decisions/0032-history-and-backups-in-a-bucket.md` has the rules.
 //!
 //! The leader of each partition uploads and downloads its records. The group coordinator directs backups and
 //! restores, and only it deletes objects. All that must survive a restart is in the metadata.
@@ -7,10 +7,12 @@
 mod backup;
 mod catalog;
 mod copying;
+mod holding;
 mod ledger;
 mod messages;
 mod options;
 mod ownership;
+pub(crate) mod pending_deletions;
 mod restore;
 mod shared;
 mod status;
@@ -22,11 +24,14 @@ mod watching;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{BoxFuture, ClusterId, Reply, RpcError, RpcRequest};
+use rivven_core_types::{BoxFuture, ClusterId, PartitionId, Reply, RpcError, RpcRequest};
+pub use rivven_tiered_log::restore::RestoreOptions;
+pub use rivven_tiered_log::schedule::BackupSchedule;
 pub use rivven_tiered_log::{BlobError, BlobStore};
 
+pub(crate) use self::holding::run as watch_holds;
 use self::messages::{Gives, Request};
-pub use self::options::{BackupKey, BackupSchedule, BucketError, BucketOptions, RestoreOptions};
+pub use self::options::{BackupKey, BucketError, BucketOptions};
 use self::shared::{Attached, Result, Shared};
 pub use self::status::{
     BackupCheck, BackupProgress, BackupSummary, BucketProblem, BucketStatus, ProblemKind,
@@ -76,6 +81,9 @@ impl<'a> Bucket<'a> {
         start(Job::new("the check of the bucket"), |bucket| {
             Box::pin(watching::run(bucket))
         });
+        start(directing("the check of backups"), |bucket| {
+            Box::pin(watching::backups::run(bucket))
+        });
         start(directing("the deletion of objects"), |bucket| {
             Box::pin(sweeping::run(bucket))
         });
@@ -103,6 +111,11 @@ impl<'a> Bucket<'a> {
         self.ask(|to| Request::Backup(is_full, to))
     }
 
+    /// Ends the backups that run or were requested. This needs no bucket.
+    pub fn cancel_backup(self) -> BoxFuture<'a, Result<()>> {
+        self.ask(Request::CancelBackup)
+    }
+
     /// Sets or removes the schedule of backups.
     pub fn schedule(self, schedule: Option<BackupSchedule>) -> BoxFuture<'a, Result<()>> {
         self.ask(|to| Request::Schedule(schedule, to))
@@ -120,7 +133,9 @@ impl<'a> Bucket<'a> {
 
     /// Checks a backup's objects for a few seconds. Start at the default position, and go on at [`BackupCheck::next`].
     pub fn verify(self, backup: u64, position: (usize, i64)) -> BoxFuture<'a, Result<BackupCheck>> {
-        self.ask(|to| Request::Verify(backup, position, to))
+        // The next backup must not share what this finds, and the group coordinator takes it.
+        let request = move |to| Request::Verify(backup, position, to);
+        Box::pin(async move { errands::send_to_coordinator(self.0, request).await? })
     }
 
     /// Discards all but this cluster's `keep` newest backups, and returns their ids. Their objects go later.
@@ -136,6 +151,39 @@ impl<'a> Bucket<'a> {
     /// Ends a restore, and deletes those of its topics that serve no partition yet.
     pub fn cancel_restore(self) -> BoxFuture<'a, Result<()>> {
         self.ask(Request::CancelRestore)
+    }
+
+    /// Checks, as [`Self::verify`] does, the history that the last restore reads in place. Call it once that has
+    /// opened all partitions. If the restore accepts a loss, this skips what is damaged.
+    pub fn check_restore(self, position: (usize, i64)) -> BoxFuture<'a, Result<BackupCheck>> {
+        self.ask(|to| Request::CheckRestore(position, to))
+    }
+
+    /// Lets the last restore skip damaged records from now on.
+    pub fn accept_loss(self) -> BoxFuture<'a, Result<()>> {
+        self.ask(Request::AcceptLoss)
+    }
+
+    /// A sentence for each range of offsets that the last restore has skipped.
+    pub fn losses(self) -> BoxFuture<'a, Result<Vec<String>>> {
+        self.ask(Request::Losses)
+    }
+
+    /// Gives up the tiered records at `offset` that cannot be read, so that consumers pass them. Returns the first
+    /// and the last of their offsets.
+    pub fn skip(self, partition: PartitionId, offset: i64) -> BoxFuture<'a, Result<(i64, i64)>> {
+        self.ask(|to| Request::Skip(partition, offset, to))
+    }
+
+    /// Deletes the folder of another cluster, once it has waited for a sign that this still runs. Call it on the same
+    /// node until it returns `true`.
+    pub fn remove_cluster(self, cluster: ClusterId) -> BoxFuture<'a, Result<bool>> {
+        self.ask(|to| Request::RemoveCluster(cluster, to))
+    }
+
+    /// Lets a cluster whose nodes no longer have a bucket forget its schedule and its backups.
+    pub fn give_up(self) -> BoxFuture<'a, Result<()>> {
+        self.ask(Request::GiveUp)
     }
 
     /// States that one of [`BucketStatus::twins`] or [`BucketStatus::borrowers`] is gone for good.

@@ -25,6 +25,7 @@ use crate::broker::logs::{ApplicationStore, NodeLogs};
 use crate::broker::producer_ids::ProducerIds;
 use crate::broker::replicas::Replicas;
 use crate::broker::session::{BrokerSession, SessionStatus};
+use crate::bucket::pending_deletions;
 use crate::config::{ClusterMode, CoordinatorConfig, StateLimits};
 use crate::context::NodeContext;
 use crate::controller::Controller;
@@ -417,6 +418,15 @@ impl ClusterCoordinator {
             (inner.replicas).start(context, &session, local.id, logs, authority, copies);
         let data = Runner::data(self);
         data.start_vital("the metadata feed", feed);
+        let deleting = replication.clone();
+        data.start(Job::new(pending_deletions::JOB), move |node| {
+            pending_deletions::run(node, deleting.clone())
+        });
+        #[cfg(feature = "tiered-log")]
+        data.start(
+            Job::new("the watch over backups"),
+            crate::bucket::watch_holds,
+        );
         data.start(
             Job::new("the measuring of the node"),
             balancer::vitals::measure,

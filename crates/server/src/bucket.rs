@@ -1,27 +1,30 @@
 //! A bucket on S3 or in a directory, through the crate `object_store`.
 
 pub(crate) mod credentials;
+mod directory;
 pub(crate) mod http;
 pub(crate) mod key;
+mod threads;
 
 use std::ops::Range;
 use std::path::{Component, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryStreamExt as _;
+use futures_util::StreamExt as _;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode};
-use rivven_cluster::tiered_log::Layout;
+use object_store::{Error, GetResult, ObjectStore, ObjectStoreExt as _, PutMode};
 use rivven_core_types::remote::{BlobError, BlobStore};
 use rivven_core_types::{BoxFuture, Bytes};
+
+use crate::metrics::{BUCKET_BYTES, BUCKET_REQUESTS};
 
 /// A request gets this time, and a further second for each `MIN_RATE` bytes.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_RATE: u64 = 64 << 10;
-/// From this age, the temporary file of an upload to a directory counts as left by a crash.
-const STAGED_AGE: Duration = Duration::from_secs(100);
+/// A request lists so many names.
+const PAGE: usize = 1_000;
 const MAX_ERROR_CHARS: usize = 300;
 
 pub(crate) struct Store {
@@ -72,6 +75,17 @@ fn describe(error: &Error) -> String {
         .collect()
 }
 
+fn local_failure(error: std::io::Error) -> Error {
+    Error::Generic {
+        store: "directory",
+        source: error.into(),
+    }
+}
+
+fn count(method: &'static str) {
+    BUCKET_REQUESTS.with([method]).increment(1);
+}
+
 async fn timed<T>(
     name: &str,
     bytes: u64,
@@ -91,23 +105,6 @@ async fn timed<T>(
             "the bucket has not responded within {} s",
             limit.as_secs()
         ))),
-    }
-}
-
-/// Removes the files named `NAME#NUMBER` that interrupted uploads have left. No listing shows them.
-fn remove_staged(folder: &std::path::Path) {
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        let is_staged = entry
-            .file_name()
-            .to_string_lossy()
-            .split_once('#')
-            .is_some_and(|(_, number)| number.parse::<u32>().is_ok());
-        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_staged(&entry.path());
-        } else if is_staged && age() > Some(STAGED_AGE) {
-            let _the_next_listing_tries_again = std::fs::remove_file(entry.path());
-        }
     }
 }
 
@@ -138,6 +135,70 @@ impl Store {
             .chain(name.split('/').map(Into::into))
             .collect()
     }
+
+    /// Makes a request that moves so many bytes.
+    async fn request<T>(
+        &self,
+        name: &str,
+        bytes: u64,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, BlobError> {
+        let placed = async {
+            match self.directory {
+                Some(_) => threads::isolate(request).await.map_err(local_failure)?,
+                None => request.await,
+            }
+        };
+        timed(name, bytes, placed).await
+    }
+
+    async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), Error> {
+        let path = self.path(name);
+        let mut mode = PutMode::Overwrite;
+        if let Some(bucket) = self.directory.clone() {
+            let name = name.to_owned();
+            let prepared = tokio::task::spawn_blocking(move || directory::prepare(&bucket, &name));
+            prepared.await?.map_err(local_failure)?;
+            mode = PutMode::Create;
+        } else if !name.contains("/topics/") {
+            // Not every store has conditional writes. An object with records has a random name, and needs no check.
+            count("head");
+            if self.inner.head(&path).await.is_ok() {
+                return Ok(());
+            }
+        }
+        count("put");
+        let payload = object_store::PutPayload::from_iter(parts);
+        BUCKET_BYTES
+            .with(["up"])
+            .increment(payload.content_length() as u64);
+        match self.inner.put_opts(&path, payload, mode.into()).await {
+            Ok(_) => Ok(()),
+            Err(Error::AlreadyExists { .. }) if self.directory.is_some() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns `None` for a range that begins behind the object's end, which is an error in `object_store`.
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<GetResult>, Error> {
+        let path = self.path(name);
+        let start = range.as_ref().map(|range| range.start);
+        count("get");
+        let options = object_store::GetOptions::new().with_range(range);
+        let response = self.inner.get_opts(&path, options).await;
+        if let (Err(Error::Generic { .. }), Some(start)) = (&response, start) {
+            count("head");
+            if self
+                .inner
+                .head(&path)
+                .await
+                .is_ok_and(|found| found.size <= start)
+            {
+                return Ok(None);
+            }
+        }
+        response.map(Some)
+    }
 }
 
 impl BlobStore for Store {
@@ -146,38 +207,8 @@ impl BlobStore for Store {
         name: &'a str,
         parts: Vec<Bytes>,
     ) -> BoxFuture<'a, Result<(), BlobError>> {
-        Box::pin(timed(
-            name,
-            parts.iter().map(|part| part.len() as u64).sum(),
-            async move {
-                // Nothing may be written in the place of a file system that is not mounted.
-                if let Some(directory) = self
-                    .directory
-                    .as_ref()
-                    .filter(|_| !name.starts_with(Layout::CLUSTERS))
-                {
-                    let markers = directory.join(Layout::CLUSTERS);
-                    if !tokio::task::spawn_blocking(move || markers.is_dir()).await? {
-                        return Err(Error::Generic {
-                            store: "directory",
-                            source: format!("{} is gone", directory.display()).into(),
-                        });
-                    }
-                }
-                match self
-                    .inner
-                    .put_opts(
-                        &self.path(name),
-                        parts.into_iter().collect(),
-                        PutMode::Create.into(),
-                    )
-                    .await
-                {
-                    Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),
-                    Err(error) => Err(error),
-                }
-            },
-        ))
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
+        Box::pin(self.request(name, bytes, self.put(name, parts)))
     }
 
     fn read<'a>(
@@ -186,38 +217,12 @@ impl BlobStore for Store {
         range: Option<Range<u64>>,
     ) -> BoxFuture<'a, Result<Bytes, BlobError>> {
         Box::pin(async move {
-            let (path, start) = (self.path(name), range.as_ref().map(|range| range.start));
-            let request = async {
-                match self
-                    .inner
-                    .get_opts(&path, object_store::GetOptions::new().with_range(range))
-                    .await
-                {
-                    // A range that begins behind the object's end is an error there.
-                    Err(Error::Generic { .. })
-                        if start.is_some()
-                            && self
-                                .inner
-                                .head(&path)
-                                .await
-                                .is_ok_and(|found| Some(found.size) <= start) =>
-                    {
-                        Ok(None)
-                    }
-                    response => response.map(Some),
-                }
+            let Some(response) = self.request(name, 0, self.get(name, range)).await? else {
+                return Ok(Bytes::new());
             };
-            match timed(name, 0, request).await? {
-                Some(response) => {
-                    timed(
-                        name,
-                        response.range.end - response.range.start,
-                        response.bytes(),
-                    )
-                    .await
-                }
-                None => Ok(Bytes::new()),
-            }
+            let bytes = response.range.end - response.range.start;
+            BUCKET_BYTES.with(["down"]).increment(bytes);
+            self.request(name, bytes, response.bytes()).await
         })
     }
 
@@ -228,29 +233,62 @@ impl BlobStore for Store {
     ) -> BoxFuture<'a, Result<(), BlobError>> {
         Box::pin(async move {
             let path = self.path(folder);
-            let (mut objects, prefix) = (self.inner.list(Some(&path)), format!("{path}/"));
-            while let Some(object) = timed(folder, 0, objects.try_next()).await? {
-                object
-                    .location
-                    .as_ref()
-                    .strip_prefix(&prefix)
-                    .into_iter()
-                    .for_each(&mut *visit);
+            let prefix = format!("{path}/");
+            let mut pages = self.inner.list(Some(&path)).ready_chunks(PAGE);
+            let mut names = 0;
+            count("list");
+            loop {
+                let next = async {
+                    pages
+                        .next()
+                        .await
+                        .map(Result::<Vec<_>, _>::from_iter)
+                        .transpose()
+                };
+                let Some(page) = self.request(folder, 0, next).await? else {
+                    break;
+                };
+                for object in page {
+                    if names > 0 && names % PAGE == 0 {
+                        count("list");
+                    }
+                    names += 1;
+                    if let Some(name) = object.location.as_ref().strip_prefix(&prefix) {
+                        visit(name);
+                    }
+                }
             }
-            if let Some(folder) = self
-                .directory
-                .as_ref()
-                .map(|directory| directory.join(folder))
-            {
-                drop(tokio::task::spawn_blocking(move || remove_staged(&folder)));
+            if let Some(bucket) = &self.directory {
+                let place = bucket.join(folder);
+                let cleanup = async {
+                    drop(tokio::task::spawn_blocking(move || {
+                        directory::remove_staged(&place)
+                    }));
+                    Ok(())
+                };
+                self.request(folder, 0, cleanup).await?;
             }
             Ok(())
         })
     }
 
+    fn folders(&self) -> BoxFuture<'_, Result<Vec<String>, BlobError>> {
+        Box::pin(async move {
+            count("list");
+            let listing = self.inner.list_with_delimiter(Some(&self.prefix));
+            let folders = self.request("", 0, listing).await?.common_prefixes;
+            let names = folders.iter().filter_map(Path::filename);
+            Ok(names.map(str::to_owned).collect())
+        })
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), BlobError>> {
         Box::pin(async move {
-            match timed(name, 0, self.inner.delete(&self.path(name))).await {
+            count("delete");
+            match self
+                .request(name, 0, self.inner.delete(&self.path(name)))
+                .await
+            {
                 Err(BlobError::NotFound(_)) => Ok(()),
                 deleted => deleted,
             }
@@ -298,6 +336,25 @@ mod tests {
             store.read("c/d/e", None).await,
             Err(BlobError::NotFound("c/d/e".into()))
         );
+    }
+
+    #[tokio::test]
+    async fn only_the_nodes_user_may_enter_a_new_folder_or_one_of_an_earlier_release() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let root = tempfile::tempdir().unwrap();
+        let bucket = root.path().join("bucket");
+        let store = Store::in_directory(bucket.clone()).unwrap();
+        store.create("clusters/c", vec![]).await.unwrap();
+        std::fs::create_dir(bucket.join("old")).unwrap();
+        std::fs::set_permissions(bucket.join("old"), std::fs::Permissions::from_mode(0o755))
+            .unwrap();
+        for name in ["old/a", "new/b/c"] {
+            store.create(name, vec![]).await.unwrap();
+        }
+        for folder in ["", "clusters", "old", "new"] {
+            let mode = bucket.join(folder).metadata().unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o700, "{folder}");
+        }
     }
 
     #[test]

@@ -12,13 +12,14 @@ mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod incidents;
+mod metrics;
 mod mirror_source;
 mod node;
 mod oauth;
 mod telemetry;
 
+pub use self::metrics::{METRICS, catalogue as metrics_catalogue};
 pub use error::NodeError;
-pub use telemetry::metrics::{METRICS, catalogue as metrics_catalogue};
 
 use std::path::Path;
 
@@ -45,7 +46,7 @@ pub fn start(loaded: config::Loaded) -> Result<(), NodeError> {
     })?;
     telemetry::install_logging(loaded.log_format, &audit);
     loaded.notices.iter().for_each(config::Notice::log);
-    let metrics = telemetry::metrics::install().map_err(NodeError::Metrics)?;
+    let metrics = metrics::install().map_err(NodeError::Metrics)?;
     let outcome = node::run(loaded, metrics, &audit);
     rivven_kafka::audit::flush();
     audit.flush();

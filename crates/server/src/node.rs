@@ -95,7 +95,7 @@ async fn serve(
     if let Some(tokens) = access.tokens.clone() {
         let data_dir = resolved.coordinator.data_dir.clone();
         let reported = jobs();
-        let count = telemetry::metrics::keys_read;
+        let count = crate::metrics::keys_read;
         let read = move || {
             tokens
                 .clone()

@@ -8,7 +8,6 @@ mod gauges;
 mod log_filter;
 mod logging;
 mod members;
-pub(crate) mod metrics;
 mod names;
 mod process;
 mod repeats;

@@ -188,6 +188,8 @@ podLabels: {}
 podAnnotations: {}
 # The annotations of the bootstrap Service.
 serviceAnnotations: {}
+# The annotations of the ServiceAccount. Example: { eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/rivven" }
+serviceAccountAnnotations: {}
 # Additions to the node's container, for example for the files that `config` names.
 extraEnv: []
 extraVolumes: []

@@ -15,6 +15,7 @@ use crate::confirm::Confirm;
 #[command(after_help = "Examples:
   rivven-node bucket status
   rivven-node bucket backup
+  rivven-node bucket cancel-backup
   rivven-node bucket schedule --every 1h --keep 48
   rivven-node bucket list
   rivven-node bucket verify
@@ -23,7 +24,10 @@ use crate::confirm::Confirm;
   rivven-node bucket restore 1798713060000 --topic orders --as orders-before
   rivven-node bucket cancel-restore
   rivven-node bucket forget 5be1f0c2a97d3e48
-  rivven-node bucket accept")]
+  rivven-node bucket skip events -p 0 --offset 4200
+  rivven-node bucket accept
+  rivven-node bucket remove 0f8fad5b-d9cb-469f-a165-70867728950e
+  rivven-node bucket give-up")]
 pub(crate) struct BucketArgs {
     #[command(subcommand)]
     pub(super) action: Action,
@@ -41,6 +45,11 @@ pub(super) enum Action {
         /// Upload all untiered records again, instead of continuing the last backup
         #[arg(long)]
         full: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// End the running backup, so that retention and compaction go on; this needs no bucket
+    CancelBackup {
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -80,7 +89,7 @@ pub(super) enum Action {
         #[command(flatten)]
         change: Change,
     },
-    /// Fill a new cluster from a backup, or add one topic to a running cluster
+    /// Fill a new cluster from a backup, or add one topic to a running cluster; exit status 3 if it lacks records
     Restore(Restore),
     /// End a restore, and delete those of its topics that serve no partition yet
     CancelRestore(Change),
@@ -92,8 +101,31 @@ pub(super) enum Action {
         #[command(flatten)]
         change: Change,
     },
+    /// Give up the records of a damaged or missing object, so that consumers get past them
+    Skip {
+        /// The tiered topic
+        topic: TopicName,
+        /// Its partition
+        #[arg(long, short)]
+        partition: u32,
+        /// An offset in the object, as `bucket status` shows it
+        #[arg(long)]
+        offset: i64,
+        #[command(flatten)]
+        change: Change,
+    },
     /// Go on with a new, empty bucket, because the old one is lost
     Accept(Change),
+    /// Delete the backups and the history of another cluster that is gone; it first waits 150 s for a sign of life
+    Remove {
+        /// That cluster's id, as `bucket list` shows it
+        #[arg(value_name = "CLUSTER")]
+        id: String,
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Forget the schedule and the backups, after `bucket` was taken out of the nodes' configuration
+    GiveUp(Change),
 }
 
 #[derive(Debug, clap::Args)]
@@ -121,6 +153,16 @@ pub(super) struct Restore {
     /// Replace a config of the restored topics, such as retention.ms=-1
     #[arg(long, value_name = "KEY=VALUE", value_parser = crate::configs::setting)]
     pub(super) set: Vec<crate::configs::Setting>,
+    /// Skip the records that are missing or damaged, and name their offsets; without other arguments, this also lets a
+    /// running restore go on
+    #[arg(long)]
+    pub(super) accept_loss: bool,
+    /// Mark this cluster as a test: it takes no schedule, and no later restore chooses its backups by default
+    #[arg(long, conflicts_with = "topic")]
+    pub(super) drill: bool,
+    /// Do not download and check the tiered history at the end
+    #[arg(long, conflicts_with = "accept_loss")]
+    pub(super) no_verify: bool,
     /// Only check the restore, and show what it would do
     #[arg(long)]
     pub(super) dry_run: bool,

@@ -36,13 +36,14 @@ pub(super) fn schedule(schedule: Option<BackupSchedule>) -> String {
 
 /// How far a backup or a restore has come.
 pub(super) fn progress(status: &BucketStatus) -> Option<String> {
-    let backup = status.running_backup.map(|run| {
-        format!(
-            "Backing up: {} of {}, {} uploaded",
+    let backup = status.running_backup.map(|run| match run.partitions {
+        0 => "Backing up: asking the leaders; retention and compaction wait".to_owned(),
+        partitions => format!(
+            "Backing up: {} of {}, {} uploaded; retention and compaction wait",
             run.done,
-            counted(run.partitions, "partition"),
+            counted(partitions, "partition"),
             ByteSize(run.added_bytes)
-        )
+        ),
     });
     backup.or_else(|| {
         status.is_restoring.then(|| {

@@ -129,9 +129,20 @@ impl ClusterCoordinator {
         deadline: Duration,
         command: &(dyn Fn(TopicSpec) -> Command + Sync),
     ) -> Result<TopicId, CoordinatorError> {
+        let id = TopicId::random(self.ports().entropy.as_ref());
+        self.create_as(id, topic, deadline, command).await
+    }
+
+    /// Like [`Self::create`]. No earlier call may have used the id.
+    pub(crate) async fn create_as(
+        &self,
+        id: TopicId,
+        topic: &NewTopic,
+        deadline: Duration,
+        command: &(dyn Fn(TopicSpec) -> Command + Sync),
+    ) -> Result<TopicId, CoordinatorError> {
         let end = self.now() + deadline;
         let reserved = self.reserve_topic(topic)?;
-        let id = TopicId::random(self.ports().entropy.as_ref());
         let attempt = |left| self.place_and_commit(topic, id, left, command);
         let id = place_until_accepted(topic.assignment.is_none(), deadline, attempt).await?;
         drop(reserved);

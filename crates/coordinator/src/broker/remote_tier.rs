@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use rivven_core_types::{BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, TimestampedOffset};
 use rivven_isr::{ControllerError, FetchPartition, LocalLimits, ReadResult, RemoteTier};
-use rivven_metadata::{BucketCommand, ClusterState, Command, RemoteChange, TieringMode};
-use rivven_tiered_log::{BlobError, Reader, RemoteLog};
+use rivven_metadata::{
+    BucketCommand, ClusterState, Command, MetadataLevel, RemoteChange, TieringMode,
+};
+use rivven_tiered_log::{BlobError, LateMarker, Reader, RemoteLog};
 
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
@@ -64,7 +66,15 @@ impl RemoteTier for NodeTier {
 
     fn log(&self, id: PartitionId) -> Option<RemoteLog> {
         let state = self.state.current();
-        (state.configs().tiering(id.topic) != TieringMode::Off).then(|| remote_log(&state, id))
+        let deleted_to = state.bucket().pending_deletion(id);
+        if deleted_to.is_none() && state.configs().tiering(id.topic) == TieringMode::Off {
+            return None;
+        }
+        let mut log = remote_log(&state, id);
+        if let Some(start) = deleted_to {
+            log.trim(start, 0);
+        }
+        Some(log)
     }
 
     fn local_limits(&self, id: PartitionId, epoch: LeaderEpoch) -> LocalLimits {
@@ -95,6 +105,15 @@ impl RemoteTier for NodeTier {
 
     fn holds_logs(&self) -> bool {
         self.state.current().bucket().holds_logs()
+    }
+
+    fn defers_deletions(&self) -> bool {
+        let state = self.state.current();
+        state.bucket().holds_logs() && state.level() >= MetadataLevel::FOURTEENTH
+    }
+
+    fn late_markers(&self, id: PartitionId) -> Vec<LateMarker> {
+        self.state.current().bucket().late_markers(id).to_vec()
     }
 
     fn poll_read(

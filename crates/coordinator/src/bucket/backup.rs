@@ -1,56 +1,65 @@
 //! Takes the backups that are requested or scheduled, on the group coordinator.
 
 pub(super) mod cut;
+pub(super) mod keys;
 pub(super) mod partition;
 pub(super) mod state;
 
-use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rivven_core_types::{Arrange as _, Gather as _, PartitionId, Term};
+use rivven_core_types::Term;
 use rivven_metadata::ClusterState;
-use rivven_tiered_log::backup::{Manifest, SavedLog, SavedTopic};
-use rivven_tiered_log::{BlobError, load, save};
+use rivven_tiered_log::backup::{Base, Draft};
+use rivven_tiered_log::ledger::{Attempt, Extent};
+use rivven_tiered_log::save;
 
-use self::state::SavedState;
-use super::ledger::{self, Extent, Ledger};
-use super::shared::{Attached, RETRY_PAUSE, Result, failed, refused};
-use super::{BackupProgress, BackupSchedule, BucketError, catalog, ownership, restore};
+use super::shared::{Attached, RETRY_PAUSE, Result, Shared, failed, refused};
+use super::{BackupProgress, BackupSchedule, BucketError, ledger, ownership};
+use crate::ClusterCoordinator;
 use crate::backoff::Backoff;
 use crate::jobs::OnEnd;
+use crate::sync::lock;
 
 /// A step is repeated for so many intervals before the backup fails. Retention and compaction then get as long
 /// before a scheduled backup may hold them again.
 const PATIENCE: u32 = 12;
 const PARTITIONS_PER_BROKER: usize = 4;
-const MAX_REASON_CHARS: usize = 1_000;
+/// The most missing objects of the history that one backup reports.
+const MAX_INSPECTED: usize = 5;
 
 /// Fails now where a backup would fail later.
 async fn check(bucket: Attached<'_>) -> Result<()> {
-    state::key(bucket, bucket.node.security().user_count())?;
+    if keys::key(bucket, bucket.node.security().user_count())?.is_some() {
+        keys::compare(bucket).await?;
+    }
     ownership::check_marker(bucket).await
 }
 
 pub(super) async fn request(bucket: Attached<'_>, is_full: bool) -> Result<u64> {
     check(bucket).await?;
-    let request = |ledger: &mut Ledger| {
-        if restore::unfinished(&bucket.node.cluster_state()).is_some() {
-            return Err(failed(
-                "a restore is running; wait for its end, or run `bucket cancel-restore`",
-            ));
-        }
-        ledger.requested = ledger.requested.max(Some(if is_full {
-            Extent::Full
-        } else {
-            Extent::Incremental
-        }));
-        Ok(())
+    let extent = if is_full {
+        Extent::Full
+    } else {
+        Extent::Incremental
     };
-    Ok(ledger::update(bucket, &request).await?.last_attempt)
+    let mut after = 0;
+    ledger::update(bucket.node, &mut |ledger, _| {
+        after = ledger.request_backup(extent)?;
+        Ok(())
+    })
+    .await?;
+    Ok(after)
 }
 
-pub(super) async fn schedule(bucket: Attached<'_>, schedule: Option<BackupSchedule>) -> Result<()> {
+/// Removing the schedule needs no bucket.
+pub(super) async fn schedule(
+    node: &ClusterCoordinator,
+    schedule: Option<BackupSchedule>,
+) -> Result<()> {
     if let Some(schedule) = schedule {
+        let bucket = Attached::of(node)?;
         let least = bucket.intervals(PATIENCE).as_secs().max(1);
         if u64::from(schedule.every_seconds) < least || schedule.keep == 0 {
             return Err(refused(format!(
@@ -59,12 +68,8 @@ pub(super) async fn schedule(bucket: Attached<'_>, schedule: Option<BackupSchedu
         }
         check(bucket).await?;
     }
-    let set = |ledger: &mut Ledger| {
-        ledger.schedule = schedule.map(|schedule| (schedule, bucket.wall()));
-        ledger.failure.take_if(|_| schedule.is_none());
-        Ok(())
-    };
-    ledger::update(bucket, &set).await.map(drop)
+    ledger::apply(node, |ledger, now| ledger.set_schedule(schedule, now)).await?;
+    Ok(())
 }
 
 pub(super) async fn run(bucket: Attached<'_>) {
@@ -73,26 +78,15 @@ pub(super) async fn run(bucket: Attached<'_>) {
     };
     let mut rested_at = bucket.node.now();
     loop {
+        let may_schedule = bucket.node.now() >= rested_at;
         let is_due = |state: &ClusterState| {
-            Ledger::of(state).is_ok_and(|ledger| {
-                let age = bucket
-                    .wall()
-                    .0
-                    .cast_unsigned()
-                    .abs_diff(ledger.newest.unwrap_or(0))
-                    / 1000;
-                let is_scheduled = bucket.node.now() >= rested_at
-                    && ledger
-                        .schedule
-                        .is_some_and(|(schedule, _)| age >= u64::from(schedule.every_seconds));
-                ledger.running.is_some()
-                    || (is_scheduled || ledger.requested.is_some())
-                        && restore::unfinished(state).is_none()
+            ledger::read(state).is_ok_and(|ledger| {
+                ledger.is_backup_due(ledger::time(bucket.node, &ledger), may_schedule)
             })
         };
         if bucket.wait_for(bucket.intervals(1), &is_due).await {
             let _ended = OnEnd(|| bucket.notes().backup = None);
-            if let Err(error) = attempt(bucket, term).await {
+            if let Err(error) = attempt(bucket, term, may_schedule).await {
                 tracing::warn!(%error, "a backup has failed");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
@@ -101,51 +95,37 @@ pub(super) async fn run(bucket: Attached<'_>) {
     }
 }
 
-/// Begins a backup, which replaces one that an earlier coordinator has left unfinished, and records its end.
-async fn attempt(bucket: Attached<'_>, term: Term) -> Result<()> {
-    let begin = |ledger: &mut Ledger| {
-        if ledger.running.is_some() {
-            ledger.discard(ledger.last_attempt);
-        }
-        ledger.running = ledger
-            .running
-            .max(ledger.requested.take())
-            .or(Some(Extent::Incremental));
-        ledger.last_attempt = bucket.wall().0.cast_unsigned().max(ledger.last_attempt + 1);
-        Ok(())
+/// Begins a backup, or goes on with one that an earlier coordinator has left, and records its end.
+async fn attempt(bucket: Attached<'_>, term: Term, may_schedule: bool) -> Result<()> {
+    let node = bucket.node;
+    let mut begun = None;
+    ledger::apply(node, |ledger, now| {
+        begun = ledger.begin_backup(now, may_schedule)
+    })
+    .await?;
+    let Some(attempt) = begun else {
+        return Ok(());
     };
-    let begun = ledger::update(bucket, &begin).await?;
-    let (id, taken) = (
-        begun.last_attempt,
-        Box::pin(take(bucket, term, &begun)).await,
-    );
-    if taken.is_err() && bucket.leading_term().await != Some(term) {
-        return taken;
+    let id = attempt.id;
+    let has_ended =
+        |state: &ClusterState| ledger::read(state).is_ok_and(|ledger| ledger.running() != Some(id));
+    let taken = tokio::select! {
+        biased;
+        _ = bucket.wait_for(Duration::MAX, &has_ended) => return Ok(()),
+        taken = Box::pin(take(bucket, term, attempt)) => taken,
+    };
+    if let Err(error) = taken {
+        // The next coordinator goes on with it.
+        if bucket.leading_term().await == Some(term) {
+            ledger::apply(node, |ledger, _| ledger.fail_backup(id, &error.to_string())).await?;
+        }
+        return Err(error);
     }
-    let end = |ledger: &mut Ledger| {
-        if ledger.last_attempt != id {
-            return Err(failed("another node has begun it again"));
-        }
-        (ledger.running, ledger.failure) = (
-            None,
-            taken.as_ref().err().map(|error| {
-                (
-                    id,
-                    error.to_string().chars().take(MAX_REASON_CHARS).collect(),
-                )
-            }),
-        );
-        match taken {
-            Ok(()) => ledger.newest = Some(id),
-            Err(_) => ledger.discard(id),
-        }
-        Ok(())
-    };
-    let ended = ledger::update(bucket, &end).await?;
-    taken?;
+    let ended = ledger::update(node, &mut |ledger, _| Ok(ledger.complete_backup(id)?)).await?;
     tracing::info!(id, "a backup is complete");
-    if let Some((schedule, _)) = ended.schedule {
-        catalog::prune(bucket, schedule.keep as usize).await?;
+    if ended.schedule().is_some() {
+        let stored = bucket.folder().manifests().await?;
+        ledger::apply(node, |ledger, _| ledger.prune_by_schedule(&stored)).await?;
     }
     Ok(())
 }
@@ -165,60 +145,130 @@ async fn patiently<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// The logs of the backup that this one continues.
-async fn base(bucket: Attached<'_>, ledger: &Ledger) -> Result<BTreeMap<PartitionId, SavedLog>> {
-    let Some(id) = ledger
-        .newest
-        .filter(|_| ledger.running != Some(Extent::Full))
-    else {
-        return Ok(BTreeMap::new());
-    };
-    let manifest: Manifest = match load(bucket.store(), &bucket.layout().backup(id)).await {
-        Err(BlobError::NotFound(_) | BlobError::Damaged(_)) => Manifest::default(),
-        loaded => loaded?,
-    };
-    let logs = |topic: SavedTopic| {
-        (0..)
-            .map(move |index| PartitionId::new(topic.id, index))
-            .zip(topic.logs)
-    };
-    Ok(manifest.topics.into_iter().flat_map(logs).gather())
-}
-
-async fn take(bucket: Attached<'_>, term: Term, ledger: &Ledger) -> Result<()> {
+async fn take(bucket: Attached<'_>, term: Term, attempt: Attempt) -> Result<()> {
     patiently(bucket, || check(bucket)).await?;
-    let mut base = patiently(bucket, || base(bucket, ledger)).await?;
-    let moment = patiently(bucket, || cut::of_cluster(bucket, term)).await?;
-    let mut manifest = Manifest::default();
-    (manifest.time, manifest.state) = (
-        bucket.wall(),
-        SavedState::of(bucket, &moment).await?.encode()?,
-    );
-    bucket.notes().backup = Some(BackupProgress {
-        partitions: moment.cuts.len(),
-        ..BackupProgress::default()
-    });
-    let copy = |(id, cut)| {
-        let mut log = base.remove(&id).unwrap_or_default();
-        log.cut = cut;
-        partition::copy(bucket, id, log)
-    };
-    let copies = stream::iter(moment.cuts)
-        .map(copy)
-        .buffer_unordered(PARTITIONS_PER_BROKER * moment.state.broker_count().max(1));
-    let mut logs: BTreeMap<PartitionId, Option<SavedLog>> = copies.try_collect().await?;
-    for topic in moment.state.topics() {
-        let logs: Option<Vec<_>> = topic.partition_ids().map(|id| logs.remove(&id)?).collect();
-        manifest
-            .topics
-            .extend(logs.map(|logs| SavedTopic::new(topic.id, topic.name.clone(), logs)));
+    let mut draft = None;
+    if let Some(number) = attempt.draft {
+        draft = patiently(bucket, || async {
+            Ok(bucket.folder().load_draft(number).await?)
+        })
+        .await?;
     }
-    manifest.topics.arrange_by(|a, b| a.name.cmp(&b.name));
-    manifest.added_bytes = bucket.notes().backup.unwrap_or_default().added_bytes;
-    let name = bucket.layout().backup(ledger.last_attempt);
+    let mut saved = None;
+    let draft = match draft {
+        Some(draft) if attempt.resumes => draft,
+        failed => {
+            let base = patiently(bucket, || base(bucket, attempt, failed.clone())).await?;
+            let draft = cut::draft(bucket, term, base).await?;
+            saved = Some(patiently(bucket, || save_draft(bucket, attempt, &draft, None)).await?);
+            draft
+        }
+    };
+    let draft = upload(bucket, attempt, draft, saved).await?;
+    let manifest = draft
+        .manifest()
+        .ok_or_else(|| failed("the uploads of a partition do not match its cut"))?;
+    let name = bucket.layout().backup(attempt.id);
     patiently(bucket, || async {
         save(bucket.store(), &name, &manifest).await?;
         ownership::read_marker(bucket).await
     })
     .await
+}
+
+/// The earlier uploads whose objects are still there. It also looks for those of the history, which no backup can replace.
+async fn base(bucket: Attached<'_>, attempt: Attempt, failed: Option<Draft>) -> Result<Base> {
+    let folder = bucket.folder();
+    let last = match attempt.base {
+        Some(id) => folder.intact_manifest(id).await?,
+        None => None,
+    };
+    let mut base = Base::new(last.as_ref(), failed);
+    let state = bucket.node.cluster_state();
+    let records = state.bucket().partitions();
+    let history = Vec::from_iter(
+        records
+            .flat_map(|(_, record)| &record.remote.chains)
+            .copied(),
+    );
+    let all = base.chains().chain(&history).copied().collect();
+    let missing = folder.missing(all).await?;
+    let mut damaged = Vec::from_iter(missing.iter().map(|(chain, _)| chain.id));
+    let noted = bucket.notes().damaged_backups.clone();
+    damaged.extend(noted.values().filter_map(|damage| Some(damage.place?.0.id)));
+    // Only the first damage of a backup is noted.
+    let is_suspect = attempt.base.is_some_and(|id| noted.contains_key(&id));
+    base.forget(|chain| is_suspect || damaged.contains(&chain.id));
+    let lost = missing.iter().filter(|(chain, _)| history.contains(chain));
+    for (chain, offsets) in Vec::from_iter(lost.take(MAX_INSPECTED)) {
+        let _the_reader_remembers_damage =
+            bucket.local.reader.inspect(chain, offsets.start).await?;
+        *Shared::of(bucket.node).reports.lock().await = None;
+    }
+    Ok(base)
+}
+
+/// Stores a draft in the place of the one that this attempt has `saved` before. Returns its number.
+async fn save_draft(
+    bucket: Attached<'_>,
+    attempt: Attempt,
+    draft: &Draft,
+    saved: Option<u64>,
+) -> Result<u64> {
+    let number = bucket.folder().save_draft(draft, bucket.entropy()).await?;
+    ledger::update(bucket.node, &mut |ledger, _| {
+        Ok(ledger.note_draft(attempt.id, number)?)
+    })
+    .await?;
+    if let Some(old) = saved {
+        let _the_sweeper_tries_again = bucket.folder().delete_draft(old).await;
+    }
+    Ok(number)
+}
+
+/// Completes all partitions, and saves the draft from time to time.
+async fn upload(
+    bucket: Attached<'_>,
+    attempt: Attempt,
+    draft: Draft,
+    mut saved: Option<u64>,
+) -> Result<Draft> {
+    let pending = draft.pending();
+    bucket.notes().backup = Some(BackupProgress {
+        partitions: draft.partitions(),
+        done: draft.partitions() - pending.len(),
+        added_bytes: draft.added_bytes(),
+    });
+    let draft = Mutex::new(draft);
+    let concurrency = PARTITIONS_PER_BROKER * bucket.node.cluster_state().broker_count().max(1);
+    let copy = |(name, step)| partition::copy(bucket, name, step, &draft);
+    let mut copying = Box::pin(
+        stream::iter(pending)
+            .map(Ok)
+            .try_for_each_concurrent(concurrency, copy),
+    );
+    loop {
+        let mut ended = tokio::time::timeout(bucket.intervals(1), &mut copying)
+            .await
+            .ok();
+        if ended == Some(Ok(())) {
+            return Ok(lock(&draft).clone());
+        }
+        // After a failure, the next backup takes what was uploaded.
+        let checkpoint = lock(&draft).checkpoint();
+        if let Some(checkpoint) = checkpoint {
+            let mut saving = Box::pin(save_draft(bucket, attempt, &checkpoint, saved));
+            let number = loop {
+                tokio::select! {
+                    biased;
+                    number = &mut saving => break number,
+                    result = &mut copying, if ended.is_none() => ended = Some(result),
+                }
+            };
+            saved = number.ok().or(saved);
+        }
+        if let Some(result) = ended {
+            return result.map(|()| lock(&draft).clone());
+        }
+    }
 }

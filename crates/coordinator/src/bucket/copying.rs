@@ -1,7 +1,9 @@
 //! Copies a range of a led log into the next objects of a chain. Tiering and backups both use it.
 
+use std::collections::BTreeSet;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rivven_core_types::{BatchHeader, BoxFuture, Offset, PartitionId, RecordBatch};
+use rivven_core_types::{BatchHeader, BoxFuture, Offset, PartitionId, ProducerId, RecordBatch};
 use rivven_isr::{ExportRequest, Exported};
 use rivven_tiered_log::{BlobError, Chain, Upload, Writer};
 
@@ -27,15 +29,15 @@ pub(super) struct Copy<'a> {
     pub(super) check: &'a (dyn Fn(&Exported, Offset) -> Result<()> + Sync),
 }
 
-/// A writer that continues `chain`, or `None` if its head is lost.
-pub(super) async fn resume(bucket: Attached<'_>, chain: &Chain) -> Result<Option<Writer>> {
-    let mut resumed = bucket.local.reader.resume(chain).await;
-    if matches!(resumed, Err(BlobError::Damaged(_))) {
-        // The damage may have happened on the way.
-        tokio::time::sleep(super::shared::RETRY_PAUSE * 2).await;
-        resumed = bucket.local.reader.resume(chain).await;
-    }
-    match resumed {
+/// A chain, and the producers that have an open transaction at its end.
+pub(super) type Copied = (Chain, BTreeSet<ProducerId>);
+
+/// A writer that continues `chain`, or `None` if there is none or its head is lost.
+pub(super) async fn resume(bucket: Attached<'_>, chain: Option<&Chain>) -> Result<Option<Writer>> {
+    let Some(chain) = chain else {
+        return Ok(None);
+    };
+    match bucket.local.reader.resume(chain).await {
         Err(BlobError::Damaged(_) | BlobError::NotFound(_)) => Ok(None),
         resumed => Ok(Some(resumed?)),
     }
@@ -43,7 +45,7 @@ pub(super) async fn resume(bucket: Attached<'_>, chain: &Chain) -> Result<Option
 
 impl Copy<'_> {
     /// Returns the longer chain, if an object was stored. A later object's error then shows in the next call.
-    pub(super) fn run(&self, writer: Writer) -> BoxFuture<'_, Result<Option<Chain>>> {
+    pub(super) fn run(&self, writer: Writer) -> BoxFuture<'_, Result<Option<Copied>>> {
         let (bucket, end) = (self.bucket, self.bucket.node.now() + MAX_TIME);
         let next = move |(mut writer, is_first): (Writer, bool)| async move {
             let mut turn = if self.is_paced {
@@ -70,7 +72,8 @@ impl Copy<'_> {
             }
             let stored = upload.map(|(upload, _)| async move {
                 let _memory = memory;
-                Result::Ok(upload.store(bucket.store()).await?)
+                let open = upload.open_producers();
+                Result::Ok((upload.store(bucket.store()).await?, open))
             });
             Result::Ok(stored.map(|stored| (stored, (writer, false))))
         };
@@ -82,7 +85,7 @@ impl Copy<'_> {
             let mut longest = None;
             loop {
                 match uploads.next().await {
-                    Some(Ok(chain)) => longest = Some(chain),
+                    Some(Ok(copied)) => longest = Some(copied),
                     Some(Err(error)) if longest.is_none() => return Err(error),
                     Some(Err(_)) | None => return Ok(longest),
                 }
@@ -120,7 +123,7 @@ impl Copy<'_> {
         }
         let bytes = writer.pending_bytes();
         Ok(Some((
-            writer.seal(self.bucket.wall(), &*self.bucket.node.ports().entropy)?,
+            writer.seal(self.bucket.wall(), self.bucket.entropy())?,
             bytes,
         )))
     }

@@ -1,124 +1,104 @@
-//! The cluster's notes on its bucket, which the metadata stores as one value.
+//! Keeps the [`Ledger`] in the metadata. That needs no bucket.
 
-use std::collections::BTreeSet;
+use rivven_core_types::{BoxFuture, Bytes};
+use rivven_metadata::{BucketCommand, ClusterState, MetadataLevel};
+use rivven_tiered_log::ledger::Ledger;
+use rivven_tiered_log::schedule::Time;
 
-use rivven_core_types::{BoxFuture, ClusterId, UnixMillis, limits, wire};
-use rivven_metadata::{BucketCommand, ClusterState, Command, MetadataLevel};
-use serde::{Deserialize, Serialize};
-
-use super::shared::{Attached, DEADLINE, RETRY_PAUSE, Result, failed};
-use super::{BackupSchedule, RestoreOptions};
+use super::shared::{RETRY_PAUSE, Result, Shared, commit, current, failed, is_upgraded};
 use crate::ClusterCoordinator;
+use crate::sync::lock;
 
-const VERSION: u8 = 1;
-/// The number of discarded backups that are remembered. A manifest may arrive after its attempt was given up.
-pub(super) const MAX_DISCARDED: usize = 1024;
 /// How often a change is tried while others come first.
 const ATTEMPTS: usize = 4;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ledger {
-    /// Whether the cluster has created its marker.
-    pub(super) is_marked: bool,
-    /// The cluster's latest tokens, oldest first, and how often it had been recovered when it drew them.
-    pub(super) tokens: Vec<u64>,
-    pub(super) recoveries: u64,
-    /// With the time at which it was set.
-    pub(super) schedule: Option<(BackupSchedule, UnixMillis)>,
-    /// The backup that an operator waits for, and the one with the id `last_attempt` while that runs.
-    pub(super) requested: Option<Extent>,
-    pub(super) running: Option<Extent>,
-    /// An id is the time at which an attempt began, in Unix milliseconds, and above all earlier ones.
-    pub(super) last_attempt: u64,
-    pub(super) newest: Option<u64>,
-    pub(super) failure: Option<(u64, String)>,
-    pub(super) discarded: Vec<u64>,
-    pub(super) restore: Option<Restore>,
-    pub(super) cancelled_restore: Option<u64>,
-    /// The clusters in whose folders this one may have a loan.
-    pub(super) lenders: BTreeSet<ClusterId>,
+pub(super) fn read(state: &ClusterState) -> Result<Ledger> {
+    let bytes = state.bucket().ledger().ok_or_else(|| {
+        failed("the cluster is starting, or a node runs a version without buckets")
+    })?;
+    Ok(Ledger::decode(bytes)?)
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Extent {
-    Incremental,
-    Full,
+pub(super) fn time(node: &ClusterCoordinator, ledger: &Ledger) -> Time {
+    lock(&Shared::of(node).stopwatch).read(ledger, node.now(), node.ports().clock.wall())
 }
 
-/// A restore that has yet to store all but the records. Its partitions stay closed meanwhile.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Restore {
-    pub(super) id: u64,
-    pub(super) cluster: ClusterId,
-    pub(super) backup: u64,
-    pub(super) options: RestoreOptions,
+fn encode(ledger: &Ledger, state: &ClusterState) -> Result<Bytes> {
+    if is_upgraded(state) {
+        Ok(ledger.encode()?)
+    } else {
+        Ok(ledger.encode_first_version()?)
+    }
 }
 
-impl Ledger {
-    pub(super) fn of(state: &ClusterState) -> Result<Self> {
-        let bytes = state.bucket().ledger().ok_or_else(|| {
-            failed("the cluster is starting, or a node runs a version without buckets")
-        })?;
-        Ok(wire::decode(VERSION, bytes, limits::MAX_COMMAND_BYTES)?)
-    }
-
-    fn replacing(&self, state: &ClusterState) -> Result<BucketCommand> {
-        let ledger = wire::encode(VERSION, self, limits::MAX_COMMAND_BYTES)?;
-        Ok(BucketCommand::Save {
-            as_of: state.applied(),
-            ledger,
-            holds_logs: self.running.is_some(),
-        })
-    }
-
-    pub(super) fn discard(&mut self, backup: u64) {
-        self.newest.take_if(|newest| *newest == backup);
-        self.discarded.retain(|known| *known != backup);
-        self.discarded.push(backup);
-        self.discarded
-            .drain(..self.discarded.len().saturating_sub(MAX_DISCARDED));
-    }
+async fn save(node: &ClusterCoordinator, ledger: &Ledger, state: &ClusterState) -> Result<()> {
+    let command = BucketCommand::Save {
+        as_of: state.applied(),
+        ledger: encode(ledger, state)?,
+        holds_logs: ledger.running().is_some(),
+    };
+    commit(node, command).await
 }
 
 /// Returns once the cluster has a ledger.
 pub(super) async fn create(node: ClusterCoordinator) {
     let mut states = node.watch_cluster_state();
     loop {
-        let state = std::sync::Arc::clone(&states.borrow_and_update());
+        // A node that replays its log passes through the time before the ledger.
+        let Ok(state) = current(&node).await else {
+            continue;
+        };
+        let ledger = read(&state).ok();
+        if ledger.as_ref().is_none_or(Ledger::is_new) {
+            Shared::of(&node).is_founder.get_or_init(|| ());
+        }
         if state.bucket().ledger().is_some() {
             return;
         }
-        if state.level() >= MetadataLevel::THIRTEENTH
-            && let Ok(command) = Ledger::default().replacing(&state)
-        {
-            drop(
-                node.proposer()
-                    .commit(&Command::Bucket(command), DEADLINE)
-                    .await,
-            );
+        if state.level() >= MetadataLevel::THIRTEENTH {
+            let _the_next_round_sees_it = save(&node, &Ledger::default(), &state).await;
         }
+        drop(state);
         drop(tokio::time::timeout(RETRY_PAUSE, states.changed()).await);
     }
 }
 
 /// Changes the ledger, and returns it. If a response is lost, `change` meets its own result.
 pub(super) fn update<'a>(
-    bucket: Attached<'a>,
-    change: &'a (dyn Fn(&mut Ledger) -> Result<()> + Sync),
+    node: &'a ClusterCoordinator,
+    change: &'a mut (dyn FnMut(&mut Ledger, Time) -> Result<()> + Send),
 ) -> BoxFuture<'a, Result<Ledger>> {
     Box::pin(async move {
         let mut attempts = 1..ATTEMPTS;
         loop {
-            let state = bucket.current().await?;
-            let mut ledger = Ledger::of(&state)?;
-            change(&mut ledger)?;
-            if ledger == Ledger::of(&state)? {
+            let state = current(node).await?;
+            let mut ledger = read(&state)?;
+            let now = time(node, &ledger);
+            let before = encode(&ledger, &state)?;
+            change(&mut ledger, now)?;
+            let needs_time = is_upgraded(&state) && ledger.needs_time(now);
+            if encode(&ledger, &state)? == before && !needs_time {
                 return Ok(ledger);
             }
-            let saved = bucket.commit(ledger.replacing(&state)?).await;
+            ledger.note_time(now);
+            let saved = save(node, &ledger, &state).await;
             if saved.is_ok() || attempts.next().is_none() {
+                // The stopwatch goes on from the stored time as soon as it sees that.
+                time(node, &read(&node.cluster_state())?);
                 return saved.map(|()| ledger);
             }
         }
     })
+}
+
+/// Makes a change that cannot be refused.
+pub(super) async fn apply(
+    node: &ClusterCoordinator,
+    mut change: impl FnMut(&mut Ledger, Time) + Send,
+) -> Result<Ledger> {
+    let mut accepted = |ledger: &mut Ledger, now| {
+        change(ledger, now);
+        Ok(())
+    };
+    update(node, &mut accepted).await
 }

@@ -1,12 +1,20 @@
 //! The bodies of `BUCKET`.
 
-use rivven_core_types::{BoxFuture, ClusterId, LeaderEpoch, PartitionId, RpcError, RpcKind};
+use std::ops::Range;
+
+use rivven_core_types::{
+    BoxFuture, ClusterId, LeaderEpoch, Offset, PartitionId, RpcError, RpcKind,
+};
+use rivven_tiered_log::backup::Step;
 use serde::{Deserialize, Serialize};
 
-use super::backup::{cut, partition};
+use super::backup::{cut, keys, partition};
+use super::restore::history;
 use super::shared::{Attached, Result};
 use super::status::{BackupCheck, BackupSummary, BucketStatus, RestorePlan};
-use super::{BackupSchedule, RestoreOptions, backup, catalog, ownership, restore, summary};
+use super::{
+    BackupSchedule, RestoreOptions, backup, catalog, holding, ownership, restore, summary,
+};
 use crate::ClusterCoordinator;
 use crate::errands::{Answer, Errand, answer};
 use crate::peers::Returns;
@@ -18,7 +26,7 @@ pub(super) enum Request {
     Report(Gives<summary::Report>),
     Status(Gives<Option<BucketStatus>>),
     Cut(Vec<(PartitionId, LeaderEpoch)>, Gives<cut::Cuts>),
-    Copy(Box<partition::Step>, Gives<partition::Step>),
+    Copy(Box<Step>, Gives<Step>),
     /// The flag asks for a full backup.
     Backup(bool, Gives<u64>),
     Schedule(Option<BackupSchedule>, Gives<()>),
@@ -30,6 +38,17 @@ pub(super) enum Request {
     CancelRestore(Gives<()>),
     Forget(String, Gives<()>),
     Accept(Gives<()>),
+    /// Asks whether a node has the key that has sealed these bytes.
+    Key(Option<Vec<u8>>, Gives<bool>),
+    /// Has a leader check the object at an offset, and with the flag give up what is damaged there.
+    Inspect(PartitionId, Offset, bool, Gives<Option<Range<Offset>>>),
+    CancelBackup(Gives<()>),
+    CheckRestore((usize, i64), Gives<BackupCheck>),
+    AcceptLoss(Gives<()>),
+    Losses(Gives<Vec<String>>),
+    Skip(PartitionId, i64, Gives<(i64, i64)>),
+    RemoveCluster(ClusterId, Gives<bool>),
+    GiveUp(Gives<()>),
 }
 
 impl Errand for Request {
@@ -57,7 +76,7 @@ async fn dispatch(node: &ClusterCoordinator, request: Request) -> Result<Answer>
             answer(to, &Box::pin(partition::on_leader(bucket?, *step)).await)
         }
         Request::Backup(is_full, to) => answer(to, &backup::request(bucket?, is_full).await),
-        Request::Schedule(schedule, to) => answer(to, &backup::schedule(bucket?, schedule).await),
+        Request::Schedule(schedule, to) => answer(to, &backup::schedule(node, schedule).await),
         Request::Backups(to) => answer(to, &catalog::list(bucket?).await),
         Request::Describe(id, to) => {
             let found = catalog::find(bucket?, id).await;
@@ -72,7 +91,27 @@ async fn dispatch(node: &ClusterCoordinator, request: Request) -> Result<Answer>
             &Box::pin(restore::planning::begin(bucket?, options)).await,
         ),
         Request::CancelRestore(to) => answer(to, &restore::cancel(bucket?).await),
-        Request::Forget(name, to) => answer(to, &ownership::forget(bucket?, &name).await),
+        Request::Forget(name, to) => answer(
+            to,
+            &bucket?.folder().forget(&name).await.map_err(Into::into),
+        ),
         Request::Accept(to) => answer(to, &ownership::accept(bucket?).await),
+        Request::Key(probe, to) => answer(to, &keys::opens(bucket?, probe).await),
+        Request::Inspect(id, offset, skips, to) => answer(
+            to,
+            &Box::pin(history::on_leader(bucket?, id, offset, skips)).await,
+        ),
+        Request::CancelBackup(to) => answer(to, &holding::cancel_backup(node).await),
+        Request::CheckRestore(position, to) => {
+            answer(to, &Box::pin(history::check(bucket?, position)).await)
+        }
+        Request::AcceptLoss(to) => answer(to, &history::accept_loss(node).await),
+        Request::Losses(to) => answer(to, &history::losses(node).await),
+        Request::Skip(id, offset, to) => answer(to, &history::skip(bucket?, id, offset).await),
+        Request::RemoveCluster(cluster, to) => answer(
+            to,
+            &Box::pin(ownership::remove_cluster(bucket?, cluster)).await,
+        ),
+        Request::GiveUp(to) => answer(to, &holding::give_up(node).await),
     })
 }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{BatchError, RpcError, TopicName, wire::WireError};
+use rivven_core_types::{BatchError, RpcError, wire::WireError};
 use rivven_isr::ReplicationError;
-use rivven_metadata::Configs;
-use rivven_tiered_log::{BlobError, BlobStore};
+use rivven_tiered_log::{BlobError, BlobStore, Obstacle};
 use serde::{Deserialize, Serialize};
 
 use crate::CoordinatorError;
@@ -36,6 +35,10 @@ pub struct BucketOptions {
     pub retry_window: Duration,
     /// The pause between two searches for objects to delete. The other checks take multiples of it. Default 5 s.
     pub interval: Duration,
+    /// How long the objects of a deleted topic stay. Default 1 hour.
+    pub deleted_topic_grace: Duration,
+    /// The share of the stored records that is downloaded and checked each day, in percent. Default 1.
+    pub check_percent_per_day: u64,
 }
 
 impl BucketOptions {
@@ -48,46 +51,10 @@ impl BucketOptions {
             backup_bytes_per_second: 100 << 20,
             retry_window: Duration::from_secs(300),
             interval: Duration::from_secs(5),
+            deleted_topic_grace: Duration::from_secs(3_600),
+            check_percent_per_day: 1,
         }
     }
-}
-
-/// When the cluster takes backups by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct BackupSchedule {
-    /// The time between two backups.
-    pub every_seconds: u32,
-    /// How many of the newest backups stay.
-    pub keep: u32,
-}
-
-impl BackupSchedule {
-    /// A schedule with these fields.
-    pub const fn new(every_seconds: u32, keep: u32) -> Self {
-        Self {
-            every_seconds,
-            keep,
-        }
-    }
-}
-
-/// What to restore. The default is the whole cluster from the newest backup.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RestoreOptions {
-    /// The backup's id. Without one, only one cluster may have backups, or for a topic this one must.
-    pub backup: Option<u64>,
-    /// Only this topic, from the newest backup that has it.
-    pub topic: Option<TopicName>,
-    /// That topic's new name.
-    pub new_name: Option<TopicName>,
-    /// Whether the groups get their positions in that topic. They must have no members meanwhile.
-    pub has_offsets: bool,
-    /// Topic configs that replace those of the backup.
-    pub configs: Configs,
-    /// Whether to change nothing.
-    pub is_dry_run: bool,
 }
 
 /// Why a call for a bucket has failed.
@@ -100,6 +67,16 @@ pub enum BucketError {
     /// The bucket or the cluster has failed. Retriable.
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<Obstacle> for BucketError {
+    fn from(obstacle: Obstacle) -> Self {
+        if obstacle.is_lasting {
+            Self::Refused(obstacle.reason)
+        } else {
+            Self::Failed(obstacle.reason)
+        }
+    }
 }
 
 macro_rules! failures {

@@ -1,12 +1,15 @@
 //! Stores all of a backup but its records, on the group coordinator. Each step may be repeated.
 
 pub(super) mod download;
+pub(super) mod history;
 pub(super) mod planning;
+mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rivven_consumer_groups::OffsetToCommit;
+use rivven_core_types::remote::restored_topic_id;
 use rivven_core_types::{LeaderEpoch, PartitionId, TopicId};
 use rivven_metadata::security::SecurityCommand;
 use rivven_metadata::{
@@ -14,14 +17,15 @@ use rivven_metadata::{
     TopicRecord,
 };
 use rivven_tiered_log::Layout;
+use rivven_tiered_log::folder::Loans;
+use rivven_tiered_log::ledger::Restore;
 
-use self::planning::Planned;
+use self::selection::Planned;
 use super::ProblemKind;
 use super::backup::state::SavedState;
 use super::catalog::Backup;
-use super::ledger::{self, Ledger, Restore};
-use super::ownership::{self, Loans};
-use super::shared::{Attached, DEADLINE, Result, failed, refused};
+use super::ledger;
+use super::shared::{Attached, DEADLINE, Result, current, failed, refused};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
 use crate::jobs::OnEnd;
 
@@ -31,8 +35,9 @@ const RULES_PER_COMMAND: usize = 500;
 /// Clients of the lost cluster may have seen later leader epochs than its backup has.
 const EPOCH_MARGIN: i32 = 1_000;
 
-pub(super) fn current(state: &ClusterState) -> Option<Restore> {
-    Ledger::of(state).ok()?.restore
+/// The restore that has yet to store all but the records.
+fn unopened(state: &ClusterState) -> Option<Restore> {
+    ledger::read(state).ok()?.restore().cloned()
 }
 
 /// The id of the restore that has anything left to do.
@@ -43,7 +48,7 @@ pub(super) fn unfinished(state: &ClusterState) -> Option<u64> {
             .partitions()
             .find_map(|(_, record)| Some(record.download.as_ref()?.restore))
     };
-    current(state)
+    unopened(state)
         .map(|restore| restore.id)
         .or_else(downloading)
 }
@@ -52,13 +57,13 @@ pub(super) async fn run(bucket: Attached<'_>) {
     let _resign = OnEnd(|| drop(bucket.notes().faults.remove(&ProblemKind::Restore)));
     loop {
         bucket
-            .wait_for(std::time::Duration::MAX, &|state| current(state).is_some())
+            .wait_for(std::time::Duration::MAX, &|state| unopened(state).is_some())
             .await;
         let result = Box::pin(complete(bucket)).await;
         bucket.note(ProblemKind::Restore, result.as_ref().err());
         if result.is_err() {
             tokio::time::sleep(bucket.intervals(1) / 2).await;
-            if current(&bucket.node.cluster_state()).is_none() {
+            if unopened(&bucket.node.cluster_state()).is_none() {
                 bucket.note(ProblemKind::Restore, None::<&str>);
             }
         }
@@ -71,7 +76,7 @@ fn download(state: &ClusterState, id: PartitionId) -> Option<&Download> {
 
 /// Deletes the restored topics to which no client can have written.
 async fn delete_closed_topics(bucket: Attached<'_>) -> Result<()> {
-    let state = bucket.current().await?;
+    let state = current(bucket.node).await?;
     let closed = Vec::from_iter(state.topics().filter(|topic| {
         topic
             .partition_ids()
@@ -87,15 +92,12 @@ async fn delete_closed_topics(bucket: Attached<'_>) -> Result<()> {
 }
 
 pub(super) async fn cancel(bucket: Attached<'_>) -> Result<()> {
-    let id =
-        unfinished(&*bucket.current().await?).ok_or_else(|| refused("no restore is running"))?;
-    let cancel = |ledger: &mut Ledger| {
-        ledger.cancelled_restore = Some(id);
-        Ok(())
-    };
-    if ledger::update(bucket, &cancel).await?.restore.is_some() {
+    let id = unfinished(&*current(bucket.node).await?)
+        .ok_or_else(|| refused("no restore is running"))?;
+    let ledger = ledger::apply(bucket.node, |ledger, _| ledger.cancel_restore(id)).await?;
+    if ledger.restore().is_some() {
         let has_ended = bucket
-            .wait_for(DEADLINE, &|state| current(state).is_none())
+            .wait_for(DEADLINE, &|state| unopened(state).is_none())
             .await;
         return has_ended.then_some(()).ok_or_else(|| {
             failed("the restore is cancelled, and will end after its current step")
@@ -112,78 +114,67 @@ pub(super) async fn cancel(bucket: Attached<'_>) -> Result<()> {
 }
 
 async fn complete(bucket: Attached<'_>) -> Result<()> {
-    let Some(restore) = current(&*bucket.current().await?) else {
+    let node = bucket.node;
+    let ledger = ledger::read(&*current(node).await?)?;
+    let Some(restore) = ledger.restore() else {
         return Ok(());
     };
-    let mut schedule = None;
-    let is_cancelled =
-        Ledger::of(&bucket.node.cluster_state())?.cancelled_restore == Some(restore.id);
-    if is_cancelled {
+    if ledger.cancelled_restore() == Some(restore.id) {
         delete_closed_topics(bucket).await?;
-    } else {
-        let mut backup = Backup::load(bucket, restore.cluster, restore.backup).await?;
-        let topics = planning::select(&bucket.node.cluster_state(), &mut backup, &restore)?;
-        borrow(bucket, &backup).await?;
-        store_rules(bucket, &backup.state).await?;
-        let created = stream::iter(topics)
-            .map(|topic| create(bucket, restore.id, topic))
-            .buffer_unordered(CONCURRENT_TOPICS);
-        let ids = created.try_collect().await?;
-        schedule = backup
-            .state
-            .rules
-            .schedule
-            .map(|schedule| (schedule, bucket.wall()));
-        store_positions(bucket, backup.state, &ids).await?;
+        ledger::apply(node, |ledger, _| ledger.drop_restore(restore.id)).await?;
+        return Ok(());
     }
-    let end = |ledger: &mut Ledger| {
-        if is_cancelled == (ledger.cancelled_restore == Some(restore.id))
-            && ledger
-                .restore
-                .take_if(|current| *current == restore)
-                .is_some()
-        {
-            ledger.schedule = ledger.schedule.or(schedule);
+    let mut backup = Backup::load(bucket, restore.cluster, restore.backup).await?;
+    let topics = selection::select(&node.cluster_state(), &mut backup, restore)?;
+    // A cluster that cannot write to its bucket reads no history in place.
+    if ledger.is_marked {
+        borrow(bucket, &backup).await?;
+        if restore.options.topic.is_none() && restore.cluster != bucket.cluster {
+            let is_drill = ledger.last_restore().is_some_and(|last| last.is_drill);
+            bucket
+                .folder()
+                .note_origin(restore.cluster, is_drill)
+                .await?;
         }
-        Ok(())
-    };
-    ledger::update(bucket, &end).await.map(drop)
+    }
+    store_rules(bucket, &backup.state).await?;
+    let created = stream::iter(topics)
+        .map(|topic| create(bucket, restore, topic))
+        .buffer_unordered(CONCURRENT_TOPICS);
+    let ids = created.try_collect().await?;
+    let schedule = backup.state.rules.schedule;
+    store_positions(bucket, backup.state, &ids).await?;
+    ledger::apply(node, |ledger, now| {
+        ledger.complete_restore(restore.id, schedule, now)
+    })
+    .await?;
+    Ok(())
 }
 
 /// Keeps other clusters from deleting the backup's objects.
 async fn borrow(bucket: Attached<'_>, backup: &Backup) -> Result<()> {
     let mut loans = Loans::new();
-    for chain in backup
-        .manifest
-        .chains()
-        .filter(|chain| chain.cluster != bucket.cluster)
-    {
-        loans.entry(chain.cluster).or_default().insert(*chain);
+    for chain in backup.manifest.chains() {
+        if chain.cluster != bucket.cluster && !chain.is_hollow() {
+            loans.entry(chain.cluster).or_default().insert(*chain);
+        }
     }
-    let note = |ledger: &mut Ledger| {
-        ledger.lenders.extend(loans.keys());
-        Ok(())
-    };
-    ledger::update(bucket, &note).await?;
+    ledger::apply(bucket.node, |ledger, _| ledger.lenders.extend(loans.keys())).await?;
     let state = bucket.node.cluster_state();
-    let read = BTreeSet::from_iter(
-        state
-            .bucket()
-            .partitions()
-            .flat_map(|(_, record)| record.chains())
-            .copied(),
-    );
+    let records = state.bucket().partitions();
+    let read = BTreeSet::from_iter(records.flat_map(|(_, record)| record.chains()).copied());
     for (lender, chains) in &loans {
         if !chains.is_subset(&read) {
-            ownership::add_loan(bucket, *lender, chains).await?;
+            bucket
+                .folder()
+                .borrow(*lender, chains, bucket.entropy())
+                .await?;
         }
     }
     // If the manifest is still there, it has kept the objects until now.
-    Ok(bucket
-        .store()
-        .read(&Layout::of(backup.cluster).backup(backup.id), Some(0..1))
-        .await
-        .map(drop)?)
+    let manifest = Layout::of(backup.cluster).backup(backup.id);
+    bucket.store().read(&manifest, Some(0..1)).await?;
+    Ok(())
 }
 
 async fn store_rules(bucket: Attached<'_>, saved: &SavedState) -> Result<()> {
@@ -238,11 +229,15 @@ async fn store_rules(bucket: Attached<'_>, saved: &SavedState) -> Result<()> {
 }
 
 /// Returns the topic's id in the backup, and its new one.
-async fn create(bucket: Attached<'_>, restore: u64, topic: Planned) -> Result<(TopicId, TopicId)> {
+async fn create(
+    bucket: Attached<'_>,
+    restore: &Restore,
+    topic: Planned,
+) -> Result<(TopicId, TopicId)> {
     let state = bucket.node.cluster_state();
     let is_own = |found: &TopicRecord| {
         download(&state, PartitionId::new(found.id, 0))
-            .is_some_and(|download| download.restore == restore)
+            .is_some_and(|download| download.restore == restore.id)
     };
     match state.topic(&topic.new.name) {
         Some(found) if is_own(found) => return Ok((topic.saved_id, found.id)),
@@ -263,10 +258,16 @@ async fn create(bucket: Attached<'_>, restore: u64, topic: Planned) -> Result<(T
             partitions: topic.partitions.clone(),
         })
     };
-    Ok((
-        topic.saved_id,
-        bucket.node.create(&topic.new, DEADLINE, &command).await?,
-    ))
+    // The dead letters of a running cluster may name offsets that a single restored topic reuses.
+    let id = match restore.options.topic {
+        Some(_) => TopicId::random(bucket.entropy()),
+        None => restored_topic_id(topic.saved_id, bucket.entropy()),
+    };
+    bucket
+        .node
+        .create_as(id, &topic.new, DEADLINE, &command)
+        .await?;
+    Ok((topic.saved_id, id))
 }
 
 async fn store_positions(

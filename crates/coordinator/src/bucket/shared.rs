@@ -5,14 +5,17 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use rivven_core_types::{
-    BoxFuture, ClusterId, LeaderEpoch, MonoTime, Offset, PartitionId, Term, UnixMillis,
+    BoxFuture, ClusterId, Entropy, LeaderEpoch, MonoTime, Offset, PartitionId, Term, UnixMillis,
 };
 use rivven_isr::ReplicationManager;
-use rivven_metadata::{BucketCommand, ClusterState, Command};
+use rivven_metadata::{BucketCommand, ClusterState, Command, MetadataLevel};
+use rivven_tiered_log::folder::{Folder, Removal};
+use rivven_tiered_log::schedule::Stopwatch;
 use rivven_tiered_log::{BlobStore, Layout, Reader};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use super::summary::Reports;
+use super::watching::backups::BackupDamage;
 use super::{BackupProgress, BucketError, BucketOptions, ProblemKind};
 use crate::ClusterCoordinator;
 use crate::sync::lock;
@@ -38,6 +41,9 @@ pub(super) struct Shared {
     local: OnceLock<Local>,
     /// The group coordinator's last round of reports, and its time.
     pub(super) reports: tokio::sync::Mutex<Option<(MonoTime, Reports)>>,
+    pub(super) stopwatch: Mutex<Stopwatch>,
+    /// Set if this process has seen the cluster begin to use a bucket.
+    pub(super) is_founder: OnceLock<()>,
 }
 
 pub(super) struct Local {
@@ -59,6 +65,12 @@ pub(super) struct Notes {
     pub(super) marker_seen_at: Option<MonoTime>,
     /// Whether the bucket has last answered that it has no marker.
     pub(super) lacks_marker: bool,
+    /// Why this node, as the group coordinator, cannot create the marker.
+    pub(super) marking_error: Option<BucketError>,
+    /// Whether a download waits at damage, which does not pass by itself.
+    pub(super) is_download_blocked: bool,
+    pub(super) damaged_backups: BTreeMap<u64, BackupDamage>,
+    pub(super) removal: Option<Removal>,
     /// The offsets up to which a backup waits for uploads.
     pub(super) wanted: BTreeMap<PartitionId, Offset>,
     pub(super) pending_bytes: u64,
@@ -144,6 +156,14 @@ impl<'a> Attached<'a> {
         Layout::of(self.cluster)
     }
 
+    pub(super) fn folder(self) -> Folder<'a> {
+        Folder::new(&self.local.reader, self.cluster)
+    }
+
+    pub(super) fn entropy(self) -> &'a dyn Entropy {
+        &*self.node.ports().entropy
+    }
+
     pub(super) fn notes(self) -> MutexGuard<'a, Notes> {
         lock(&self.local.notes)
     }
@@ -153,7 +173,7 @@ impl<'a> Attached<'a> {
     }
 
     pub(super) fn random(self) -> u64 {
-        self.node.ports().entropy.next_u64()
+        self.entropy().next_u64()
     }
 
     pub(super) fn intervals(self, count: u32) -> Duration {
@@ -188,38 +208,6 @@ impl<'a> Attached<'a> {
         }
     }
 
-    /// The names in a folder, sorted.
-    pub(super) async fn list(self, folder: &str) -> Result<Vec<String>> {
-        let mut names = Vec::new();
-        self.store()
-            .list(folder, &mut |name| names.push(name.to_owned()))
-            .await?;
-        names.sort_unstable();
-        Ok(names)
-    }
-
-    /// Metadata that has all that was committed before the call.
-    pub(super) fn current(self) -> BoxFuture<'a, Result<Arc<ClusterState>>> {
-        Box::pin(async move {
-            let waited = tokio::time::timeout(DEADLINE, self.node.wait_for_metadata()).await;
-            waited
-                .map(|()| self.node.cluster_state())
-                .map_err(|_| failed("this node reaches no controller"))
-        })
-    }
-
-    /// Commits a command, and waits until this node has applied it.
-    pub(super) fn commit(self, command: BucketCommand) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            Ok(self
-                .node
-                .proposer()
-                .commit(&Command::Bucket(command), DEADLINE)
-                .await
-                .map(drop)?)
-        })
-    }
-
     /// Waits until this node's metadata meets a condition. Returns whether it does.
     pub(super) async fn wait_for(
         self,
@@ -243,6 +231,42 @@ impl<'a> Attached<'a> {
         self.node.groups().is_coordinator().then_some(())?;
         self.node.groups().leading_term().await
     }
+}
+
+/// Whether no node runs release 0.1.7 any more.
+pub(super) fn is_upgraded(state: &ClusterState) -> bool {
+    state.level() >= MetadataLevel::FOURTEENTH
+}
+
+pub(super) fn require_upgrade(state: &ClusterState) -> Result<()> {
+    if is_upgraded(state) {
+        return Ok(());
+    }
+    Err(failed(
+        "this needs metadata level 14; upgrade all nodes first",
+    ))
+}
+
+/// Metadata that has all that was committed before the call.
+pub(super) fn current(node: &ClusterCoordinator) -> BoxFuture<'_, Result<Arc<ClusterState>>> {
+    Box::pin(async move {
+        let waited = tokio::time::timeout(DEADLINE, node.wait_for_metadata()).await;
+        waited.map_err(|_| failed("this node reaches no controller"))?;
+        Ok(node.cluster_state())
+    })
+}
+
+/// Commits a command, and waits until this node has applied it.
+pub(super) fn commit(
+    node: &ClusterCoordinator,
+    command: BucketCommand,
+) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        node.proposer()
+            .commit(&Command::Bucket(command), DEADLINE)
+            .await?;
+        Ok(())
+    })
 }
 
 /// A partition as an operator knows it.

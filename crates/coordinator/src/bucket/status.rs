@@ -26,9 +26,9 @@ pub struct BucketStatus {
     pub newest_backup: Option<u64>,
     /// Its age.
     pub newest_backup_age_seconds: Option<u64>,
-    /// The id of the last attempt, if that has failed.
+    /// The id of the last attempt, if that has failed or was cancelled.
     pub failed_backup: Option<u64>,
-    /// The backup that is being taken.
+    /// The backup that is being taken. Retention and compaction wait meanwhile.
     pub running_backup: Option<BackupProgress>,
     /// Whether a restore has not ended.
     pub is_restoring: bool,
@@ -81,6 +81,12 @@ pub enum ProblemKind {
     Restore,
     /// A restored partition cannot get its records.
     Download,
+    /// The store does not serve an object with history, for example because it is archived.
+    Unreadable,
+    /// A backup cannot be restored whole.
+    BackupDamaged,
+    /// The nodes have different keys for backups.
+    Key,
 }
 
 /// Something that fails.

@@ -8,10 +8,9 @@ use rivven_metadata::{ClusterState, TopicRecord};
 use rivven_tiered_log::planner;
 use serde::{Deserialize, Serialize};
 
-use super::ledger::Ledger;
 use super::messages::Request;
-use super::shared::{Attached, Result, Shared, named};
-use super::{BucketProblem, BucketStatus, ProblemKind, TopicSize, tiering, watching};
+use super::shared::{Attached, Result, Shared, is_upgraded, named};
+use super::{BucketProblem, BucketStatus, ProblemKind, TopicSize, ledger, tiering, watching};
 use crate::{ClusterCoordinator, errands};
 
 /// How long the reports are waited for, and how long they are then used.
@@ -32,8 +31,14 @@ pub(super) struct Report {
 }
 
 fn problem(node: &ClusterCoordinator, kind: ProblemKind, message: String) -> BucketProblem {
+    // Release 0.1.7 cannot read the later kinds.
+    let is_known = kind <= ProblemKind::Download || is_upgraded(&node.cluster_state());
     BucketProblem {
-        kind,
+        kind: if is_known {
+            kind
+        } else {
+            ProblemKind::Unreachable
+        },
         node: node.context().name().to_string(),
         message,
         seconds: None,
@@ -49,32 +54,27 @@ pub(super) fn report(node: &ClusterCoordinator) -> Report {
         Ok(bucket) => (node.cluster_state(), bucket),
         Err(_) if report.has_bucket => return report,
         Err(error) => {
-            return Report {
-                problems: vec![problem(node, ProblemKind::Unreachable, error.to_string())],
-                ..report
-            };
+            let message = format!("{error}, or run `bucket give-up` to do without one");
+            report
+                .problems
+                .push(problem(node, ProblemKind::Unreachable, message));
+            return report;
         }
     };
-    for (object, error) in watching::damaged(bucket, &state)
+    for damage in watching::damaged(bucket, &state)
         .into_iter()
         .take(MAX_DAMAGED)
     {
-        let user = state.bucket().partitions().find_map(|(id, record)| {
-            Some((
-                id,
-                record.chains().find(|chain| object.is_within(chain))?.end,
-            ))
-        });
-        let (id, end) = user.unwrap_or((object.partition, object.id.end));
-        report.problems.push(problem(
-            node,
-            ProblemKind::Damage,
-            format!(
-                "{}, before offset {}: {error}",
-                named(&state, id),
-                end.min(object.id.end)
-            ),
-        ));
+        let message = format!(
+            "{}, from offset {} and before offset {}: {}",
+            named(&state, damage.id),
+            damage.offsets.start,
+            damage.offsets.end,
+            damage.error
+        );
+        report
+            .problems
+            .push(problem(node, ProblemKind::Damage, message));
     }
     for (id, download) in state
         .bucket()
@@ -97,10 +97,17 @@ pub(super) fn report(node: &ClusterCoordinator) -> Report {
     }
     let notes = bucket.notes();
     for (kind, (since, message)) in &notes.faults {
-        report.problems.push(BucketProblem {
-            seconds: Some(node.now().since(*since).as_secs()),
-            ..problem(node, *kind, message.clone())
-        });
+        let mut problem = problem(node, *kind, message.clone());
+        if *kind != ProblemKind::Download || !notes.is_download_blocked {
+            problem.seconds = Some(node.now().since(*since).as_secs());
+        }
+        report.problems.push(problem);
+    }
+    for (id, damage) in notes.damaged_backups.iter().rev().take(MAX_DAMAGED) {
+        let message = format!("backup {id}: {}", damage.message);
+        report
+            .problems
+            .push(problem(node, ProblemKind::BackupDamaged, message));
     }
     report.pending_bytes = notes.pending_bytes;
     // The trend counts from the reading with the most room, which is when the disk began to fill.
@@ -171,16 +178,15 @@ pub(super) async fn status(node: &ClusterCoordinator) -> Result<Option<BucketSta
     let reports = reports(node).await;
     // The caller may just have begun a restore through another node.
     drop(tokio::time::timeout(REPORT_TIME, node.catch_up_metadata()).await);
-    let (state, now) = (
-        node.cluster_state(),
-        node.ports().clock.wall().0.cast_unsigned(),
-    );
-    let (ledger, topics) = (Ledger::of(&state)?, tiered_topics(&state));
-    if topics.is_empty()
-        && ledger.schedule.is_none()
-        && reports.iter().all(|report| !report.has_bucket)
-        && !Shared::of(node).is_attached()
-    {
+    let state = node.cluster_state();
+    let ledger = ledger::read(&state)?;
+    let now = ledger::time(node, &ledger);
+    let topics = tiered_topics(&state);
+    let has_bucket =
+        Shared::of(node).is_attached() || reports.iter().any(|report| report.has_bucket);
+    let has_backups =
+        ledger.schedule().is_some() || ledger.is_backup_pending() || ledger.failure().is_some();
+    if !has_bucket && !has_backups && topics.is_empty() {
         return Ok(None);
     }
     let mut problems = Vec::from_iter(reports.iter().flat_map(|report| report.problems.clone()));
@@ -188,24 +194,17 @@ pub(super) async fn status(node: &ClusterCoordinator) -> Result<Option<BucketSta
         && problems
             .iter()
             .any(|problem| problem.kind <= ProblemKind::Upload);
-    problems.extend(
-        ledger
-            .failure
-            .iter()
-            .map(|(_, reason)| problem(node, ProblemKind::BackupFailed, reason.clone())),
-    );
-    if let Some((schedule, since)) = ledger.schedule {
-        let seconds =
-            now.saturating_sub(ledger.newest.unwrap_or(0).max(since.0.cast_unsigned())) / 1000;
-        if seconds > 2 * u64::from(schedule.every_seconds) {
-            problems.push(problem(
-                node,
-                ProblemKind::BackupOverdue,
-                format!("there has been no backup for {} minutes", seconds / 60),
-            ));
-        }
+    if let Some(reason) = ledger.failure() {
+        problems.push(problem(node, ProblemKind::BackupFailed, reason.to_owned()));
     }
-    let (running_backup, twins, borrowers) = Attached::of(node)
+    if let Some(waited) = ledger.overdue(now) {
+        let message = format!(
+            "there has been no backup for {} minutes",
+            waited.as_secs() / 60
+        );
+        problems.push(problem(node, ProblemKind::BackupOverdue, message));
+    }
+    let (progress, twins, borrowers) = Attached::of(node)
         .map(Attached::notes)
         .map(|notes| (notes.backup, notes.twins.clone(), notes.borrowers.clone()))
         .unwrap_or_default();
@@ -236,14 +235,14 @@ pub(super) async fn status(node: &ClusterCoordinator) -> Result<Option<BucketSta
             .filter_map(|report| report.seconds_until_full)
             .min()
             .filter(|_| is_stalled),
-        schedule: ledger.schedule.map(|(schedule, _)| schedule),
-        newest_backup: ledger.newest,
-        newest_backup_age_seconds: ledger.newest.map(|id| now.saturating_sub(id) / 1000),
-        failed_backup: ledger.failure.map(|(id, _)| id),
-        running_backup,
-        is_restoring: ledger.restore.is_some() || restoring_partitions > 0,
+        schedule: ledger.schedule(),
+        newest_backup: ledger.newest(),
+        newest_backup_age_seconds: ledger.age(now).map(|age| age.as_secs()),
+        failed_backup: ledger.failed_backup(),
+        running_backup: ledger.running().map(|_| progress.unwrap_or_default()),
+        is_restoring: ledger.restore().is_some() || restoring_partitions > 0,
         restoring_partitions,
-        cancelled_restore: ledger.cancelled_restore,
+        cancelled_restore: ledger.cancelled_restore(),
         restoring_bytes: reports.iter().map(|report| report.restoring_bytes).sum(),
         twins,
         borrowers,

@@ -1,48 +1,26 @@
 //! Finds the tiered partitions that are due for an upload or for retention, and commits the results in batches.
 
-mod repair;
 mod work;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{Arrange as _, MonoTime, Offset, PartitionId};
+use rivven_core_types::{Arrange as _, LeaderEpoch, PartitionId};
 use rivven_isr::PartitionStatus;
 use rivven_metadata::{
     BucketCommand, ClusterState, ConfigResource, TieringMode, TopicConfig, TopicRecord,
 };
-use rivven_tiered_log::{Retained, Retention, planner};
+use rivven_tiered_log::Retention;
+use rivven_tiered_log::tiering::{Memo, TieredLog};
 
 use self::work::Work;
-use super::shared::{Attached, PARTITIONS_PER_CALL, RETRY_PAUSE, named};
+use super::shared::{Attached, PARTITIONS_PER_CALL, RETRY_PAUSE, commit, named};
 use super::{ProblemKind, ownership};
-use crate::broker::remote_tier::remote_log;
 use crate::sync::lock;
 
 const CONCURRENT_PARTITIONS: usize = 16;
 /// A round ends after so many failures, so that a bucket that takes nothing causes few reads.
 const MAX_FAILURES: usize = 8;
-/// Uploads lag if a partition has had a full object to upload for so many intervals.
-const LAG_INTERVALS: u32 = 12;
-/// The number of log ends that are noted within the retry window.
-const MARKS: u32 = 5;
-
-/// What a node remembers of a tiered replica.
-#[derive(Default)]
-struct Memo {
-    /// Earlier log ends, oldest first.
-    marks: VecDeque<(MonoTime, Offset)>,
-    /// Since when the remote log has had this end, with records to follow.
-    waiting: Option<(MonoTime, Offset)>,
-    /// Since when the upload of the records below this offset has been due.
-    due: Option<(MonoTime, Offset)>,
-    retained: Option<Retained>,
-    /// Whether the bucket has lacked its marker since the objects of the local records were last checked.
-    is_in_doubt: bool,
-    tried_at: MonoTime,
-    error: Option<String>,
-}
 
 type Memos = BTreeMap<PartitionId, Memo>;
 
@@ -79,18 +57,16 @@ pub(super) async fn run(bucket: Attached<'_>) {
 }
 
 fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
-    let (state, now, mut before) = (
-        bucket.node.cluster_state(),
-        bucket.node.now(),
-        std::mem::take(memos),
-    );
-    let (mut all, mut recent, mut fault, mut pending_bytes) =
-        (Vec::new(), BTreeMap::new(), None, 0);
-    let (damaged, mut held, lacks_marker) = (
-        bucket.local.reader.damaged(|_| true),
-        std::collections::BTreeSet::new(),
-        bucket.notes().lacks_marker,
-    );
+    let state = bucket.node.cluster_state();
+    let now = bucket.node.now();
+    let options = &bucket.local.options;
+    let damaged = bucket.local.reader.damaged(|_| true);
+    let mut before = std::mem::take(memos);
+    let mut queue = Vec::new();
+    let mut recent = BTreeMap::new();
+    let mut held = BTreeSet::new();
+    let mut fault = None;
+    let mut pending_bytes = 0;
     for topic in topics(&state) {
         let config = state.topic_config(topic);
         for log in topic
@@ -101,170 +77,71 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
             let memo = memos
                 .entry(id)
                 .or_insert_with(|| before.remove(&id).unwrap_or_default());
-            recent.insert(
-                id,
-                memo.mark(now, log.log_end, bucket.local.options.retry_window),
-            );
-            let Some(mut work) = memo.plan(bucket, &state, &config, &log) else {
-                *memo = Memo {
-                    marks: std::mem::take(&mut memo.marks),
-                    ..Memo::default()
-                };
+            recent.insert(id, memo.mark(now, log.log_end, options.retry_window));
+            let Some((epoch, facts)) = facts(bucket, &state, &config, &log) else {
+                memo.follow();
                 continue;
             };
-            memo.is_in_doubt |= lacks_marker;
-            work.suspect = memo
-                .is_in_doubt
-                .then_some(log.log_start)
-                .or_else(|| repair::first_damage(&work.remote, log.log_start, &damaged))
-                .filter(|_| work.uploads);
-            held.extend(work.suspect.map(|_| id));
-            pending_bytes += work.pending_bytes;
-            memo.error.take_if(|_| !work.is_due());
-            let lags = memo
-                .due
-                .is_some_and(|(since, _)| now.since(since) > bucket.intervals(LAG_INTERVALS));
-            if let Some(reason) = memo
-                .error
-                .as_deref()
-                .or_else(|| lags.then_some("its uploads do not keep up"))
-            {
+            let turn = memo.plan(facts, &damaged, now, bucket.wall());
+            held.extend(turn.suspect.map(|_| id));
+            pending_bytes += turn.pending_bytes;
+            if let Some(reason) = memo.fault(now, options.interval) {
                 fault.get_or_insert_with(|| format!("{}: {reason}", named(&state, id)));
             }
-            if work.is_due()
-                && (memo.error.is_none() || now.since(memo.tried_at) >= bucket.intervals(1) / 2)
-            {
-                all.push((memo.tried_at, work));
+            if let Some(tried_at) = memo.queued(&turn, now, options.interval) {
+                queue.push((tried_at, Work { id, epoch, turn }));
             }
         }
     }
-    *lock(&bucket.node.replicas().attachment.recent) = recent;
-    let was_held = std::mem::replace(
-        &mut *lock(&bucket.node.replicas().attachment.held),
-        held.clone(),
-    );
-    was_held
-        .difference(&held)
-        .for_each(|id| bucket.logs.check_retention(*id));
+    let attachment = &bucket.node.replicas().attachment;
+    *lock(&attachment.recent) = recent;
+    let was_held = std::mem::replace(&mut *lock(&attachment.held), held.clone());
+    for id in was_held.difference(&held) {
+        bucket.logs.check_retention(*id);
+    }
     bucket.note(ProblemKind::Upload, fault);
     let mut notes = bucket.notes();
     notes.pending_bytes = pending_bytes;
-    notes.wanted.retain(|_, _| state.bucket().holds_logs());
-    all.arrange_by_key(|(tried_at, _)| *tried_at);
-    all.into_iter().map(|(_, work)| work).collect()
+    if !state.bucket().holds_logs() {
+        notes.wanted.clear();
+    }
+    queue.arrange_by_key(|(tried_at, _)| *tried_at);
+    queue.into_iter().map(|(_, work)| work).collect()
 }
 
-impl Memo {
-    /// Returns where the log ended at least `window` ago.
-    fn mark(&mut self, now: MonoTime, end: Offset, window: Duration) -> Offset {
-        if self
-            .marks
-            .back()
-            .is_none_or(|(at, _)| now.since(*at) >= window / MARKS)
-        {
-            self.marks.push_back((now, end));
-        }
-        let is_old = |(at, _): &&(MonoTime, Offset)| now.since(*at) >= window;
-        self.marks.drain(
-            ..self
-                .marks
-                .iter()
-                .take_while(is_old)
-                .count()
-                .saturating_sub(1),
-        );
-        self.marks
-            .front()
-            .filter(is_old)
-            .map_or(Offset::ZERO, |(_, end)| *end)
+/// Returns `None` unless this node leads the partition and serves it.
+fn facts(
+    bucket: Attached<'_>,
+    state: &ClusterState,
+    config: &TopicConfig,
+    log: &PartitionStatus,
+) -> Option<(LeaderEpoch, TieredLog)> {
+    let id = log.partition;
+    let record = state.bucket().partition(id).cloned().unwrap_or_default();
+    if bucket.leads(state, id) != Some(log.leader_epoch) || record.download.is_some() {
+        return None;
     }
-
-    /// Returns `None` unless this node leads the partition and serves it.
-    fn plan(
-        &mut self,
-        bucket: Attached<'_>,
-        state: &ClusterState,
-        config: &TopicConfig,
-        log: &PartitionStatus,
-    ) -> Option<Work> {
-        let (id, now, local) = (log.partition, bucket.node.now(), config.local_log());
-        let epoch = bucket
-            .leads(state, id)
-            .filter(|epoch| *epoch == log.leader_epoch)?;
-        state
-            .bucket()
-            .partition(id)
-            .is_none_or(|record| record.download.is_none())
-            .then_some(())?;
-        let (remote, uploads) = (
-            remote_log(state, id),
-            state.configs().tiering(id.topic) == TieringMode::On,
-        );
-        let from = remote.end().max(log.log_start);
-        let to = if uploads {
-            bucket.logs.last_stable_offset(id)?
-        } else {
-            from
-        };
-        let pending_bytes = planner::estimate(from..to, log.log_start..log.log_end, log.size_bytes);
-        self.waiting = (from < to).then(|| {
-            self.waiting
-                .filter(|(_, end)| *end == from)
-                .unwrap_or((now, from))
-        });
-        let superseded = state
-            .bucket()
-            .partition(id)
-            .map(|record| record.superseded.clone())
-            .unwrap_or_default();
-        let (object_bytes, has_hole) = (
-            planner::object_bytes(&local),
-            (!remote.chains.is_empty() || !superseded.is_empty()) && remote.end() < from,
-        );
-        let is_urgent = self
-            .waiting
-            .is_some_and(|(since, _)| now.since(since) >= planner::patience(&local))
-            || !bucket.logs.takes_records()
-            || !superseded.is_empty();
-        let wanted = bucket.notes().wanted.get(&id).copied().unwrap_or_default();
-        let first = if pending_bytes >= object_bytes as u64 {
-            from.checked_add(1)?
-        } else {
-            from
-        };
-        let due_to = Some(if is_urgent {
-            to
-        } else {
-            wanted.max(first).min(to)
-        })
-        .filter(|end| *end > from || has_hole);
-        self.due = due_to
-            .map(|_| self.due.filter(|(_, end)| *end > from).unwrap_or((now, to)))
-            .filter(|_| from < to);
-
-        // A mirror deletes what its source has deleted.
-        let mut retention = Retention::default();
-        if config.options.cleanup.delete && !state.mirrors().is_read_only(id.topic) {
-            (retention.ms, retention.bytes) = (config.log.retention_ms, config.log.retention_bytes);
-        }
-        let is_settled = remote.chains.is_empty()
-            || state.bucket().holds_logs()
-            || self
-                .retained
-                .is_some_and(|known| known.still_holds(&remote, retention, bucket.wall()));
-        Some(Work {
-            id,
-            epoch,
-            remote,
-            superseded,
-            suspect: None,
-            uploads,
-            pending_bytes,
-            object_bytes,
-            due_to,
-            retention: (!is_settled).then_some(retention),
-        })
+    let mut facts = TieredLog::default();
+    facts.remote = record.remote;
+    facts.superseded = record.superseded;
+    facts.local = log.log_start..log.log_end;
+    facts.local_bytes = log.size_bytes;
+    if state.configs().tiering(id.topic) == TieringMode::On {
+        facts.stable = Some(bucket.logs.last_stable_offset(id)?);
     }
+    facts.config = config.local_log();
+    let mut retention = Retention::default();
+    // A mirror deletes what its source has deleted.
+    if config.options.cleanup.delete && !state.mirrors().is_read_only(id.topic) {
+        retention.ms = config.log.retention_ms;
+        retention.bytes = config.log.retention_bytes;
+    }
+    facts.retention = (!state.bucket().holds_logs()).then_some(retention);
+    facts.is_disk_short = !bucket.logs.takes_records();
+    let notes = bucket.notes();
+    facts.wanted = notes.wanted.get(&id).copied().unwrap_or_default();
+    facts.is_bucket_unknown = notes.lacks_marker;
+    Some((log.leader_epoch, facts))
 }
 
 /// Returns whether it has changed something and met no failure.
@@ -288,23 +165,23 @@ async fn round(bucket: Attached<'_>, due: Vec<Work>, memos: &mut Memos) -> bool 
             // The objects may have gone into another bucket.
             Err(error)
         } else {
-            bucket.commit(BucketCommand::Change(changes)).await
+            commit(bucket.node, BucketCommand::Change(changes)).await
         };
         has_changed |= !changed.is_empty();
         changed
             .into_iter()
             .for_each(|id| bucket.logs.check_retention(id));
         for outcome in done {
-            let memo = memos.entry(outcome.id).or_default();
-            memo.error = outcome
-                .result
-                .and_then(|()| committed.clone())
-                .err()
-                .map(|error| error.to_string());
-            (memo.tried_at, memo.retained) =
-                (bucket.node.now(), outcome.retained.or(memo.retained));
-            memo.is_in_doubt &= !outcome.has_checked || memo.error.is_some();
-            failures += usize::from(memo.error.is_some());
+            let error = outcome.result.and_then(|()| committed.clone()).err();
+            failures += usize::from(error.is_some());
+            let error = error.map(|error| error.to_string());
+            let memo = memos.entry(outcome.work.id).or_default();
+            memo.ended(
+                &outcome.work.turn,
+                outcome.retained,
+                error,
+                bucket.node.now(),
+            );
         }
     }
     if failures > 0 {

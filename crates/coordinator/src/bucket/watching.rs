@@ -1,10 +1,18 @@
 //! A node's slow checks: of the bucket, of the objects of the partitions that it leads, and of its disk.
 
-use rivven_metadata::ClusterState;
-use rivven_tiered_log::{BlobError, StoredObject, planner};
+pub(super) mod backups;
 
-use super::ownership;
-use super::shared::{Attached, Result};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use rivven_core_types::{MonoTime, Offset, PartitionId};
+use rivven_metadata::{BucketPartition, ClusterState};
+use rivven_tiered_log::checking::{self, Budget};
+use rivven_tiered_log::{BlobError, Chain, Hole, StoredObject, planner};
+
+use super::restore::history;
+use super::shared::{Attached, Result, is_upgraded, named};
+use super::{ProblemKind, ownership};
 
 /// The number of readings of the free space from which its trend is taken.
 const READINGS: usize = 60;
@@ -26,63 +34,142 @@ pub(super) async fn run(bucket: Attached<'_>) {
         }
     };
     let objects = async {
+        let mut budget = budget(bucket);
+        let mut checked = BTreeMap::new();
         loop {
             if ownership::check_marker(bucket).await.is_ok() {
-                let _the_reader_remembers_damage = scrub(bucket).await;
+                recheck(bucket, &mut checked).await;
+                let _the_reader_remembers_each_fault = scrub(bucket, &mut budget).await;
+                report_unreadable(bucket).await;
             }
             tokio::time::sleep(bucket.intervals(2)).await;
         }
     };
-    tokio::join!(disk, objects);
+    tokio::join!(biased; disk, objects);
 }
 
-/// The damaged objects that a partition still needs.
-pub(super) fn damaged(
-    bucket: Attached<'_>,
-    state: &ClusterState,
-) -> Vec<(StoredObject, BlobError)> {
-    bucket.local.reader.damaged(|object| {
-        state
-            .bucket()
-            .partitions()
-            .any(|(_, record)| record.chains().any(|chain| object.is_within(chain)))
-    })
+/// Tiered records whose object is missing or damaged.
+pub(super) struct Damage {
+    pub(super) id: PartitionId,
+    pub(super) offsets: Range<Offset>,
+    pub(super) error: BlobError,
+    object: StoredObject,
+    chain: Chain,
 }
 
-/// Checks one of the objects that were found damaged, and one other. The choice is random, so that restarts
-/// favour no object.
-async fn scrub(bucket: Attached<'_>) -> Result<()> {
-    let (state, reader) = (bucket.node.cluster_state(), &bucket.local.reader);
-    let _memory = bucket.reserve(planner::OBJECT_BYTES / 2).await;
-    if let Some((object, _)) = damaged(bucket, &state)
-        .into_iter()
-        .min_by_key(|_| bucket.random())
-    {
-        drop(reader.verify(object).await);
-    }
-    let chosen = {
-        let led = || {
-            state
-                .bucket()
-                .partitions()
-                .filter(|(id, _)| bucket.leads(&state, *id).is_some())
-                .flat_map(|(_, record)| &record.remote.chains)
-        };
-        let mut left = bucket.random() % led().map(|chain| chain.bytes()).sum::<u64>().max(1);
-        led()
-            .find(|chain| {
-                left.checked_sub(chain.bytes())
-                    .map(|rest| left = rest)
-                    .is_none()
-            })
-            .copied()
+/// The partition and the chain that have records in an object. Those of a download are reported with that.
+fn user<'a>(state: &'a ClusterState, object: &StoredObject) -> Option<(PartitionId, &'a Chain)> {
+    let chain = |record: &'a BucketPartition| {
+        let mut chains = record.remote.chains.iter();
+        chains.find(|chain| object.offsets_in(chain).is_some())
     };
-    if let Some(chain) = chosen
-        && let Some(offset) = chain
-            .start
-            .checked_add(bucket.random() % chain.end.since(chain.start).max(1))
+    let mut records = state.bucket().partitions();
+    records.find_map(|(id, record)| Some((id, chain(record)?)))
+}
+
+/// The damage that this node has met in the history of any partition.
+pub(super) fn damaged(bucket: Attached<'_>, state: &ClusterState) -> Vec<Damage> {
+    let place = |(object, error)| {
+        let (id, chain) = user(state, &object)?;
+        Some(Damage {
+            id,
+            offsets: object.offsets_in(chain)?,
+            error,
+            object,
+            chain: *chain,
+        })
+    };
+    let found = bucket
+        .local
+        .reader
+        .damaged(|object| user(state, object).is_some());
+    found.into_iter().filter_map(place).collect()
+}
+
+fn budget(bucket: Attached<'_>) -> Budget {
+    let percent = bucket.local.options.check_percent_per_day;
+    Budget::new(percent, bucket.node.now(), bucket.random())
+}
+
+async fn inspect(
+    bucket: Attached<'_>,
+    chain: &Chain,
+    offset: Offset,
+) -> Result<std::result::Result<u64, Hole>> {
+    let _memory = bucket.reserve(planner::OBJECT_BYTES / 2).await;
+    Ok(bucket.local.reader.inspect(chain, offset).await?)
+}
+
+/// Looks whether one of the damaged objects was put back. `checked` has the first and the last look at each.
+async fn recheck(bucket: Attached<'_>, checked: &mut BTreeMap<StoredObject, (MonoTime, MonoTime)>) {
+    let state = bucket.node.cluster_state();
+    let now = bucket.node.now();
+    let all = damaged(bucket, &state);
+    checked.retain(|object, _| all.iter().any(|damage| damage.object == *object));
+    let last = |damage: &&Damage| checked.get(&damage.object).map(|(_, last)| *last);
+    let is_due = |damage: &&Damage| {
+        let has_rested = |(first, last): &(MonoTime, MonoTime)| {
+            now.since(*last) >= checking::recheck_pause(last.since(*first))
+        };
+        matches!(damage.error, BlobError::NotFound(_))
+            || checked.get(&damage.object).is_none_or(has_rested)
+    };
+    let Some(damage) = all.iter().filter(is_due).min_by_key(last) else {
+        return;
+    };
+    let is_new = !checked.contains_key(&damage.object);
+    checked.entry(damage.object).or_insert((now, now)).1 = now;
+    if is_new && is_upgraded(&state) && bucket.leads(&state, damage.id).is_none() {
+        // The leader may still have the records.
+        let _its_own_checks_remain =
+            history::ask_leader(bucket, damage.id, damage.offsets.start, false).await;
+    }
+    let _the_reader_remembers_the_outcome =
+        inspect(bucket, &damage.chain, damage.offsets.start).await;
+}
+
+/// Checks a random object of the partitions that this node leads, if the budget allows that.
+async fn scrub(bucket: Attached<'_>, budget: &mut Budget) -> Result<()> {
+    let state = bucket.node.cluster_state();
+    let led = state
+        .bucket()
+        .partitions()
+        .filter(|(id, _)| bucket.leads(&state, *id).is_some());
+    let chains = Vec::from_iter(led.flat_map(|(_, record)| &record.remote.chains).copied());
+    let stored = chains.iter().map(Chain::bytes).sum();
+    if budget.is_due(stored, bucket.node.now())
+        && let Some((chain, offset)) = checking::sample(&chains, [bucket.random(), bucket.random()])
     {
-        reader.verify(reader.locate(&chain, offset).await?).await?;
+        let checked = inspect(bucket, chain, offset).await?;
+        budget.spend(checked.unwrap_or(planner::OBJECT_BYTES as u64));
     }
     Ok(())
+}
+
+async fn report_unreadable(bucket: Attached<'_>) {
+    let state = bucket.node.cluster_state();
+    let reader = |object: &StoredObject| {
+        let mut records = state.bucket().partitions();
+        let reads = |record: &BucketPartition| {
+            record
+                .remote
+                .chains
+                .iter()
+                .any(|chain| object.is_within(chain))
+        };
+        records.find(|(_, record)| reads(record)).map(|(id, _)| id)
+    };
+    let failed = bucket
+        .local
+        .reader
+        .retry_unreadable(|object| reader(object).is_some())
+        .await;
+    let fault = failed.map(|(object, error)| {
+        let name = named(&state, reader(&object).unwrap_or(object.partition));
+        format!(
+            "the history of {name} cannot be read at offset {}: {error}",
+            object.id.start
+        )
+    });
+    bucket.note(ProblemKind::Unreadable, fault);
 }

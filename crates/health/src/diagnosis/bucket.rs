@@ -21,7 +21,22 @@ const fn wording(kind: ProblemKind) -> (Cause, &'static str, &'static str) {
         ProblemKind::Damage => (
             Cause::BucketDamaged,
             "Records cannot be read from the bucket",
-            "Put the object back, or give it up with `rivven-node topic delete-records`.",
+            "Put the object back, or give up its records with `rivven-node bucket skip TOPIC -p PARTITION --offset OFFSET`.",
+        ),
+        ProblemKind::BackupDamaged => (
+            Cause::BucketDamaged,
+            "A backup cannot be restored whole",
+            "Put the object back. Or run `rivven-node bucket backup --full`, and later prune the damaged backup.",
+        ),
+        ProblemKind::Key => (
+            Cause::SettingsDiffer,
+            "The nodes have different keys for backups",
+            "Copy one key file to all nodes, and restart those that had another.",
+        ),
+        ProblemKind::Unreadable => (
+            Cause::BucketFailing,
+            "The bucket does not serve an object",
+            "Give the nodes the right to read it, or bring it back from the store's archive.",
         ),
         ProblemKind::BackupFailed => (
             Cause::BackupFailed,
@@ -48,11 +63,18 @@ const fn wording(kind: ProblemKind) -> (Cause, &'static str, &'static str) {
 
 /// One finding for each cause.
 pub(super) fn findings(status: &BucketStatus) -> Vec<Finding> {
-    let lasting = Vec::from_iter(status.problems.iter().filter(|problem| {
+    let mut lasting = Vec::from_iter(status.problems.iter().filter(|problem| {
         problem
             .seconds
             .is_none_or(|seconds| seconds >= LASTING_SECONDS)
     }));
+    // The first kind of each cause words its finding.
+    let first_kind = |problem: &&BucketProblem| {
+        let cause = wording(problem.kind).0;
+        let kinds = status.problems.iter().map(|other| other.kind);
+        kinds.filter(|kind| wording(*kind).0 == cause).min()
+    };
+    lasting.sort_by_cached_key(|problem| (first_kind(problem), problem.kind));
     let describe = |problems: &[&BucketProblem]| {
         let (cause, what, action) = wording(problems[0].kind);
         let mut message = format!("{what}: {}.", problems[0].message);
@@ -69,8 +91,8 @@ pub(super) fn findings(status: &BucketStatus) -> Vec<Finding> {
                 minutes / 60
             ),
         }));
-        let is_critical =
-            cause == Cause::BucketDamaged || left.is_some_and(|seconds| seconds < URGENT_SECONDS);
+        let is_critical = problems[0].kind == ProblemKind::Damage
+            || left.is_some_and(|seconds| seconds < URGENT_SECONDS);
         let nodes = Vec::from_iter(std::collections::BTreeSet::from_iter(
             problems.iter().map(|problem| problem.node.as_str()),
         ));

@@ -436,7 +436,8 @@ causes! {
         "If the records are behind, raise the link's `--max-rate`, or its quota at the source.",
         "If only the offsets are behind, end the transaction that is open in the partition that they wait for.",
     ], see "operate/mirroring.md";
-    /// For 15 s, a node has not reached the bucket, or its uploads or deletions have failed or lagged.
+    /// For 15 s, a node has not reached the bucket, its uploads or deletions have failed or lagged, or the
+    /// store has refused to serve an object.
     ///
     /// Tiered topics keep their new records on the disks meanwhile, and reads of older ones may wait. The finding is
     /// critical if a disk will be full within an hour.
@@ -444,14 +445,15 @@ causes! {
         "Run `rivven-node bucket status` to see the reason on each node.",
         "Mend the bucket, the network or the credentials. The nodes then catch up by themselves.",
         "If the bucket lacks the cluster's marker, correct that node's `bucket` settings.",
+        "If the cluster is to do without a bucket, run `rivven-node bucket give-up`.",
     ], see "operate/bucket.md";
-    /// An object with records is missing or damaged.
+    /// An object of a tiered topic or of a backup is missing or damaged.
     ///
-    /// A consumer that reaches it waits there. It is never served, and never skipped.
+    /// A consumer that reaches it waits there. It is never served, and never skipped without your consent.
     BucketDamaged = "bucket_damaged", [
         "If the bucket keeps versions or has a replica, put the object back. The finding then ends by itself.",
-        "Otherwise move the groups past its offsets, or give up all records up to its end with \
-         `rivven-node topic delete-records`.",
+        "Otherwise give up its records with `rivven-node bucket skip TOPIC -p PARTITION --offset OFFSET`.",
+        "If the finding names a backup, run `rivven-node bucket backup --full`. It ends when that backup is pruned.",
     ], see "operate/bucket.md";
     /// Another copy of this cluster has used the cluster's folder, so nothing is deleted there.
     ///
@@ -474,6 +476,7 @@ causes! {
     /// A step of a restore has failed for 15 s. The cluster keeps trying.
     RestoreStalled = "restore_stalled", [
         "Stop the clients that have joined a group or created a topic of the backup. If a disk is full, make room.",
-        "If the backup is damaged, run `rivven-node bucket cancel-restore`, and restore another one.",
+        "If the backup is damaged, run `rivven-node bucket restore --accept-loss` to go on without those records.",
+        "To restore another backup instead, run `rivven-node bucket cancel-restore`.",
     ], see "operate/backups.md";
 }

@@ -1,5 +1,7 @@
 //! A directory as the bucket. `cargo xtask compat bucket` has the scenarios with S3.
 
+use std::path::Path;
+
 use rivven_harness::process::{ClusterOptions, Ports, ProcessCluster, Site};
 
 use crate::admin_http::{standalone_of, standalone_with};
@@ -158,4 +160,145 @@ async fn local_records_are_uploaded_again_after_damage_and_after_the_loss_of_the
         ok(&node, "topic consume again --from-beginning --count 4"),
         "a\nb\nc\nd\n"
     );
+}
+
+fn files(bucket: &Path, pattern: &str) -> Vec<String> {
+    let mut find = std::process::Command::new("find");
+    find.arg(bucket).args(["-type", "f", "-path", pattern]);
+    let mut names = Vec::from_iter(success(find.output().unwrap()).lines().map(str::to_owned));
+    names.sort();
+    names
+}
+
+async fn until_says(node: &mut ProcessCluster, line: &str, text: &str) {
+    let said = node.until(text, LIMIT, async |node| {
+        let shown = String::from_utf8(on(node, line, "").stdout).unwrap();
+        shown
+            .contains(text)
+            .then_some(())
+            .ok_or_else(|| rivven_harness::Failure::new(shown))
+    });
+    said.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_restore_without_one_object_is_refused_and_then_names_what_it_has_skipped() {
+    let folder = tempfile::tempdir().unwrap();
+    let setting = format!("bucket: {{directory: {}}}", folder.path().display());
+    let (old, new) = tokio::join!(standalone_with(&setting), standalone_with(&setting));
+    create_topic(&old).await;
+    for line in ["a\n", "b\n", "c\n"] {
+        success(on(&old, "topic produce orders", line));
+        success(on(&old, "bucket backup", ""));
+    }
+    let second = files(folder.path(), "*/topics/*-0*01-0*02-*");
+    std::fs::remove_file(&second[0]).unwrap();
+
+    assert_fails(&on(&new, "bucket restore", ""), 2, "--accept-loss");
+    let restored = on(&new, "bucket restore --accept-loss", "");
+    let said = String::from_utf8_lossy(&restored.stdout);
+    assert_eq!(restored.status.code(), Some(3), "{restored:?}");
+    assert!(said.contains("orders-0"), "{said}");
+    let read = on(&new, "topic consume orders --from-beginning --count 2", "");
+    assert_eq!(success(read), "a\nc\n");
+}
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn skipping_a_lost_object_gives_up_only_its_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let setting = format!(
+        "bucket: {{directory: {}, retry_window_secs: 0}}",
+        folder.path().display()
+    );
+    let mut node = standalone_with(&setting).await;
+    create_topic(&node).await;
+    let tiering =
+        "--set remote.storage.enable=true --set local.retention.ms=1 --set segment.ms=1000";
+    success(on(&node, &format!("topic alter orders {tiering}"), ""));
+    for line in ["a\n", "b\n", "c\n"] {
+        success(on(&node, "topic produce orders", line));
+        success(on(&node, "bucket backup", ""));
+    }
+    let data = node.node(0).data_dir();
+    let trimmed = node.until("only the bucket has the records", LIMIT, async |_| {
+        let segments = files(&data, "*/0000000000000000000[012].log");
+        segments
+            .is_empty()
+            .then_some(())
+            .ok_or_else(|| rivven_harness::Failure::new(segments.concat()))
+    });
+    trimmed.await.unwrap();
+    node.kill(0).unwrap();
+    std::fs::remove_file(&files(folder.path(), "*/topics/*-0*01-0*02-*")[0]).unwrap();
+    node.spawn(0).unwrap();
+    node.wait_ready(LIMIT).await.unwrap();
+
+    let consume = "topic consume orders --from-beginning --count 2";
+    assert_eq!(
+        on(&node, &format!("{consume} --timeout 3s"), "").stdout,
+        b"a\n"
+    );
+    until_says(&mut node, "status", "bucket skip").await;
+    assert_fails(
+        &on(&node, "bucket skip orders -p 0 --offset 0 --yes", ""),
+        2,
+        "no damaged object",
+    );
+    success(on(&node, "bucket skip orders -p 0 --offset 1 --yes", ""));
+    assert_eq!(success(on(&node, consume, "")), "a\nc\n");
+    until_says(&mut node, "bucket status --json", r#""problems":[]"#).await;
+    success(on(&node, "bucket backup", ""));
+    success(on(&node, "bucket verify", ""));
+}
+
+#[tokio::test]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn a_backup_is_cancelled_without_its_bucket_and_the_bucket_is_given_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let [bucket, away] = ["bucket", "away"].map(|name| folder.path().join(name));
+    let setting = format!(
+        "bucket: {{directory: {}, backup_bytes_per_second: 1048576}}",
+        bucket.display()
+    );
+    let mut node = standalone_with(&setting).await;
+    create_topic(&node).await;
+    let records = format!("{}\n", "0123456789".repeat(50_000)).repeat(60);
+    success(on(&node, "topic produce orders", &records));
+    success(on(&node, "bucket schedule --every 1h --keep 2", ""));
+    until_says(&mut node, "bucket status", "retention and compaction wait").await;
+    std::fs::rename(&bucket, &away).unwrap();
+    success(on(&node, "bucket cancel-backup", ""));
+    assert!(!success(on(&node, "bucket status", "")).contains("compaction wait"));
+
+    assert_fails(
+        &on(&node, "bucket give-up --yes", ""),
+        2,
+        "still has a bucket",
+    );
+    node.kill(0).unwrap();
+    let yaml = std::fs::read_to_string(node.node(0).config_path()).unwrap();
+    node.node(0).configure(&yaml.replace(&setting, "")).unwrap();
+    node.spawn(0).unwrap();
+    node.wait_ready(LIMIT).await.unwrap();
+    success(on(&node, "bucket give-up --yes", ""));
+    success(on(&node, "status --wait", ""));
+}
+
+#[tokio::test]
+async fn the_backup_after_a_failed_check_shares_no_damaged_object() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = standalone_with(&format!(
+        "bucket: {{directory: {}}}",
+        folder.path().display()
+    ))
+    .await;
+    create_topic(&node).await;
+    success(on(&node, "topic produce orders", "a\n"));
+    success(on(&node, "bucket backup", ""));
+    std::fs::write(&files(folder.path(), "*/topics/*")[0], "damaged").unwrap();
+    assert_eq!(on(&node, "bucket verify", "").status.code(), Some(3));
+    served(node.node(0).ports.admin, "/api/overview", "bucket_damaged").await;
+    success(on(&node, "bucket backup", ""));
+    success(on(&node, "bucket verify", ""));
 }

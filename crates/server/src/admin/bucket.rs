@@ -3,6 +3,7 @@
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use rivven_coordinator::bucket::{BackupSchedule, Bucket, BucketError, RestoreOptions};
+use rivven_core_types::{PartitionId, TopicName};
 use serde_json::json;
 
 use super::Admin;
@@ -77,12 +78,23 @@ pub(super) async fn prune(State(admin): State<Admin>, uri: Uri) -> Reply {
 pub(super) async fn restore(State(admin): State<Admin>, uri: Uri) -> Reply {
     let parameters = Parameters::strict(
         &uri,
-        &["backup", "topic", "as", "offsets", "configs", "dry_run"],
+        &[
+            "backup",
+            "topic",
+            "as",
+            "offsets",
+            "configs",
+            "dry_run",
+            "accept_loss",
+            "drill",
+        ],
     )?;
     let mut options = RestoreOptions::default();
     options.backup = parameters.optional("backup")?;
     (options.topic, options.new_name) = (parameters.optional("topic")?, parameters.optional("as")?);
     options.has_offsets = parameters.optional("offsets")?.unwrap_or(false);
+    options.accepts_loss = parameters.optional("accept_loss")?.unwrap_or(false);
+    options.is_drill = parameters.optional("drill")?.unwrap_or(false);
     options.is_dry_run = parameters.required("dry_run")?;
     let configs = serde_json::from_str(parameters.get("configs").unwrap_or("{}"));
     options.configs =
@@ -109,4 +121,69 @@ pub(super) async fn accept(State(admin): State<Admin>, uri: Uri) -> Reply {
     Parameters::strict(&uri, &[])?;
     Bucket::of(&admin.coordinator).accept().await?;
     done(true, "The cluster uses this node's bucket from now on")
+}
+
+/// `POST /bucket/cancel-backup`.
+pub(super) async fn cancel_backup(State(admin): State<Admin>, uri: Uri) -> Reply {
+    Parameters::strict(&uri, &[])?;
+    Bucket::of(&admin.coordinator).cancel_backup().await?;
+    done(true, "Cancelled the backup")
+}
+
+/// `POST /bucket/check-restore`.
+pub(super) async fn check_restore(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let parameters = Parameters::strict(&uri, &["chain", "offset"])?;
+    let chain = parameters.optional("chain")?.unwrap_or(0);
+    let offset = parameters.optional("offset")?.unwrap_or(0);
+    json(
+        &Bucket::of(&admin.coordinator)
+            .check_restore((chain, offset))
+            .await?,
+    )
+}
+
+/// `POST /bucket/accept-loss`.
+pub(super) async fn accept_loss(State(admin): State<Admin>, uri: Uri) -> Reply {
+    Parameters::strict(&uri, &[])?;
+    Bucket::of(&admin.coordinator).accept_loss().await?;
+    done(true, "The restore skips what is damaged")
+}
+
+/// `GET /bucket/losses`.
+pub(super) async fn losses(State(admin): State<Admin>) -> Reply {
+    json(&Bucket::of(&admin.coordinator).losses().await?)
+}
+
+/// `POST /bucket/skip`.
+pub(super) async fn skip(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let parameters = Parameters::strict(&uri, &["topic", "partition", "offset"])?;
+    let name: TopicName = parameters.required("topic")?;
+    let index = parameters.required("partition")?;
+    let topic = admin
+        .coordinator
+        .cluster_state()
+        .topic(&name)
+        .map(|topic| topic.id);
+    let topic = topic.ok_or_else(|| Refusal::bad(format!("there is no topic {name}")))?;
+    let id = PartitionId::new(topic, index);
+    let (first, last) = Bucket::of(&admin.coordinator)
+        .skip(id, parameters.required("offset")?)
+        .await?;
+    done(
+        true,
+        format!("Gave up the offsets {first} to {last} of {name}-{index}"),
+    )
+}
+
+/// `POST /bucket/remove`.
+pub(super) async fn remove(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let cluster = Parameters::strict(&uri, &["cluster"])?.required("cluster")?;
+    json(&json!({"is_removed": Bucket::of(&admin.coordinator).remove_cluster(cluster).await?}))
+}
+
+/// `POST /bucket/give-up`.
+pub(super) async fn give_up(State(admin): State<Admin>, uri: Uri) -> Reply {
+    Parameters::strict(&uri, &[])?;
+    Bucket::of(&admin.coordinator).give_up().await?;
+    done(true, "The cluster has forgotten its bucket")
 }

@@ -162,6 +162,8 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         get "/bucket" => bucket::show;
         /// Returns the ids of the backups of all clusters in the bucket. With `backup=ID` it describes that one.
         get "/bucket/backups" => bucket::backups;
+        /// Returns a sentence for each range of offsets that the last restore has skipped.
+        get "/bucket/losses" => bucket::losses;
         /// Returns the caller's `principal`, which is `null` without a login, and whether it `may_change` the cluster.
         get "/api/whoami" => guard::whoami;
         /// Returns what `rivven-node status` shows: `verdict`, `stale`, `findings`, `notices`, `totals`, `nodes`,
@@ -327,6 +329,8 @@ pub(super) fn changes() -> Vec<Route> {
         /// Begins a backup, with `full=true` a full one. It has ended when `newest_backup` or `failed_backup` of
         /// `/bucket` exceeds the returned `after`. Every route below `/bucket` responds with JSON, and takes no `format`.
         post "/bucket/take-backup" => bucket::back_up;
+        /// Ends the backups that run or were requested.
+        post "/bucket/cancel-backup" => bucket::cancel_backup;
         /// Takes `every_seconds` and `keep`. `every_seconds=0` removes the schedule.
         post "/bucket/schedule" => bucket::schedule;
         /// Takes `backup=ID`, checks its objects for a few seconds, and returns `bytes` and `problems`. Pass the two
@@ -335,14 +339,26 @@ pub(super) fn changes() -> Vec<Route> {
         /// Takes `keep`, discards up to 512 older backups of this cluster, and returns their ids.
         post "/bucket/prune" => bucket::prune;
         /// Takes `dry_run=true` or `dry_run=false`, and begins a restore. Optional are `backup`, `topic`, `as`,
-        /// `offsets=true`, and `configs` as a JSON object.
+        /// `offsets=true`, `accept_loss=true`, `drill=true`, and `configs` as a JSON object.
         post "/bucket/restore" => bucket::restore;
+        /// Checks the history that the last restore reads in place, in steps as `/bucket/verify` does. If the restore
+        /// accepts a loss, this skips what is damaged. Call it once `is_restoring` is false.
+        post "/bucket/check-restore" => bucket::check_restore;
+        /// Lets the last restore skip damaged records from now on.
+        post "/bucket/accept-loss" => bucket::accept_loss;
+        /// Takes `topic`, `partition` and `offset`, and gives up the tiered records there that cannot be read.
+        post "/bucket/skip" => bucket::skip;
         /// Ends a restore, and deletes those of its topics that serve no partition yet.
         post "/bucket/cancel-restore" => bucket::cancel_restore;
         /// Takes the `name` of a twin or a borrower that is gone for good.
         post "/bucket/forget" => bucket::forget;
         /// Makes this node's bucket the cluster's, although it lacks the cluster's marker.
         post "/bucket/accept" => bucket::accept;
+        /// Takes the id of another `cluster` that is gone, and deletes its folder. Repeat it on the same node until
+        /// `is_removed` is true.
+        post "/bucket/remove" => bucket::remove;
+        /// Lets a cluster whose nodes no longer have a bucket forget its schedule and its backups.
+        post "/bucket/give-up" => bucket::give_up;
     }
 }
 

@@ -97,7 +97,8 @@ impl CredentialProvider for Provider {
             return Ok(Arc::clone(credential));
         }
         let source = self.0.clone();
-        let read = tokio::task::spawn_blocking(move || source.read()).await?;
+        let read = super::threads::run(move || source.read()).await;
+        let read = read.unwrap_or_else(|error| Err(error.to_string()));
         let read = read.map_err(|reason| object_store::Error::Generic {
             store: "S3",
             source: reason.into(),

@@ -16,7 +16,7 @@ use rivven_core_types::Unpoisoned;
 use rivven_core_types::metrics::{Counter, Family};
 
 use crate::config::{ClientAccess, PortTls};
-use crate::telemetry::metrics::{TLS_REFUSED_FILES, catalogue};
+use crate::metrics::{TLS_REFUSED_FILES, catalogue};
 
 const LOG: &str = "rivven_node::node::reload";
 

@@ -50,7 +50,7 @@ struct Shared {
 impl Shared {
     fn count_loss(&self) {
         self.lost.fetch_add(1, Ordering::Relaxed);
-        super::metrics::AUDIT_EVENTS_LOST.get().increment(1);
+        crate::metrics::AUDIT_EVENTS_LOST.get().increment(1);
     }
 }
 

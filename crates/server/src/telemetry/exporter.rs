@@ -9,7 +9,8 @@ use rivven_health::Monitor;
 use rivven_kafka::Traffic;
 
 use super::series::{self, OtherTraffic};
-use super::{exposition, metrics, process};
+use super::{exposition, process};
+use crate::metrics;
 
 /// Joins the recorder's series with those that are computed for each scrape.
 #[derive(Debug, Clone)]

@@ -6,7 +6,7 @@ use rivven_cluster::coordinator::ClusterCoordinator;
 use rivven_cluster::metrics::PrometheusHandle;
 use rivven_kafka::Traffic;
 
-use super::metrics::*;
+use crate::metrics::*;
 
 /// How often the gauges are refreshed.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 #[cfg(target_os = "linux")]
 pub(super) fn write(text: &mut String) {
     use super::exposition::write;
-    use super::metrics::*;
+    use crate::metrics::*;
 
     // The library's own collector would round the CPU time to whole seconds.
     let process = metrics_process::collector::collect();

@@ -169,7 +169,7 @@ impl<S: Subscriber> Layer<S> for Repeats {
         window.suppressed.count += 1;
         let last = format!("{} {}", line.message, line.subject);
         window.suppressed.last = cut(last.trim_end().to_owned(), MAX_TEXT_BYTES);
-        super::metrics::LOG_SUPPRESSED_LINES.get().increment(1);
+        crate::metrics::LOG_SUPPRESSED_LINES.get().increment(1);
         false
     }
 }

@@ -9,7 +9,7 @@ use rivven_core_types::metrics::Metric;
 use rivven_health::model::{BucketStatus, Finding, Group, LinkStatus, SubjectKind, Topic};
 
 use super::exposition::{Labels, write};
-use super::metrics;
+use crate::metrics;
 
 /// The label value of the series that sums what exceeds the bound. No topic can have this name.
 const OTHER: &str = "(other)";

@@ -2,6 +2,10 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "rivven.metadata" (list . "") | nindent 2 }}
+  {{- with .Values.serviceAccountAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false
 {{- if and .Values.racks.enabled (eq .Values.racks.source "hostLabel") }}
 {{- $role := printf "rivven:%s:%s" .Release.Namespace (include "rivven.name" .) }}

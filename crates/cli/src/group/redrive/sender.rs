@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rivven_cluster::types::remote::is_same_lineage;
 use rivven_cluster::types::text::quoted;
 use rivven_cluster::types::{Arrange as _, Compression, TopicId};
 use rivven_kafka_client::{Consumer, Position, Producer, Record, Route, Sink};
@@ -86,9 +87,13 @@ impl<'a> Sender<'a> {
         let origin = (needs_origin && self.origins.contains(topic)).then(|| self.route(topic));
         let origin = origin.transpose()?;
         let id = (origin.as_ref()).map(|(_, route)| *route.topic.topic_id.as_bytes());
-        let id = id.map(|id| TopicId::from_bytes(id).to_string());
+        // A topic that was restored with its cluster has a new id, and the old records.
+        let is_origin = |named: &String| {
+            let ids = named.parse().ok().zip(id.map(TopicId::from_bytes));
+            ids.is_some_and(|(named, id)| is_same_lineage(named, id))
+        };
         let is_findable =
-            |l: &&Letter| l.copy.is_none() && (l.topic_id.is_none() || l.topic_id == id);
+            |l: &&Letter| l.copy.is_none() && l.topic_id.as_ref().is_none_or(is_origin);
         (found.0).extend(letters.iter().filter(is_findable).map(|l| (l.offset, None)));
         if let Some((&first, &last)) = found.0.keys().min().zip(found.0.keys().max())
             && let Some((client, route)) = origin

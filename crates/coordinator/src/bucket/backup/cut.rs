@@ -1,4 +1,5 @@
-//! Finds a backup's point in time: the offsets of all groups first, and then the ends of all logs.
+//! Finds a backup's point in time: the starts of all logs first, then the offsets of all groups, and then the ends
+//! of all logs. So no record that a group has yet to process is missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +8,15 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rivven_consumer_groups::GroupsState;
-use rivven_core_types::{BoxFuture, BrokerId, Gather as _, LeaderEpoch, PartitionId, Term};
+use rivven_core_types::{BoxFuture, BrokerId, LeaderEpoch, Offset, PartitionId, Term};
 use rivven_isr::{ExportRequest, ReplicationError};
 use rivven_metadata::ClusterState;
 use rivven_share_groups::ShareState;
-use rivven_tiered_log::backup::Cut;
+use rivven_tiered_log::backup::{Base, Cut, Draft, SavedLog};
 
+use super::state::SavedState;
 use crate::bucket::messages::Request;
-use crate::bucket::shared::{Attached, PARTITIONS_PER_CALL, Result, failed, named};
+use crate::bucket::shared::{Attached, PARTITIONS_PER_CALL, Result, current, failed, named};
 use crate::errands;
 
 /// The longest time for which one attempt holds back the markers of transactions.
@@ -27,21 +29,66 @@ pub(in crate::bucket) struct Moment {
     pub(super) state: Arc<ClusterState>,
     pub(super) groups: Arc<GroupsState>,
     pub(super) shares: Arc<ShareState>,
-    pub(super) cuts: Cuts,
+    cuts: Cuts,
 }
 
-pub(super) fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>> {
+/// Begins a backup at this moment.
+pub(super) async fn draft(bucket: Attached<'_>, term: Term, mut base: Base) -> Result<Draft> {
+    let moment = super::patiently(bucket, || of_cluster(bucket, term)).await?;
+    let mut draft = Draft::new(
+        bucket.wall(),
+        SavedState::of(bucket, &moment).await?.encode()?,
+    );
+    for topic in moment.state.topics() {
+        for id in topic.partition_ids() {
+            let cut = moment
+                .cuts
+                .get(&id)
+                .ok_or_else(|| failed("a leader has left out a partition"))?;
+            match being_restored(&moment.state, id) {
+                Some(log) => draft.add_stored(&topic.name, id, log),
+                None => draft.add(&topic.name, id, *cut, &mut base),
+            }
+        }
+    }
+    Ok(draft)
+}
+
+/// What a partition that a restore has not opened yet will have.
+fn being_restored(state: &ClusterState, id: PartitionId) -> Option<SavedLog> {
+    let record = state.bucket().partition(id)?;
+    let download = record.download.as_ref()?;
+    let mut log = SavedLog::default();
+    log.history.clone_from(&record.remote.chains);
+    log.unstable.clone_from(&download.chains);
+    let start = log
+        .chains()
+        .next()
+        .map_or(download.end, |first| first.start);
+    log.cut.start = start;
+    log.cut.stable = record.remote.end().max(start);
+    log.cut.end = download.end;
+    log.cut.leader_epoch = state.partition(&id)?.leader_epoch;
+    Some(log)
+}
+
+fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>> {
     Box::pin(async move {
-        // A rehearsal, so that a node that is down holds up no transaction.
-        collect(bucket, &bucket.node.cluster_state()).await?;
+        // This is also a rehearsal, so that a node that is down holds up no transaction.
+        let starts = collect(bucket, &bucket.node.cluster_state()).await?;
         let transactions = bucket.node.transactions();
         let paused = async {
             let pause = transactions
                 .pause()
                 .await
                 .ok_or_else(|| failed("a transaction lacks its markers"))?;
-            let state = bucket.current().await?;
-            let cuts = collect(bucket, &state).await?;
+            let state = current(bucket.node).await?;
+            let mut cuts = collect(bucket, &state).await?;
+            for (id, cut) in &mut cuts {
+                // The logs keep what clients have deleted since.
+                let start = starts.get(id).map_or(Offset::ZERO, |earlier| earlier.start);
+                cut.start = start.min(cut.end);
+            }
             Result::Ok(Moment {
                 state,
                 groups: pause.groups,
@@ -63,7 +110,12 @@ pub(super) fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Resu
 
 async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {
     let mut by_leader = BTreeMap::<BrokerId, Vec<_>>::new();
+    let mut cuts = Cuts::new();
     for partition in state.partitions() {
+        if let Some(log) = being_restored(state, partition.id) {
+            cuts.insert(partition.id, log.cut);
+            continue;
+        }
         let leader = partition
             .leader
             .ok_or_else(|| failed(format!("{} has no leader", named(state, partition.id))))?;
@@ -80,7 +132,8 @@ async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {
             asked.push(async move { errands::send(bucket.node, leader, request, deadline).await? });
         }
     }
-    Ok(try_join_all(asked).await?.into_iter().flatten().gather())
+    cuts.extend(try_join_all(asked).await?.into_iter().flatten());
+    Ok(cuts)
 }
 
 pub(in crate::bucket) async fn of_leader(
@@ -107,7 +160,9 @@ pub(in crate::bucket) async fn of_leader(
             .end
             .ok_or(ReplicationError::OffsetNotAvailable)
             .map_err(fault)?;
-        (cut.stable, cut.leader_epoch) = (log.stable, epoch);
+        cut.start = bucket.logs.log_start_with_remote(id, log.local_start);
+        cut.stable = log.stable;
+        cut.leader_epoch = epoch;
         cut.local_bytes = bucket.logs.status(id).map_or(0, |status| status.size_bytes);
         Ok((id, cut))
     };

@@ -1,7 +1,6 @@
 //! All that a backup holds besides records. It names no node, so it fits a cluster of any size.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use rivven_core_types::{Bytes, Gather as _, PartitionId, ProducerId, TopicId, wire};
 use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
@@ -10,9 +9,9 @@ use rivven_share_groups::Progress;
 use serde::{Deserialize, Serialize};
 
 use super::cut::Moment;
-use crate::bucket::ledger::Ledger;
+use super::keys::key;
 use crate::bucket::shared::{Attached, Result, failed, refused};
-use crate::bucket::{BackupKey, BackupSchedule};
+use crate::bucket::{BackupSchedule, ledger};
 use crate::environment::blocking;
 
 const VERSION: u8 = 1;
@@ -42,18 +41,6 @@ pub(in crate::bucket) struct Rules {
     /// The encrypted [`Users`], if there are any.
     sealed_users: Vec<u8>,
     pub(in crate::bucket) schedule: Option<BackupSchedule>,
-}
-
-/// The key for so many users, or `None` if there are none.
-pub(super) fn key(bucket: Attached<'_>, users: usize) -> Result<Option<Arc<dyn BackupKey>>> {
-    let missing = || {
-        refused(
-            "a backup holds the users' credentials only encrypted; set bucket.backup_key_file on every node",
-        )
-    };
-    (users > 0)
-        .then(|| bucket.local.options.key.clone().ok_or_else(missing))
-        .transpose()
 }
 
 impl SavedState {
@@ -137,7 +124,7 @@ impl Rules {
             );
         }
         rules.acls = security.acls().iter().cloned().collect();
-        rules.schedule = Ledger::of(state)?.schedule.map(|(schedule, _)| schedule);
+        rules.schedule = ledger::read(state)?.schedule();
         Ok(rules)
     }
 

@@ -4,15 +4,16 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{
-    BoxFuture, LeaderEpoch, Offset, PartitionId, RecordBatch, split_stored_batches,
-};
+use rivven_core_types::transaction::{Outcome, Producer};
+use rivven_core_types::{BoxFuture, LeaderEpoch, Offset, PartitionId, RecordBatch};
 use rivven_metadata::{BucketCommand, ClusterState, Download, RemoteChange};
+use rivven_tiered_log::Hole;
+use rivven_tiered_log::restore::{Piece, fill_hole, is_aborted, next_piece};
 
-use crate::bucket::ProblemKind;
 use crate::bucket::shared::{
-    Attached, DEADLINE, PARTITIONS_PER_CALL, RETRY_PAUSE, Result, failed, named,
+    Attached, DEADLINE, PARTITIONS_PER_CALL, RETRY_PAUSE, Result, commit, failed, named, refused,
 };
+use crate::bucket::{BucketError, ProblemKind, ledger};
 
 const CONCURRENT_PARTITIONS: usize = 16;
 /// An append may have to wait until a silent follower has left the ISR.
@@ -24,7 +25,7 @@ type Job = (PartitionId, LeaderEpoch, Download);
 
 /// The led partitions whose restore has stored all else.
 fn due(bucket: Attached<'_>, state: &ClusterState) -> Vec<Job> {
-    let unfinished = super::current(state).map(|restore| restore.id);
+    let unfinished = super::unopened(state).map(|restore| restore.id);
     let all = state
         .bucket()
         .partitions()
@@ -39,7 +40,9 @@ pub(in crate::bucket) async fn run(bucket: Attached<'_>) {
     let mut states = bucket.node.watch_cluster_state();
     loop {
         let state = std::sync::Arc::clone(&states.borrow_and_update());
-        let (jobs, mut fault) = (due(bucket, &state), None);
+        let jobs = due(bucket, &state);
+        let mut fault = None;
+        let mut damage = None;
         let is_idle = jobs.is_empty();
         let mut turns = stream::iter(jobs)
             .map(|job| turn(bucket, job))
@@ -52,16 +55,21 @@ pub(in crate::bucket) async fn run(bucket: Attached<'_>) {
                     Ok(is_done) => {
                         changes.extend(is_done.then_some((id, epoch, RemoteChange::Downloaded)))
                     }
+                    Err(BucketError::Refused(reason)) => {
+                        damage = Some(format!("{}, {reason}", named(&state, id)))
+                    }
                     Err(error) => fault = Some(format!("{}: {error}", named(&state, id))),
                 }
             }
             if !changes.is_empty()
-                && let Err(error) = bucket.commit(BucketCommand::Change(changes)).await
+                && let Err(error) = commit(bucket.node, BucketCommand::Change(changes)).await
             {
                 fault = Some(error.to_string());
             }
         }
         drop(state);
+        bucket.notes().is_download_blocked = damage.is_some();
+        let fault = damage.or(fault);
         bucket.note(ProblemKind::Download, fault.as_ref());
         if is_idle || fault.is_some() {
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -81,16 +89,20 @@ fn turn(bucket: Attached<'_>, job: Job) -> BoxFuture<'_, (Job, Result<bool>)> {
 
 /// Returns whether the log is complete and committed.
 async fn fill(bucket: Attached<'_>, &(id, epoch, ref download): &Job) -> Result<bool> {
-    let (log, until) = (bucket.logs.mirror_log(id).await?, bucket.node.now() + TURN);
-    let (start, mut end) = (
-        download
-            .chains
-            .first()
-            .map_or(download.end, |first| first.start),
-        log.end,
-    );
+    let until = bucket.node.now() + TURN;
+    let start = download
+        .chains
+        .first()
+        .map_or(download.end, |first| first.start);
+    let mut end = bucket.logs.mirror_log(id).await?.end;
     loop {
-        let batches = next_batches(bucket, download, start, end).await?;
+        let batches =
+            match next_piece(&bucket.local.reader, &download.chains, end, download.end).await? {
+                Piece::Batches(batches) => batches,
+                Piece::GivenUp(hole) => skip(bucket, id, download, end, &hole, false).await?,
+                Piece::Damaged(hole) => skip(bucket, id, download, end, &hole, true).await?,
+                _ => return Err(failed("a piece of the backup is unknown")),
+            };
         end = batches
             .last()
             .and_then(|last| last.header().end_offset())
@@ -114,32 +126,51 @@ async fn fill(bucket: Attached<'_>, &(id, epoch, ref download): &Job) -> Result<
     }
 }
 
-/// The batches for a log that ends at `end`. A gap stands for the offsets before the backup's first batch.
-async fn next_batches(
+/// The batches that stand for a hole, in a log that ends at `end`. A loss needs consent, and is recorded first.
+async fn skip(
     bucket: Attached<'_>,
+    id: PartitionId,
     download: &Download,
-    start: Offset,
     end: Offset,
+    hole: &Hole,
+    has_records: bool,
 ) -> Result<Vec<RecordBatch>> {
-    let (from, mut batches) = (start.max(end), Vec::new());
-    if from < download.end {
-        batches = split_stored_batches(
-            bucket
-                .local
-                .reader
-                .read(&download.chains, from, usize::MAX)
-                .await?
-                .bytes,
-        )?;
+    let reader = &bucket.local.reader;
+    let mut lost = hole.offsets.clone();
+    let mut open = Vec::new();
+    for producer in bucket.logs.active_producers(id).await? {
+        let Some(first) = producer.transaction_start else {
+            continue;
+        };
+        let producer = Producer::new(producer.id, producer.epoch);
+        if has_records {
+            open.push(producer);
+            lost.start = lost.start.min(first);
+        } else if !is_aborted(reader, &download.chains, producer, first).await? {
+            open.push(producer);
+        }
     }
-    if let Some(first) = batches.first_mut()
-        && let Some(rest) = first.gap_from(end)
-    {
-        *first = rest;
+    // Offsets that were given up had been tiered, so all earlier transactions were decided before the backup. An
+    // aborted one that is still open has its marker behind them, or else the reader had left it out.
+    let outcome = if has_records {
+        Outcome::Abort
+    } else {
+        Outcome::Commit
+    };
+    let batches = fill_hole(hole, &open, outcome, end, download.end, bucket.wall());
+    let filled_to = batches.last().and_then(|last| last.header().end_offset());
+    lost.end = lost.end.max(filled_to.unwrap_or_default());
+    if has_records || lost.end > hole.offsets.end {
+        let ledger = ledger::read(&bucket.node.cluster_state())?;
+        let consent = ledger
+            .last_restore()
+            .filter(|last| last.id == download.restore);
+        if !consent.is_some_and(|last| last.accepts_loss) {
+            return Err(refused(format!(
+                "{hole}; put the object back, or go on without it by `bucket restore --accept-loss`"
+            )));
+        }
+        super::history::note_loss(bucket, id, lost).await?;
     }
-    let base = batches
-        .first()
-        .and_then(|first| first.header().base())
-        .unwrap_or(from);
-    Ok(RecordBatch::gap(end, base).map_or(batches, |gap| vec![gap]))
+    Ok(batches)
 }

@@ -1,193 +1,21 @@
-//! Chooses the backup and the topics of a restore, and checks that they fit this cluster.
+//! Chooses the backup of a restore, and checks that it fits this cluster.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
-use rivven_core_types::{Gather as _, LeaderEpoch, TopicId};
-use rivven_metadata::{
-    BucketPartition, ClusterState, ConfigChange, ConfigKey, ConfigResource, Configs, Download,
-    TieringMode,
-};
-use rivven_tiered_log::Chain;
+use rivven_consumer_groups::GroupId;
+use rivven_metadata::ClusterState;
 use rivven_tiered_log::backup::SavedLog;
+use rivven_tiered_log::ledger::Restore;
 
-use crate::NewTopic;
+use super::selection::{Planned, select};
 use crate::bucket::catalog::{self, Backup};
-use crate::bucket::ledger::{self, Ledger, Restore};
-use crate::bucket::shared::{Attached, Result, failed, refused};
-use crate::bucket::{RestoreOptions, RestorePlan, summary};
+use crate::bucket::shared::{Attached, Result, current, failed, refused, require_upgrade};
+use crate::bucket::{RestoreOptions, RestorePlan, ledger, ownership, summary};
 
 /// The most names in a note.
 const MAX_NAMED: usize = 5;
-
-/// A topic to create.
-pub(super) struct Planned {
-    pub(super) saved_id: TopicId,
-    saved_factor: u32,
-    pub(super) new: NewTopic,
-    pub(super) configs: Configs,
-    pub(super) last_epoch: LeaderEpoch,
-    pub(super) partitions: Vec<BucketPartition>,
-}
-
-impl Planned {
-    fn download_bytes(&self) -> u64 {
-        self.partitions
-            .iter()
-            .flat_map(|partition| &partition.download)
-            .flat_map(|download| &download.chains)
-            .map(Chain::bytes)
-            .sum()
-    }
-}
-
-fn partition(log: &SavedLog, is_tiered: bool, restore: u64) -> BucketPartition {
-    let (mut partition, mut download) = (BucketPartition::default(), Download::default());
-    if let Some(first) = log.history.first().filter(|_| is_tiered) {
-        (partition.remote.start, partition.remote.chains) = (first.start, log.history.clone());
-    }
-    download.chains = log
-        .chains()
-        .skip(partition.remote.chains.len())
-        .copied()
-        .collect();
-    (download.restore, download.end) = (restore, log.cut.end);
-    partition.download = Some(download);
-    partition
-}
-
-/// Narrows `backup` to what the restore takes, and returns its topics.
-pub(super) fn select(
-    state: &ClusterState,
-    backup: &mut Backup,
-    restore: &Restore,
-) -> Result<Vec<Planned>> {
-    let (options, saved) = (&restore.options, &mut backup.state);
-    let defaults = differing_defaults(state, &saved.defaults, options);
-    if let Some(name) = &options.topic {
-        backup.manifest.topics.retain(|topic| topic.name == *name);
-        (saved.rules, saved.defaults) = Default::default();
-    }
-    let has_offsets = options.topic.is_none() || options.has_offsets;
-    let ids = BTreeSet::from_iter(
-        backup
-            .manifest
-            .topics
-            .iter()
-            .filter(|_| has_offsets)
-            .map(|topic| topic.id),
-    );
-    saved
-        .groups
-        .retain(|_, offsets| offsets.iter().any(|(id, ..)| ids.contains(&id.topic)));
-    saved
-        .queues
-        .retain(|_, all| all.iter().any(|(id, _)| ids.contains(&id.topic)));
-    let brokers = u32::try_from(state.brokers().filter(|broker| broker.is_active()).count())
-        .unwrap_or(u32::MAX);
-    let mut topics = Vec::new();
-    for topic in &backup.manifest.topics {
-        let (saved_factor, overrides) = saved
-            .topics
-            .get(&topic.id)
-            .cloned()
-            .ok_or_else(|| failed("the backup lacks a topic's configs"))?;
-        let configs = ConfigChange::setting(
-            defaults
-                .clone()
-                .into_iter()
-                .chain(overrides)
-                .chain(options.configs.clone())
-                .gather(),
-        );
-        let configs =
-            state
-                .configs()
-                .changed(&ConfigResource::Topic(topic.id), Configs::new(), &configs);
-        let configs = configs.map_err(|error| refused(format!("{}: {error}", topic.name)))?;
-        let mut new = NewTopic::new(options.new_name.as_ref().unwrap_or(&topic.name).clone());
-        (new.partitions, new.replication_factor) = (
-            u32::try_from(topic.logs.len()).ok(),
-            Some(saved_factor.min(brokers).max(1)),
-        );
-        let partitions = topic
-            .logs
-            .iter()
-            .map(|log| {
-                partition(
-                    log,
-                    TieringMode::of(&configs) != TieringMode::Off,
-                    restore.id,
-                )
-            })
-            .collect();
-        let last_epoch = topic
-            .logs
-            .iter()
-            .map(|log| log.cut.leader_epoch)
-            .max()
-            .unwrap_or_default();
-        topics.push(Planned {
-            saved_id: topic.id,
-            saved_factor,
-            new,
-            configs,
-            last_epoch,
-            partitions,
-        });
-    }
-    Ok(topics)
-}
-
-/// The topic configs whose defaults will differ from the `saved` ones, with their saved values. As overrides they
-/// keep this cluster's defaults from deleting restored records.
-fn differing_defaults(state: &ClusterState, saved: &Configs, options: &RestoreOptions) -> Configs {
-    let own = state.configs().get(&ConfigResource::Cluster);
-    let differing = |key: &ConfigKey| {
-        let (then, now) = (saved.get(key.cluster_name()?), own.get(key.cluster_name()?));
-        let will_differ = then != now && (options.topic.is_some() || then.is_none());
-        let value = then
-            .map(String::as_str)
-            .or_else(|| key.default_value())
-            .filter(|_| will_differ)?;
-        Some((key.name().to_owned(), value.to_owned()))
-    };
-    ConfigKey::TOPIC.iter().filter_map(differing).gather()
-}
-
-async fn choose(bucket: Attached<'_>, options: &RestoreOptions) -> Result<Backup> {
-    let mut all = catalog::list(bucket).await?;
-    all.retain(|(id, _)| options.backup.is_none_or(|wanted| wanted == *id));
-    if options.topic.is_some() && all.iter().any(|(_, cluster)| *cluster == bucket.cluster) {
-        all.retain(|(_, cluster)| *cluster == bucket.cluster);
-    }
-    if all.iter().any(|(_, cluster)| *cluster != all[0].1) {
-        return Err(refused(
-            "several clusters have backups in this bucket; name one from `bucket list`",
-        ));
-    }
-    for (id, cluster) in all.into_iter().rev() {
-        let backup = Backup::load(bucket, cluster, id).await?;
-        if options.topic.as_ref().is_none_or(|name| {
-            backup
-                .manifest
-                .topics
-                .iter()
-                .any(|topic| topic.name == *name)
-        }) {
-            return Ok(backup);
-        }
-    }
-    let id = options
-        .backup
-        .map(|id| format!(" {id}"))
-        .unwrap_or_default();
-    let topic = options
-        .topic
-        .as_ref()
-        .map(|name| format!(" with the topic {name}"))
-        .unwrap_or_default();
-    Err(refused(format!("the bucket has no backup{id}{topic}")))
-}
+/// How long the plan looks for missing objects. The downloads and the check of the history find the others.
+const LISTING_TIME: Duration = Duration::from_secs(12);
 
 fn note<'a>(what: &str, names: impl Iterator<Item = &'a str>) -> Option<String> {
     let names = Vec::from_iter(names);
@@ -206,20 +34,18 @@ pub(in crate::bucket) async fn begin(
     bucket: Attached<'_>,
     options: RestoreOptions,
 ) -> Result<RestorePlan> {
-    const BUSY: &str = "a restore is running; `bucket status` shows it";
-    if options.topic.is_none() && options.new_name.is_some() {
-        return Err(refused("only one topic can get a new name"));
+    options.check()?;
+    let (id, cluster) = bucket
+        .folder()
+        .choose(&catalog::list(bucket).await?, &options)
+        .await?;
+    let mut backup = Backup::load(bucket, cluster, id).await?;
+    let state = current(bucket.node).await?;
+    if options.accepts_loss || options.is_drill {
+        require_upgrade(&state)?;
     }
-    if options
-        .new_name
-        .as_ref()
-        .is_some_and(|name| name.as_str().starts_with("__"))
-    {
-        return Err(refused("a name that begins with __ is for internal topics"));
-    }
-    let (mut backup, state) = (choose(bucket, &options).await?, bucket.current().await?);
     if super::unfinished(&state).is_some() {
-        return Err(refused(BUSY));
+        return Err(refused("a restore is running; `bucket status` shows it"));
     }
     if let Some(topic) = state.topics().next().filter(|_| options.topic.is_none()) {
         return Err(refused(format!(
@@ -228,14 +54,118 @@ pub(in crate::bucket) async fn begin(
         )));
     }
     // The id has 53 bits, which every JSON parser keeps.
-    let restore = Restore {
-        id: bucket.random() >> 11,
-        cluster: backup.cluster,
-        backup: backup.id,
-        options,
-    };
+    let restore = Restore::new(bucket.random() >> 11, cluster, id, options);
     let topics = select(&state, &mut backup, &restore)?;
     check_room(bucket, &topics).await?;
+    let mut notes = Vec::from_iter(check_writable(bucket, &topics).await?);
+    notes.extend(check_groups(bucket, &backup, &restore.options)?);
+    notes.extend(check_objects(bucket, &backup, &restore.options).await?);
+    notes.extend(differences(bucket, &state, &backup, &topics).await?);
+    if !restore.options.is_dry_run {
+        ledger::update(bucket.node, &mut |ledger, _| {
+            Ok(ledger.begin_restore(&restore, bucket.cluster)?)
+        })
+        .await?;
+    }
+    Ok(RestorePlan {
+        id: restore.id,
+        backup: backup.summary(),
+        download_bytes: topics.iter().map(Planned::download_bytes).sum(),
+        notes,
+    })
+}
+
+/// Only a cluster that can write a loan may read history in place.
+async fn check_writable(bucket: Attached<'_>, topics: &[Planned]) -> Result<Option<String>> {
+    if ledger::read(&bucket.node.cluster_state())?.is_marked {
+        return Ok(None);
+    }
+    let Err(error) = ownership::mark(bucket).await else {
+        return Ok(None);
+    };
+    let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
+    if partitions.any(|partition| !partition.remote.chains.is_empty()) {
+        return Err(failed(format!(
+            "this cluster cannot write to the bucket ({error}); if that is read-only, add `--set remote.storage.enable=false`"
+        )));
+    }
+    Ok(Some("this cluster cannot write to the bucket, so the backup must not be pruned during the restore".to_owned()))
+}
+
+/// Offsets are stored only for a group without members.
+fn check_groups(
+    bucket: Attached<'_>,
+    backup: &Backup,
+    options: &RestoreOptions,
+) -> Result<Option<String>> {
+    let groups = bucket.node.groups().applied_state();
+    let queues = bucket.node.share_groups().applied_state();
+    let has_members = |name: &&String| {
+        let group = GroupId::new(name).ok().and_then(|id| groups.group(&id));
+        group.is_some_and(|group| group.member_count() > 0)
+            || queues
+                .group(name)
+                .is_some_and(|queue| queue.members().len() > 0)
+    };
+    let names = backup.state.groups.keys().chain(backup.state.queues.keys());
+    let busy = names.filter(has_members).map(String::as_str);
+    match note(
+        "these groups have members, which must stop before their offsets are restored",
+        busy,
+    ) {
+        Some(reason) if options.topic.is_some() => Err(refused(reason)),
+        note => Ok(note),
+    }
+}
+
+/// Looks whether the bucket lists all objects.
+async fn check_objects(
+    bucket: Attached<'_>,
+    backup: &Backup,
+    options: &RestoreOptions,
+) -> Result<Option<String>> {
+    let listing = bucket
+        .folder()
+        .missing(backup.manifest.chains().copied().collect());
+    let Ok(missing) = tokio::time::timeout(LISTING_TIME, listing).await else {
+        return Ok(Some(
+            "there were too many objects to look for missing ones in advance".to_owned(),
+        ));
+    };
+    let mut places = Vec::new();
+    for (chain, offsets) in missing?.into_iter().take(MAX_NAMED + 1) {
+        let has_it = |log: &SavedLog| log.chains().any(|its| *its == chain);
+        for topic in backup
+            .manifest
+            .topics
+            .iter()
+            .filter(|topic| topic.logs.iter().any(has_it))
+        {
+            let last = offsets.end.get() - 1;
+            places.push(format!(
+                "{}-{} from offset {} to {last}",
+                topic.name, chain.partition.index, offsets.start
+            ));
+        }
+    }
+    match note(
+        "these records are missing from the bucket",
+        places.iter().map(String::as_str),
+    ) {
+        Some(reason) if !options.accepts_loss => Err(refused(format!(
+            "{reason}; put their objects back, or add --accept-loss to restore the rest"
+        ))),
+        note => Ok(note),
+    }
+}
+
+/// What will differ from the backup.
+async fn differences(
+    bucket: Attached<'_>,
+    state: &ClusterState,
+    backup: &Backup,
+    topics: &[Planned],
+) -> Result<Vec<String>> {
     let users = backup.state.rules.users(bucket).await?;
     let age = bucket.wall().0.saturating_sub(backup.manifest.time.0);
     let has_expired = |topic: &&Planned| {
@@ -259,7 +189,7 @@ pub(in crate::bucket) async fn begin(
     let is_sparse = |topic: &&Planned| topic.saved_factor == 1 && state.broker_count() > 1;
     let notes = [
         note(
-            "these topics have one replica, which `topic set-replicas` changes",
+            "these topics have one replica, which `set-replicas` changes",
             topics
                 .iter()
                 .filter(is_sparse)
@@ -284,23 +214,7 @@ pub(in crate::bucket) async fn begin(
                 .filter(|name| state.security().user(name).is_some()),
         ),
     ];
-    let begin = |ledger: &mut Ledger| {
-        if restore.cluster == bucket.cluster && ledger.discarded.contains(&restore.backup) {
-            return Err(refused("the backup was just pruned"));
-        }
-        (ledger.restore.get_or_insert_with(|| restore.clone()).id == restore.id)
-            .then_some(())
-            .ok_or_else(|| refused(BUSY))
-    };
-    if !restore.options.is_dry_run {
-        ledger::update(bucket, &begin).await?;
-    }
-    Ok(RestorePlan {
-        id: restore.id,
-        backup: backup.summary(),
-        download_bytes: topics.iter().map(Planned::download_bytes).sum(),
-        notes: notes.into_iter().flatten().collect(),
-    })
+    Ok(notes.into_iter().flatten().collect())
 }
 
 /// Checks the topics' names, the limit on partitions, and the disks.

@@ -1,166 +1,207 @@
 //! One turn of a tiered partition: its next objects, and its retention.
 
+use std::collections::BTreeSet;
+
 use rivven_core_types::{BoxFuture, LeaderEpoch, Offset, PartitionId};
 use rivven_isr::{ExportRequest, Exported, ReplicationError};
 use rivven_metadata::RemoteChange;
-use rivven_tiered_log::{Chain, RemoteLog, Retained, Retention, Writer};
+use rivven_tiered_log::tiering::{MarkerSearch, Turn};
+use rivven_tiered_log::{Retained, Retention, Writer, planner};
 
-use super::repair;
-use crate::bucket::copying::{self, Copy};
-use crate::bucket::shared::{Attached, Result, failed, named};
+use crate::bucket::copying::{self, Copied, Copy};
+use crate::bucket::shared::{Attached, Result, failed, is_upgraded, named};
 
 pub(super) struct Work {
     pub(super) id: PartitionId,
     pub(super) epoch: LeaderEpoch,
-    pub(super) remote: RemoteLog,
-    /// See [`rivven_metadata::BucketPartition::superseded`].
-    pub(super) superseded: Vec<Chain>,
-    /// A local offset whose object may be damaged. A turn that checks it does nothing else.
-    pub(super) suspect: Option<Offset>,
-    /// It is false with `remote.log.copy.disable`.
-    pub(super) uploads: bool,
-    pub(super) pending_bytes: u64,
-    pub(super) object_bytes: usize,
-    /// [`Copy::due_to`], if the remote log has to follow the local one.
-    pub(super) due_to: Option<Offset>,
-    /// The settings, if they may let an object expire.
-    pub(super) retention: Option<Retention>,
+    pub(super) turn: Turn,
 }
 
 pub(super) struct Outcome {
-    pub(super) id: PartitionId,
+    pub(super) work: Work,
     pub(super) changes: Vec<(PartitionId, LeaderEpoch, RemoteChange)>,
     pub(super) retained: Option<Retained>,
-    pub(super) has_checked: bool,
     pub(super) result: Result<()>,
 }
 
 impl Work {
-    pub(super) const fn is_due(&self) -> bool {
-        self.due_to.is_some() || self.retention.is_some() || self.suspect.is_some()
-    }
-
     /// A failure of one of the two parts does not stop the other.
     pub(super) fn run(self, bucket: Attached<'_>) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
-            let (uploaded, expired) = (self.upload(bucket).await, self.expire(bucket).await);
-            let (retained, first) = (expired.clone().ok().flatten(), self.remote.chains.first());
-            let is_news = |new: &Retained| {
-                first.is_some_and(|old| {
-                    new.start > old.start || new.expired_bytes > old.expired_bytes
-                })
-            };
-            let trim = retained
-                .filter(is_news)
-                .map(|new| RemoteChange::Trim(new.start, new.expired_bytes));
-            let changes = uploaded.clone().ok().flatten().into_iter().chain(trim);
-            let changes = changes
-                .map(|change| (self.id, self.epoch, change))
-                .collect();
+            let uploaded = self.upload(bucket).await;
+            let expired = self.expire(bucket).await;
+            let retained = expired.clone().ok().flatten();
+            let mut changes = Vec::from_iter(uploaded.clone().ok().flatten());
+            if let Some((new, old)) = retained.zip(self.turn.log.remote.chains.first())
+                && (new.start > old.start || new.expired_bytes > old.expired_bytes)
+            {
+                changes.push(RemoteChange::Trim(new.start, new.expired_bytes));
+            }
             Outcome {
-                id: self.id,
-                changes,
+                changes: changes
+                    .into_iter()
+                    .map(|change| (self.id, self.epoch, change))
+                    .collect(),
+                work: self,
                 retained,
-                has_checked: self.suspect.is_some(),
                 result: uploaded.and(expired).map(drop),
             }
         })
     }
 
     async fn expire(&self, bucket: Attached<'_>) -> Result<Option<Retained>> {
-        let Some(retention) = self.retention.filter(|_| self.suspect.is_none()) else {
+        let (Some(retention), None) = (self.turn.retention, self.turn.suspect) else {
             return Ok(None);
         };
-        let retained = bucket
-            .local
-            .reader
-            .retained(&self.remote, retention, bucket.wall())
+        let reader = &bucket.local.reader;
+        let retained = reader
+            .retained(&self.turn.log.remote, retention, bucket.wall())
             .await?;
         // A slow bucket may have left an operator the time to raise the limits.
         let state = bucket.node.cluster_state();
-        let limits = state
-            .topic_by_id(&self.id.topic)
-            .map(|topic| (topic.log.retention_ms, topic.log.retention_bytes));
-        Ok(
-            (retention == Retention::default() || limits == Some((retention.ms, retention.bytes)))
-                .then_some(retained),
-        )
+        let topic = state.topic_by_id(&self.id.topic);
+        let limits = topic.map(|topic| (topic.log.retention_ms, topic.log.retention_bytes));
+        let is_current =
+            retention == Retention::default() || limits == Some((retention.ms, retention.bytes));
+        Ok(is_current.then_some(retained))
     }
 
     async fn upload(&self, bucket: Attached<'_>) -> Result<Option<RemoteChange>> {
-        let Some(due_to) = self.due_to.or(self.suspect) else {
+        let Turn { log, suspect, .. } = &self.turn;
+        let Some(due_to) = self.turn.due_to.or(*suspect) else {
             return Ok(None);
         };
-        let (id, last, mut request) =
-            (self.id, self.remote.chains.last(), ExportRequest::default());
-        (request.leader_epoch, request.from, request.last_epoch) = (
-            self.epoch,
-            self.remote.end(),
-            last.map(|last| last.last_epoch),
-        );
-        let local_start = match bucket.logs.export(id, request).await {
-            Ok(log) if log.diverges => {
+        let last = log.remote.chains.last();
+        let mut request = self.request(log.remote.end());
+        request.last_epoch = last.map(|last| last.last_epoch);
+        let local_start = match bucket.logs.export(self.id, request).await {
+            Ok(local) if local.diverges => {
                 return Err(failed("the leader's log differs from the bucket's"));
             }
-            Ok(log) => log.local_start,
-            Err(ReplicationError::OffsetNotAvailable) if self.suspect.is_none() => return Ok(None),
+            Ok(local) => local.local_start,
+            Err(ReplicationError::OffsetNotAvailable) if suspect.is_none() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        if let Some(suspect) = self.suspect {
-            let rewind =
-                Box::pin(repair::rewind(bucket, &self.remote, local_start, suspect)).await?;
-            return Ok(rewind.inspect(|_| tracing::warn!(partition = named(&bucket.node.cluster_state(), id), offset = %suspect, "an object is damaged or missing, and its records are uploaded again")));
+        if let Some(suspect) = suspect {
+            return Box::pin(self.repair(bucket, local_start, *suspect)).await;
         }
-        if !self.uploads {
+        if log.stable.is_none() {
             // Retention has deleted local records, and the remote ones are older.
             return Ok(Some(RemoteChange::Trim(local_start, 0)));
         }
-        if self.remote.end() < local_start
-            && let undone @ Some(_) = repair::undo(&self.remote, &self.superseded)
+        let mut copied = None;
+        if log.remote.end() < local_start {
+            copied = self.bridge(bucket, local_start).await?;
+        }
+        if copied.is_none() {
+            copied = self.copy(bucket, local_start, due_to).await?;
+        }
+        match copied {
+            Some(copied) => self.extension(bucket, copied).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    fn request(&self, from: Offset) -> ExportRequest {
+        let mut request = ExportRequest::default();
+        request.leader_epoch = self.epoch;
+        request.from = from;
+        request
+    }
+
+    async fn repair(
+        &self,
+        bucket: Attached<'_>,
+        local_start: Offset,
+        suspect: Offset,
+    ) -> Result<Option<RemoteChange>> {
+        let _memory = bucket.reserve(planner::OBJECT_BYTES / 2).await;
+        let mut log = self.turn.log.clone();
+        log.local.start = local_start;
+        let kept = log
+            .rewind(&bucket.local.reader, suspect.max(local_start))
+            .await?;
+        let Some((kept, last)) = kept.zip(log.remote.chains.last()) else {
+            return Ok(None);
+        };
+        let partition = named(&bucket.node.cluster_state(), self.id);
+        tracing::warn!(partition, offset = %suspect, "an object is damaged or missing, and its records are uploaded again");
+        Ok(Some(RemoteChange::Rewind(last.head, kept)))
+    }
+
+    /// Looks for the objects between the remote end and the local log, which a repair or older metadata has dropped.
+    async fn bridge(&self, bucket: Attached<'_>, local_start: Offset) -> Result<Option<Copied>> {
+        let log = &self.turn.log;
+        let mut found = log.undo_repair();
+        if let Some(chain) = log.open_chain(bucket.cluster, self.id)
+            && found.is_none()
         {
-            return Ok(undone);
+            found = bucket.local.reader.recover(chain, local_start).await?;
         }
-        let is_whole = |last: &&Chain| {
-            last.end == last.head.end && self.superseded.iter().all(|old| old.id != last.id)
-        };
-        let own = last
-            .filter(|last| (last.cluster, last.partition) == (bucket.cluster, id))
-            .filter(is_whole);
-        if let Some(chain) = last.filter(|last| last.end < local_start) {
-            if own.is_some()
-                && let Some(longer) = bucket.local.reader.recover(chain, local_start).await?
-            {
-                return Ok(Some(RemoteChange::Extend(chain.head, longer)));
+        if found.is_none() && !log.remote.chains.is_empty() {
+            let partition = named(&bucket.node.cluster_state(), self.id);
+            tracing::error!(partition, from = %log.remote.end(), to = %local_start, "records are neither local nor in the bucket; consumers skip them after the next upload");
+        }
+        Ok(found.map(|chain| (chain, BTreeSet::new())))
+    }
+
+    async fn copy(
+        &self,
+        bucket: Attached<'_>,
+        local_start: Offset,
+        due_to: Offset,
+    ) -> Result<Option<Copied>> {
+        let log = &self.turn.log;
+        let mut start = log.remote.end();
+        if log.remote.chains.is_empty() {
+            start = start.max(local_start);
+        }
+        let resumed = copying::resume(bucket, log.open_chain(bucket.cluster, self.id)).await?;
+        let writer = resumed
+            .unwrap_or_else(|| Writer::new(bucket.cluster, self.id, start, bucket.entropy()));
+        let check = |local: &Exported, end: Offset| {
+            if local.local_start > end.max(local_start) {
+                return Err(failed("its records were deleted meanwhile"));
             }
-            let partition = named(&bucket.node.cluster_state(), id);
-            tracing::error!(partition, from = %chain.end, to = %local_start, "records are neither local nor in the bucket; consumers skip them after the next upload");
-        }
-        let resumed = match own {
-            Some(chain) => copying::resume(bucket, chain).await?,
-            None => None,
+            Ok(())
         };
-        let start = last.map_or_else(|| request.from.max(local_start), |last| last.end);
-        let writer = resumed.unwrap_or_else(|| {
-            Writer::new(bucket.cluster, id, start, &*bucket.node.ports().entropy)
-        });
-        let check = &|log: &Exported, end: Offset| {
-            (log.local_start <= end.max(local_start))
-                .then_some(())
-                .ok_or_else(|| failed("its records were deleted meanwhile"))
-        };
-        let chain = Copy {
+        let copy = Copy {
             bucket,
-            id,
-            request,
-            object_bytes: self.object_bytes,
+            id: self.id,
+            request: self.request(start),
+            object_bytes: planner::object_bytes(&log.config),
             is_paced: false,
             due_to,
-            check,
+            check: &check,
+        };
+        copy.run(writer).await
+    }
+
+    /// The change that commits a longer chain, with the markers of the transactions that are open at its end.
+    async fn extension(&self, bucket: Attached<'_>, (chain, open): Copied) -> Result<RemoteChange> {
+        let after = self
+            .turn
+            .log
+            .remote
+            .chains
+            .last()
+            .map(|last| last.head)
+            .unwrap_or_default();
+        let state = bucket.node.cluster_state();
+        if !is_upgraded(&state) {
+            return Ok(RemoteChange::Extend(after, chain));
         }
-        .run(writer)
-        .await?;
-        Ok(chain.map(|chain| {
-            RemoteChange::Extend(last.map(|last| last.head).unwrap_or_default(), chain)
-        }))
+        let mut search = MarkerSearch::new(state.bucket().late_markers(self.id), open, chain.end);
+        while let Some(from) = search.wanted() {
+            let mut request = self.request(from);
+            request.to = Some(Offset::MAX);
+            request.max_bytes = Writer::CHUNK_BYTES;
+            search.take(&bucket.logs.export(self.id, request).await?.bytes);
+        }
+        Ok(RemoteChange::ExtendWithMarkers(
+            after,
+            chain,
+            search.finish(),
+        ))
     }
 }

@@ -39,7 +39,7 @@ fn the_api_server_accepts_each_rendering() {
         "racks.enabled=true racks.source=podLabel tls.enabled=true tls.existingSecret=mine \
          fullnameOverride=a-name-that-has-the-most-letters-allowed persistence.storageClass=fast \
          image.pullSecrets={a} nodeSelector.a=b tolerations[0].operator=Exists priorityClassName=a \
-         podLabels.a=b podAnnotations.a=b serviceAnnotations.a=b jobs.podAnnotations.a=b \
+         podLabels.a=b podAnnotations.a=b serviceAnnotations.a=b serviceAccountAnnotations.a=b jobs.podAnnotations.a=b \
          extraEnv[0].name=A extraVolumes[0].name=a extraVolumes[0].secret.secretName=a \
          extraVolumeMounts[0].name=a extraVolumeMounts[0].mountPath=/a",
         "external.enabled=true external.allowWithoutLogin=true external.type=NodePort \

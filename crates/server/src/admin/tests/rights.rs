@@ -9,7 +9,7 @@ use super::{Security, all_routes, basic, enforced, send};
 
 const OPEN: &str = "/livez /readyz";
 const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan \
-    /placement/replicas /balancer /mirrors /bucket /bucket/backups /api/whoami \
+    /placement/replicas /balancer /mirrors /bucket /bucket/backups /bucket/losses /api/whoami \
     /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag \
     /api/transactions /api/members \
     /api/configs /api/users /api/acls /api/quotas /api/records / /page/style.css /page/icon.svg \
@@ -20,8 +20,9 @@ const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain /pl
     /placement/elect-preferred /placement/reassign /placement/add-partitions \
     /placement/set-replicas /balancer/mode /balancer/pause /mirrors/check-link /mirrors/add-link \
     /mirrors/change-link /mirrors/pause-link /mirrors/remove-link /mirrors/promote \
-    /mirrors/failover /mirrors/resync /mirrors/verify /bucket/take-backup /bucket/schedule \
-    /bucket/verify /bucket/prune /bucket/restore /bucket/cancel-restore /bucket/forget /bucket/accept";
+    /mirrors/failover /mirrors/resync /mirrors/verify /bucket/take-backup /bucket/cancel-backup /bucket/schedule \
+    /bucket/verify /bucket/prune /bucket/restore /bucket/check-restore /bucket/accept-loss /bucket/skip \
+    /bucket/cancel-restore /bucket/forget /bucket/accept /bucket/remove /bucket/give-up";
 /// No login, no ACL, `Describe`, `Alter`, and a super user.
 const CALLERS: [Option<&str>; 5] = [None, Some("eve"), Some("reader"), Some("ops"), Some("root")];
 

@@ -52,6 +52,10 @@ declare_metrics! {
         "Estimate of what tiered topics have yet to upload; only on the controller";
     BUCKET_BACKUP_AGE_SECONDS: Gauge = "rivven_bucket_backup_age_seconds", [],
         "Age of the newest backup, if there is one; only on the controller";
+    BUCKET_REQUESTS: Counter = "rivven_bucket_requests_total", [Label::of("method", "get head put list delete")],
+        "This node's requests to the bucket, without the retries of its HTTP client";
+    BUCKET_BYTES: Counter = "rivven_bucket_bytes_total", [Label::of("direction", "up down")],
+        "Bytes of objects that this node has uploaded and downloaded";
     MIRROR_LAG_RECORDS: Gauge = "rivven_mirror_lag_records", [Label::open("link")],
         "Offsets that a link lacked when its source last answered; only on the controller";
     MIRROR_LAG_SECONDS: Gauge = "rivven_mirror_lag_seconds", [Label::open("link")],
