@@ -1,14 +1,15 @@
 //! The transactional workload with tiered topics and backups in a faulty bucket. At the end the cluster is
-//! destroyed, and each backup is restored into a new one.
+//! destroyed, and each backup is restored into a new one. A further cluster then meets the [`mishaps`].
 
 mod audit;
+mod mishaps;
 mod restoring;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rivven_coordinator::bucket::{BackupKey, Bucket, BucketError, BucketOptions};
+use rivven_coordinator::bucket::{BackupKey, BackupSchedule, Bucket, BucketError, BucketOptions};
 use rivven_core_types::{BoxFuture, Offset, PartitionId, Rng, Unpoisoned};
 use rivven_tiered_log::BlobStore as _;
 use rivven_tiered_log::sim::{Faults, MemoryStore};
@@ -54,6 +55,7 @@ fn options(store: &Arc<MemoryStore>) -> BucketOptions {
     options.key = Some(Arc::new(Reversing));
     options.memory_bytes = 1 << 20;
     (options.interval, options.retry_window) = (Duration::from_millis(250), Duration::from_secs(8));
+    options.deleted_topic_grace = Duration::from_secs(2);
     options
 }
 
@@ -116,8 +118,25 @@ impl Archive {
     async fn operate(&self) {
         let mut rng = self.ctx.fork_rng();
         pause(&mut rng, 4_000).await;
+        let mut schedule = (rng.below(2) == 0).then_some(BackupSchedule::new(4, 3));
         while !self.ctx.is_calm() {
+            if schedule.is_some()
+                && self
+                    .call(&mut rng, |bucket| bucket.schedule(schedule))
+                    .await
+                    .is_some()
+            {
+                schedule = None;
+            }
             self.request_backup(&mut rng).await;
+            if rng.below(8) == 0
+                && self
+                    .call(&mut rng, |bucket| bucket.cancel_backup())
+                    .await
+                    .is_some()
+            {
+                self.ctx.mark(Mark::BackupCancelled);
+            }
             pause(&mut rng, 4_000).await;
             if self
                 .call(&mut rng, |bucket| bucket.prune(KEPT_BACKUPS))
@@ -164,12 +183,15 @@ impl Archive {
 
     /// Takes a last backup, and waits until no problem is reported. Returns the ids of all backups.
     async fn settle(&self, rng: &mut Rng) -> Option<Vec<u64>> {
+        self.call(rng, |bucket| bucket.schedule(None)).await?;
         let after = self.request_backup(rng).await?;
         loop {
             let status = self.call(rng, |bucket| bucket.status()).await??;
             (status.failed_backup <= Some(after)).then_some(())?;
             match status.problems.first() {
-                None if status.newest_backup > Some(after) => break,
+                None if status.newest_backup > Some(after) && status.running_backup.is_none() => {
+                    break;
+                }
                 problem => self
                     .ctx
                     .log(format!("the bucket has not settled: {problem:?}")),
@@ -240,6 +262,9 @@ impl Archive {
             if age > 0 {
                 ctx.mark(Mark::EarlierBackupRestored);
             }
+        }
+        if let Err((invariant, detail)) = mishaps::run(ctx, rng).await {
+            ctx.violate(invariant, detail);
         }
         Some(())
     }

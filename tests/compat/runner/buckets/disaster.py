@@ -10,7 +10,7 @@ from ..frameworks.client import latest
 from ..mirroring.groups import read_with_java
 from ..mirroring.link import expect, numbered
 from ..suites import Stage
-from .nodes import TIERED, Operator, large, wait_until_tiered
+from .nodes import DELETION_SECONDS, TIERED, Operator, large, wait_until_tiered
 from .seaweed import Seaweed
 
 OUTPUTS = {
@@ -83,8 +83,10 @@ def run(stage: Stage) -> None:
     for topic in old.topics():
         old.run(f"topic delete {topic} --yes")
     old.run("bucket prune --keep 0 --yes")
-    old.until(
-        "only the borrowed history is left", lambda: sum(store.objects().values()) < 11 * 10**6
+    old.wait_until(
+        "only the borrowed history is left",
+        lambda: sum(store.objects().values()) < 11 * 10**6,
+        DELETION_SECONDS,
     )
     for node in old.ours.nodes:
         old.ours.kill(node)

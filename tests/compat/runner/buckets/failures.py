@@ -6,7 +6,15 @@ import time
 
 from ..mirroring.link import Link, expect
 from ..suites import Stage
-from .nodes import EARLIEST_LOCAL, TIERED, Operator, large, look_up, wait_until_tiered
+from .nodes import (
+    DELETION_SECONDS,
+    EARLIEST_LOCAL,
+    TIERED,
+    Operator,
+    large,
+    look_up,
+    wait_until_tiered,
+)
 from .seaweed import SECRET, Seaweed
 
 TOPIC = "history"
@@ -112,7 +120,9 @@ def twin(stage: Stage) -> None:
     expect("the objects", store.objects(), objects)
     copy.ours.kill(1)
     original.run(f"bucket forget --yes {' '.join(original.json('bucket status')['twins'])}")
-    original.until("objects are deleted", lambda: len(store.objects()) < len(objects))
+    original.wait_until(
+        "objects are deleted", lambda: len(store.objects()) < len(objects), DELETION_SECONDS
+    )
     expect(
         "the original's records",
         original.read(TOPIC) == large(TOPIC, [*range(200, 300), *range(1000, 1200)]),
@@ -137,3 +147,38 @@ def mirror(stage: Stage) -> None:
     link.run("verify", says="150")
     link.promote()
     link.expect_copied(TOPIC)
+
+
+def skipped_marker(stage: Stage) -> None:
+    """A skipped object had a commit marker. A restore keeps its outcome, and a mirror stops."""
+    store = Seaweed(stage)
+    source, target = (Operator(stage, name, store.port, (1,)) for name in ("source", "target"))
+    source.create(TOPIC, 1, TIERED)
+    producer = source.transactional("job")
+    producer.begin_transaction()
+    producer.produce(TOPIC, b"committed", b"first")
+    producer.flush()
+    source.write(large(TOPIC, range(300)))
+    marker = source.end(TOPIC)
+    producer.commit_transaction()
+    source.write(large(TOPIC, range(300, 600)))
+    wait_until_tiered(source, TOPIC)
+    ends = {int(name.rsplit("-", 2)[1]): name for name in store.objects()}
+    end = min(end for end in ends if end > marker)
+    store.request("DELETE", ends[end])
+    source.run(f"bucket skip {TOPIC} -p 0 --offset {marker} --yes")
+
+    source.run("bucket backup")
+    source.run(f"bucket restore --topic {TOPIC} --as again --set remote.storage.enable=false")
+    served, restored = (
+        [(record.offset, record.key) for record in source.read(topic)] for topic in (TOPIC, "again")
+    )
+    expect("the first record", served[0], (0, b"first"))
+    expect("the restored records", restored, served)
+
+    link = Link(TOPIC, source.ours, target.ours)
+    link.add()
+    link.reports("topic delete-records")
+    source.delete_records(TOPIC, end)
+    target.until("the copy goes on", lambda: target.end(TOPIC) == source.end(TOPIC))
+    expect("the copied records", target.read(TOPIC) == source.read(TOPIC), True)

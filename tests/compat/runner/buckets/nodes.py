@@ -22,6 +22,8 @@ TIERED = {
     "retention.ms": "-1",
 }
 EARLIEST_LOCAL = -4
+# A cluster that has restarted waits 150 s for a twin before it deletes.
+DELETION_SECONDS = 300
 FIRST_TIME = 1_700_000_000_000
 
 
@@ -65,6 +67,7 @@ class Nodes(Rivven):
     credentials_file: credentials
     backup_key_file: backup.key
     retry_window_secs: 0
+    deleted_topic_grace_secs: 0
 """)
 
     def set_secret(self, secret: str) -> None:

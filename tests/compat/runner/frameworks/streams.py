@@ -39,14 +39,19 @@ class Application:
     """One run of the application. By default it starts on our cluster, without local state."""
 
     def __init__(
-        self, stage: Stage, name: str, setting: str = "", keeps_state: bool = False
+        self,
+        stage: Stage,
+        name: str,
+        setting: str = "",
+        keeps_state: bool = False,
+        bootstrap: str | None = None,
     ) -> None:
         state, file = stage.folder / "state", stage.folder / f"{name}.properties"
         if state.exists() and not keeps_state:
             shutil.rmtree(state)
         state.mkdir(exist_ok=True)
         file.write_text(
-            f"application.id={APP}\nbootstrap.servers={stage.rivven.bootstrap}\n"
+            f"application.id={APP}\nbootstrap.servers={bootstrap or stage.rivven.bootstrap}\n"
             f"state.dir={state}{SETTINGS}{setting}\n"
         )
         self.log = stage.folder / f"{name}.log"

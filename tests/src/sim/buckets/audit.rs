@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rivven_coordinator::{ClusterCoordinator, IsolationLevel};
-use rivven_core_types::{Offset, PartitionId};
+use rivven_core_types::{Offset, PartitionId, UnixMillis};
 use rivven_isr::{OffsetRequest, OffsetTarget};
 use rivven_metadata::ClusterState;
 
@@ -16,6 +16,7 @@ use crate::sim::state::marks::Mark;
 use crate::sim::state::transaction_history::{Output, table_of};
 use crate::sim::world::cluster::SimCluster;
 
+pub(super) const WHOLE: &str = "a backup has all that existed at its cut";
 const COMPLETE: &str = "a backup has all that was committed before it";
 
 pub(super) struct Expected<'a> {
@@ -28,7 +29,10 @@ pub(super) struct Expected<'a> {
 }
 
 /// Tries each node in turn, until one answers.
-async fn on_any<T>(cluster: &SimCluster, ask: impl AsyncFn(&ClusterCoordinator) -> Option<T>) -> T {
+pub(super) async fn on_any<T>(
+    cluster: &SimCluster,
+    ask: impl AsyncFn(&ClusterCoordinator) -> Option<T>,
+) -> T {
     loop {
         for node in cluster.running() {
             if let Some(answer) = ask(node).await {
@@ -40,7 +44,7 @@ async fn on_any<T>(cluster: &SimCluster, ask: impl AsyncFn(&ClusterCoordinator) 
 }
 
 /// Reads a whole partition on its leader. That succeeds only once no transaction is open.
-async fn read(node: &ClusterCoordinator, id: PartitionId) -> Option<CommittedRead> {
+pub(super) async fn read(node: &ClusterCoordinator, id: PartitionId) -> Option<CommittedRead> {
     let earliest =
         OffsetRequest::new(OffsetTarget::Earliest).with_isolation(IsolationLevel::ReadCommitted);
     let start = node
@@ -53,7 +57,12 @@ async fn read(node: &ClusterCoordinator, id: PartitionId) -> Option<CommittedRea
 }
 
 impl Expected<'_> {
-    pub(super) async fn check(&self, cluster: &SimCluster) -> Result<(), Broken> {
+    /// `cut_at` is the backup's point in time.
+    pub(super) async fn check(
+        &self,
+        cluster: &SimCluster,
+        cut_at: UnixMillis,
+    ) -> Result<(), Broken> {
         let (groups, node) = on_any(cluster, async |node| {
             Some((node.read_groups().await.ok()?, node.clone()))
         })
@@ -98,6 +107,16 @@ impl Expected<'_> {
                 Some(id) => on_any(cluster, async |node| read(node, id).await).await,
                 None => CommittedRead::at(Offset::ZERO),
             };
+            let deletions = self.ctx.history().transactions.deletions.clone();
+            let earlier = deletions.iter().filter(|(sent_at, _)| *sent_at <= cut_at);
+            let deleted_to = earlier.map(|(_, start)| *start).max().unwrap_or_default();
+            if found.from > deleted_to {
+                let detail = format!(
+                    "{output:?} starts at {} instead of {deleted_to}",
+                    found.from
+                );
+                return Err((WHOLE, detail));
+            }
             expected.retain(|offset, _| output.starts_at_zero() || *offset >= found.from.get());
             let is_same = match output {
                 Output::Compacted => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rivven_coordinator::bucket::{Bucket, RestoreOptions};
-use rivven_core_types::Rng;
+use rivven_core_types::{Rng, UnixMillis};
 use rivven_tiered_log::sim::{Faults, MemoryStore};
 use tokio::time::timeout;
 
@@ -32,8 +32,8 @@ pub(super) async fn run(
         "the backup {backup} is restored onto {count} nodes"
     ));
     let checked = timeout(RECOVERY_LIMIT, async {
-        restore(expected, &mut cluster, store, backup, rng).await?;
-        expected.check(&cluster).await
+        let cut_at = restore(expected, &mut cluster, store, backup, rng).await?;
+        expected.check(&cluster, cut_at).await
     });
     let checked = checked
         .await
@@ -55,7 +55,11 @@ pub(super) async fn run(
     }
 }
 
-async fn boot(cluster: &mut SimCluster, n: usize, store: &Arc<MemoryStore>) -> Result<(), Broken> {
+pub(super) async fn boot(
+    cluster: &mut SimCluster,
+    n: usize,
+    store: &Arc<MemoryStore>,
+) -> Result<(), Broken> {
     cluster
         .boot(n)
         .await
@@ -66,13 +70,14 @@ async fn boot(cluster: &mut SimCluster, n: usize, store: &Arc<MemoryStore>) -> R
     Ok(())
 }
 
+/// Returns the backup's point in time.
 async fn restore(
     expected: &Expected<'_>,
     cluster: &mut SimCluster,
     store: &Arc<MemoryStore>,
     backup: u64,
     rng: &mut Rng,
-) -> Result<(), Broken> {
+) -> Result<UnixMillis, Broken> {
     let (ctx, count, mut options) = (expected.ctx, cluster.nodes.len(), RestoreOptions::default());
     let first = |cluster: &SimCluster| {
         cluster
@@ -98,10 +103,13 @@ async fn restore(
     options.configs.extend(
         (rng.below(4) == 0).then(|| ("remote.storage.enable".to_owned(), "false".to_owned())),
     );
-    while let Err(error) = Bucket::of(&first(cluster)?).restore(options.clone()).await {
-        ctx.log(format!("restore: {error}"));
+    let plan = loop {
+        match Bucket::of(&first(cluster)?).restore(options.clone()).await {
+            Ok(plan) => break plan,
+            Err(error) => ctx.log(format!("restore: {error}")),
+        }
         pause(rng, 500).await;
-    }
+    };
     for _ in 0..rng.below(3) {
         store.set_faults(super::draw_faults(rng));
         pause(rng, 600).await;
@@ -121,7 +129,7 @@ async fn restore(
     loop {
         pause(rng, 500).await;
         match Bucket::of(&first(cluster)?).status().await {
-            Ok(Some(status)) if !status.is_restoring => return Ok(()),
+            Ok(Some(status)) if !status.is_restoring => return Ok(UnixMillis(plan.backup.time_ms)),
             status => ctx.log(format!(
                 "restoring: {:?}",
                 status.map(|status| status.map(|status| status.problems))

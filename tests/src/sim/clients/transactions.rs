@@ -122,6 +122,8 @@ async fn delete_records(ctx: Arc<RunContext>, partition: PartitionId) {
                 .log_start
                 .checked_add(count.saturating_sub(rng.below(6)));
             let is_open = replication.last_stable_offset(partition) < before;
+            let sent = ctx.cluster().wall().zip(before);
+            ctx.history().transactions.deletions.extend(sent);
             let deleted = leader
                 .scope
                 .hold(replication.delete_records(partition, before, DEADLINE));

@@ -167,6 +167,18 @@ pub enum Mark {
     HistoryReadInPlace,
     /// A node was killed while a restore was downloading.
     KilledDuringDownload,
+    /// A backup was cancelled during the faults.
+    BackupCancelled,
+    /// Records were deleted for clients, and stayed for a backup.
+    DeletionDeferred,
+    /// A backup kept its cut while its coordinator was killed.
+    BackupResumed,
+    /// A backup failed because a topic was deleted.
+    BackupLostItsTopic,
+    /// A restore skipped a lost object.
+    LossAccepted,
+    /// An unclean election lost the marker of a tiered transaction.
+    TieredMarkerLost,
 }
 
 impl Mark {
@@ -264,12 +276,18 @@ impl Mark {
     ];
 
     /// The marks that a campaign with a bucket must hit, instead of [`Self::ALL`].
-    pub const OF_BUCKETS: [Self; 5] = [
+    pub const OF_BUCKETS: [Self; 11] = [
         Self::ReadFromBucket,
         Self::BackupPruned,
         Self::EarlierBackupRestored,
         Self::HistoryReadInPlace,
         Self::KilledDuringDownload,
+        Self::BackupCancelled,
+        Self::DeletionDeferred,
+        Self::BackupResumed,
+        Self::BackupLostItsTopic,
+        Self::LossAccepted,
+        Self::TieredMarkerLost,
     ];
 
     /// Its name among the counters of a run.

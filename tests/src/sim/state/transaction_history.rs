@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use rivven_core_types::transaction::{Outcome, TransactionalId};
-use rivven_core_types::{Offset, PartitionId};
+use rivven_core_types::{Offset, PartitionId, UnixMillis};
 
 use crate::compacted::Broken;
 
@@ -106,6 +106,8 @@ struct Written {
 pub(crate) struct TransactionHistory {
     /// The output partitions that exist.
     pub(crate) outputs: BTreeMap<PartitionId, Output>,
+    /// When each DeleteRecords was sent, by the wall clock, and the start that it asked for.
+    pub(crate) deletions: Vec<(UnixMillis, Offset)>,
     transactions: Vec<Transaction>,
     logs: BTreeMap<PartitionId, BTreeMap<i64, Written>>,
     /// How many transactions had begun when each partition was last led below its min ISR, or

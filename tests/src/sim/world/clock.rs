@@ -1,5 +1,8 @@
 //! The clock of a simulated node. It follows tokio's paused clock, but may drift, jump and stall.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
 use rivven_coordinator::NodeScope;
 use rivven_core_types::{Clock, MonoTime, UnixMillis};
 use tokio::time::Instant;
@@ -21,6 +24,8 @@ pub struct SimClock {
     origin: Instant,
     /// When the wall clock showed `WALL_ORIGIN`, if it is synchronised.
     wall_origin: Option<Instant>,
+    /// By how many milliseconds a synchronised wall clock is wrong.
+    wall_error: Arc<AtomicI64>,
 }
 
 impl SimClock {
@@ -31,11 +36,17 @@ impl SimClock {
             scope,
             origin,
             wall_origin: None,
+            wall_error: Arc::default(),
         }
     }
 
     /// With an origin, the wall clock shows true time. Without one it counts from the start of the process.
-    pub(crate) const fn with_wall_origin(mut self, origin: Option<Instant>) -> Self {
+    pub(crate) fn with_wall_origin(
+        mut self,
+        origin: Option<Instant>,
+        error: Arc<AtomicI64>,
+    ) -> Self {
+        self.wall_error = error;
         self.wall_origin = origin;
         self
     }
@@ -52,7 +63,8 @@ impl Clock for SimClock {
 
     fn wall(&self) -> UnixMillis {
         if let Some(origin) = self.wall_origin {
-            return synchronised_wall(origin);
+            let error = self.wall_error.load(Ordering::Relaxed);
+            return UnixMillis(synchronised_wall(origin).0 + error);
         }
         let millis = self.now().since_origin().as_millis();
         UnixMillis(i64::try_from(millis).unwrap_or(i64::MAX))

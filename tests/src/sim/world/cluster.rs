@@ -161,6 +161,8 @@ pub struct SimCluster {
     machines: u16,
     /// When the wall clocks were synchronised.
     wall_origin: Option<Instant>,
+    /// By how many milliseconds the synchronised wall clocks are wrong.
+    pub(crate) wall_error: Arc<std::sync::atomic::AtomicI64>,
     rng: Rng,
 }
 
@@ -190,6 +192,7 @@ impl SimCluster {
             last_instance: 0,
             machines: count + spare,
             wall_origin: None,
+            wall_error: Arc::default(),
             rng: Rng::new(seed ^ 0x5eed),
         }
     }
@@ -252,7 +255,10 @@ impl SimCluster {
             .config(n, machine.address.into())
             .map_err(|e| CoordinatorError::InvalidRequest(e.to_string()))?;
         let scope = machine.scope.clone();
-        let clock = Arc::new(SimClock::new(scope.clone()).with_wall_origin(self.wall_origin));
+        let clock = Arc::new(
+            SimClock::new(scope.clone())
+                .with_wall_origin(self.wall_origin, Arc::clone(&self.wall_error)),
+        );
         if self.wall_origin.is_some() {
             machine.disk.set_clock(clock.clone());
         }
