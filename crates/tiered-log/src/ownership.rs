@@ -9,7 +9,9 @@
 use std::time::Duration;
 
 use crate::MonoTime;
+use crate::Obstacle;
 use crate::ledger::Ledger;
+use crate::obstacle::lasting;
 
 /// So many tokens are remembered, because the creation of an old one may arrive late.
 const MAX_TOKENS: usize = 16;
@@ -133,6 +135,17 @@ impl Ledger {
         self.tokens
             .drain(..self.tokens.len().saturating_sub(MAX_TOKENS));
         self.recoveries = recoveries;
+    }
+
+    /// Refuses to prune while the `found` tokens show a twin, whose backups cannot be told from the cluster's.
+    pub fn check_alone(&self, found: &[String]) -> Result<(), Obstacle> {
+        match self.strangers(found).next() {
+            Some(twin) => Err(lasting(format!(
+                "some of these backups may be those of another copy of this cluster; if that is gone for good, run \
+                 `bucket forget {twin}` first"
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn strangers<'a>(&'a self, found: &'a [String]) -> impl Iterator<Item = &'a String> {

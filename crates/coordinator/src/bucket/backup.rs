@@ -125,7 +125,13 @@ async fn attempt(bucket: Attached<'_>, term: Term, may_schedule: bool) -> Result
     tracing::info!(id, "a backup is complete");
     if ended.schedule().is_some() {
         let stored = bucket.folder().manifests().await?;
-        ledger::apply(node, |ledger, _| ledger.prune_by_schedule(&stored)).await?;
+        let tokens = bucket.folder().tokens().await?;
+        ledger::apply(node, |ledger, _| {
+            if ledger.check_alone(&tokens).is_ok() {
+                ledger.prune_by_schedule(&stored);
+            }
+        })
+        .await?;
     }
     Ok(())
 }

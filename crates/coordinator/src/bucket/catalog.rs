@@ -72,7 +72,10 @@ pub(super) async fn find(bucket: Attached<'_>, id: u64) -> Result<Backup> {
 
 pub(super) async fn prune(bucket: Attached<'_>, keep: usize) -> Result<Vec<u64>> {
     let stored = bucket.folder().manifests().await?;
-    let ids = ledger::read(&*current(bucket.node).await?)?.surplus(&stored, keep);
+    let tokens = bucket.folder().tokens().await?;
+    let ledger = ledger::read(&*current(bucket.node).await?)?;
+    ledger.check_alone(&tokens)?;
+    let ids = ledger.surplus(&stored, keep);
     ledger::update(bucket.node, &mut |ledger, _| Ok(ledger.prune(&ids, keep)?)).await?;
     Ok(ids)
 }

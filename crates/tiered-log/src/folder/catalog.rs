@@ -109,6 +109,28 @@ impl Folder<'_> {
         Ok(None)
     }
 
+    /// Refuses the result of [`Self::choose`] if a twin may have taken that backup, and nobody has named it.
+    pub async fn check_choice(
+        self,
+        ledger: &Ledger,
+        id: u64,
+        cluster: ClusterId,
+    ) -> Result<(), Obstacle> {
+        let tokens = self.of(cluster).tokens().await?;
+        let is_doubtful = if cluster == self.cluster {
+            ledger.is_foreign(id) || ledger.check_alone(&tokens).is_err()
+        } else {
+            tokens.len() > 1
+        };
+        if is_doubtful {
+            return Err(lasting(format!(
+                "two copies of the cluster {cluster} have used its folder, so the backup {id} may be of either; name \
+                 one from `bucket list`"
+            )));
+        }
+        Ok(())
+    }
+
     /// Chooses among `all` backups the one that a restore into this cluster takes.
     pub async fn choose(
         self,

@@ -108,6 +108,11 @@ impl Ledger {
         !self.discarded.contains(&id) && self.running() != Some(id)
     }
 
+    /// Whether a manifest in this cluster's folder is newer than all that it has written, as a twin's may be.
+    pub(crate) fn is_foreign(&self, id: u64) -> bool {
+        self.newest.is_some_and(|newest| newest < id)
+    }
+
     /// Asks for a backup. Its id will be above the returned number.
     pub fn request_backup(&mut self, extent: Extent) -> Result<u64, Obstacle> {
         if self.restore.is_some() {
@@ -287,7 +292,8 @@ impl Ledger {
         let Some(schedule) = self.schedule() else {
             return;
         };
-        let kept = Vec::from_iter(stored.iter().copied().filter(|id| self.keeps(*id)));
+        let mut kept = stored.to_vec();
+        kept.retain(|id| self.keeps(*id) && !self.is_foreign(*id));
         let surplus = self.added.tally.surplus(&kept, schedule.keep as usize);
         for &id in kept.iter().take(surplus.min(MAX_DISCARDED / 2)) {
             if !self.restores_from(id) {
@@ -298,7 +304,8 @@ impl Ledger {
 
     /// The oldest of the `stored` backups beyond the newest `keep`, as many as one change may discard.
     pub fn surplus(&self, stored: &[u64], keep: usize) -> Vec<u64> {
-        let mut ids = Vec::from_iter(stored.iter().copied().filter(|id| self.keeps(*id)));
+        let mut ids = stored.to_vec();
+        ids.retain(|id| self.keeps(*id) && (keep == 0 || !self.is_foreign(*id)));
         ids.truncate(ids.len().saturating_sub(keep).min(MAX_DISCARDED / 2));
         ids
     }

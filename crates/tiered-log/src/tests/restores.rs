@@ -4,7 +4,10 @@ use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumbe
 use rivven_core_types::{ProducerEpoch, ProducerId};
 
 use super::*;
+use crate::folder::Folder;
+use crate::ledger::{Extent, Ledger};
 use crate::restore::{Candidate, Origin, Piece, choose, fill_hole, next_piece};
+use crate::schedule::Stopwatch;
 
 const PRODUCER: Producer = Producer::new(ProducerId::new(1), ProducerEpoch::new(0));
 
@@ -104,7 +107,7 @@ async fn backups_are_found_without_the_clusters_marker_and_a_damaged_manifest_is
         .store
         .tamper(&Layout::of(CLUSTER).backup(7), Some("damaged".into()));
     let reader = bucket.reader();
-    let folder = crate::folder::Folder::new(&reader, ClusterId::from_bytes([99; 16]));
+    let folder = Folder::new(&reader, ClusterId::from_bytes([99; 16]));
     let all = folder.all_manifests().await.unwrap();
     assert_eq!(all, [(7, CLUSTER)]);
     let refusal = folder.choose(&all, &Default::default()).await.unwrap_err();
@@ -112,4 +115,38 @@ async fn backups_are_found_without_the_clusters_marker_and_a_damaged_manifest_is
         refusal.reason.contains("backup 7 is damaged; name another"),
         "{refusal:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_twins_backup_is_not_restored_by_default_and_replaces_no_other() {
+    let bucket = Bucket::with([]).await;
+    let reader = bucket.reader();
+    let folder = Folder::new(&reader, CLUSTER);
+    let mut ledger = Ledger::default();
+    ledger.add_token(1, 0);
+    folder.create_token(1).await.unwrap();
+    ledger.request_backup(Extent::Full).unwrap();
+    let now = Stopwatch::default().read(&ledger, Default::default(), NOW);
+    let own = ledger.begin_backup(now, false).unwrap().id;
+    ledger.complete_backup(own).unwrap();
+    folder.check_choice(&ledger, own, CLUSTER).await.unwrap();
+    folder
+        .check_choice(&ledger, own + 1, CLUSTER)
+        .await
+        .unwrap_err();
+    assert!(ledger.surplus(&[own, own + 1, own + 2], 1).is_empty());
+
+    folder.create_token(2).await.unwrap();
+    ledger
+        .check_alone(&folder.tokens().await.unwrap())
+        .unwrap_err();
+    folder
+        .check_choice(&ledger, own, CLUSTER)
+        .await
+        .unwrap_err();
+    let other = Folder::new(&reader, ClusterId::from_bytes([99; 16]));
+    other
+        .check_choice(&Default::default(), own, CLUSTER)
+        .await
+        .unwrap_err();
 }

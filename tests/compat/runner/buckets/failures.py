@@ -119,7 +119,15 @@ def twin(stage: Stage) -> None:
     time.sleep(6)
     expect("the objects", store.objects(), objects)
     copy.ours.kill(1)
-    original.run(f"bucket forget --yes {' '.join(original.json('bucket status')['twins'])}")
+    # The copy may have replaced its token since the original's last look.
+    tokens = store.objects("/owners/")
+
+    def current_twins() -> list[str]:
+        twins: list[str] = original.json("bucket status")["twins"]
+        return [twin for twin in twins if any(name.endswith(twin) for name in tokens)]
+
+    original.until("the status has the copy's last token", current_twins)
+    original.run(f"bucket forget --yes {' '.join(current_twins())}")
     original.wait_until(
         "objects are deleted", lambda: len(store.objects()) < len(objects), DELETION_SECONDS
     )

@@ -41,6 +41,10 @@ pub(in crate::bucket) async fn begin(
         .await?;
     let mut backup = Backup::load(bucket, cluster, id).await?;
     let state = current(bucket.node).await?;
+    if options.backup.is_none() {
+        let ledger = ledger::read(&state)?;
+        bucket.folder().check_choice(&ledger, id, cluster).await?;
+    }
     if options.accepts_loss || options.is_drill {
         require_upgrade(&state)?;
     }
