@@ -262,6 +262,11 @@ impl Stage<'_> {
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default();
+        // A node that has just booted refuses the call until it has registered.
+        self.until("all nodes have registered", |node| {
+            node.replication().is_some()
+        })
+        .await?;
         Bucket::of(&self.any()?)
             .restore(options)
             .await

@@ -31,11 +31,18 @@ pub(crate) fn note(
     }
 }
 
-pub(crate) fn on_read(ctx: &RunContext, node: &Node, partition: PartitionId, read: &CommittedRead) {
+/// The caller says what the partition is, because a fetch may end after the history has dropped its outputs.
+pub(crate) fn on_read(
+    ctx: &RunContext,
+    node: &Node,
+    partition: PartitionId,
+    output: Output,
+    read: &CommittedRead,
+) {
     let (from, next) = (read.from.get(), read.next.get());
     let place = |detail| format!("node {}, {from}..{next}: {detail}", node.number + 1);
     note(ctx, |history| {
-        let added = history.on_read(partition, from..next, &read.records, ctx.millis());
+        let added = history.on_read(partition, output, from..next, &read.records, ctx.millis());
         added.map_err(|(invariant, detail)| (invariant, place(detail)))
     });
 }
@@ -178,7 +185,7 @@ async fn read_replicas(
         )
         .await;
         let read = read.map_err(|e| e.to_string()).flatten().map_err(broken)?;
-        on_read(ctx, &node, partition, &read);
+        on_read(ctx, &node, partition, output, &read);
         note(ctx, |history| history.check_missed(partition));
         if read.next < end || is_whole && read.from > Offset::ZERO {
             return Err(broken(format!(

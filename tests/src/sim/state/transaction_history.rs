@@ -213,11 +213,12 @@ impl TransactionHistory {
     pub(crate) fn on_read(
         &mut self,
         partition: PartitionId,
+        output: Output,
         offsets: Range<i64>,
         records: &BTreeMap<i64, Content>,
         now: u64,
     ) -> Result<(), Broken> {
-        let is_compacted = self.outputs.get(&partition) == Some(&Output::Compacted);
+        let is_compacted = output == Output::Compacted;
         let log = self.logs.entry(partition).or_default();
         for (offset, content) in records {
             let acked = log.get(offset);

@@ -125,7 +125,7 @@ impl Reader {
         if let Err(detail) = read.extend(fetched) {
             return self.violate(node, "a fetch returns whole batches", &detail);
         }
-        on_read(&self.ctx, node, self.partition, &read);
+        on_read(&self.ctx, node, self.partition, self.output, &read);
         let local = node
             .coordinator
             .replication()
