@@ -38,9 +38,11 @@ impl Planned {
 }
 
 fn partition(log: &SavedLog, is_tiered: bool, restore: u64) -> BucketPartition {
-    let (mut partition, mut download) = (BucketPartition::default(), Download::default());
+    let mut partition = BucketPartition::default();
+    let mut download = Download::default();
     if let Some(first) = log.history.first().filter(|_| is_tiered) {
-        (partition.remote.start, partition.remote.chains) = (first.start, log.history.clone());
+        partition.remote.start = first.start;
+        partition.remote.chains.clone_from(&log.history);
     }
     download.chains = log
         .chains()
@@ -58,7 +60,8 @@ pub(super) fn select(
     backup: &mut Backup,
     restore: &Restore,
 ) -> Result<Vec<Planned>> {
-    let (options, saved) = (&restore.options, &mut backup.state);
+    let options = &restore.options;
+    let saved = &mut backup.state;
     let defaults = differing_defaults(state, &saved.defaults, options);
     if let Some(name) = &options.topic {
         backup.manifest.topics.retain(|topic| topic.name == *name);
@@ -140,7 +143,8 @@ pub(super) fn select(
 fn differing_defaults(state: &ClusterState, saved: &Configs, options: &RestoreOptions) -> Configs {
     let own = state.configs().get(&ConfigResource::Cluster);
     let differing = |key: &ConfigKey| {
-        let (then, now) = (saved.get(key.cluster_name()?), own.get(key.cluster_name()?));
+        let then = saved.get(key.cluster_name()?);
+        let now = own.get(key.cluster_name()?);
         let will_differ = then != now && (options.topic.is_some() || then.is_none());
         let value = then
             .map(String::as_str)
