@@ -1,19 +1,22 @@
 //! Carries records from the source to the sink.
 
+mod checking;
+mod probes;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId, UnixMillis};
 
-use crate::partition::checkpoint::Halt;
+use self::checking::{Checked, Checking};
+use crate::partition::checkpoint::{Checkpoint, Halt};
 use crate::partition::copy::{PartitionCopy, Step, Timing};
-use crate::ports::sink::unreadable;
 use crate::ports::source::Fetch;
 use crate::ports::values::Topic;
 use crate::ports::{MirrorError, Offsets, Ports, answer};
 use crate::reversal;
-use crate::survey::survey;
+use crate::survey::{Standing, survey};
 
 /// The shortest time between two fetches that bring nothing, and the first wait after a failure.
 const MIN_WAIT: Duration = Duration::from_millis(50);
@@ -63,7 +66,13 @@ impl Progress {
 struct Slot {
     /// `None` if the logs must be compared first.
     copy: Option<PartitionCopy>,
+    is_compacted: bool,
+    retention: Option<Duration>,
     tombstone_retention: Duration,
+    /// No comparison of its keys begins before this time.
+    check_at: MonoTime,
+    /// Why the last one has failed.
+    check_error: Option<MirrorError>,
     progress: Progress,
     /// The log end at the last comparison.
     compared_at: Offset,
@@ -92,6 +101,7 @@ pub struct Copier {
     last_served: Option<PartitionId>,
     next_round: MonoTime,
     fetched_bytes: u64,
+    checking: Checking,
 }
 
 impl Copier {
@@ -104,6 +114,7 @@ impl Copier {
             last_served: None,
             next_round: MonoTime::default(),
             fetched_bytes: 0,
+            checking: Checking::default(),
         }
     }
 
@@ -113,6 +124,8 @@ impl Copier {
         for topic in topics {
             for id in topic.partition_ids().filter(|id| is_mine(*id)) {
                 let mut slot = old.remove(&id).unwrap_or_default();
+                slot.is_compacted = topic.is_compacted();
+                slot.retention = topic.retention();
                 slot.tombstone_retention = topic.tombstone_retention();
                 self.slots.insert(id, slot);
             }
@@ -138,10 +151,77 @@ impl Copier {
         let began = self.ports.clock.now();
         if self.next_round <= began {
             self.resume(began).await;
+            self.look_for_holes().await;
+            self.advance_checks(began);
             let writes = self.fetch(began).await;
+            let is_idle = writes.values().all(|write| write.step.append.is_none());
             self.store(writes).await;
+            if is_idle {
+                self.checking.alone(&*self.ports.clock).await;
+            }
         }
         self.next_round.since(self.ports.clock.now())
+    }
+
+    /// Only compaction leaves a hole at the end of a log. In any other log, an empty fetch means that the
+    /// source is still reading.
+    async fn look_for_holes(&mut self) {
+        let now = self.ports.clock.wall();
+        for (id, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.is_compacted) {
+            if let Some(copy) = &mut slot.copy
+                && let Some(end) = copy.suspected_hole(now)
+                && probes::is_hole(&self.ports, copy.request(*id), end).await
+            {
+                copy.confirm_hole(end);
+            }
+        }
+    }
+
+    /// Hands a finished comparison to its copy, and begins the next one.
+    fn advance_checks(&mut self, now: MonoTime) {
+        if let Some(Checked { id, doubt, verdict }) = self.checking.done.take()
+            && let Some(slot) = self.slots.get_mut(&id)
+        {
+            slot.check_at = now + MAX_WAIT;
+            slot.check_error = verdict.clone().err();
+            if let (Some(copy), Ok(Some(has_passed))) = (&mut slot.copy, verdict) {
+                copy.settle(doubt, has_passed);
+            }
+        }
+        if self.checking.is_running() {
+            return;
+        }
+        let due = self.slots.iter().filter_map(|(id, slot)| {
+            let copy = slot.copy.as_ref().filter(|_| slot.check_at <= now)?;
+            Some((slot.check_at, *id, copy.open_doubt()?, copy.end()))
+        });
+        if let Some((_, id, doubt, copied)) = due.min_by_key(|(at, ..)| *at) {
+            self.checking.start(self.ports.clone(), id, doubt, copied);
+        }
+    }
+
+    /// The checkpoint to store before a copy that is reversed, or lacks its beginning, is compared again.
+    async fn revise(
+        &self,
+        id: PartitionId,
+        standing: &Standing,
+    ) -> Result<Option<Checkpoint>, MirrorError> {
+        let retention = self.slots.get(&id).and_then(|slot| slot.retention);
+        match (standing.checkpoint.halt, standing.halt()) {
+            (Some(Halt::Reversed(cut_over)), _) => {
+                reversal::settle(&self.ports, id, standing, cut_over)
+                    .await
+                    .map(Some)
+            }
+            (None, Some(Halt::LacksStart)) => {
+                let has_expired = probes::has_expired(&self.ports, id, standing, retention).await?;
+                Ok(has_expired.then(|| Checkpoint {
+                    floor: standing.log.start,
+                    ..standing.checkpoint.clone()
+                }))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Compares the logs of the partitions that are not running.
@@ -154,12 +234,9 @@ impl Copier {
         let mut halts = BTreeMap::new();
         for (id, standing) in survey(&self.ports, due, &Offsets::new()).await {
             if let Ok(standing) = &standing
-                && let Some(Halt::Reversed(cut_over)) = standing.checkpoint.halt
+                && let Some(revised) = self.revise(id, standing).await.transpose()
             {
-                match reversal::settle(&self.ports, id, standing, cut_over)
-                    .await
-                    .and_then(|settled| settled.encode())
-                {
+                match revised.and_then(|revised| revised.encode()) {
                     Ok(checkpoint) => drop(halts.insert(id, checkpoint)),
                     Err(error) => self.fail(id, error),
                 }
@@ -184,7 +261,7 @@ impl Copier {
                 Err(halted())
             });
             match resumed {
-                Ok(copy) => match with_last_batch(&self.ports, id, copy).await {
+                Ok(copy) => match probes::with_last_batch(&self.ports, id, copy).await {
                     Ok(copy) => slot.copy = Some(copy),
                     Err(error) => self.fail(id, error),
                 },
@@ -210,7 +287,8 @@ impl Copier {
 
         let (asked, mut answers) = (self.ports.clock.wall(), BTreeMap::new());
         if !fetches.is_empty() {
-            answers = self.ports.source.fetch(fetches.clone(), max_bytes).await;
+            let fetching = self.ports.source.fetch(fetches.clone(), max_bytes);
+            answers = self.checking.beside(fetching).await;
         }
         let timing = Timing {
             asked,
@@ -291,7 +369,10 @@ impl Copier {
             slot.progress = Progress {
                 lag: Some(source_end.since(copy.wanted())),
                 complete_as_of: copy.complete_as_of().or(slot.progress.complete_as_of),
-                error: None,
+                error: slot
+                    .check_error
+                    .clone()
+                    .filter(|_| copy.open_doubt().is_some()),
             };
             (slot.copy, slot.wait) = (Some(copy), Duration::ZERO);
         }
@@ -308,28 +389,6 @@ impl Copier {
         slot.retry_at = self.ports.clock.now() + slot.wait;
         slot.progress.error = Some(error);
     }
-}
-
-/// Gives a copy its last batch, to compare with the source's. The epochs may not describe that batch:
-/// a sink can lose an uncommitted append, store a later checkpoint, and then elect a replica that has it.
-async fn with_last_batch(
-    ports: &Ports,
-    id: PartitionId,
-    mut copy: PartitionCopy,
-) -> Result<PartitionCopy, MirrorError> {
-    if let Some(offset) = copy.last_shared() {
-        match ports.sink.read(id, offset, 1).await {
-            Ok(ours) if ours.batches.is_empty() => {
-                return Err(MirrorError::new(
-                    "its last records are not yet on enough replicas",
-                ));
-            }
-            Ok(ours) => copy.confirm_from(offset, ours.batches),
-            Err(error) if error == unreadable() => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(copy)
 }
 
 fn halted() -> MirrorError {

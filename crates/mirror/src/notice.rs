@@ -40,9 +40,9 @@ pub enum Notice {
         "the source has lost or rewritten records of {topic}-{partition}, and this copy may be the only one; a resync sets them aside and goes on"
     )]
     Diverged { topic: TopicName, partition: u32 },
-    /// The copy may have missed tombstones. It stops until [`crate::Link::resync`].
+    /// The copy has missed tombstones, or cannot rule that out. It stops until [`crate::Link::resync`].
     #[error(
-        "{topic}-{partition} was behind for longer than delete.retention.ms, and may have missed deletions; a resync empties the copy and starts again"
+        "{topic}-{partition} has missed deletions, because the source dropped them before they were copied; raise its delete.retention.ms there, and a resync then empties the copy and starts again"
     )]
     Stale { topic: TopicName, partition: u32 },
     /// A resync has removed records that groups may depend on.
@@ -122,6 +122,89 @@ pub enum Notice {
         partition: u32,
         offsets: u64,
     },
+    /// The copy begins later than the source's log. The link copies the partition again.
+    #[error(
+        "{topic}-{partition} lacks its beginning, which the source still has, so it is copied again"
+    )]
+    LacksStart { topic: TopicName, partition: u32 },
+    /// The source has compacted records before they were copied. The copier compares the keys.
+    #[error(
+        "{topic}-{partition} is being checked for deletions that the source dropped before they were copied"
+    )]
+    Unchecked { topic: TopicName, partition: u32 },
+    /// A partition has held the groups' offsets back for [`crate::LinkConfig::stuck_after`].
+    #[error(
+        "the groups' offsets no longer wait for {topic}-{partition}, which is stuck or has a long transaction; in a failover, an application that writes there does not repeat the output that is missing"
+    )]
+    Stuck { topic: TopicName, partition: u32 },
+    /// A promotion waits for the producers of a topic.
+    #[error(
+        "{topic} still gets records at the source; stop its producers, or exclude it if no application needs it"
+    )]
+    TopicBusy { topic: TopicName },
+    /// A promotion waits for a group's commits to stop.
+    #[error("the group {group} still commits at the source; stop it, or exclude it")]
+    GroupBusy { group: String },
+    /// The sink cannot store a group's offsets.
+    #[error("the offsets of the group {group:?} are not copied: {error}")]
+    GroupRefused { group: String, error: MirrorError },
+    /// A group's application needs a change before it can run on the sink.
+    #[error("the group {group} {caveat}")]
+    GroupCaveat { group: String, caveat: String },
+    /// A group has moved, and its offsets do not follow the source's.
+    #[error(
+        "the group {group} has run in the target cluster and keeps its offsets there, although the source has others"
+    )]
+    OffsetsKept { group: String },
+    /// The source does not list offsets that the sink has. They are kept.
+    #[error(
+        "the group {group} has offsets here that the source has deleted, or hides from the link's user; delete the group here if it is to start anew"
+    )]
+    OffsetsNotAtSource { group: String },
+    /// The sink takes another value of a config.
+    #[error("the config {key} of {topic} is {value} here, because {error}")]
+    ConfigChanged {
+        topic: TopicName,
+        key: String,
+        value: String,
+        error: MirrorError,
+    },
+    /// The link does not change a rule, because it concerns a topic or a group that has moved.
+    #[error("{key} is not {change} here, because {name} has moved")]
+    RuleKept {
+        key: String,
+        change: &'static str,
+        name: String,
+    },
+    /// Like `RuleKept`, but a mirror topic needs the change.
+    #[error(
+        "{key} is not {change} here, because it also covers {name}, which has moved; make that change yourself, or stop copying ACLs"
+    )]
+    RuleShared {
+        key: String,
+        change: &'static str,
+        name: String,
+    },
+    /// The sink has a rule that the link does not own, and the source lacks it.
+    #[error("{key} applies here, but not at the source; delete it here if it was revoked")]
+    RuleNotAtSource { key: String },
+    /// An operator has deleted a right in the sink that the source still has.
+    #[error("{key} was deleted here, and is not copied again; create it here if you need it")]
+    RuleRevoked { key: String },
+    /// The pattern `*` does not select the internal topics of Kafka's vendors and tools.
+    #[error("{topic} belongs to the source's platform, and is copied only if you name it")]
+    VendorTopic { topic: TopicName },
+    /// A compacted topic keeps its tombstones only briefly.
+    #[error(
+        "{topic} keeps deletions for only {millis} ms, so the copy needs a resync if it misses one; raise its delete.retention.ms at the source to avoid that"
+    )]
+    ShortTombstones { topic: TopicName, millis: u128 },
+    /// A preview has run out of time.
+    #[error("the first records of {partitions} partitions were not checked, for lack of time")]
+    Unread { partitions: usize },
+    /// The link cannot get a cut from its source, or cannot store it.
+    #[error("cannot renew the point at which transactions are whole: {error}")]
+    CutFailed { error: MirrorError },
 }
 
 impl Notice {
@@ -133,18 +216,58 @@ impl Notice {
         }
     }
 
-    /// Whether [`crate::Link::promote`] refuses because of it. That holds for all but the refused
-    /// configs and rules, `Overtaken`, `OffsetBeyondEnd` and `RuleDiffers`.
+    /// Whether [`crate::Link::promote`] refuses because of it. The other notices say what is left out
+    /// or differs on purpose.
     pub const fn prevents_promotion(&self) -> bool {
-        !matches!(
-            self,
+        match self {
+            // No application can use the group without a name any more.
+            Self::GroupRefused { group, .. } => !group.is_empty(),
             Self::ConfigRefused { .. }
-                | Self::Overtaken { .. }
-                | Self::OffsetBeyondEnd { .. }
-                | Self::RuleDiffers { .. }
-                | Self::RuleRefused { .. }
-                | Self::GroupConfigRefused { .. }
-        )
+            | Self::ConfigChanged { .. }
+            | Self::Overtaken { .. }
+            | Self::OffsetBeyondEnd { .. }
+            | Self::OffsetsKept { .. }
+            | Self::OffsetsNotAtSource { .. }
+            | Self::RuleDiffers { .. }
+            | Self::RuleRefused { .. }
+            | Self::RuleKept { .. }
+            | Self::RuleRevoked { .. }
+            | Self::RuleNotAtSource { .. }
+            | Self::GroupConfigRefused { .. }
+            | Self::GroupCaveat { .. }
+            | Self::Stuck { .. }
+            | Self::VendorTopic { .. }
+            | Self::ShortTombstones { .. }
+            | Self::Unread { .. }
+            | Self::CutFailed { .. } => false,
+            _ => true,
+        }
+    }
+
+    /// The topic that it is about, if it names one.
+    pub const fn topic(&self) -> Option<&TopicName> {
+        match self {
+            Self::NameTaken { topic }
+            | Self::TopicGone { topic }
+            | Self::ConfigRefused { topic, .. }
+            | Self::ConfigChanged { topic, .. }
+            | Self::Diverged { topic, .. }
+            | Self::Stale { topic, .. }
+            | Self::Resyncing { topic, .. }
+            | Self::Overtaken { topic, .. }
+            | Self::OffsetBeyondEnd { topic, .. }
+            | Self::Reversing { topic, .. }
+            | Self::Behind { topic, .. }
+            | Self::OpenTransaction { topic, .. }
+            | Self::LeftBehind { topic, .. }
+            | Self::LacksStart { topic, .. }
+            | Self::Unchecked { topic, .. }
+            | Self::Stuck { topic, .. }
+            | Self::TopicBusy { topic }
+            | Self::VendorTopic { topic }
+            | Self::ShortTombstones { topic, .. } => Some(topic),
+            _ => None,
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the crate needs of the two clusters.
 
+pub(crate) mod cut;
 pub(crate) mod sink;
 pub(crate) mod source;
 pub(crate) mod values;
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use rivven_core_types::{Clock, Offset, PartitionId, SystemClock};
+use rivven_core_types::{Clock, Offset, PartitionId, RecordCodecs, SystemClock};
 
 use sink::Sink;
 use source::Source;
@@ -48,6 +49,8 @@ pub struct Ports {
     pub sink: Arc<dyn Sink>,
     /// The system's clock by default.
     pub clock: Arc<dyn Clock>,
+    /// Lets a copier read the keys of compressed batches, to find out whether it has missed a deletion.
+    pub codecs: Option<&'static dyn RecordCodecs>,
 }
 
 impl Ports {
@@ -58,6 +61,7 @@ impl Ports {
             source,
             sink,
             clock,
+            codecs: None,
         }
     }
 }

@@ -23,6 +23,12 @@ pub fn reversed_checkpoint(cut_over: Offset, at: UnixMillis) -> Result<Bytes, Mi
     checkpoint.encode()
 }
 
+/// Whether the log with this checkpoint is truncated only because it lacks its beginning. Its source has
+/// all its records, so a sink need not keep them.
+pub fn is_all_at_source(checkpoint: &[u8]) -> bool {
+    Checkpoint::decode(checkpoint).is_ok_and(|stored| stored.halt == Some(Halt::LacksStart))
+}
+
 /// Compares the last batch below the cut-over, because either side may have lost records since.
 /// Returns the checkpoint with which to go on. If the batches differ, the whole log is copied again.
 pub(crate) async fn settle(

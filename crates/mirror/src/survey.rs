@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::{Gather as _, PartitionId};
 
+use crate::completeness::Shortfall;
 use crate::partition::agreement::Agreement;
 use crate::partition::checkpoint::{Checkpoint, Halt};
 use crate::ports::sink::LocalLog;
@@ -17,12 +18,21 @@ pub(crate) struct Standing {
     pub(crate) checkpoint: Checkpoint,
     pub(crate) source: Bounds,
     agreement: Agreement,
+    /// A promoted log has a retention of its own.
+    has_ended: bool,
 }
 
 impl Standing {
     /// Why the copy must not go on, whether or not that is stored yet.
     pub(crate) fn halt(&self) -> Option<Halt> {
-        self.checkpoint.halt.or_else(|| self.agreement.verdict())
+        let lacks_start = || {
+            let lacking = Shortfall::of_copy(&self.log, &self.checkpoint, &self.source);
+            (!self.has_ended && !lacking.before.is_empty()).then_some(Halt::LacksStart)
+        };
+        let stored = self.checkpoint.halt;
+        stored
+            .or_else(|| self.agreement.verdict())
+            .or_else(lacks_start)
     }
 
     fn query(&self, partition: PartitionId) -> Option<EpochQuery> {
@@ -56,6 +66,7 @@ pub(crate) async fn survey(
             checkpoint,
             source,
             agreement,
+            has_ended: cut_over.contains_key(&id),
         })
     };
     let mut all: Answers<Standing> = partitions.iter().map(|id| (*id, standing(*id))).gather();

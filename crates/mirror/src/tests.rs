@@ -1,8 +1,11 @@
 //! Shared fixtures.
 
 mod comparison;
+mod completeness;
 mod cut_over;
+mod cuts;
 mod model;
+mod moving;
 mod offsets;
 mod records;
 mod topics_and_rules;
@@ -115,6 +118,7 @@ impl World {
             source: self.source.clone(),
             sink: self.sink.clone(),
             clock: self.clock.clone(),
+            codecs: None,
         }
     }
 

@@ -1,10 +1,13 @@
 //! Compares the records of a partition on both sides.
 
+pub(crate) mod deletions;
 mod latest;
 mod reader;
 
 use rivven_core_types::{Offset, PartitionId, RecordCodecs};
 
+use crate::completeness::Shortfall;
+use crate::partition::checkpoint::Checkpoint;
 use crate::ports::values::Topic;
 use crate::ports::{MirrorError, Ports, answer};
 use reader::Reader;
@@ -17,7 +20,9 @@ pub struct Comparison {
     pub compared: u64,
     /// The number of offsets that only the source has, before and after those.
     pub missing: u64,
-    /// An offset at which the two sides differ.
+    /// How many of the missing ones precede the start of a copy that has not been promoted.
+    pub missing_at_start: u64,
+    /// An offset at which the two sides differ. A copy that lacks its beginning differs there.
     pub differs_at: Option<Offset>,
 }
 
@@ -38,8 +43,7 @@ pub async fn verify(
     let source = answer(&mut ports.source.bounds(vec![id]).await, id)?;
     let copied = log.stable.min(cut_over.unwrap_or(Offset::MAX));
     let (start, end) = (log.start.max(source.start), copied.min(source.end));
-    let readers =
-        || [Some(source.leader_epoch), None].map(|epoch| Reader::new(ports, id, epoch, start));
+    let readers = || Reader::of_both(ports, id, source.leader_epoch, start, topic.is_compacted());
     let differs_at = if end <= start {
         None
     } else if topic.is_compacted() {
@@ -47,7 +51,14 @@ pub async fn verify(
     } else {
         difference(readers(), end).await?
     };
+    let mut before = Shortfall::of_copy(&log, &Checkpoint::of(&log)?, &source).before;
+    if cut_over.is_some() {
+        // A promoted log has a retention of its own.
+        before.end = before.start;
+    }
+    let differs_at = (!before.is_empty()).then_some(before.start).or(differs_at);
     Ok(Comparison {
+        missing_at_start: before.end.since(before.start),
         compared: end.since(start),
         missing: source.end.since(source.start) - end.since(start),
         differs_at: differs_at.or_else(|| (source.end < copied).then_some(source.end)),

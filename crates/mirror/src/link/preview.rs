@@ -1,15 +1,22 @@
 //! What a link would copy.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use rivven_core_types::{Gather as _, PartitionId};
+use rivven_core_types::{Arrange as _, Gather as _, PartitionId};
 
 use super::config::LinkConfig;
-use super::{offsets, rules, topics};
+use super::{groups, round, rules, topics};
 use crate::notice::Notice;
-use crate::ports::source::{Catalog, Fetch};
+use crate::partition::batches;
+use crate::ports::source::{Bounds, Catalog, Fetch};
 use crate::ports::values::{Group, Rule, Topic};
-use crate::ports::{Ports, answer};
+use crate::ports::{MirrorError, Ports, answer};
+
+/// How long a preview reads the first records of partitions.
+const READING_TIME: Duration = Duration::from_secs(8);
+/// A compacted topic that keeps its tombstones for less than this gets a notice.
+const SHORT_TOMBSTONES: Duration = Duration::from_secs(60);
 
 /// The result of [`crate::Link::preview`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,15 +43,15 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
         .await
         .map_err(Notice::failed("list the source's topics"))?;
     let mut notices: Vec<Notice> = config.unmatched(&catalog.topics).collect();
-    catalog
-        .topics
-        .retain(|topic| config.selects(topic.name.as_str()));
-    topics::plan(
-        catalog.topics.clone(),
-        &mirrors,
-        |key, value| sink.check_config(key, value),
-        &mut notices,
+    let left_out = topics::select(config, &mut catalog, &mirrors);
+    notices.extend(
+        left_out
+            .into_iter()
+            .map(|topic| Notice::VendorTopic { topic }),
     );
+    notices.extend(round::undescribed(&catalog).map(|(_, notice)| notice));
+    topics::plan(&catalog, &mirrors, &**sink, &mut notices);
+    notices.extend(catalog.topics.iter().filter_map(short_tombstones));
     notices.extend(unreadable(ports, &catalog.topics).await);
 
     let ids: BTreeSet<_> = catalog.topics.iter().map(|topic| topic.id).gather();
@@ -52,32 +59,25 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
         .groups()
         .await
         .map_err(Notice::failed("list the source's groups"))?;
-    groups.retain(|group| {
-        let mut topics = group
-            .offsets
-            .keys()
-            .map(|id| &id.topic)
-            .chain(&group.subscribed);
-        config.selects_group(&group.name) && topics.any(|id| ids.contains(id))
-    });
-    offsets::check_configs(
-        &mut groups,
-        |key, value| sink.check_group_config(key, value),
-        &mut notices,
-    );
+    groups.retain(|group| config.selects_group(&group.name) && group.reads(|id| ids.contains(&id)));
+    groups::check(&mut groups, &**sink, &mut notices);
     let local = sink
         .groups()
         .await
         .map_err(Notice::failed("list the local groups"))?;
-    offsets::commits(groups.clone(), &local, false, &mut notices);
+    groups::Memory::default().commits(groups.clone(), &local, false, &mut notices);
 
     let mut rules = Vec::new();
     if config.copies_rules {
         let failed = || Notice::failed("list the ACLs and quotas");
         rules = source.rules().await.map_err(failed())?;
+        let present = sink.rules().await.map_err(failed())?;
+        let names = round::names(&catalog.topics, &mirrors, &local);
         rules::plan(
             rules.clone(),
-            sink.rules().await.map_err(failed())?,
+            present,
+            config.is_reverse,
+            &names,
             &mut notices,
         );
     }
@@ -89,14 +89,20 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
     })
 }
 
-/// Fetches from the first partition of each topic.
+fn short_tombstones(topic: &Topic) -> Option<Notice> {
+    let retention = topic.tombstone_retention();
+    (topic.is_compacted() && retention < SHORT_TOMBSTONES).then(|| Notice::ShortTombstones {
+        topic: topic.name.clone(),
+        millis: retention.as_millis(),
+    })
+}
+
+/// Checks the right to read each topic, and the format of each partition's first records.
 async fn unreadable(ports: &Ports, topics: &[Topic]) -> Vec<Notice> {
-    let first = |topic: &Topic| PartitionId::new(topic.id, 0);
-    let mut bounds = ports
-        .source
-        .bounds(topics.iter().map(first).collect())
-        .await;
-    let fetches = bounds.iter().filter_map(|(id, bounds)| {
+    let until = ports.clock.now() + READING_TIME;
+    let ids = topics.iter().flat_map(Topic::partition_ids);
+    let mut bounds = ports.source.bounds(ids.collect()).await;
+    let at_ends = bounds.iter().filter_map(|(id, bounds)| {
         let bounds = bounds.as_ref().ok()?;
         Some(Fetch {
             partition: *id,
@@ -104,12 +110,42 @@ async fn unreadable(ports: &Ports, topics: &[Topic]) -> Vec<Notice> {
             offset: bounds.end,
         })
     });
-    let mut fetched = ports.source.fetch(fetches.collect(), 1).await;
-    let failure = |topic: &Topic| {
-        let read =
-            answer(&mut bounds, first(topic)).and_then(|_| answer(&mut fetched, first(topic)));
-        read.err()
-            .map(Notice::failed(format!("read {}", topic.name)))
+    let mut fetched = ports.source.fetch(at_ends.collect(), 1).await;
+    let all = topics
+        .iter()
+        .flat_map(|topic| topic.partition_ids().map(move |id| (topic, id)));
+    let mut all = Vec::from_iter(all);
+    // If the time runs out, each topic has had its turn.
+    all.arrange_by_key(|(_, id)| id.index);
+    let mut notices = Vec::new();
+    let mut unread = 0;
+    for (topic, id) in all {
+        let read = match answer(&mut bounds, id).and_then(|it| answer(&mut fetched, id).map(|_| it))
+        {
+            Ok(log) if log.start == log.end => Ok(()),
+            Ok(log) if ports.clock.now() < until => read_first(ports, id, log).await,
+            Ok(_) => {
+                unread += 1;
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
+        let failed = Notice::failed(format!("read {}-{}", topic.name, id.index.get()));
+        notices.extend(read.err().map(failed));
+    }
+    notices.extend((unread > 0).then_some(Notice::Unread { partitions: unread }));
+    notices
+}
+
+async fn read_first(ports: &Ports, partition: PartitionId, log: Bounds) -> Result<(), MirrorError> {
+    let fetch = Fetch {
+        partition,
+        leader_epoch: log.leader_epoch,
+        offset: log.start,
     };
-    topics.iter().filter_map(failure).collect()
+    // The right to read is proven. A failure now means that retention has moved the start.
+    match answer(&mut ports.source.fetch(vec![fetch], 1).await, partition) {
+        Ok(fetched) => batches::split(fetched.batches, log.start).map(drop),
+        Err(_) => Ok(()),
+    }
 }

@@ -21,6 +21,9 @@ pub(super) async fn resync(
         .ok_or_else(|| MirrorError::new(format!("the link has no partition {name}-{partition}")))?;
     let id = PartitionId::new(topic.id, partition);
     let log = answer(&mut sink.logs(vec![id]).await, id)?;
+    // The same records come back, so a group that has moved stays where it is.
+    let keeps_progress = Checkpoint::of(&log)
+        .is_ok_and(|old| matches!(old.halt, Some(Halt::Stale | Halt::LacksStart)));
     let (end, mut checkpoint) = match Checkpoint::of(&log) {
         Ok(Checkpoint {
             halt: None | Some(Halt::Reversed(_)),
@@ -48,10 +51,16 @@ pub(super) async fn resync(
                 );
                 return Err(MirrorError::new(reason));
             }
-            rewound.push(Group::new(group.name, group.kind, [(id, end)].into()));
+            if !(keeps_progress && group.has_moved) {
+                let mut lowered = Group::new(group.name, group.kind, [(id, end)].into());
+                lowered.committed_here = group.committed_here;
+                rewound.push(lowered);
+            }
         }
     }
-    sink.commit(rewound).await?;
+    if !rewound.is_empty() {
+        sink.commit(rewound).await?;
+    }
     sink.truncate(id, end).await?;
     answer(
         &mut sink.save([(id, checkpoint.encode()?)].into()).await,

@@ -1,58 +1,64 @@
 //! What one round has seen of all partitions, and what follows from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{Arrange as _, Gather as _, PartitionId, TopicId, TopicName};
 
+use crate::completeness::{defect, lag};
 use crate::notice::Notice;
-use crate::partition::checkpoint::{Checkpoint, Halt};
+use crate::partition::checkpoint::Halt;
 use crate::ports::values::{Group, Topic};
 use crate::ports::{Answers, Offsets};
 use crate::survey::Standing;
 
 #[derive(Debug, Default)]
 pub(super) struct View {
-    names: BTreeMap<TopicId, TopicName>,
-    partitions: Answers<Standing>,
+    pub(super) names: BTreeMap<TopicId, TopicName>,
+    pub(super) partitions: Answers<Standing>,
+    /// Those of the failed ones that the source does not serve.
+    pub(super) offline: BTreeSet<PartitionId>,
+    /// The selected topics that have no copy, such as those whose names are taken.
+    pub(super) uncopied: BTreeSet<TopicId>,
 }
 
 impl View {
     pub(super) fn new(topics: &[Topic], partitions: Answers<Standing>) -> Self {
         let names = topics.iter().map(|t| (t.id, t.name.clone())).gather();
-        Self { names, partitions }
+        Self {
+            names,
+            partitions,
+            ..Self::default()
+        }
     }
 
-    fn name(&self, id: PartitionId) -> Option<(TopicName, u32)> {
+    pub(super) fn name(&self, id: PartitionId) -> Option<(TopicName, u32)> {
         Some((self.names.get(&id.topic)?.clone(), id.index.get()))
     }
 
-    /// The source's high watermarks, or a partition for which a call has failed.
-    pub(super) fn ends(&self) -> Result<Offsets, PartitionId> {
+    /// The partitions for which all calls have succeeded.
+    pub(super) fn known(&self) -> impl Iterator<Item = (PartitionId, &Standing)> {
         let all = self.partitions.iter();
-        all.map(|(id, standing)| Ok((*id, standing.as_ref().map_err(|_| *id)?.source.end)))
-            .collect()
+        all.filter_map(|(id, standing)| Some((*id, standing.as_ref().ok()?)))
     }
 
-    /// A partition whose copy lacks a record or a marker for the offsets below `ends`.
-    pub(super) fn first_short_of(&self, ends: &Offsets) -> Option<PartitionId> {
-        ends.iter().find_map(|(id, end)| {
-            let has_reached = self.partitions.get(id)?.as_ref().is_ok_and(|standing| {
-                standing.halt().is_none() && standing.log.stable >= standing.source.end.min(*end)
-            });
-            (!has_reached).then_some(*id)
-        })
+    /// A partition that is known, and has not stopped.
+    pub(super) fn sound(&self, id: PartitionId) -> Option<&Standing> {
+        let standing = self.partitions.get(&id)?.as_ref().ok()?;
+        standing.halt().is_none().then_some(standing)
+    }
+
+    /// The source's high watermarks, as far as they are known.
+    pub(super) fn ends(&self) -> Offsets {
+        self.known()
+            .map(|(id, standing)| (id, standing.source.end))
+            .gather()
     }
 
     /// Leaves only what concerns the copied partitions, and no offset beyond the end of its log.
     pub(super) fn confine(&self, groups: &mut Vec<Group>, notices: &mut Vec<Notice>) {
         groups.retain_mut(|group| {
             group.subscribed.retain(|id| self.names.contains_key(id));
-            group
-                .offsets
-                .retain(|id, _| self.partitions.contains_key(id));
-            group
-                .metadata
-                .retain(|id, _| group.offsets.contains_key(id));
+            group.retain(|id| self.partitions.contains_key(&id));
             for (id, offset) in &mut group.offsets {
                 if let Some(Ok(standing)) = self.partitions.get(id)
                     && standing.source.end < *offset
@@ -66,67 +72,46 @@ impl View {
                     });
                 }
             }
-            !group.offsets.is_empty() || !group.subscribed.is_empty()
+            group.reads(|_| true)
         });
         groups.arrange_by(|a, b| a.name.cmp(&b.name));
     }
 
-    /// The partitions of a reversed link whose stray records are to be set aside.
-    pub(super) fn strays(&self) -> Vec<(TopicName, u32)> {
-        let is_stray = |standing: &Standing| matches!(standing.halt(), Some(Halt::Stray(_)));
-        let all = self.partitions.iter();
-        all.filter(|(_, standing)| standing.as_ref().is_ok_and(is_stray))
-            .filter_map(|(id, _)| self.name(*id))
-            .collect()
+    /// The partitions that are resynced without an operator. The copier must have stored their halt, and so
+    /// have stopped.
+    pub(super) fn to_resync(&self) -> Vec<(TopicName, u32)> {
+        let is_due = |standing: &Standing| {
+            matches!(
+                standing.checkpoint.halt,
+                Some(Halt::Stray(_) | Halt::LacksStart)
+            )
+        };
+        let due = self.known().filter(|(_, standing)| is_due(standing));
+        due.filter_map(|(id, _)| self.name(id)).collect()
     }
 
-    /// What is wrong with the partitions.
-    pub(super) fn notices(&self) -> impl Iterator<Item = Notice> {
+    /// What is wrong with the partitions, each with its topic.
+    pub(super) fn defects(&self) -> impl Iterator<Item = (TopicName, Notice)> {
         self.partitions.iter().filter_map(|(id, standing)| {
             let (topic, partition) = self.name(*id)?;
-            match standing {
-                Ok(standing) => defect(topic, partition, &standing.checkpoint, standing.halt()),
-                Err(error) => Some(Notice::failed(format!("compare {topic}-{partition}"))(
-                    error.clone(),
-                )),
-            }
+            let notice = match standing {
+                Ok(standing) => defect(
+                    topic.clone(),
+                    partition,
+                    &standing.checkpoint,
+                    standing.halt(),
+                )?,
+                Err(error) => Notice::failed(format!("compare {topic}-{partition}"))(error.clone()),
+            };
+            Some((topic, notice))
         })
     }
 
     /// What is normal for a running link, but prevents its promotion.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = Notice> {
-        self.partitions.iter().filter_map(|(id, standing)| {
-            let ((topic, partition), Standing { log, source, .. }) =
-                (self.name(*id)?, standing.as_ref().ok()?);
-            if source.stable < source.end {
-                return Some(Notice::OpenTransaction { topic, partition });
-            }
-            let is_behind = log.stable < source.end || log.start < source.start;
-            is_behind.then(|| Notice::Behind {
-                topic,
-                partition,
-                offsets: source.end.since(log.stable.max(source.start)),
-            })
+        self.known().filter_map(|(id, standing)| {
+            let (topic, partition) = self.name(id)?;
+            lag(topic, partition, &standing.log, &standing.source)
         })
     }
-}
-
-/// The worst that is wrong with a copy.
-pub(super) fn defect(
-    topic: TopicName,
-    partition: u32,
-    checkpoint: &Checkpoint,
-    halt: Option<Halt>,
-) -> Option<Notice> {
-    Some(match halt {
-        Some(Halt::Diverged(_)) => Notice::Diverged { topic, partition },
-        Some(Halt::Stale) => Notice::Stale { topic, partition },
-        Some(Halt::Reversed(_) | Halt::Stray(_)) => Notice::Reversing { topic, partition },
-        None if checkpoint.is_resyncing => Notice::Resyncing { topic, partition },
-        None => Notice::Overtaken {
-            topic,
-            partition,
-            offsets: checkpoint.overtaken.clone()?,
-        },
-    })
 }

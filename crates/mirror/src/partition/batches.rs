@@ -44,6 +44,12 @@ pub(crate) fn split(mut bytes: Bytes, offset: Offset) -> Result<Vec<Located>, Mi
             Ok(batch) => batches.push(batch),
             Err(BatchError::Truncated { .. }) => return Ok(batches),
             Err(_) if !batches.is_empty() => return Ok(batches),
+            Err(BatchError::Magic(format @ (0 | 1))) => {
+                return Err(MirrorError::new(format!(
+                    "the records at offset {offset} have the old message format {format} (magic byte {format}); \
+                     delete them at the source, or exclude the topic and move it with MirrorMaker 2"
+                )));
+            }
             Err(error) => {
                 let reason = format!("the source's batch at offset {offset} is unusable: {error}");
                 return Err(MirrorError::new(reason));
@@ -60,16 +66,16 @@ fn next(bytes: &mut Bytes, offset: Offset) -> Result<Located, BatchError> {
     let batch = RecordBatch::split_stored(bytes)?;
     let batch = batch.gap_from(offset).unwrap_or(batch);
     let header = batch.header();
-    match (header.base(), header.end_offset(), header.epoch()) {
-        (Some(base), Some(end), Some(epoch)) => Ok(Located {
+    // Kafka's cleaner gives no epoch to the batches that it converts from an older format. They precede all epochs.
+    let epoch = header.epoch().unwrap_or(LeaderEpoch::new(0));
+    match (header.base(), header.end_offset()) {
+        (Some(base), Some(end)) => Ok(Located {
             base,
             end,
             epoch,
             batch,
         }),
-        _ => Err(BatchError::Inconsistent(
-            "its offset or its leader epoch is negative",
-        )),
+        _ => Err(BatchError::Inconsistent("its offset is negative")),
     }
 }
 

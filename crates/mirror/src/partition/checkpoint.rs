@@ -9,6 +9,8 @@ use crate::ports::MirrorError;
 use crate::ports::sink::LocalLog;
 
 const VERSION: u8 = 1;
+/// The fields of the first version, followed by those about holes. It is written only for a copy that has had one.
+const WITH_HOLES: u8 = 2;
 const MAX_BYTES: usize = 256;
 pub(crate) const MAX_EPOCHS: usize = 8;
 
@@ -36,13 +38,24 @@ pub(crate) enum Halt {
     Reversed(Offset),
     /// Like `Diverged`, after a reversal. The operator has agreed to the resync already.
     Stray(Offset),
+    /// The source has all records of the copy, and earlier ones too.
+    LacksStart,
+}
+
+/// The source had removed records before they were copied, and they may have been tombstones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Doubt {
+    /// The end of the last hole.
+    pub(crate) until: Offset,
+    /// Whether the copy was behind for longer than the `delete.retention.ms` that it knew of.
+    pub(crate) was_late: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
     /// The source's latest epochs, in order. Each is stored before its records.
     pub(crate) epochs: Vec<EpochStart>,
-    /// The copy last began at this offset, because the source had nothing below it.
+    /// The copy last began at this offset, because the source had nothing below it, or only expired records.
     pub(crate) floor: Offset,
     /// A log that reaches this end lacks no tombstone that the source could drop before this time
     /// plus its `delete.retention.ms`.
@@ -51,19 +64,40 @@ pub(crate) struct Checkpoint {
     pub(crate) halt: Option<Halt>,
     /// Whether a resync has removed records, and the copy has not caught up since.
     pub(crate) is_resyncing: bool,
+    #[serde(skip)]
+    pub(crate) doubt: Option<Doubt>,
+    /// The source's high watermark when the last hole was fetched. Any record below it may have replaced those
+    /// of the hole, so the copy is not the source's log as it was at a lower end.
+    #[serde(skip)]
+    pub(crate) whole_from: Offset,
 }
 
 impl Checkpoint {
     pub(crate) fn of(log: &LocalLog) -> Result<Self, MirrorError> {
-        if log.checkpoint.is_empty() {
-            return Ok(Self::default());
-        }
-        wire::decode(VERSION, &log.checkpoint, MAX_BYTES)
-            .map_err(|error| MirrorError::new(format!("its checkpoint is unreadable: {error}")))
+        Self::decode(&log.checkpoint)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MirrorError> {
+        let join = |(rest, doubt, whole_from): (Self, _, _)| Self {
+            doubt,
+            whole_from,
+            ..rest
+        };
+        let decoded = match bytes.first() {
+            None => Ok(Self::default()),
+            Some(&WITH_HOLES) => wire::decode(WITH_HOLES, bytes, MAX_BYTES).map(join),
+            Some(_) => wire::decode(VERSION, bytes, MAX_BYTES),
+        };
+        decoded.map_err(|error| MirrorError::new(format!("its checkpoint is unreadable: {error}")))
     }
 
     pub(crate) fn encode(&self) -> Result<Bytes, MirrorError> {
-        wire::encode(VERSION, self, MAX_BYTES).map_err(MirrorError::new)
+        let encoded = if self.doubt.is_none() && self.whole_from == Offset::ZERO {
+            wire::encode(VERSION, self, MAX_BYTES)
+        } else {
+            wire::encode(WITH_HOLES, &(self, self.doubt, self.whole_from), MAX_BYTES)
+        };
+        encoded.map_err(MirrorError::new)
     }
 
     /// The next offset to copy. The floor is stored first, so a log may not have reached it yet.
@@ -76,6 +110,10 @@ impl Checkpoint {
         self.epochs.retain(|entry| entry.start < end);
         if let Some(fresh) = &mut self.fresh {
             fresh.end = fresh.end.min(end);
+        }
+        self.whole_from = self.whole_from.min(end);
+        if let Some(doubt) = &mut self.doubt {
+            doubt.until = doubt.until.min(end);
         }
         Self { halt: None, ..self }
     }
@@ -129,6 +167,8 @@ mod tests {
             overtaken: Some(from..to),
             halt: Some(Halt::Diverged(agreed)),
             is_resyncing: true,
+            doubt: None,
+            whole_from: Offset::ZERO,
         }
     }
 
@@ -137,8 +177,21 @@ mod tests {
         let checkpoint = filled(1, 9, [1, 2, 3, 4, 5, 6, 7]);
         let bytes = Bytes::from_static(&[1, 1, 18, 2, 4, 1, 6, 8, 1, 10, 12, 1, 0, 14, 1]);
         assert_eq!(checkpoint.encode(), Ok(bytes.clone()));
-        assert_eq!(decode(bytes.clone()), Ok(checkpoint));
+        assert_eq!(decode(bytes.clone()), Ok(checkpoint.clone()));
         assert!(decode(bytes.slice(..5)).is_err());
+
+        let doubt = Some(Doubt {
+            until: Offset::new(8).unwrap(),
+            was_late: true,
+        });
+        let checkpoint = Checkpoint {
+            doubt,
+            whole_from: Offset::new(9).unwrap(),
+            ..checkpoint
+        };
+        let bytes = Bytes::from([&[2], &bytes[1..], &[1, 16, 1, 18]].concat());
+        assert_eq!(checkpoint.encode(), Ok(bytes.clone()));
+        assert_eq!(decode(bytes), Ok(checkpoint));
     }
 
     #[test]
@@ -162,7 +215,12 @@ mod tests {
 
     #[test]
     fn the_largest_checkpoint_fits() {
-        let largest = filled(MAX_EPOCHS, i32::MAX, [i64::MAX; 7]);
+        let mut largest = filled(MAX_EPOCHS, i32::MAX, [i64::MAX; 7]);
+        largest.whole_from = Offset::MAX;
+        largest.doubt = Some(Doubt {
+            until: Offset::MAX,
+            was_late: true,
+        });
         assert_eq!(decode(largest.encode().unwrap()), Ok(largest));
     }
 }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use rivven_core_types::{BatchHeader, Bytes, LeaderEpoch, Offset, PartitionId, UnixMillis};
+use rivven_core_types::{
+    BatchHeader, Bytes, LeaderEpoch, Offset, PartitionId, RecordBatch, UnixMillis,
+};
 
 use super::batches::{self, Located};
-use super::checkpoint::{Checkpoint, Halt, MAX_EPOCHS, Sighting};
+use super::checkpoint::{Checkpoint, Doubt, Halt, MAX_EPOCHS, Sighting};
 use crate::ports::MirrorError;
 use crate::ports::sink::{Append, LocalLog};
 use crate::ports::source::{Bounds, Fetch, Fetched};
@@ -15,6 +17,9 @@ use crate::ports::source::{Bounds, Fetch, Fetched};
 const MAX_NEW_EPOCHS: usize = MAX_EPOCHS / 2;
 /// The shortest time between two checkpoints that only say that the copy is still fresh.
 const MIN_REFRESH: Duration = Duration::from_secs(10);
+
+/// The time for which fetches must bring nothing below the high watermark, before a hole is suspected.
+const HOLE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// What to store, in this order.
 #[derive(Debug, Default)]
@@ -46,6 +51,12 @@ pub(crate) struct PartitionCopy {
     complete_as_of: Option<UnixMillis>,
     /// The copy's last batch and an offset in it, until a fetch has returned the source's batch there.
     unconfirmed: Option<(Offset, BatchHeader)>,
+    /// The high watermark of the first of the latest fetches that brought nothing, although there was more.
+    starved: Option<Sighting>,
+    /// The source has no records from the copy's end up to this offset.
+    hole_end: Option<Offset>,
+    /// A doubt that a comparison has settled, and whether the copy has passed.
+    verdict: Option<(Doubt, bool)>,
 }
 
 impl PartitionCopy {
@@ -61,6 +72,9 @@ impl PartitionCopy {
             goal: None,
             complete_as_of: None,
             unconfirmed: None,
+            starved: None,
+            hole_end: None,
+            verdict: None,
         }
     }
 
@@ -90,6 +104,32 @@ impl PartitionCopy {
         self.checkpoint.halt.is_some()
     }
 
+    /// The doubt to settle next. That waits until the copy has caught up, so that one comparison is enough.
+    pub(crate) fn open_doubt(&self) -> Option<Doubt> {
+        let is_due = self.complete_as_of.is_some() && self.verdict.is_none();
+        self.checkpoint.doubt.filter(|_| is_due)
+    }
+
+    /// The next step stores the verdict. A pass counts only if there has been no further hole.
+    pub(crate) const fn settle(&mut self, doubt: Doubt, has_passed: bool) {
+        self.verdict = Some((doubt, has_passed));
+    }
+
+    /// The end of the hole that the source's log may end with. It is returned once for each wait.
+    pub(crate) fn suspected_hole(&mut self, now: UnixMillis) -> Option<Offset> {
+        let has_lasted = |since: &mut Sighting| !is_within(Some(*since), now, HOLE_PATIENCE);
+        self.starved.take_if(has_lasted).map(|since| since.end)
+    }
+
+    /// Lets the next fetch that brings nothing skip to `end`.
+    pub(crate) const fn confirm_hole(&mut self, end: Offset) {
+        self.hole_end = Some(end);
+    }
+
+    pub(crate) const fn end(&self) -> Offset {
+        self.end
+    }
+
     fn position(&self) -> Offset {
         self.checkpoint.position(self.end)
     }
@@ -117,16 +157,38 @@ impl PartitionCopy {
         retention: Duration,
     ) -> Result<Step, MirrorError> {
         let (stored, wanted) = (self.checkpoint.clone(), self.wanted());
+        match self.verdict.take() {
+            Some((_, false)) if stored.doubt.is_some() => return self.halt(Halt::Stale, stored),
+            Some((passed, true)) => {
+                self.checkpoint.doubt = stored.doubt.filter(|now| *now != passed)
+            }
+            _ => {}
+        }
         if let Some((offset, ours)) = self.unconfirmed {
             match batches::split(fetched.batches.clone(), offset)?.first() {
                 Some(theirs) if theirs.contradicts(&ours) => {
                     return self.halt(Halt::Diverged(Offset::ZERO), stored);
                 }
                 Some(_) => self.unconfirmed = None,
-                None => return Ok(Step::default()),
+                None if self.hole_end.is_some() => self.unconfirmed = None,
+                None => {
+                    self.note_starvation(timing.asked, fetched.end);
+                    return self.only_checkpoint(&stored);
+                }
             }
         }
-        let batches = batches::split(fetched.batches, wanted)?;
+        let mut batches = batches::split(fetched.batches, wanted)?;
+        let hole_end = self.hole_end.take().filter(|end| *end <= fetched.end);
+        if batches.is_empty()
+            && let Some(end) = hole_end
+        {
+            batches.extend(self.last_of_hole(wanted, end));
+        }
+        if batches.is_empty() && wanted < fetched.end {
+            self.note_starvation(timing.asked, fetched.end);
+        } else {
+            self.starved = None;
+        }
         if batches.iter().any(|batch| batch.end > fetched.end) {
             // The checksum does not cover a batch's offset.
             return Err(MirrorError::new(
@@ -137,10 +199,11 @@ impl PartitionCopy {
         match batches.first() {
             Some(first) => self.skip_to(first.base.min(wanted), wanted),
             None if fetched.end == wanted => self.skip_to(wanted, wanted),
-            None if self.position() < wanted => return Ok(Step::default()),
+            None if self.position() < wanted => return self.only_checkpoint(&stored),
             None => {}
         }
-        if self.position() <= self.start.max(self.checkpoint.floor) {
+        let is_empty = self.position() <= self.start.max(self.checkpoint.floor);
+        if is_empty {
             // An empty copy has no value whose tombstone it could have missed.
             self.fresh = Some(Sighting {
                 at: timing.asked,
@@ -148,10 +211,22 @@ impl PartitionCopy {
             });
         }
         let is_late = !is_within(self.fresh, timing.answered, retention);
-        if let Some(halt) = self.objection(&batches, is_late) {
-            return self.halt(halt, stored);
+        if self.overlaps(&batches) {
+            return self.halt(Halt::Diverged(Offset::ZERO), stored);
         }
+        let hole = self.last_hole(&batches);
         let append = self.extend(batches, fetched.start)?;
+        if hole.is_some() {
+            self.checkpoint.whole_from = fetched.end;
+        }
+        // A single fetch is one view of the log. A hole at the end is only inferred, so it is always checked.
+        if let Some(until) = hole.filter(|_| !is_empty || hole_end.is_some()) {
+            let was_late = self.checkpoint.doubt.is_some_and(|old| old.was_late);
+            self.checkpoint.doubt = Some(Doubt {
+                until: until.min(self.end),
+                was_late: was_late || is_late,
+            });
+        }
         self.checkpoint.is_resyncing &= self.complete_as_of.is_none();
         let refresh = MIN_REFRESH.max(retention / 4);
         let is_due = (self.fresh).is_some_and(|fresh| !is_within(stored.fresh, fresh.at, refresh));
@@ -192,20 +267,53 @@ impl PartitionCopy {
         }
     }
 
-    fn objection(&self, batches: &[Located], is_late: bool) -> Option<Halt> {
+    fn only_checkpoint(&self, stored: &Checkpoint) -> Result<Step, MirrorError> {
+        let has_changed = self.checkpoint != *stored;
+        Ok(Step {
+            checkpoint: has_changed.then(|| self.checkpoint.encode()).transpose()?,
+            append: None,
+        })
+    }
+
+    fn note_starvation(&mut self, at: UnixMillis, end: Offset) {
+        self.starved.get_or_insert(Sighting { at, end });
+    }
+
+    /// A gap for the last offset of a hole, in the current leader's epoch, which reaches the log end.
+    fn last_of_hole(&self, start: Offset, end: Offset) -> Option<Located> {
+        let base = Offset::new(end.get() - 1)
+            .ok()
+            .filter(|base| start <= *base)?;
+        Some(Located {
+            base,
+            end,
+            epoch: self.leader_epoch,
+            batch: RecordBatch::gap(base, end)?,
+        })
+    }
+
+    fn overlaps(&self, batches: &[Located]) -> bool {
         let mut next = self.position();
+        batches
+            .iter()
+            .any(|located| located.base < std::mem::replace(&mut next, located.end))
+    }
+
+    /// The end of the last offsets that lack their records. A copy misses no tombstone while there are none.
+    fn last_hole(&self, batches: &[Located]) -> Option<Offset> {
+        let mut next = self.position();
+        let mut last = None;
         for located in batches {
-            if located.base < next {
-                return Some(Halt::Diverged(Offset::ZERO));
-            }
-            // A late copy has missed nothing as long as every offset still has its record.
-            let lacks_records = next < located.base || !located.batch.header().is_dense();
-            if is_late && lacks_records {
-                return Some(Halt::Stale);
+            let header = located.batch.header();
+            // No tombstone was among lost records, because only topics without compaction lose any.
+            if !header.is_dense() && !header.is_lost() {
+                last = Some(located.end);
+            } else if next < located.base {
+                last = Some(located.base);
             }
             next = located.end;
         }
-        None
+        last
     }
 
     fn extend(
@@ -217,9 +325,13 @@ impl PartitionCopy {
         batches::fill(&mut batches, self.end, self.checkpoint.floor)?;
         self.end = self.position();
         for located in fetched {
+            // The offsets of a hole at the end of the log may belong to earlier epochs than its gap.
+            let is_inferred =
+                located.batch.header().is_gap() && located.batch.header().epoch().is_none();
+            let first = if is_inferred { located.end } else { self.end };
             new_epochs += usize::from(
                 self.checkpoint
-                    .note_epoch(located.epoch, self.end..located.end),
+                    .note_epoch(located.epoch, first..located.end),
             );
             batches::fill(&mut batches, self.end, located.base)?;
             batches.push(located.batch);

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_core_types::{BoxFuture, Bytes, Offset, PartitionId, RecordBatch, TopicName};
+use rivven_core_types::{BoxFuture, Bytes, Offset, PartitionId, RecordBatch, TopicId, TopicName};
 
+use super::cut::CutState;
 use super::source::Fetched;
 use super::values::{Group, Rule, Topic};
 use super::{Answers, MirrorError, Offsets};
@@ -15,12 +16,26 @@ use super::{Answers, MirrorError, Offsets};
 /// data has begun. After [`Sink::promote`], every change must fail.
 ///
 /// Until then, nothing else may append to a mirror topic or end its transactions.
+///
+/// A sink that takes only records needs the seven methods without a default.
 pub trait Sink: Send + Sync {
     /// Returns the link's topics and state.
     fn mirrors(&self) -> BoxFuture<'_, Result<Mirrors, MirrorError>>;
 
     /// Says why the sink cannot take a topic config. That config is then reported and left out.
-    fn check_config(&self, key: &str, value: &str) -> Result<(), MirrorError>;
+    fn check_config(&self, _key: &str, _value: &str) -> Result<(), MirrorError> {
+        Ok(())
+    }
+
+    /// The value that the sink takes in place of one that [`Sink::check_config`] has refused.
+    fn nearest_config(&self, _key: &str, _value: &str) -> Option<String> {
+        None
+    }
+
+    /// Says why the sink cannot store a group's offsets. That group is then reported and left out.
+    fn check_group(&self, _group: &Group) -> Result<(), MirrorError> {
+        Ok(())
+    }
 
     /// Like [`Sink::check_config`], for a group's config.
     fn check_group_config(&self, _key: &str, _value: &str) -> Result<(), MirrorError> {
@@ -63,20 +78,70 @@ pub trait Sink: Send + Sync {
     ) -> BoxFuture<'_, Result<(), MirrorError>>;
 
     /// Lists all groups, each with its offsets in this link's topics.
-    fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>>;
+    fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// Stores these offsets without a leader epoch, and these configs. It keeps the groups' others. It must
-    /// fail instead of changing a group that has members.
-    fn commit(&self, groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>>;
+    /// fail instead of changing a group that has members. An offset in [`Group::committed_here`] stays a client's.
+    fn commit(&self, _groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>> {
+        unsupported("store offsets")
+    }
+
+    /// Deletes these offsets, and keeps the groups' others.
+    fn delete_offsets(&self, _groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>> {
+        unsupported("delete offsets")
+    }
 
     /// Lists all ACLs and quotas.
-    fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>>;
+    fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// Creates or replaces a rule, together with [`Rule::is_mirrored`].
-    fn put_rule(&self, rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>>;
+    fn put_rule(&self, _rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>> {
+        unsupported("store rules")
+    }
+
+    /// Whether [`Sink::put_rule`] has created this rule, and [`Sink::remove_rule`] has not removed it. If it is gone
+    /// all the same, an operator has revoked it, and the link does not grant it again.
+    fn has_created(&self, _rule: &Rule) -> bool {
+        false
+    }
 
     /// Removes a rule.
-    fn remove_rule(&self, rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>>;
+    fn remove_rule(&self, _rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>> {
+        unsupported("remove rules")
+    }
+
+    /// Returns what [`Sink::save_cut`] has stored. A stored cut becomes [`CutState::Awaited`] when a log
+    /// is truncated or a topic is created. A partition that was added to a topic since is in it as an empty log.
+    fn cut(&self) -> BoxFuture<'_, Result<CutState, MirrorError>> {
+        Box::pin(async { Ok(CutState::Unavailable) })
+    }
+
+    /// Replaces the cut. Returns `false` if its records are not all durable yet.
+    ///
+    /// The sink must stay able to go back to a stored cut. So it must not delete records from a
+    /// [`crate::CutPoint::start`] on, nor compact them from [`crate::CutPoint::stable`] on.
+    fn save_cut(&self, _cut: CutState) -> BoxFuture<'_, Result<bool, MirrorError>> {
+        unsupported("store cuts")
+    }
+
+    /// Like [`Sink::promote`], but first truncates these logs as [`Sink::truncate`] does. It must remove no
+    /// more than that. If it fails, it must have done either nothing, or enough to finish by itself.
+    fn promote_at(&self, _ends: Offsets) -> BoxFuture<'_, Result<Offsets, MirrorError>> {
+        unsupported("go back to a cut")
+    }
+
+    /// Like [`Sink::promote`], for these topics only. They move to [`Mirrors::promoted`].
+    fn promote_topics(
+        &self,
+        _topics: Vec<TopicId>,
+        _expected: Offsets,
+    ) -> BoxFuture<'_, Result<Offsets, MirrorError>> {
+        unsupported("promote single topics")
+    }
 
     /// Ends the link in one step, and stores and returns the end of every log. It must fail if a log
     /// that `expected` lists ends elsewhere.
@@ -98,6 +163,12 @@ pub struct Mirrors {
     pub other_topics: BTreeSet<TopicName>,
     /// The offsets that [`Sink::promote`] has stored.
     pub cut_over: Option<Offsets>,
+    /// While the link runs: its topics that [`Sink::promote_topics`] has made writable.
+    pub promoted: Vec<Topic>,
+    /// Their cut-over offsets, as far as they are known.
+    pub promoted_ends: Offsets,
+    /// The names of the topics that any link has promoted. No link changes a right on them.
+    pub moved_topics: BTreeSet<TopicName>,
 }
 
 /// The state of a log in the sink.
@@ -140,4 +211,8 @@ pub struct Append {
 /// The error of a sink that does not implement [`Sink::read`].
 pub(crate) fn unreadable() -> MirrorError {
     MirrorError::new("this sink cannot be read")
+}
+
+fn unsupported<T>(what: &'static str) -> BoxFuture<'static, Result<T, MirrorError>> {
+    Box::pin(async move { Err(MirrorError::new(format!("this sink cannot {what}"))) })
 }

@@ -1,7 +1,10 @@
 //! The cluster that is read.
 
-use rivven_core_types::{BoxFuture, Bytes, EpochEnd, LeaderEpoch, Offset, PartitionId};
+use std::collections::BTreeMap;
 
+use rivven_core_types::{BoxFuture, Bytes, EpochEnd, LeaderEpoch, Offset, PartitionId, TopicName};
+
+use super::cut::Cut;
 use super::values::{Group, Rule, Topic};
 use super::{Answers, MirrorError};
 
@@ -30,10 +33,23 @@ pub trait Source: Send + Sync {
     fn fetch(&self, fetches: Vec<Fetch>, max_bytes: usize) -> BoxFuture<'_, Answers<Fetched>>;
 
     /// Lists all groups with their stable offsets (KIP-447). It must fail if it cannot list them all.
-    fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>>;
+    /// A group that it cannot read gets a [`Group::error`]. By default there are none.
+    fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
-    /// Lists all ACLs and quotas. It must fail if it cannot list them all.
-    fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>>;
+    /// Lists all ACLs and quotas. It must fail if it cannot list them all. By default there are none.
+    fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Takes a cut. Returns `None` if the cluster offers none, which is the default.
+    fn cut(&self) -> BoxFuture<'_, Result<Option<Cut>, MirrorError>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Makes the next [`Source::catalog`] return current configs, if the source caches them.
+    fn forget_configs(&self) {}
 }
 
 /// The topics of a source.
@@ -44,6 +60,8 @@ pub struct Catalog {
     pub cluster_id: String,
     /// The topics.
     pub topics: Vec<Topic>,
+    /// Those of them whose configs could not be read, with the reason.
+    pub undescribed: BTreeMap<TopicName, MirrorError>,
 }
 
 impl Catalog {
@@ -52,6 +70,7 @@ impl Catalog {
         Self {
             cluster_id: cluster_id.into(),
             topics,
+            undescribed: BTreeMap::new(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rivven_core_types::{Bytes, PartitionId, TopicId, TopicName};
 
-use super::Offsets;
+use super::{MirrorError, Offsets};
 
 /// Kafka's default of `delete.retention.ms`.
 const TOMBSTONE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
@@ -45,6 +45,14 @@ impl Topic {
         policy.is_some_and(|policy| policy.contains("compact"))
     }
 
+    /// The age at which the source deletes records, if it does.
+    pub(crate) fn retention(&self) -> Option<Duration> {
+        let policy = self.configs.get("cleanup.policy");
+        let millis = self.configs.get("retention.ms")?.parse().ok()?;
+        let deletes = policy.is_none_or(|policy| policy.contains("delete"));
+        deletes.then(|| Duration::from_millis(millis))
+    }
+
     /// How long the source keeps a tombstone. A value that cannot be read promises no time at all.
     pub(crate) fn tombstone_retention(&self) -> Duration {
         let parse = |millis: &String| Duration::from_millis(millis.parse().unwrap_or(0));
@@ -81,6 +89,16 @@ pub struct Group {
     pub metadata: BTreeMap<PartitionId, String>,
     /// The group's config overrides.
     pub configs: BTreeMap<String, String>,
+    /// In a source: why its offsets could not be read. The other groups are still copied.
+    pub error: Option<MirrorError>,
+    /// In a source: what the operator must change before its application can run on the sink.
+    pub caveat: Option<String>,
+    /// In a sink: whether an application has run there as this group. The link then neither lowers nor
+    /// deletes its offsets.
+    pub has_moved: bool,
+    /// In a sink: the offsets that a client has committed, and not the link. The link raises one of
+    /// those only if the group runs at the source again.
+    pub committed_here: BTreeSet<PartitionId>,
 }
 
 impl Group {
@@ -94,7 +112,24 @@ impl Group {
             offsets,
             metadata: BTreeMap::new(),
             configs: BTreeMap::new(),
+            error: None,
+            caveat: None,
+            has_moved: false,
+            committed_here: BTreeSet::new(),
         }
+    }
+
+    /// Keeps only the offsets of these partitions.
+    pub(crate) fn retain(&mut self, keeps: impl Fn(PartitionId) -> bool) {
+        self.offsets.retain(|id, _| keeps(*id));
+        self.metadata.retain(|id, _| keeps(*id));
+    }
+
+    /// Whether it reads one of these topics, or may.
+    pub(crate) fn reads(&self, is_meant: impl Fn(TopicId) -> bool) -> bool {
+        let committed = self.offsets.keys().map(|id| id.topic);
+        let mut topics = committed.chain(self.subscribed.iter().copied());
+        self.error.is_some() || topics.any(is_meant)
     }
 }
 
@@ -126,6 +161,10 @@ pub struct Rule {
     pub encoded: Bytes,
     /// Whether this link has created it in the sink. The link changes no other rule.
     pub is_mirrored: bool,
+    /// For an ACL on topics: their name, or a prefix followed by `*`.
+    pub topics: Option<String>,
+    /// The same for an ACL on groups.
+    pub groups: Option<String>,
 }
 
 impl Rule {
@@ -137,6 +176,8 @@ impl Rule {
             value: value.into(),
             encoded: Bytes::new(),
             is_mirrored: false,
+            topics: None,
+            groups: None,
         }
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::transaction::{Marker, Outcome, TransactionNumber};
 use rivven_core_types::{
-    BoxFuture, Bytes, LeaderEpoch, Offset, PartitionId, RecordBatch, TopicName, UnixMillis,
+    BoxFuture, Bytes, LeaderEpoch, Offset, PartitionId, RecordBatch, TopicId, TopicName, UnixMillis,
 };
 
 use super::faults::{Faulty, require};
 use super::log::{Log, base_of, end_of};
+use crate::ports::cut::CutState;
 use crate::ports::sink::{Append, LocalLog, Mirrors, Sink};
 use crate::ports::source::Fetched;
 use crate::ports::values::{Group, Rule, RuleKind, Topic};
@@ -29,6 +30,9 @@ struct State {
     partitions: BTreeMap<PartitionId, Partition>,
     groups: BTreeMap<String, Group>,
     rules: BTreeMap<(RuleKind, String), Rule>,
+    /// The keys of the rules that an operator has deleted.
+    revoked: Vec<String>,
+    cut: CutState,
 }
 
 impl State {
@@ -39,6 +43,53 @@ impl State {
     fn partition(&mut self, id: PartitionId) -> Result<&mut Partition, MirrorError> {
         (self.partitions.get_mut(&id))
             .ok_or_else(|| MirrorError::new("the sink has no such partition"))
+    }
+
+    /// A partition that the link may change.
+    fn mirror(&mut self, id: PartitionId) -> Result<&mut Partition, MirrorError> {
+        let is_promoted = self.mirrors.promoted_ends.contains_key(&id);
+        require(!is_promoted, "the topic has been promoted")?;
+        self.linked()?.partition(id)
+    }
+
+    fn truncate(&mut self, id: PartitionId, end: Offset) -> Result<(), MirrorError> {
+        let Partition { log, set_aside, .. } = self.mirror(id)?;
+        set_aside.extend(log.truncate(end));
+        if let Some(gap) = RecordBatch::gap(log.end, end) {
+            log.push(gap.restamped(log.end, LOCAL_EPOCH));
+        }
+        Ok(())
+    }
+
+    /// Aborts the open transactions of these topics, and returns the ends that their logs had.
+    fn take_over(
+        &mut self,
+        topics: &[TopicId],
+        expected: &Offsets,
+    ) -> Result<Offsets, MirrorError> {
+        let partitions = self.linked()?.partitions.iter_mut();
+        let logs = Vec::from_iter(partitions.filter(|(id, _)| topics.contains(&id.topic)));
+        let ends: Offsets = logs.iter().map(|(id, p)| (**id, p.log.end)).collect();
+        require(
+            expected.iter().all(|(id, end)| ends.get(id) == Some(end)),
+            "a log has changed",
+        )?;
+        for (_, Partition { log, .. }) in logs {
+            for (producer, _) in log.open_transactions().into_values() {
+                let abort = Marker::new(producer, TransactionNumber::new(0), Outcome::Abort);
+                let abort = abort.to_batch(UnixMillis(0)).map_err(MirrorError::new)?;
+                log.push(abort.restamped(log.end, LOCAL_EPOCH));
+            }
+        }
+        Ok(ends)
+    }
+
+    fn promote(&mut self, expected: &Offsets) -> Result<Offsets, MirrorError> {
+        let topics = Vec::from_iter(self.mirrors.topics.iter().map(|topic| topic.id));
+        let mut ends = self.take_over(&topics, expected)?;
+        ends.append(&mut self.mirrors.promoted_ends);
+        self.mirrors.topics.append(&mut self.mirrors.promoted);
+        Ok(self.mirrors.cut_over.insert(ends).clone())
     }
 }
 
@@ -62,6 +113,19 @@ impl MemorySink {
     /// Creates or replaces a group, as local consumers would.
     pub fn put_group(&self, group: Group) {
         self.0.state().groups.insert(group.name.clone(), group);
+    }
+
+    /// Raises a log's start, as a local deletion would. Restart its copier afterwards.
+    pub fn delete_records(&self, id: PartitionId, start: Offset) -> Result<(), MirrorError> {
+        self.0.state().partition(id)?.log.trim(start);
+        Ok(())
+    }
+
+    /// Deletes a rule that the link has created, as an operator would.
+    pub fn revoke(&self, key: &str) {
+        let mut state = self.0.state();
+        state.rules.retain(|(_, its), _| its != key);
+        state.revoked.push(key.to_owned());
     }
 
     /// Returns a group's offset.
@@ -98,13 +162,23 @@ impl Sink for MemorySink {
             let State {
                 mirrors,
                 partitions,
+                cut,
                 ..
             } = state.linked()?;
             let has_name = |other: &Topic| other.name == topic.name && other.id != topic.id;
             let is_taken =
                 mirrors.other_topics.contains(&topic.name) || mirrors.topics.iter().any(has_name);
             require(!is_taken, "another topic has this name")?;
+            let is_new = mirrors.topics.iter().all(|other| other.id != topic.id);
+            if is_new && matches!(cut, CutState::Stored(_)) {
+                *cut = CutState::Awaited;
+            }
             for id in topic.partition_ids() {
+                if let CutState::Stored(cut) = cut
+                    && !partitions.contains_key(&id)
+                {
+                    cut.logs.entry(id).or_default();
+                }
                 partitions.entry(id).or_default();
             }
             mirrors.cluster_id = Some(cluster_id);
@@ -131,14 +205,18 @@ impl Sink for MemorySink {
 
     fn save(&self, checkpoints: BTreeMap<PartitionId, Bytes>) -> BoxFuture<'_, Answers<()>> {
         self.0.each(checkpoints, |state, id, checkpoint| {
-            state.linked()?.partition(id)?.checkpoint = checkpoint;
+            state.mirror(id)?.checkpoint = checkpoint;
             Ok(())
         })
     }
 
     fn append(&self, appends: BTreeMap<PartitionId, Append>) -> BoxFuture<'_, Answers<()>> {
         self.0.each(appends, |state, id, append| {
-            let log = &mut state.linked()?.partition(id)?.log;
+            let kept_from = match &state.cut {
+                CutState::Stored(cut) => cut.logs.get(&id).map(|point| point.start),
+                _ => None,
+            };
+            let log = &mut state.mirror(id)?.log;
             for batch in append.batches {
                 require(
                     base_of(&batch) == log.end,
@@ -148,7 +226,7 @@ impl Sink for MemorySink {
                 self.0.chance()?;
             }
             require(append.start <= log.end, "the start lies beyond the log end")?;
-            log.trim(append.start);
+            log.trim(append.start.min(kept_from.unwrap_or(Offset::MAX)));
             Ok(())
         })
     }
@@ -169,10 +247,9 @@ impl Sink for MemorySink {
 
     fn truncate(&self, id: PartitionId, end: Offset) -> BoxFuture<'_, Result<(), MirrorError>> {
         self.0.call(move |state| {
-            let Partition { log, set_aside, .. } = state.linked()?.partition(id)?;
-            set_aside.extend(log.truncate(end));
-            if let Some(gap) = RecordBatch::gap(log.end, end) {
-                log.push(gap.restamped(log.end, LOCAL_EPOCH));
+            state.truncate(id, end)?;
+            if matches!(state.cut, CutState::Stored(_)) {
+                state.cut = CutState::Awaited;
             }
             Ok(())
         })
@@ -192,6 +269,9 @@ impl Sink for MemorySink {
                 here.metadata
                     .retain(|id, _| !group.offsets.contains_key(id));
                 here.metadata.extend(group.metadata);
+                here.committed_here.retain(|id| {
+                    !group.offsets.contains_key(id) || group.committed_here.contains(id)
+                });
                 here.configs.extend(group.configs);
                 here.offsets.extend(group.offsets);
             }
@@ -214,6 +294,12 @@ impl Sink for MemorySink {
         })
     }
 
+    fn has_created(&self, rule: &Rule) -> bool {
+        let state = self.0.state();
+        let here = state.rules.get(&(rule.kind, rule.key.clone()));
+        here.is_some_and(|here| here.is_mirrored) || state.revoked.contains(&rule.key)
+    }
+
     fn remove_rule(&self, rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>> {
         self.0.call(move |state| {
             state.linked()?.rules.remove(&(rule.kind, rule.key));
@@ -221,22 +307,69 @@ impl Sink for MemorySink {
         })
     }
 
-    fn promote(&self, expected: Offsets) -> BoxFuture<'_, Result<Offsets, MirrorError>> {
+    fn delete_offsets(&self, groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>> {
         self.0.call(move |state| {
-            let partitions = &mut state.linked()?.partitions;
-            let ends: Offsets = partitions.iter().map(|(id, p)| (*id, p.log.end)).collect();
-            require(
-                expected.iter().all(|(id, end)| ends.get(id) == Some(end)),
-                "a log has changed",
-            )?;
-            for Partition { log, .. } in partitions.values_mut() {
-                for (producer, _) in log.open_transactions().into_values() {
-                    let abort = Marker::new(producer, TransactionNumber::new(0), Outcome::Abort);
-                    let abort = abort.to_batch(UnixMillis(0)).map_err(MirrorError::new)?;
-                    log.push(abort.restamped(log.end, LOCAL_EPOCH));
+            for group in groups {
+                if let Some(here) = state.linked()?.groups.get_mut(&group.name) {
+                    here.retain(|id| !group.offsets.contains_key(&id));
                 }
             }
-            Ok(state.mirrors.cut_over.insert(ends).clone())
+            Ok(())
         })
+    }
+
+    fn cut(&self) -> BoxFuture<'_, Result<CutState, MirrorError>> {
+        self.0.call(|state| Ok(state.cut.clone()))
+    }
+
+    fn save_cut(&self, cut: CutState) -> BoxFuture<'_, Result<bool, MirrorError>> {
+        self.0.call(move |state| {
+            if let CutState::Stored(cut) = &cut {
+                for (id, point) in &cut.logs {
+                    state.mirror(*id)?.log.trim(point.start);
+                }
+            }
+            state.linked()?.cut = cut;
+            Ok(true)
+        })
+    }
+
+    fn promote_at(&self, ends: Offsets) -> BoxFuture<'_, Result<Offsets, MirrorError>> {
+        self.0.call(move |state| {
+            for (id, end) in &ends {
+                state.truncate(*id, *end)?;
+            }
+            state.promote(&ends)
+        })
+    }
+
+    fn promote_topics(
+        &self,
+        topics: Vec<TopicId>,
+        expected: Offsets,
+    ) -> BoxFuture<'_, Result<Offsets, MirrorError>> {
+        self.0.call(move |state| {
+            let ends = state.take_over(&topics, &expected)?;
+            let mirrors = &mut state.mirrors;
+            for topic in mirrors
+                .topics
+                .extract_if(.., |topic| topics.contains(&topic.id))
+            {
+                mirrors.moved_topics.insert(topic.name.clone());
+                mirrors.promoted.push(topic);
+            }
+            mirrors.promoted_ends.extend(&ends);
+            if let CutState::Stored(cut) = &mut state.cut {
+                cut.logs.retain(|id, _| !ends.contains_key(id));
+                for group in &mut cut.groups {
+                    group.retain(|id| !ends.contains_key(&id));
+                }
+            }
+            Ok(ends)
+        })
+    }
+
+    fn promote(&self, expected: Offsets) -> BoxFuture<'_, Result<Offsets, MirrorError>> {
+        self.0.call(move |state| state.promote(&expected))
     }
 }

@@ -1,6 +1,6 @@
 //! A source that answers as Kafka does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{
     BoxFuture, EpochEnd, LeaderEpoch, Offset, PartitionId, RecordBatch, TopicName,
@@ -8,6 +8,7 @@ use rivven_core_types::{
 
 use super::faults::{Faulty, require};
 use super::log::{Log, end_of};
+use crate::ports::cut::{Cut, CutPoint};
 use crate::ports::source::{Bounds, Catalog, EpochQuery, Fetch, Fetched, Source};
 use crate::ports::values::{Group, Rule, Topic};
 use crate::ports::{Answers, MirrorError};
@@ -45,6 +46,8 @@ struct State {
     partitions: BTreeMap<PartitionId, Partition>,
     groups: BTreeMap<String, Group>,
     rules: Vec<Rule>,
+    offers_cuts: bool,
+    offline: BTreeSet<PartitionId>,
 }
 
 impl State {
@@ -58,6 +61,7 @@ impl State {
     }
 
     fn led_in(&mut self, id: PartitionId, epoch: LeaderEpoch) -> Result<&Partition, MirrorError> {
+        require(!self.offline.contains(&id), "it has no leader")?;
         let partition = self.partition(id)?;
         require(partition.leader_epoch == epoch, "the leader has changed")?;
         Ok(partition)
@@ -101,6 +105,17 @@ impl MemorySource {
         self.inner.state().groups.insert(group.name.clone(), group);
     }
 
+    /// Deletes a group with its offsets.
+    pub fn delete_group(&self, name: &str) {
+        self.inner.state().groups.remove(name);
+    }
+
+    /// From now on, offers its state as a [`Cut`]. So end each transaction without an `await` between its
+    /// markers and its offsets.
+    pub fn offer_cuts(&self) {
+        self.inner.state().offers_cuts = true;
+    }
+
     /// Replaces all ACLs and quotas.
     pub fn set_rules(&self, rules: Vec<Rule>) {
         self.inner.state().rules = rules;
@@ -126,6 +141,11 @@ impl MemorySource {
                 log.end
             },
         )
+    }
+
+    /// Leaves these partitions without a leader, and gives all others theirs back.
+    pub fn set_offline(&self, partitions: impl IntoIterator<Item = PartitionId>) {
+        self.inner.state().offline = BTreeSet::from_iter(partitions);
     }
 
     /// Elects a leader that lacks the batches above `end`. With [`Offset::MAX`], the election is clean.
@@ -157,6 +177,13 @@ impl MemorySource {
         })
     }
 
+    /// Removes the batches from `offset` on, and keeps the log's end. Some cleaners leave such a hole.
+    pub fn remove_batches(&self, id: PartitionId, offset: Offset) -> Result<(), MirrorError> {
+        self.with(id, |Partition { log, .. }| {
+            log.batches.retain(|batch| end_of(batch) <= offset)
+        })
+    }
+
     /// Returns the batches of a log.
     pub fn batches(&self, id: PartitionId) -> Result<Vec<RecordBatch>, MirrorError> {
         self.with(id, |partition| partition.log.batches.clone())
@@ -176,6 +203,7 @@ impl Source for MemorySource {
     fn bounds(&self, partitions: Vec<PartitionId>) -> BoxFuture<'_, Answers<Bounds>> {
         let requests = partitions.into_iter().map(|id| (id, ()));
         self.inner.each(requests, |state, id, ()| {
+            require(!state.offline.contains(&id), "it has no leader")?;
             let Partition {
                 log, leader_epoch, ..
             } = state.partition(id)?;
@@ -221,5 +249,20 @@ impl Source for MemorySource {
 
     fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>> {
         self.inner.call(|state| Ok(state.rules.clone()))
+    }
+
+    fn cut(&self) -> BoxFuture<'_, Result<Option<Cut>, MirrorError>> {
+        if !self.inner.state().offers_cuts {
+            return Box::pin(async { Ok(None) });
+        }
+        self.inner.call(|state| {
+            let mut cut = Cut::default();
+            for (id, Partition { log, .. }) in &state.partitions {
+                cut.logs
+                    .insert(*id, CutPoint::new(log.start, log.stable(), log.end));
+            }
+            cut.groups.extend(state.groups.values().cloned());
+            Ok(Some(cut))
+        })
     }
 }

@@ -125,6 +125,9 @@ fn play(seed: u64) -> u64 {
     let [faults, size, ..] = rng.next_u64().to_le_bytes();
     world.source.fail(faults % 4, rng.next_u64());
     world.sink.fail(faults / 32, rng.next_u64());
+    if seed & 4 == 4 {
+        world.source.offer_cuts();
+    }
     let limits = CopierConfig {
         max_bytes: 10 * usize::from(size),
         max_rate: None,
@@ -142,7 +145,12 @@ fn play(seed: u64) -> u64 {
         is_marker_due: false,
         cleaned: BTreeMap::new(),
     };
-    let start = || world.start_with(LinkConfig::default(), limits);
+    // No partition here is stuck for good, so the offsets must wait for each one, however the clock jumps.
+    let config = LinkConfig {
+        stuck_after: Duration::MAX,
+        ..LinkConfig::default()
+    };
+    let start = || world.start_with(config.clone(), limits);
     let (mut running, mut report, mut resyncs) = (start(), Report::default(), 0);
     for episode in 0..MAX_EPISODES {
         let is_busy = episode < BUSY_EPISODES;
@@ -162,7 +170,11 @@ fn play(seed: u64) -> u64 {
                     Notice::Diverged { topic, .. } if loses_records => topic,
                     Notice::Stale { topic, .. } if pauses => topic,
                     Notice::OffsetBeyondEnd { .. } if loses_records => continue,
-                    Notice::Failed { .. } | Notice::Resyncing { .. } | Notice::Overtaken { .. } => {
+                    Notice::Failed { .. }
+                    | Notice::CutFailed { .. }
+                    | Notice::Resyncing { .. }
+                    | Notice::Unchecked { .. }
+                    | Notice::Overtaken { .. } => {
                         continue;
                     }
                     _ => panic!("false alarm: {notice}"),

@@ -257,6 +257,16 @@ fn unusable_bytes_are_refused() {
 }
 
 #[test]
+fn a_batch_without_a_leader_epoch_is_copied() {
+    let converted = records(1, "a")
+        .build()
+        .unwrap()
+        .restamped(at(5), LeaderEpoch::new(-1));
+    let step = take(converted.bytes(), at(6)).unwrap();
+    assert_eq!(step.append.unwrap().batches, [converted]);
+}
+
+#[test]
 fn a_gap_of_the_source_is_shortened_to_the_log_end() {
     let gap = |base| {
         RecordBatch::gap(at(base), at(8))

@@ -10,20 +10,38 @@ use super::reader::Reader;
 use crate::ports::MirrorError;
 
 /// The most keys that are held for one side. A partition with more is read several times.
-const MAX_KEYS: usize = if cfg!(test) { 4 } else { 500_000 };
+pub(super) const MAX_KEYS: usize = if cfg!(test) { 4 } else { 500_000 };
 /// The most bytes of one batch after decompression.
 const MAX_PLAIN_BYTES: usize = 256 << 20;
 /// Stands in place of the hash of a tombstone's value.
-const DELETED: u64 = 0;
+pub(super) const DELETED: u64 = 0;
 
 /// For the hash of each key, the offset of its latest record and the hash of its value.
 type Values = BTreeMap<u64, (i64, u64)>;
 
 /// The keys whose hashes have this remainder.
 #[derive(Clone, Copy)]
-struct Share {
+pub(super) struct Share {
     divisor: u64,
     remainder: u64,
+}
+
+impl Share {
+    pub(super) const ALL: Self = Self {
+        divisor: 1,
+        remainder: 0,
+    };
+
+    pub(super) const fn has(self, key: u64) -> bool {
+        key % self.divisor == self.remainder
+    }
+
+    pub(super) fn halves(self) -> Result<[Self; 2], MirrorError> {
+        let divisor = self.divisor.checked_mul(2);
+        let divisor = divisor.ok_or_else(|| MirrorError::new("too many transactions are open"))?;
+        let halves = [self.remainder, self.remainder + self.divisor];
+        Ok(halves.map(|remainder| Self { divisor, remainder }))
+    }
 }
 
 pub(super) async fn difference<'a>(
@@ -31,22 +49,14 @@ pub(super) async fn difference<'a>(
     end: Offset,
     codecs: Option<&dyn RecordCodecs>,
 ) -> Result<Option<Offset>, MirrorError> {
-    let mut shares = vec![Share {
-        divisor: 1,
-        remainder: 0,
-    }];
+    let mut shares = vec![Share::ALL];
     while let Some(share) = shares.pop() {
         let [theirs, ours] = readers();
         let Some((theirs, ours)) = read(theirs, end, share, codecs)
             .await?
             .zip(read(ours, end, share, codecs).await?)
         else {
-            let divisor = share
-                .divisor
-                .checked_mul(2)
-                .ok_or_else(|| MirrorError::new("too many transactions are open"))?;
-            let halves = [share.remainder, share.remainder + share.divisor];
-            shares.extend(halves.map(|remainder| Share { divisor, remainder }));
+            shares.extend(share.halves()?);
             continue;
         };
         for (key, (offset, _)) in theirs.iter().chain(&ours) {
@@ -103,28 +113,52 @@ fn note(
     codecs: Option<&dyn RecordCodecs>,
     values: &mut Values,
 ) -> Result<(), MirrorError> {
+    for record in keyed_records(batch, codecs)? {
+        if share.has(record.key) {
+            values.insert(record.key, (record.offset, record.value));
+        }
+    }
+    Ok(())
+}
+
+/// A record with the hashes of its key and of its value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Keyed {
+    pub(super) offset: i64,
+    pub(super) key: u64,
+    pub(super) value: u64,
+}
+
+pub(super) fn undecodable() -> MirrorError {
+    MirrorError::new("a batch cannot be decompressed")
+}
+
+/// The records that have a key, in order.
+pub(super) fn keyed_records(
+    batch: &RecordBatch,
+    codecs: Option<&dyn RecordCodecs>,
+) -> Result<Vec<Keyed>, MirrorError> {
     let plain = match batch.header().compression() {
         Compression::None => None,
         codec => {
             let plain = codecs
                 .and_then(|codecs| codecs.decompress(codec, batch.payload(), MAX_PLAIN_BYTES));
-            Some(plain.ok_or_else(|| MirrorError::new("a batch cannot be decompressed"))?)
+            Some(plain.ok_or_else(undecodable)?)
         }
     };
+    let mut records = Vec::new();
     for record in batch.records_of(plain.as_deref().unwrap_or_else(|| batch.payload())) {
         let record = record.map_err(MirrorError::new)?;
-        if let Some(key) = record
-            .key
-            .map(hash)
-            .filter(|key| key % share.divisor == share.remainder)
-        {
-            let value = record
-                .value
-                .map_or(DELETED, |value| hash((value, record.encoded_headers)) | 1);
-            values.insert(key, (record.offset, value));
-        }
+        let value = record
+            .value
+            .map_or(DELETED, |value| hash((value, record.encoded_headers)) | 1);
+        records.extend(record.key.map(|key| Keyed {
+            offset: record.offset,
+            key: hash(key),
+            value,
+        }));
     }
-    Ok(())
+    Ok(records)
 }
 
 fn hash(value: impl Hash) -> u64 {

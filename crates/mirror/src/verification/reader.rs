@@ -5,10 +5,13 @@ use std::collections::VecDeque;
 use rivven_core_types::{LeaderEpoch, Offset, PartitionId};
 
 use crate::partition::batches::{self, Located};
-use crate::ports::source::Fetch;
+use crate::ports::source::{Fetch, Fetched};
 use crate::ports::{MirrorError, Ports, answer};
 
 const READ_BYTES: usize = 4 << 20;
+const ATTEMPTS: u32 = 4;
+/// So many empty reads in a row show that a compacted log ends with a hole.
+const READS_OF_A_HOLE: u32 = 3;
 
 pub(super) struct Reader<'a> {
     ports: &'a Ports,
@@ -16,25 +19,60 @@ pub(super) struct Reader<'a> {
     /// The source's leader epoch, or `None` to read the sink.
     source_epoch: Option<LeaderEpoch>,
     offset: Offset,
+    may_end_with_hole: bool,
     unread: VecDeque<Located>,
     /// The high watermark at the last read.
     pub(super) end: Offset,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) const fn new(
+    /// Returns the readers of the source and of the sink.
+    pub(super) fn of_both(
         ports: &'a Ports,
         partition: PartitionId,
-        source_epoch: Option<LeaderEpoch>,
+        leader_epoch: LeaderEpoch,
         offset: Offset,
-    ) -> Self {
-        Self {
+        is_compacted: bool,
+    ) -> [Self; 2] {
+        [Some(leader_epoch), None].map(|source_epoch| Self {
             ports,
             partition,
             source_epoch,
             offset,
+            may_end_with_hole: is_compacted && source_epoch.is_some(),
             unread: VecDeque::new(),
             end: offset,
+        })
+    }
+
+    /// A whole comparison would begin anew after a failure, so one read gets several attempts.
+    async fn read(&self) -> Result<Fetched, MirrorError> {
+        let Self {
+            ports,
+            partition,
+            offset,
+            ..
+        } = *self;
+        let mut attempt = 1;
+        loop {
+            let read = match self.source_epoch {
+                Some(leader_epoch) => {
+                    let fetch = Fetch {
+                        partition,
+                        leader_epoch,
+                        offset,
+                    };
+                    answer(
+                        &mut ports.source.fetch(vec![fetch], READ_BYTES).await,
+                        partition,
+                    )
+                }
+                None => ports.sink.read(partition, offset, READ_BYTES).await,
+            };
+            if read.is_ok() || attempt == ATTEMPTS {
+                return read;
+            }
+            attempt += 1;
         }
     }
 
@@ -43,26 +81,26 @@ impl<'a> Reader<'a> {
         &mut self,
         limit: Offset,
     ) -> Result<Option<Located>, MirrorError> {
+        let mut empty_reads = 0;
         while self.unread.is_empty() && self.offset < limit {
-            let (partition, offset) = (self.partition, self.offset);
-            let fetched = match self.source_epoch {
-                Some(leader_epoch) => {
-                    let fetches = vec![Fetch {
-                        partition,
-                        leader_epoch,
-                        offset,
-                    }];
-                    answer(
-                        &mut self.ports.source.fetch(fetches, READ_BYTES).await,
-                        partition,
-                    )?
-                }
-                None => self.ports.sink.read(partition, offset, READ_BYTES).await?,
-            };
+            let offset = self.offset;
+            let fetched = self.read().await?;
             self.unread = batches::split(fetched.batches, offset)?.into();
-            let stuck =
-                || MirrorError::new(format!("a read at offset {offset} has returned nothing"));
-            (self.offset, self.end) = (self.unread.back().ok_or_else(stuck)?.end, fetched.end);
+            self.end = fetched.end;
+            empty_reads = if self.unread.is_empty() {
+                empty_reads + 1
+            } else {
+                0
+            };
+            match self.unread.back() {
+                Some(last) => self.offset = last.end,
+                None if empty_reads < READS_OF_A_HOLE => {}
+                None if self.may_end_with_hole && offset < fetched.end => self.offset = fetched.end,
+                None => {
+                    let reason = format!("a read at offset {offset} has returned nothing");
+                    return Err(MirrorError::new(reason));
+                }
+            }
             self.unread
                 .retain(|located| located.batch.record_count() > 0);
         }

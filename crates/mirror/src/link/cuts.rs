@@ -1,0 +1,220 @@
+//! Decides when to ask the source for a cut, which one the sink stores, and what going back to it changes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId};
+
+use super::config::LinkConfig;
+use super::view::View;
+use crate::ports::cut::{Cut, CutPoint, CutState};
+use crate::ports::values::Group;
+use crate::ports::{MirrorError, Offsets};
+
+/// The shortest time between two cuts. Each holds back the source's markers for a moment.
+const INTERVAL: Duration = Duration::from_secs(3);
+/// The most cuts that wait for their records. A copy that lags further keeps every second one.
+const MAX_WAITING: usize = 64;
+/// A stored cut holds back deletions and compaction, so it is given up if none can replace it for this long.
+const PATIENCE: Duration = Duration::from_secs(10 * 60);
+
+#[derive(Debug, Default)]
+pub(super) struct Cuts {
+    /// Oldest first.
+    waiting: VecDeque<Cut>,
+    asked_at: Option<MonoTime>,
+    /// Whether the source has been at rest since the last answer.
+    is_current: bool,
+    /// The last answer: whether the source offers cuts.
+    is_offered: Option<bool>,
+    /// Why the last request has failed.
+    pub(super) error: Option<MirrorError>,
+    blocked_since: Option<MonoTime>,
+}
+
+/// What to store next.
+#[derive(Debug)]
+pub(super) enum Next {
+    Cut(Cut),
+    /// The state for a sink that has no cut.
+    Awaited,
+    Unavailable,
+    Nothing,
+}
+
+impl Cuts {
+    pub(super) fn is_due(&self, now: MonoTime) -> bool {
+        !self.is_current && self.asked_at.is_none_or(|then| now.since(then) >= INTERVAL)
+    }
+
+    /// Whether the stored cut needs no successor.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_offered != Some(true) || self.is_current && self.waiting.is_empty()
+    }
+
+    pub(super) const fn note_change(&mut self) {
+        self.is_current = false;
+    }
+
+    /// A resync has changed a log, and the sink has dropped its cut.
+    pub(super) fn forget(&mut self) {
+        self.waiting.clear();
+        self.is_current = false;
+    }
+
+    pub(super) fn take(&mut self, answer: Result<Option<Cut>, MirrorError>, now: MonoTime) {
+        self.asked_at = Some(now);
+        self.is_current = answer.is_ok();
+        self.error = answer.as_ref().err().cloned();
+        let Ok(cut) = answer else {
+            return;
+        };
+        self.is_offered = Some(cut.is_some());
+        if self.waiting.len() >= MAX_WAITING {
+            // The oldest one stays, so that a slow copy reaches one in the end.
+            let mut is_odd = false;
+            self.waiting.retain(|_| {
+                is_odd = !is_odd;
+                is_odd
+            });
+        }
+        self.waiting.extend(cut);
+    }
+
+    /// `is_stuck` says whether a partition has had a fault for long.
+    pub(super) fn next(&mut self, view: &View, is_stuck: bool, now: MonoTime) -> Next {
+        let count = self.waiting.len();
+        self.waiting.retain(|cut| can_be_copied(cut, view));
+        self.is_current &= self.waiting.len() == count;
+        let is_blocked = is_stuck || self.error.is_some() || self.waiting.len() < count;
+        let is_copied = |cut: &Cut| {
+            let has = |id: &PartitionId| {
+                let end = cut.logs.get(id).map_or(Offset::ZERO, |point| point.end);
+                view.sound(*id)
+                    .is_some_and(|it| it.log.end >= end && it.checkpoint.doubt.is_none())
+            };
+            view.partitions.keys().all(has)
+        };
+        if let Some(at) = self.waiting.iter().rposition(is_copied) {
+            self.waiting.drain(..at);
+            return Next::Cut(self.waiting[0].clone());
+        }
+        if is_blocked {
+            self.blocked_since.get_or_insert(now);
+        } else if !self.waiting.is_empty() || self.is_current {
+            self.blocked_since = None;
+        }
+        let has_given_up = self
+            .blocked_since
+            .is_some_and(|since| now.since(since) >= PATIENCE);
+        match self.is_offered {
+            _ if has_given_up => Next::Unavailable,
+            Some(true) => Next::Awaited,
+            Some(false) => Next::Unavailable,
+            None => Next::Nothing,
+        }
+    }
+
+    /// The sink has stored the cut from [`Self::next`].
+    pub(super) fn stored(&mut self) {
+        self.waiting.pop_front();
+        self.blocked_since = None;
+    }
+}
+
+/// Whether the copy can get all records of a cut.
+fn can_be_copied(cut: &Cut, view: &View) -> bool {
+    let is_described = view.partitions.keys().all(|id| !cut.unknown.contains(id));
+    let is_left_out = |(id, point): (&PartitionId, &CutPoint)| {
+        view.uncopied.contains(&id.topic) && point.start < point.end
+    };
+    is_described
+        && !cut.logs.iter().any(is_left_out)
+        && view.known().all(|(id, it)| {
+            let point = cut.logs.get(&id).copied().unwrap_or_default();
+            let lost = it.checkpoint.overtaken.clone().unwrap_or_default();
+            let lacks_records = lost.start.max(point.start) < lost.end.min(point.end);
+            let is_compacted_away = point.start < point.end && point.end < it.checkpoint.whole_from;
+            point.end <= it.source.end && !lacks_records && !is_compacted_away
+        })
+}
+
+/// Leaves only what the link copies. A partition that did not exist at the cut was empty.
+pub(super) fn confine(mut cut: Cut, config: &LinkConfig, view: &View) -> Cut {
+    let point = |id: &PartitionId| (*id, cut.logs.get(id).copied().unwrap_or_default());
+    cut.logs = view.partitions.keys().map(point).gather();
+    cut.unknown.clear();
+    cut.groups.retain_mut(|group| {
+        group.retain(|id| cut.logs.contains_key(&id));
+        config.selects_group(&group.name) && !group.offsets.is_empty()
+    });
+    cut
+}
+
+/// The changes to the sink's groups that take them back to a cut.
+#[derive(Debug, Default)]
+pub(super) struct Rewinds {
+    pub(super) commits: Vec<Group>,
+    pub(super) deletions: Vec<Group>,
+}
+
+/// A group that has moved keeps its offsets, unless their records are set aside.
+pub(super) fn rewinds(
+    cut: &Cut,
+    config: &LinkConfig,
+    local: &[Group],
+) -> Result<Rewinds, MirrorError> {
+    let end = |id: &PartitionId| cut.logs.get(id).map(|point: &CutPoint| point.end);
+    let is_own = |here: &Group| here.has_moved || !config.selects_group(&here.name);
+    let mut rewinds = Rewinds::default();
+    for mut group in cut.groups.iter().cloned() {
+        let here = local.iter().find(|here| here.name == group.name);
+        group.retain(|id| here.is_none_or(|here| !is_own(here) || !here.offsets.contains_key(&id)));
+        for (id, offset) in &mut group.offsets {
+            *offset = end(id).unwrap_or_default().min(*offset);
+        }
+        rewinds
+            .commits
+            .extend((!group.offsets.is_empty()).then_some(group));
+    }
+    for here in local {
+        let at_cut = cut.groups.iter().find(|group| group.name == here.name);
+        let mut lowered = Offsets::new();
+        let mut deleted = Offsets::new();
+        for (id, offset) in &here.offsets {
+            match end(id) {
+                Some(end) if is_own(here) => lowered.extend((end < *offset).then_some((*id, end))),
+                Some(_) if at_cut.is_none_or(|group| !group.offsets.contains_key(id)) => {
+                    deleted.insert(*id, *offset);
+                }
+                _ => {}
+            }
+        }
+        for (changes, offsets) in [
+            (&mut rewinds.commits, lowered),
+            (&mut rewinds.deletions, deleted),
+        ] {
+            changes
+                .extend((!offsets.is_empty()).then(|| Group::new(&here.name, here.kind, offsets)));
+        }
+        let mut changed = rewinds.commits.iter().chain(&rewinds.deletions);
+        if here.has_members && changed.any(|group| group.name == here.name) {
+            let reason = format!(
+                "the group {} has members in the target cluster; stop them",
+                here.name
+            );
+            return Err(MirrorError::new(reason));
+        }
+    }
+    Ok(rewinds)
+}
+
+/// The cut to go back to, or why there is none.
+pub(super) fn stored(state: CutState) -> Result<Cut, MirrorError> {
+    let reason = match state {
+        CutState::Stored(cut) => return Ok(cut),
+        CutState::Awaited => "the copy has not reached a point at which its transactions are whole",
+        CutState::Unavailable => "the link has no point at which its transactions are whole",
+    };
+    Err(MirrorError::new(reason))
+}

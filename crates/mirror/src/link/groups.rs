@@ -1,0 +1,161 @@
+//! Decides which offsets of the sink the link may change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_core_types::{Gather as _, Offset, PartitionId};
+
+use super::config::LinkConfig;
+use super::view::View;
+use crate::notice::Notice;
+use crate::ports::Offsets;
+use crate::ports::sink::Sink;
+use crate::ports::values::Group;
+
+/// What a link remembers of the groups that have moved. Without it, the link changes less, and never more.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    /// For each offset that was committed in the sink, the source's when the link first saw that.
+    at_move: BTreeMap<String, Offsets>,
+}
+
+fn by_name(groups: &[Group]) -> BTreeMap<&str, &Group> {
+    groups
+        .iter()
+        .map(|group| (group.name.as_str(), group))
+        .gather()
+}
+
+impl Memory {
+    /// The offsets to commit. With `renews`, they include those that the sink already has.
+    pub(super) fn commits(
+        &mut self,
+        wanted: Vec<Group>,
+        local: &[Group],
+        renews: bool,
+        notices: &mut Vec<Notice>,
+    ) -> Vec<Group> {
+        let local = by_name(local);
+        self.at_move
+            .retain(|name, _| local.get(name.as_str()).is_some_and(|here| here.has_moved));
+        let mut commits = Vec::new();
+        for mut group in wanted {
+            if let Some(here) = local.get(group.name.as_str()) {
+                let is_ahead = |(id, offset): (_, &Offset)| here.offsets.get(id) < Some(offset);
+                let lacks_progress = group.offsets.iter().any(is_ahead);
+                // A group that has moved may go on reading a mirror topic, because it needs no commit.
+                let is_in_the_way = here.has_members && (lacks_progress || !here.has_moved);
+                if is_in_the_way || here.kind != group.kind {
+                    notices.push(Notice::GroupInUse { group: group.name });
+                    continue;
+                }
+                if here.has_moved {
+                    self.keep_progress(&mut group, here, notices);
+                } else if !renews {
+                    let differs = |id: &PartitionId| {
+                        here.offsets.get(id) != group.offsets.get(id)
+                            || here.metadata.get(id) != group.metadata.get(id)
+                    };
+                    let changed: BTreeSet<_> =
+                        group.offsets.keys().copied().filter(differs).gather();
+                    group.retain(|id| changed.contains(&id));
+                }
+                group
+                    .configs
+                    .retain(|key, value| !here.has_moved && here.configs.get(key) != Some(value));
+            }
+            if !group.offsets.is_empty() || !group.configs.is_empty() {
+                commits.push(Group {
+                    metadata: group.metadata,
+                    configs: group.configs,
+                    ..Group::new(group.name, group.kind, group.offsets)
+                });
+            }
+        }
+        commits
+    }
+
+    /// Leaves only the offsets that take a group forward. One that it has committed itself stays, unless the
+    /// group has run at the source since.
+    fn keep_progress(&mut self, group: &mut Group, here: &Group, notices: &mut Vec<Notice>) {
+        let at_move = self.at_move.entry(group.name.clone()).or_default();
+        at_move.retain(|id, _| here.committed_here.contains(id));
+        let mut raised = BTreeSet::new();
+        let mut is_kept = false;
+        for (id, offset) in &group.offsets {
+            let is_own = here.committed_here.contains(id);
+            let has_run = !is_own || *at_move.entry(*id).or_insert(*offset) != *offset;
+            if here.offsets.get(id) >= Some(offset) {
+                // The group has got further here, whatever it has done at the source so far.
+                at_move.entry(*id).and_modify(|seen| *seen = *offset);
+                is_kept |= here.offsets.get(id) != Some(offset);
+            } else if has_run {
+                raised.insert(*id);
+            } else {
+                is_kept = true;
+            }
+        }
+        group.retain(|id| raised.contains(&id));
+        notices.extend(is_kept.then(|| Notice::OffsetsKept {
+            group: group.name.clone(),
+        }));
+    }
+}
+
+/// Reports the groups that have offsets only in the sink. They are kept, because a source hides a group from a user who
+/// may not see it exactly as if it were deleted.
+pub(super) fn only_here(
+    config: &LinkConfig,
+    source: &[Group],
+    local: &[Group],
+    view: &View,
+) -> Vec<Notice> {
+    let source = by_name(source);
+    let has_more = |here: &&Group| {
+        let there = source.get(here.name.as_str());
+        let is_listed =
+            |id| there.is_some_and(|there| there.error.is_some() || there.offsets.contains_key(id));
+        let mut copied = here
+            .offsets
+            .keys()
+            .filter(|id| view.partitions.contains_key(id));
+        !here.has_moved
+            && !here.has_members
+            && config.selects_group(&here.name)
+            && !copied.all(is_listed)
+    };
+    let groups = local.iter().filter(has_more).map(|here| here.name.clone());
+    groups
+        .map(|group| Notice::OffsetsNotAtSource { group })
+        .collect()
+}
+
+/// Reports what keeps a group from being copied, and leaves out what the sink does not take.
+pub(super) fn check(groups: &mut Vec<Group>, sink: &dyn Sink, notices: &mut Vec<Notice>) {
+    groups.retain_mut(|group| {
+        let name = group.name.clone();
+        if let Some(error) = group.error.clone() {
+            notices.push(Notice::failed(format!("read the group {name}"))(error));
+            group.retain(|_| false);
+            return true;
+        }
+        if let Err(error) = sink.check_group(group) {
+            notices.push(Notice::GroupRefused { group: name, error });
+            return false;
+        }
+        notices.extend(group.caveat.clone().map(|caveat| Notice::GroupCaveat {
+            group: name.clone(),
+            caveat,
+        }));
+        group.configs.retain(|key, value| {
+            let refused = |error| {
+                notices.push(Notice::GroupConfigRefused {
+                    group: name.clone(),
+                    key: key.clone(),
+                    error,
+                })
+            };
+            sink.check_group_config(key, value).map_err(refused).is_ok()
+        });
+        true
+    });
+}

@@ -1,0 +1,431 @@
+//! One round of a link: it reads both sides, and makes the changes that the other modules decide on.
+
+use std::time::Duration;
+
+use rivven_core_types::{PartitionId, TopicName, UnixMillis};
+
+use super::cuts::{self, Next};
+use super::offsets::Snapshot;
+use super::rules::{self, Change, Names};
+use super::view::View;
+use super::{Link, groups, topics};
+use crate::completeness::{Completeness, defect};
+use crate::notice::Notice;
+use crate::partition::checkpoint::Checkpoint;
+use crate::ports::cut::CutState;
+use crate::ports::sink::Mirrors;
+use crate::ports::source::Catalog;
+use crate::ports::values::{Group, Topic};
+use crate::ports::{MirrorError, Offsets, Ports, answer};
+use crate::survey::survey;
+
+/// Unchanged offsets are committed again after this time, so that they do not expire.
+const RENEWAL: Duration = Duration::from_secs(10 * 60);
+
+/// What a notice concerns. A promotion of some topics ignores the notices of the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Subject {
+    Link,
+    Topic(TopicName),
+    /// The commits of a round. A promotion makes its own.
+    Commits,
+    /// Topics that take writes already.
+    Promoted,
+}
+
+/// What a round has found.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    pub(super) view: View,
+    /// The source's groups that read the link's topics. `None` if the round has failed before it had them.
+    pub(super) groups: Option<Vec<Group>>,
+    pub(super) promoted: Vec<Topic>,
+    pub(super) notices: Vec<(Subject, Notice)>,
+    has_changed: bool,
+}
+
+impl Round {
+    /// Adds notices that concern `subject`, unless they name a topic.
+    fn note(&mut self, subject: &Subject, notices: impl IntoIterator<Item = Notice>) {
+        for notice in notices {
+            let named = notice
+                .topic()
+                .cloned()
+                .filter(|_| *subject != Subject::Promoted);
+            self.notices.push((
+                named.map_or_else(|| subject.clone(), Subject::Topic),
+                notice,
+            ));
+        }
+    }
+
+    fn note_for_topics(&mut self, notices: impl IntoIterator<Item = (TopicName, Notice)>) {
+        let notices = notices.into_iter();
+        self.notices
+            .extend(notices.map(|(topic, notice)| (Subject::Topic(topic), notice)));
+    }
+}
+
+pub(super) fn undescribed(catalog: &Catalog) -> impl Iterator<Item = (TopicName, Notice)> {
+    catalog.topics.iter().filter_map(|Topic { name, .. }| {
+        let error = catalog.undescribed.get(name)?.clone();
+        Some((
+            name.clone(),
+            Notice::failed(format!("read the configs of {name}"))(error),
+        ))
+    })
+}
+
+pub(super) fn names<'a>(
+    copied: &'a [Topic],
+    mirrors: &'a Mirrors,
+    local: &'a [Group],
+) -> Names<'a> {
+    let mut names = Names::default();
+    names
+        .mirror_topics
+        .extend(copied.iter().map(|topic| topic.name.as_str()));
+    let moved = mirrors.moved_topics.iter().map(TopicName::as_str);
+    names
+        .moved_topics
+        .extend(moved.filter(|name| !names.mirror_topics.contains(name)));
+    for group in local {
+        if group.has_moved {
+            names.moved_groups.push(&group.name);
+        } else if !group.offsets.is_empty() {
+            names.mirror_groups.push(&group.name);
+        }
+    }
+    names
+}
+
+impl Link {
+    pub(super) async fn round(&mut self) -> Round {
+        let mut round = Round::default();
+        self.report.completeness = Completeness::Incomplete;
+        let failure = self.try_round(&mut round).await.err();
+        round.note(&Subject::Link, failure);
+        let of_mirrors = round
+            .notices
+            .iter()
+            .filter(|(subject, _)| *subject != Subject::Promoted);
+        let lags = Vec::from_iter(round.view.unfinished());
+        let found = of_mirrors.map(|(_, notice)| notice).chain(&lags);
+        self.report.completeness = Completeness::of(found, self.report.offsets_as_of.is_some());
+        self.report.is_idle = self.report.completeness == Completeness::Complete
+            && !round.has_changed
+            && self.cuts.is_idle();
+        self.report.notices =
+            Vec::from_iter(round.notices.iter().map(|(_, notice)| notice.clone()));
+        round
+    }
+
+    async fn try_round(&mut self, round: &mut Round) -> Result<(), Notice> {
+        let mirrors = self.ports.sink.mirrors().await;
+        let mut mirrors = mirrors.map_err(Notice::failed("list the mirror topics"))?;
+        mirrors
+            .topics
+            .retain(|topic| self.config.selects(topic.name.as_str()));
+        self.report.cut_over.clone_from(&mirrors.cut_over);
+        round.promoted.clone_from(&mirrors.promoted);
+        if let Some(cut_over) = &mirrors.cut_over {
+            self.report.topics.clear();
+            self.report.offsets_wait_for = None;
+            let mut topics = self.catalog(&mirrors, round).await?.topics;
+            // Another link may copy those.
+            topics.retain(|topic| !mirrors.other_topics.contains(&topic.name));
+            watch(&self.ports, &topics, cut_over, round).await;
+            return Ok(());
+        }
+        // The cut and the groups come first, so that the catalog has every topic in which they have left output.
+        self.ask_for_cut().await;
+        let at = self.ports.clock.wall();
+        let groups = self.ports.source.groups().await;
+        let catalog = self.catalog(&mirrors, round).await?;
+        let local = self.ports.sink.groups().await;
+        let mut notices = Vec::new();
+        let plan = topics::plan(&catalog, &mirrors, &*self.ports.sink, &mut notices);
+        if self.config.copies_rules {
+            let synced = match &local {
+                Ok(local) => {
+                    self.sync_rules(&names(&plan.copied, &mirrors, local), round)
+                        .await
+                }
+                Err(error) => Err(error.clone()),
+            };
+            round.note(
+                &Subject::Link,
+                synced.err().map(Notice::failed("copy the ACLs and quotas")),
+            );
+        }
+        round.note(&Subject::Link, notices);
+        round.note_for_topics(undescribed(&catalog));
+        self.put_topics(&catalog.cluster_id, plan, round).await;
+        self.survey_and_resync(round).await;
+
+        let has_copy = |id: &_| {
+            round.view.names.contains_key(id) || mirrors.promoted.iter().any(|it| it.id == *id)
+        };
+        let uncopied = catalog
+            .topics
+            .iter()
+            .map(|topic| topic.id)
+            .filter(|id| !has_copy(id));
+        round.view.uncopied = uncopied.collect();
+
+        let mut promoted = catalog.topics;
+        promoted.retain(|topic| {
+            let has_end = |id| mirrors.promoted_ends.contains_key(&id);
+            let mut moved = mirrors.promoted.iter();
+            moved.any(|moved| moved.id == topic.id && moved.partition_ids().all(has_end))
+        });
+        watch(&self.ports, &promoted, &mirrors.promoted_ends, round).await;
+
+        let groups = groups.map_err(Notice::failed("list the source's groups"))?;
+        let synced = self.sync_offsets(at, groups, round).await;
+        round.note(
+            &Subject::Commits,
+            synced
+                .err()
+                .map(Notice::failed("commit the groups' offsets")),
+        );
+        let failure = self
+            .store_cut(&round.view)
+            .await
+            .err()
+            .or_else(|| self.cuts.error.clone());
+        round.note(
+            &Subject::Link,
+            failure.map(|error| Notice::CutFailed { error }),
+        );
+        Ok(())
+    }
+
+    /// The selected topics of the source.
+    async fn catalog(&mut self, mirrors: &Mirrors, round: &mut Round) -> Result<Catalog, Notice> {
+        let catalog = self.ports.source.catalog().await;
+        if catalog.is_err() {
+            round.note(
+                &Subject::Link,
+                recall_defects(&self.ports, &mirrors.topics).await,
+            );
+        }
+        let mut catalog = catalog.map_err(Notice::failed("list the source's topics"))?;
+        if let Some(expected) = mirrors
+            .cluster_id
+            .clone()
+            .filter(|id| *id != catalog.cluster_id)
+        {
+            self.report.topics.clear();
+            return Err(Notice::OtherCluster {
+                expected,
+                found: catalog.cluster_id,
+            });
+        }
+        // A topic that has moved may be deleted at the source.
+        let known = [&catalog.topics[..], &mirrors.promoted].concat();
+        round.note(&Subject::Link, self.config.unmatched(&known));
+        topics::select(&self.config, &mut catalog, mirrors);
+        Ok(catalog)
+    }
+
+    async fn put_topics(&mut self, cluster_id: &str, plan: topics::Plan, round: &mut Round) {
+        for topic in plan.puts {
+            let name = topic.name.clone();
+            let put = self
+                .ports
+                .sink
+                .put_topic(cluster_id.to_owned(), topic)
+                .await;
+            let failure = put
+                .err()
+                .map(Notice::failed(format!("create or change {name}")));
+            round.note(&Subject::Topic(name), failure);
+        }
+        self.report.topics = plan.copied;
+    }
+
+    async fn survey_and_resync(&mut self, round: &mut Round) {
+        let topics = &self.report.topics;
+        let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
+        let mut view = View::new(
+            topics,
+            survey(&self.ports, partitions, &Offsets::new()).await,
+        );
+        let failed = view
+            .partitions
+            .iter()
+            .filter(|(_, standing)| standing.is_err());
+        view.offline.extend(failed.map(|(id, _)| *id));
+        if !view.offline.is_empty() {
+            let mut bounds = self
+                .ports
+                .source
+                .bounds(Vec::from_iter(view.offline.clone()))
+                .await;
+            view.offline.retain(|id| answer(&mut bounds, *id).is_err());
+        }
+        round.note_for_topics(view.defects());
+        for (topic, partition) in view.to_resync() {
+            let failed = Notice::failed(format!("set aside the records of {topic}-{partition}"));
+            let resynced = self.resync(topic.as_str(), partition).await;
+            round.note(&Subject::Topic(topic), resynced.err().map(failed));
+        }
+        round.view = view;
+    }
+
+    async fn sync_rules(&self, names: &Names<'_>, round: &mut Round) -> Result<(), MirrorError> {
+        let Ports { source, sink, .. } = &self.ports;
+        let wanted = source.rules().await?;
+        let local = sink.rules().await?;
+        let mut notices = Vec::new();
+        let wanted = rules::without_revoked(wanted, &local, &**sink, &mut notices);
+        let changes = rules::plan(wanted, local, self.config.is_reverse, names, &mut notices);
+        round.note(&Subject::Link, notices);
+        for change in changes {
+            match change {
+                Change::Put(rule) => sink.put_rule(rule).await?,
+                Change::Remove(rule) => sink.remove_rule(rule).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn sync_offsets(
+        &mut self,
+        at: UnixMillis,
+        mut groups: Vec<Group>,
+        round: &mut Round,
+    ) -> Result<(), MirrorError> {
+        let now = self.ports.clock.now();
+        let mut notices = Vec::new();
+        groups.retain(|group| self.config.selects_group(&group.name));
+        round.view.confine(&mut groups, &mut notices);
+        groups::check(&mut groups, &*self.ports.sink, &mut notices);
+        round.has_changed = self.rest.observe(&round.view, &groups, now);
+        if round.has_changed {
+            self.cuts.note_change();
+        }
+        self.snapshots
+            .observe(&round.view, &self.failing, now, self.config.stuck_after);
+        let stuck = self
+            .snapshots
+            .ignored()
+            .filter_map(|id| round.view.name(id));
+        notices.extend(stuck.map(|(topic, partition)| Notice::Stuck { topic, partition }));
+        round.note(&Subject::Link, notices);
+        round.groups = Some(groups.clone());
+        self.report.groups = groups.len();
+
+        // This list is fresh, so that little time is left for a client to commit in between.
+        let local = self.ports.sink.groups().await?;
+        let mut notices = groups::only_here(&self.config, &groups, &local, &round.view);
+        let ends = round.view.ends();
+        let ready = self
+            .snapshots
+            .add(Snapshot { at, groups, ends }, &round.view);
+        self.report.offsets_wait_for = ready.waits_for;
+        let renews = ready.as_of.is_some() && self.renew_at <= now;
+        let commits = self
+            .groups
+            .commits(ready.groups, &local, renews, &mut notices);
+        round.note(&Subject::Commits, notices);
+        if !commits.is_empty() {
+            self.ports.sink.commit(commits).await?;
+        }
+        if renews {
+            self.renew_at = now + RENEWAL;
+        }
+        self.report.offsets_as_of = ready.as_of.or(self.report.offsets_as_of);
+        Ok(())
+    }
+
+    async fn ask_for_cut(&mut self) {
+        let now = self.ports.clock.now();
+        if self.cuts.is_due(now) {
+            let at = self.ports.clock.wall();
+            let mut answer = self.ports.source.cut().await;
+            if let Ok(Some(cut)) = &mut answer {
+                cut.at = at;
+            }
+            self.cuts.take(answer, now);
+        }
+    }
+
+    async fn store_cut(&mut self, view: &View) -> Result<(), MirrorError> {
+        let sink = &self.ports.sink;
+        let is_stuck = self.snapshots.has_lasting_fault();
+        match self.cuts.next(view, is_stuck, self.ports.clock.now()) {
+            Next::Cut(cut) => {
+                let mut cut = cuts::confine(cut, &self.config, view);
+                cut.groups.retain(|group| sink.check_group(group).is_ok());
+                if sink.save_cut(CutState::Stored(cut)).await? {
+                    self.cuts.stored();
+                }
+            }
+            Next::Awaited if sink.cut().await? == CutState::Unavailable => {
+                sink.save_cut(CutState::Awaited).await?;
+            }
+            Next::Unavailable if sink.cut().await? != CutState::Unavailable => {
+                sink.save_cut(CutState::Unavailable).await?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// What the sink alone knows to be wrong, for an operator who must decide on a failover.
+async fn recall_defects(ports: &Ports, topics: &[Topic]) -> Vec<Notice> {
+    let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
+    let mut logs = ports.sink.logs(partitions).await;
+    let mut notices = Vec::new();
+    for topic in topics {
+        for id in topic.partition_ids() {
+            let partition = id.index.get();
+            let stored = answer(&mut logs, id).and_then(|log| Checkpoint::of(&log));
+            notices.extend(match stored {
+                Ok(stored) => defect(topic.name.clone(), partition, &stored, stored.halt),
+                Err(error) => Some(Notice::failed(format!("read {}-{partition}", topic.name))(
+                    error,
+                )),
+            });
+        }
+    }
+    notices
+}
+
+/// Reports the records that the source has in promoted topics, and the sink lacks.
+async fn watch(ports: &Ports, topics: &[Topic], cut_over: &Offsets, round: &mut Round) {
+    let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
+    if partitions.is_empty() {
+        return;
+    }
+    let copied = partitions.iter().filter(|id| cut_over.contains_key(id));
+    let copies = View::new(
+        topics,
+        survey(ports, copied.copied().collect(), cut_over).await,
+    );
+    round.note(
+        &Subject::Promoted,
+        copies.defects().map(|(_, notice)| notice),
+    );
+    let mut bounds = ports.source.bounds(partitions).await;
+    for topic in topics {
+        for id in topic.partition_ids() {
+            let partition = id.index.get();
+            let topic = topic.name.clone();
+            let copied = cut_over.get(&id).copied().unwrap_or_default();
+            let notice = match answer(&mut bounds, id).map(|source| source.end.since(copied)) {
+                Ok(0) => continue,
+                Ok(offsets) => Notice::LeftBehind {
+                    topic,
+                    partition,
+                    offsets,
+                },
+                Err(error) => Notice::failed(format!("watch {topic}-{partition}"))(error),
+            };
+            round.note(&Subject::Promoted, [notice]);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Both ends of each log, and the deletions of compacted ones.
+
+use super::*;
+
+fn table(retention: &str) -> Topic {
+    let mut topic = Topic::new(TABLE.topic, name("table"), 1);
+    topic
+        .configs
+        .insert("cleanup.policy".into(), "compact".into());
+    topic
+        .configs
+        .insert("delete.retention.ms".into(), retention.into());
+    topic
+}
+
+#[test]
+fn a_shortfall_has_both_ends_and_counts_no_offset_twice() {
+    for (start, end, before, after) in [
+        (10, 20, 0, 0),
+        (0, 30, 0, 0),
+        (12, 17, 2, 3),
+        (0, 5, 0, 10),
+        (25, 30, 10, 0),
+        (15, 12, 2, 8),
+    ] {
+        let found = Shortfall::between(&(at(start)..at(end)), &(at(10)..at(20)));
+        let count = |range: std::ops::Range<Offset>| range.end.since(range.start);
+        assert_eq!(
+            (count(found.before), count(found.after)),
+            (before, after),
+            "{start} {end}"
+        );
+    }
+}
+
+#[test]
+fn a_copy_without_its_beginning_is_incomplete_until_it_is_copied_again() {
+    let w = World::new();
+    w.write(INPUT, records(5, "a"));
+    w.write(INPUT, records(5, "b"));
+    w.source.put_group(group("job", INPUT, 2));
+    assert_eq!(
+        w.start().copy(|_| true).completeness,
+        Completeness::Complete
+    );
+    w.sink.delete_records(INPUT, at(5)).unwrap();
+
+    let mut link = w.start();
+    let lacks_start = Notice::LacksStart {
+        topic: name("input"),
+        partition: 0,
+    };
+    assert_eq!(link.sync().completeness, Completeness::Incomplete);
+    w.clock.advance(2 * SECOND);
+    assert_eq!(run(link.link.promote()).unwrap_err().reasons, [lacks_start]);
+    let topic = Topic::new(INPUT.topic, name("input"), 1);
+    let found = run(verify(&w.ports(), &topic, 0, None, None)).unwrap();
+    assert_eq!((found.missing_at_start, found.differs_at), (5, Some(at(0))));
+
+    link.settle();
+    assert_eq!(link.copy(|_| true).completeness, Completeness::Complete);
+    w.assert_equal(INPUT);
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(2)));
+}
+
+#[test]
+fn a_beginning_that_has_expired_is_not_copied_again() {
+    let w = World::new();
+    let mut topic = Topic::new(INPUT.topic, name("input"), 1);
+    topic.configs.insert("retention.ms".into(), "1000".into());
+    w.source.put_topic(topic);
+    w.write(INPUT, records(5, "expired"));
+    w.write(INPUT, records(5, "b"));
+    w.start().settle();
+    w.sink.delete_records(INPUT, at(5)).unwrap();
+    assert_eq!(
+        w.start().copy(|_| true).completeness,
+        Completeness::Complete
+    );
+    assert_eq!(
+        (w.log(INPUT).start, w.sink.set_aside(INPUT).unwrap().len()),
+        (at(5), 0)
+    );
+}
+
+#[test]
+fn a_deletion_that_was_purged_during_a_short_pause_stops_the_copy() {
+    let w = World::new();
+    w.write(TABLE, keyed(1, Some("a")));
+    w.start().settle();
+    w.write(TABLE, keyed(1, None));
+    w.write(TABLE, keyed(2, Some("b")));
+    w.source.compact(TABLE, |_| false).unwrap();
+    let stale = Notice::Stale {
+        topic: name("table"),
+        partition: 0,
+    };
+    assert_eq!(w.start().settle(), [stale]);
+}
+
+#[test]
+fn a_late_copy_that_has_missed_no_deletion_goes_on() {
+    let w = World::new();
+    w.source.put_topic(table("100"));
+    // More keys than one pass holds.
+    for value in ["a", "b", "c"] {
+        for key in 0..10 {
+            w.write(TABLE, keyed(key, Some(value)));
+        }
+        let end = w.write(TABLE, keyed(99, None)).get();
+        let keeps = |batch: &RecordBatch| batch.header().base_offset >= end - 11;
+        if value != "a" {
+            w.source
+                .compact(TABLE, |batch| {
+                    keeps(batch) && batch.header().base_offset != end - 11
+                })
+                .unwrap();
+            w.write(TABLE, keyed(0, Some(value)));
+        }
+        assert_eq!(w.start().settle(), [], "{value}");
+        w.assert_equal(TABLE);
+    }
+    let notices = run(w.start().link.preview()).unwrap().notices;
+    assert!(matches!(
+        notices[..],
+        [Notice::ShortTombstones { millis: 100, .. }]
+    ));
+}
+
+#[test]
+fn a_dropped_marker_stops_the_copy() {
+    let w = World::new();
+    let open = keyed(1, Some("aborted")).producer(PRODUCER.id, PRODUCER.epoch, 0);
+    w.write(TABLE, open.transactional());
+    w.start().settle();
+    let abort = Marker::new(PRODUCER, TransactionNumber::new(0), Outcome::Abort);
+    w.source
+        .produce(TABLE, &abort.to_batch(UnixMillis(0)).unwrap())
+        .unwrap();
+    w.write(TABLE, keyed(2, Some("b")));
+    w.source.compact(TABLE, |_| false).unwrap();
+    assert!(matches!(w.start().settle()[..], [Notice::Stale { .. }]));
+}
+
+#[test]
+fn a_hole_at_the_end_of_a_compacted_log_is_copied() {
+    let w = World::new();
+    w.write(TABLE, keyed(1, Some("a")));
+    w.write(TABLE, keyed(2, Some("b")));
+    w.write(TABLE, keyed(2, None));
+    w.source.elect(TABLE, Offset::MAX).unwrap();
+    w.source.remove_batches(TABLE, at(1)).unwrap();
+    let mut link = w.start();
+    assert_eq!(link.settle(), []);
+    w.assert_equal(TABLE);
+    let found = run(verify(&w.ports(), &table("1"), 0, None, None)).unwrap();
+    assert_eq!((found.compared, found.differs_at), (3, None));
+    w.write(TABLE, keyed(3, Some("c")));
+    assert_eq!(w.start().settle(), []);
+    w.assert_equal(TABLE);
+}
+
+#[test]
+fn an_empty_fetch_skips_nothing_in_a_log_that_is_not_compacted() {
+    let w = World::new();
+    w.write(INPUT, records(3, "slow"));
+    w.source.remove_batches(INPUT, at(0)).unwrap();
+    assert_eq!(
+        w.start().copy(|_| true).completeness,
+        Completeness::Incomplete
+    );
+    assert_eq!(w.log(INPUT).end, at(0));
+}

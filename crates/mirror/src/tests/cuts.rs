@@ -1,0 +1,135 @@
+//! The point at which transactions are whole.
+
+use super::*;
+
+/// One transaction writes to both logs, and commits the job's offset.
+fn transact(w: &World, offset: i64) {
+    for id in [OUTPUT, TABLE] {
+        w.write(id, transactional("result"));
+        w.commit_transaction(id);
+    }
+    w.source.put_group(group("job", INPUT, offset));
+}
+
+fn running() -> (World, Running) {
+    let w = World::new();
+    w.source.offer_cuts();
+    w.write(INPUT, records(100, "a"));
+    transact(&w, 10);
+    let mut link = w.start();
+    link.settle();
+    (w, link)
+}
+
+#[test]
+fn a_failover_goes_back_to_the_last_cut_that_all_logs_have() {
+    let (w, mut link) = running();
+    transact(&w, 20);
+    w.source.put_group(group("new", INPUT, 5));
+    w.source.delete_records(INPUT, at(20)).unwrap();
+    link.copy(|id| id != TABLE);
+    link.copy(|id| id != TABLE);
+    w.source.fail(100, 0);
+
+    let ends = [(INPUT, at(100)), (OUTPUT, at(2)), (TABLE, at(2))];
+    for _ in 0..2 {
+        assert_eq!(run(w.start().link.fail_over_at_cut()), Ok(ends.into()));
+    }
+    assert_eq!(w.sink.set_aside(OUTPUT).unwrap().len(), 2);
+    assert_eq!(
+        w.log(INPUT).start,
+        at(0),
+        "the job reads these records again"
+    );
+    assert_eq!(
+        ["job", "new"].map(|it| w.sink.committed(it, INPUT)),
+        [Some(at(10)), None]
+    );
+}
+
+#[test]
+fn a_later_cut_releases_the_deletions_and_lets_the_link_be_promoted() {
+    let (w, mut link) = running();
+    w.source.delete_records(INPUT, at(10)).unwrap();
+    link.settle();
+    assert!(link.copy(|_| true).is_idle);
+    w.assert_equal(INPUT);
+    run(link.link.promote()).unwrap();
+}
+
+#[test]
+fn a_cut_whose_records_were_deleted_before_the_copy_had_them_is_not_stored() {
+    let (w, mut link) = running();
+    w.write(INPUT, records(50, "unread"));
+    link.copy(|_| false);
+    w.source.delete_records(INPUT, at(150)).unwrap();
+    for _ in 0..3 {
+        link.settle();
+        let CutState::Stored(cut) = run(w.sink.cut()).unwrap() else {
+            panic!("the cut was dropped");
+        };
+        let point = cut.logs[&INPUT];
+        assert!(point.end == at(100) || point.start == at(150), "{point:?}");
+    }
+}
+
+#[test]
+fn there_is_no_way_back_without_a_cut() {
+    let w = World::new();
+    let mut link = w.start();
+    link.settle();
+    assert!(run(link.link.fail_over_at_cut()).is_err());
+
+    let (w, mut link) = running();
+    w.source.elect(OUTPUT, at(0)).unwrap();
+    link.settle();
+    run(link.link.resync("output", 0)).unwrap();
+    assert_eq!(run(w.sink.cut()), Ok(CutState::Awaited));
+    assert!(run(link.link.fail_over_at_cut()).is_err());
+}
+
+#[test]
+fn a_cut_that_none_can_replace_is_given_up() {
+    let (w, mut link) = running();
+    w.source.elect(OUTPUT, at(0)).unwrap();
+    for _ in 0..10 {
+        link.settle();
+    }
+    assert!(matches!(run(w.sink.cut()), Ok(CutState::Stored(_))));
+    for _ in 0..30 {
+        link.settle();
+    }
+    assert_eq!(run(w.sink.cut()), Ok(CutState::Unavailable));
+}
+
+#[test]
+fn a_cut_with_records_of_a_topic_that_has_no_copy_is_not_stored() {
+    let (w, mut link) = running();
+    let before = run(w.sink.cut());
+    let taken = PartitionId::new(TopicId::from_bytes([9; 16]), 0);
+    w.sink.create_local_topic(name("taken"));
+    w.source
+        .put_topic(Topic::new(taken.topic, name("taken"), 1));
+    w.write(taken, records(1, "half"));
+    transact(&w, 20);
+    link.settle();
+    link.settle();
+    assert_eq!(run(w.sink.cut()), before);
+}
+
+#[test]
+fn a_cut_whose_records_were_compacted_before_the_copy_had_them_is_not_stored() {
+    let (w, mut link) = running();
+    let before = run(w.sink.cut());
+    let end = w.write(TABLE, keyed(1, Some("at the cut")));
+    link.copy(|_| false);
+    w.write(TABLE, keyed(1, Some("later")));
+    w.write(INPUT, records(1, "lags"));
+    w.source
+        .compact(TABLE, |batch| batch.header().end_offset() != Some(end))
+        .unwrap();
+    for _ in 0..2 {
+        link.copy(|id| id != INPUT);
+    }
+    assert_eq!(run(w.sink.cut()), before);
+}
