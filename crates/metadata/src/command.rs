@@ -427,7 +427,7 @@ impl Command {
             Self::ResignLeader { .. } => MetadataLevel::SIXTH,
             Self::RaiseCounters(counters) => counters.level(),
             Self::Balance(_) => MetadataLevel::ELEVENTH,
-            Self::Mirror(_) => MetadataLevel::TWELFTH,
+            Self::Mirror(command) => command.level(),
             Self::Bucket(command) => command.level(),
             Self::Place(command) => command.level(),
             Self::Level(command) => command.level(),

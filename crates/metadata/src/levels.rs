@@ -68,6 +68,13 @@ impl MetadataLevel {
     /// - The markers of tiered transactions are recorded ([`crate::BucketState::late_markers`]).
     /// - Damaged history can be given up ([`crate::RemoteChange::Skip`]).
     pub const FOURTEENTH: Self = Self(14);
+    /// The fifteenth level, which makes these changes to mirror links:
+    ///
+    /// - Single topics are promoted, and a promotion can be called off.
+    /// - A link stores a point at which transactions are whole ([`crate::MirrorState::cut`]).
+    /// - A resync removes tiered records too.
+    /// - The offsets that a link commits are told apart from those of clients.
+    pub const FIFTEENTH: Self = Self(15);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -106,7 +113,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::FOURTEENTH,
+        max: MetadataLevel::FIFTEENTH,
     };
 
     /// Returns whether the level is in the range.

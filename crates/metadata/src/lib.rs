@@ -23,7 +23,7 @@ pub use command::balancer::BalancerCommand;
 pub use command::bucket::{BucketCommand, BucketPartition, Download, RemoteChange};
 pub use command::counters::Counters;
 pub use command::levels::{LevelCommand, MinIsrReport, Registration, Settlement};
-pub use command::mirror::{AdoptedTopic, LinkAction, MirrorCommand};
+pub use command::mirror::{AdoptedTopic, CutLog, CutOffset, LinkAction, MirrorCommand};
 pub use command::{Command, ReplicaClaim, TopicAction, TopicChange, TopicSpec};
 pub use configs::{
     BalancerMode, BalancerOptions, ConfigChange, ConfigKey, ConfigOperation, ConfigResource,
@@ -46,6 +46,7 @@ pub use rivven_core_types::{
     RaftNodeId, RecoveryState, StateMachine, Term, TopicId, TopicName, UnixMillis,
 };
 pub use state::bucket::BucketState;
+pub use state::mirror_cuts::LinkCut;
 pub use state::mirrors::{MirrorLink, MirrorPartition, MirrorState, MirrorTopic};
 pub use state::unsettled::keeping_records;
 pub use state::{ClusterState, MAX_PARTITIONS, Publisher};

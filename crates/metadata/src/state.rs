@@ -8,6 +8,7 @@ pub(crate) mod digest;
 mod feed;
 pub(crate) mod history;
 pub(crate) mod min_isr;
+pub(crate) mod mirror_cuts;
 pub(crate) mod mirrors;
 mod partition_table;
 pub(crate) mod unsettled;

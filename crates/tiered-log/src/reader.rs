@@ -4,6 +4,7 @@ mod cache;
 mod part;
 pub(crate) mod retention;
 mod search;
+mod truncation;
 mod upkeep;
 
 use std::future::poll_fn;

@@ -8,6 +8,7 @@ mod reading;
 mod restores;
 mod schedules;
 mod sweeps;
+mod truncation;
 mod twins;
 mod uploads;
 

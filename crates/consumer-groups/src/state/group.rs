@@ -27,6 +27,21 @@ pub struct CommittedOffset {
     pub metadata: Box<str>,
 }
 
+impl CommittedOffset {
+    /// Stands in place of the leader epoch of an offset that was copied from another cluster, and that no
+    /// client has committed here.
+    pub const COPIED: i32 = i32::MIN;
+
+    /// The leader epoch that a client is told.
+    pub const fn epoch_for_clients(&self) -> i32 {
+        if self.leader_epoch == Self::COPIED {
+            -1
+        } else {
+            self.leader_epoch
+        }
+    }
+}
+
 /// The protocol that a group uses.
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {

@@ -31,6 +31,9 @@ pub struct MirrorRole {
     pub rewind_to: Option<Offset>,
     /// Whether the records come from a backup. Clients then get retriable errors until the promotion.
     pub is_restore: bool,
+    /// The log may yet be truncated at this offset or above, so compaction stays below it while the disk has
+    /// room. A change of it needs no new leader epoch.
+    pub cleans_below: Option<Offset>,
 }
 
 /// Whether a partition is a mirror or was one, and whether its leader must truncate first.
@@ -293,8 +296,18 @@ impl PartitionReplica {
             .filter(|_| waits)
             .ok_or_else(|| self.not_leader())?;
         // Compaction may have replaced earlier records by those that are removed.
-        let keeps_some = log.log_start() < end && log.cleaned_to() <= end;
-        Ok(if keeps_some { end } else { Offset::ZERO })
+        if log.cleaned_to() > end.max(log.log_start()) {
+            return Ok(Offset::ZERO);
+        }
+        // Nothing copies a promoted log again, so it keeps its offsets even if it is left empty.
+        if self.promoted_in().is_some() {
+            return Ok(end.max(log.log_start()));
+        }
+        Ok(if log.log_start() < end {
+            end
+        } else {
+            Offset::ZERO
+        })
     }
 
     /// Truncates the log at [`Self::rewind_target`].

@@ -1,5 +1,8 @@
 //! Applies the commands of mirror links.
 
+mod cuts;
+mod tiered;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -8,10 +11,12 @@ use rivven_core_types::{
 };
 
 use super::{configs, placement, security};
-use crate::command::mirror::{AdoptedTopic, LinkAction, MirrorCommand};
+use crate::command::mirror::{AdoptedTopic, CutLog, LinkAction, MirrorCommand};
+use crate::levels::MetadataLevel;
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
 use crate::state::ClusterState;
+use crate::state::mirror_cuts::{CutRecord, LinkCut};
 use crate::state::mirrors::{MirrorLink, MirrorPartition, MirrorRecord, MirrorTopic};
 
 const MAX_LINKS: usize = 64;
@@ -93,6 +98,19 @@ fn add(
         "the source's cluster id is too long",
     )?;
     check_settings(&link.settings)?;
+    adopt(state, link.id, link.id, adopted)?;
+    state.put_mirror(MirrorRecord::Link(link));
+    Ok(())
+}
+
+/// Makes writable topics the mirrors of a link.
+fn adopt(
+    state: &mut ClusterState,
+    index: LogIndex,
+    link: LogIndex,
+    adopted: Vec<AdoptedTopic>,
+) -> Result<(), Rejection> {
+    let mirrors = state.mirrors();
     let mut seen = BTreeSet::new();
     for AdoptedTopic {
         id,
@@ -115,18 +133,18 @@ fn add(
         require(fits, "a topic has changed meanwhile; try again")?;
     }
     for topic in adopted {
-        mark_topic(state, link.id, topic.id, topic.source);
-        for (index, checkpoint) in (0..).zip(topic.checkpoints) {
-            let id = PartitionId::new(topic.id, index);
+        mark_topic(state, link, topic.id, topic.source);
+        state.remove_mirror(&MirrorRecord::Claimed(topic.id));
+        for (number, checkpoint) in (0..).zip(topic.checkpoints) {
+            let id = PartitionId::new(topic.id, number);
             let record = MirrorPartition {
                 checkpoint,
                 ..MirrorPartition::default()
             };
             state.put_mirror(MirrorRecord::Partition(id, record));
-            begin_epoch(state, link.id, id);
+            begin_epoch(state, index, id);
         }
     }
-    state.put_mirror(MirrorRecord::Link(link));
     Ok(())
 }
 
@@ -144,16 +162,45 @@ fn act(
             begin_epoch(state, index, id);
         }
         LinkAction::CutOver(ends) => {
-            require(link.promoted_at.is_some(), "the link has not been promoted")?;
+            let mut topics = state.mirrors().topics_of(link.id);
+            let has_promoted =
+                link.promoted_at.is_some() || topics.any(|(_, it)| it.promoted_at.is_some());
+            drop(topics);
+            require(has_promoted, "the link has not been promoted")?;
             for (id, end) in ends {
-                if has_topic(state, &link, id.topic) {
+                if has_topic(state, &link, id.topic) && !state.mirrors().is_read_only(id.topic) {
                     change(state, id, |record| {
                         record.cut_over = record.cut_over.max(Some(end))
                     });
                 }
             }
         }
-        LinkAction::Promote { .. } if link.promoted_at.is_some() => {}
+        LinkAction::Untier(id, epoch, chains) => {
+            led_in(state, &link, id, epoch)?;
+            tiered::untier(state, id, chains)?;
+            begin_epoch(state, index, id);
+        }
+        LinkAction::Reopen(adopted) => {
+            let is_own = |topic: &AdoptedTopic| has_topic(state, &link, topic.id);
+            require(
+                adopted.iter().all(is_own),
+                "a topic has changed meanwhile; try again",
+            )?;
+            let topics = Vec::from_iter(adopted.iter().map(|topic| topic.id));
+            adopt(state, index, link.id, adopted)?;
+            // The operator says which groups have gone back. The others keep what they have committed here.
+            for id in topics {
+                state.put_mirror(MirrorRecord::Claimed(id));
+            }
+            state.void_cut(link.id);
+            state.put_mirror(MirrorRecord::Link(MirrorLink {
+                promoted_at: None,
+                is_failover: false,
+                ..link
+            }));
+        }
+        LinkAction::Promote { .. } | LinkAction::PromoteAtCut { .. }
+            if link.promoted_at.is_some() => {}
         _ if link.promoted_at.is_some() => return Err(refusal("the link has been promoted")),
         LinkAction::Promote { at, is_failover } => promote(
             state,
@@ -164,6 +211,28 @@ fn act(
             },
             at,
         ),
+        LinkAction::PromoteAtCut { at, cut_at } => cuts::promote(state, index, link, at, cut_at)?,
+        LinkAction::PromoteTopics(at, topics) => {
+            let is_own = |id: &TopicId| has_topic(state, &link, *id);
+            require(
+                topics.iter().all(is_own),
+                "a topic has changed meanwhile; try again",
+            )?;
+            for topic in topics {
+                promote_topic(state, index, topic, at);
+            }
+        }
+        LinkAction::Claim(topics) => {
+            for id in topics {
+                if is_mirror(state, &link, id) {
+                    state.put_mirror(MirrorRecord::Claimed(id));
+                }
+            }
+        }
+        LinkAction::DropCut { awaits_another } => {
+            state.reset_cut(link.id, awaits_another.then_some(LinkCut::Awaited));
+        }
+        LinkAction::SaveCut { at, logs, offsets } => cuts::save(state, &link, at, logs, offsets)?,
         LinkAction::Configure(settings) => {
             check_settings(&settings)?;
             state.put_mirror(MirrorRecord::Link(MirrorLink { settings, ..link }));
@@ -183,7 +252,12 @@ fn act(
             require(is_new, "the topic has a mirror already")?;
             let created = configs::create_topic(state, index, topic, &configs)?;
             mark_topic(state, link.id, id, source);
-            mark_partitions(state, id, 0);
+            if state.level() >= MetadataLevel::FIFTEENTH {
+                state.put_mirror(MirrorRecord::Claimed(id));
+            }
+            // The topic may have had records at the cut, if the link has only now come to select or see it.
+            state.void_cut(link.id);
+            mark_partitions(state, link.id, id, 0);
             return Ok(created);
         }
         LinkAction::AddPartitions {
@@ -193,16 +267,17 @@ fn act(
         } => {
             let topic = state
                 .topic_by_id(&id)
-                .filter(|_| has_topic(state, &link, id));
+                .filter(|_| is_mirror(state, &link, id));
             let name = topic.ok_or(Rejection::UnknownTopicId { id })?.name.clone();
             placement::add_partitions(state, index, &name, partitions_now, replicas)?;
-            mark_partitions(state, id, partitions_now);
+            mark_partitions(state, link.id, id, partitions_now);
         }
         LinkAction::Save { as_of, checkpoints } => {
             for (id, epoch, checkpoint) in checkpoints {
                 let is_next =
                     (state.mirrors().partition(id)).is_some_and(|old| old.saved_at <= as_of);
                 if is_next
+                    && is_mirror(state, &link, id.topic)
                     && checkpoint.len() <= MAX_CHECKPOINT_BYTES
                     && led_in(state, &link, id, epoch).is_ok()
                 {
@@ -214,13 +289,18 @@ fn act(
         }
         LinkAction::Rewind(id, epoch, end) => {
             let partition = in_next_epoch(led_in(state, &link, id, epoch)?);
+            require(
+                is_mirror(state, &link, id.topic),
+                "the topic has been promoted",
+            )?;
             let is_local = state.bucket().partition(id).is_none_or(|record| {
                 record.remote == Default::default() || record.remote.end() < end
             });
             require(
-                is_local,
-                "the records to set aside are tiered; fail over to keep them, or turn the topic's tiering off to delete them",
+                is_local || state.level() >= MetadataLevel::FIFTEENTH,
+                "the records to set aside are tiered, and that needs metadata level 15; upgrade all nodes",
             )?;
+            state.void_cut(link.id);
             // The log may come to end below the start that clients have seen.
             state.set_pending_deletion(id, None);
             rewind(state, index, partition, end);
@@ -248,21 +328,21 @@ fn remove(
 ) -> Result<(), Rejection> {
     let before = state.mirrors().clone();
     let topics = || before.topics_of(link.id).map(|(id, _)| id);
-    if link.promoted_at.is_some() {
-        let mut partitions = topics().flat_map(|id| before.partitions_of(id));
-        require(
-            partitions.all(|(_, p)| p.rewind_to.is_none()),
-            "a resync of the link has not ended; try again",
-        )?;
-    } else {
-        require(
-            deletes_topics || topics().next().is_none(),
-            "the link has mirror topics; promote it first, or have them deleted",
-        )?;
-        for id in topics() {
-            if let Some(topic) = state.topic_by_id(&id).cloned() {
-                state.remove_topic(&topic, index);
-            }
+    let promoted = topics().filter(|id| !before.is_read_only(*id));
+    let mut partitions = promoted.flat_map(|id| before.partitions_of(id));
+    require(
+        partitions.all(|(_, p)| p.rewind_to.is_none()),
+        "a resync of the link has not ended; try again",
+    )?;
+    let mirrors = || topics().filter(|id| before.is_read_only(*id));
+    require(
+        deletes_topics || mirrors().next().is_none(),
+        "the link has mirror topics; promote it first, or have them deleted",
+    )?;
+    state.reset_cut(link.id, None);
+    for id in mirrors() {
+        if let Some(topic) = state.topic_by_id(&id).cloned() {
+            state.remove_topic(&topic, index);
         }
     }
     before
@@ -273,25 +353,34 @@ fn remove(
 }
 
 fn promote(state: &mut ClusterState, index: LogIndex, link: MirrorLink, at: UnixMillis) {
-    let (before, promoted_at) = (state.mirrors().clone(), Some(at));
-    for (topic, record) in before.topics_of(link.id) {
-        state.put_mirror(MirrorRecord::Topic(
-            topic,
-            MirrorTopic {
-                promoted_at,
-                ..*record
-            },
-        ));
-        for (id, _) in before.partitions_of(topic) {
-            let epoch = begin_epoch(state, index, id);
-            change(state, id, |record| record.promoted_in = epoch);
-        }
+    let before = state.mirrors().clone();
+    for (topic, _) in before.topics_of(link.id) {
+        promote_topic(state, index, topic, at);
     }
+    state.reset_cut(link.id, None);
     state.put_mirror(MirrorRecord::Link(MirrorLink {
-        promoted_at,
+        promoted_at: Some(at),
         is_paused: false,
         ..link
     }));
+}
+
+/// A topic that is promoted already stays as it is.
+fn promote_topic(state: &mut ClusterState, index: LogIndex, topic: TopicId, at: UnixMillis) {
+    let before = state.mirrors().clone();
+    let Some(record) = before.topic(topic).filter(|it| it.promoted_at.is_none()) else {
+        return;
+    };
+    state.remove_from_cut(topic);
+    let promoted = MirrorTopic {
+        promoted_at: Some(at),
+        ..*record
+    };
+    state.put_mirror(MirrorRecord::Topic(topic, promoted));
+    for (id, _) in before.partitions_of(topic) {
+        let epoch = begin_epoch(state, index, id);
+        change(state, id, |record| record.promoted_in = epoch);
+    }
 }
 
 /// From now on, the leader's log alone defines what is committed.
@@ -308,6 +397,10 @@ fn has_topic(state: &ClusterState, link: &MirrorLink, id: TopicId) -> bool {
         .mirrors()
         .topic(id)
         .is_some_and(|topic| topic.link == link.id)
+}
+
+fn is_mirror(state: &ClusterState, link: &MirrorLink, id: TopicId) -> bool {
+    has_topic(state, link, id) && state.mirrors().is_read_only(id)
 }
 
 /// Returns a partition of the link if it has a leader in this epoch.
@@ -334,7 +427,7 @@ fn mark_topic(state: &mut ClusterState, link: LogIndex, id: TopicId, source: Top
     state.put_mirror(MirrorRecord::Topic(id, topic));
 }
 
-fn mark_partitions(state: &mut ClusterState, topic: TopicId, first: u32) {
+fn mark_partitions(state: &mut ClusterState, link: LogIndex, topic: TopicId, first: u32) {
     for index in first
         ..state
             .topic_by_id(&topic)
@@ -342,6 +435,10 @@ fn mark_partitions(state: &mut ClusterState, topic: TopicId, first: u32) {
     {
         let id = PartitionId::new(topic, index);
         state.put_mirror(MirrorRecord::Partition(id, MirrorPartition::default()));
+        // It did not exist at the cut.
+        if matches!(state.mirrors().cut(link), Some(LinkCut::Stored(_))) {
+            state.put_cut(CutRecord::Log(id, CutLog::default()));
+        }
     }
 }
 

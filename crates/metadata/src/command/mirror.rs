@@ -1,6 +1,7 @@
 //! The commands of mirror links.
 
 use bytes::Bytes;
+use rivven_core_types::remote::Chain;
 use rivven_core_types::{
     BrokerId, LeaderEpoch, LogIndex, Offset, PartitionId, TopicId, UnixMillis,
 };
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TopicSpec;
 use crate::configs::Configs;
+use crate::levels::MetadataLevel;
 use crate::security::SecurityRequest;
 
 /// The argument of [`crate::Command::Mirror`].
@@ -47,6 +49,30 @@ impl AdoptedTopic {
             checkpoints,
         }
     }
+}
+
+/// One log of a link's cut.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CutLog {
+    /// The records from here on must not be deleted.
+    pub start: Offset,
+    /// The last stable offset. The records from here on must be neither compacted nor tiered.
+    pub stable: Offset,
+    /// The end.
+    pub end: Offset,
+}
+
+/// One offset of a link's cut.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CutOffset {
+    /// Whether it is the start offset of a share group.
+    pub is_share: bool,
+    /// The next offset to read.
+    pub offset: Offset,
+    /// The text that was committed with it.
+    pub metadata: String,
 }
 
 /// A change of a link. Topics and partitions have their local ids.
@@ -112,4 +138,52 @@ pub enum LinkAction {
     /// Leaders report where the copied records of promoted partitions end. The highest report counts,
     /// because a replica with further copies may become the leader before the first local write.
     CutOver(Vec<(PartitionId, Offset)>),
+    /// Like `Promote`, for some topics. The link goes on with the others.
+    PromoteTopics(UnixMillis, Vec<TopicId>),
+    /// Calls the promotion of these topics off. If the link has ended, it runs again.
+    Reopen(Vec<AdoptedTopic>),
+    /// All offsets that the groups have in these topics now count as copies.
+    Claim(Vec<TopicId>),
+    /// Forgets the link's cut.
+    DropCut {
+        /// Whether the source offers cuts, so that another one will follow.
+        awaits_another: bool,
+    },
+    /// Replaces the link's cut. It fails if one of its partitions has another leader epoch.
+    SaveCut {
+        /// When it was taken.
+        at: UnixMillis,
+        /// The logs.
+        logs: Vec<(PartitionId, LeaderEpoch, CutLog)>,
+        /// The offsets, each with its partition and its group.
+        offsets: Vec<(PartitionId, String, CutOffset)>,
+    },
+    /// A failover that also orders each log of the link's cut to be truncated there, as `Rewind` does.
+    PromoteAtCut {
+        /// The proposer's time.
+        at: UnixMillis,
+        /// The time of the cut, which must still be the link's.
+        cut_at: UnixMillis,
+    },
+    /// The leader of this epoch has set aside the tiered records that a `Rewind` removes. These chains are
+    /// what is left, and the log is truncated where they end.
+    Untier(PartitionId, LeaderEpoch, Vec<Chain>),
+}
+
+impl MirrorCommand {
+    pub(crate) const fn level(&self) -> MetadataLevel {
+        match self {
+            Self::Link(
+                _,
+                LinkAction::PromoteTopics(..)
+                | LinkAction::Reopen(_)
+                | LinkAction::Claim(_)
+                | LinkAction::DropCut { .. }
+                | LinkAction::SaveCut { .. }
+                | LinkAction::PromoteAtCut { .. }
+                | LinkAction::Untier(..),
+            ) => MetadataLevel::FIFTEENTH,
+            _ => MetadataLevel::TWELFTH,
+        }
+    }
 }

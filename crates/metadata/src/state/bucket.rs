@@ -81,6 +81,14 @@ impl BucketState {
         self.late_markers.get(&id).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether a partition's remote log has records from `end` on, or depends on a marker from there on.
+    pub fn tiers_beyond(&self, id: PartitionId, end: Offset) -> bool {
+        let has_records = self
+            .partition(id)
+            .is_some_and(|record| record.remote.end() > end);
+        has_records || self.late_markers(id).iter().any(|late| late.offset >= end)
+    }
+
     pub(crate) fn records(&self) -> impl Iterator<Item = BucketRecord> {
         let partitions = self
             .partitions()

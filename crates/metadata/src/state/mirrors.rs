@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use super::digest::Kind;
+use super::mirror_cuts::{CutRecord, Cuts};
 use crate::records::TopicRecord;
 
 /// A link, which copies topics from another cluster.
@@ -64,6 +65,9 @@ pub(crate) enum MirrorRecord {
     Partition(PartitionId, MirrorPartition),
     /// A link has created the ACL or the quota with this digest.
     Rule(LogIndex, u64),
+    /// See [`MirrorState::is_claimed`].
+    Claimed(TopicId),
+    Cut(CutRecord),
 }
 
 /// The mirror links of a cluster. Cloning is O(1).
@@ -75,11 +79,22 @@ pub struct MirrorState {
     by_source: RedBlackTreeMapSync<(LogIndex, TopicId), TopicId>,
     partitions: RedBlackTreeMapSync<PartitionId, MirrorPartition>,
     rules: RedBlackTreeSetSync<(LogIndex, u64)>,
+    claimed: RedBlackTreeSetSync<TopicId>,
+    pub(super) cuts: Cuts,
 }
 
 impl MirrorState {
     /// The topic config under which DescribeConfigs returns [`Self::origin`], if it is asked for by name.
     pub const ORIGIN_CONFIG: &str = "mirror.origin";
+
+    /// The cluster config under which DescribeConfigs returns a new cut, if it is asked for by name.
+    pub const CUT_CONFIG: &str = "mirror.cut";
+
+    /// Whether the link has marked its copies among the groups' offsets in this topic, so that all others
+    /// were committed by clients.
+    pub fn is_claimed(&self, id: TopicId) -> bool {
+        self.claimed.contains(&id)
+    }
 
     /// Iterates over the links, oldest first.
     pub fn links(&self) -> impl Iterator<Item = &MirrorLink> {
@@ -166,6 +181,8 @@ impl MirrorState {
             .chain(topics.map(|(id, topic)| MirrorRecord::Topic(*id, *topic)))
             .chain(partitions.map(|(id, p)| MirrorRecord::Partition(*id, p.clone())))
             .chain(self.links().flat_map(|link| self.rules_of(link.id)))
+            .chain(self.claimed.iter().copied().map(MirrorRecord::Claimed))
+            .chain(self.cuts.records().map(MirrorRecord::Cut))
     }
 
     /// Removes the record that has the same key as `like`, and returns it.
@@ -190,6 +207,8 @@ impl MirrorState {
             MirrorRecord::Rule(link, digest) => {
                 self.rules.remove_mut(&(link, digest)).then(|| like.clone())
             }
+            MirrorRecord::Claimed(id) => self.claimed.remove_mut(&id).then(|| like.clone()),
+            MirrorRecord::Cut(ref record) => self.cuts.take(record).map(MirrorRecord::Cut),
         }
     }
 }
@@ -212,6 +231,8 @@ impl ClusterState {
             }
             MirrorRecord::Partition(id, partition) => mirrors.partitions.insert_mut(id, partition),
             MirrorRecord::Rule(link, digest) => mirrors.rules.insert_mut((link, digest)),
+            MirrorRecord::Claimed(id) => mirrors.claimed.insert_mut(id),
+            MirrorRecord::Cut(record) => mirrors.cuts.put(record),
         }
     }
 
@@ -222,6 +243,10 @@ impl ClusterState {
 
     pub(super) fn forget_mirror_topic(&mut self, topic: &TopicRecord) {
         if let Some(mirror) = self.mirrors.topic(topic.id).copied() {
+            if self.remove_from_cut(topic.id) {
+                self.void_cut(mirror.link);
+            }
+            self.remove_mirror(&MirrorRecord::Claimed(topic.id));
             self.remove_mirror(&MirrorRecord::Topic(topic.id, mirror));
             for id in topic.partition_ids() {
                 self.remove_mirror(&MirrorRecord::Partition(id, MirrorPartition::default()));
@@ -237,7 +262,13 @@ impl ClusterState {
             MirrorRecord::Partition(id, _) => {
                 self.partition(id).is_some() && self.mirrors.topic(id.topic).is_some()
             }
-            MirrorRecord::Rule(link, _) => self.mirrors.link(*link).is_some(),
+            MirrorRecord::Rule(link, _) | MirrorRecord::Cut(CutRecord::Link(link, _)) => {
+                self.mirrors.link(*link).is_some()
+            }
+            MirrorRecord::Claimed(id) => self.mirrors.topic(*id).is_some(),
+            MirrorRecord::Cut(CutRecord::Log(id, _) | CutRecord::Offset(id, ..)) => {
+                self.mirrors.partition(*id).is_some()
+            }
         }
     }
 }

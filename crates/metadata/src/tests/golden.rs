@@ -90,7 +90,7 @@ pub(super) const COMMANDS: usize = 44;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 14);
+    let mut c = unformed(1, 15);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -359,12 +359,22 @@ fn deferring(c: &mut Cluster) {
     super::bucket::run_later_steps(c, 0..5);
 }
 
+/// A link with a cut.
+fn cutting(c: &mut Cluster) {
+    (2..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 15))));
+    c.ok(&raise(14, 15));
+    (2..=5).for_each(|broker| c.unfence(broker));
+    // The first link has ended, and still has its name.
+    super::mirror::run_steps(c, 12..13);
+    super::mirror::run_later_steps(c, 0..4);
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 22] = [
+    let more: [fn(&mut Cluster); 24] = [
         |_| (),
         later,
         raised,
@@ -387,6 +397,8 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         |c| super::bucket::run_steps(c, 5..super::bucket::STEPS),
         deferring,
         |c| super::bucket::run_later_steps(c, 5..super::bucket::LATER_STEPS),
+        cutting,
+        |c| super::mirror::run_later_steps(c, 4..super::mirror::LATER_STEPS),
     ];
     for more in more {
         more(&mut c);
@@ -448,7 +460,7 @@ fn each_command_keeps_its_proposers() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 14);
+    let mut c = unformed(1, 15);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

@@ -8,7 +8,8 @@ use super::security::{request, samples};
 use super::support::{Cluster, ids, topic_id};
 use super::topic_options::spec;
 use crate::{
-    AdoptedTopic, Command, LinkAction, MirrorCommand, MirrorPartition, MirrorState, TopicSpec,
+    AdoptedTopic, Command, CutLog, CutOffset, LinkAction, LinkCut, MirrorCommand, MirrorPartition,
+    MirrorState, TopicSpec,
 };
 
 const MIRROR: PartitionId = PartitionId::new(topic_id(120), 0);
@@ -120,6 +121,118 @@ pub(super) fn step(c: &Cluster, number: u64) -> Command {
 
 pub(super) fn run_steps(c: &mut Cluster, numbers: std::ops::Range<u64>) {
     numbers.for_each(|number| drop(c.ok(&step(c, number))));
+}
+
+pub(super) const LATER_STEPS: u64 = 11;
+
+/// Like [`step`], with the actions of level 15.
+pub(super) fn later_step(c: &Cluster, number: u64) -> Command {
+    let epoch = c
+        .state()
+        .partition(&MIRROR)
+        .map(|p| p.leader_epoch)
+        .unwrap_or_default();
+    let action = match number {
+        0 | 1 => return step(c, number),
+        2 => LinkAction::DropCut {
+            awaits_another: true,
+        },
+        3 | 7 => {
+            let log = CutLog {
+                start: at(1),
+                stable: at(2),
+                end: at(3),
+            };
+            let offset = CutOffset {
+                is_share: false,
+                offset: at(2),
+                metadata: "m".into(),
+            };
+            LinkAction::SaveCut {
+                at: UnixMillis(7),
+                logs: vec![(MIRROR, epoch, log)],
+                offsets: vec![(MIRROR, "group".into(), offset)],
+            }
+        }
+        4 => LinkAction::PromoteTopics(UnixMillis(8), vec![MIRROR.topic]),
+        5 => LinkAction::Reopen(vec![AdoptedTopic::new(
+            MIRROR.topic,
+            topic_id(1),
+            vec![Bytes::new()],
+        )]),
+        6 => LinkAction::Claim(vec![MIRROR.topic]),
+        8 => LinkAction::PromoteAtCut {
+            at: UnixMillis(9),
+            cut_at: UnixMillis(7),
+        },
+        9 => LinkAction::Untier(MIRROR, epoch, Vec::new()),
+        _ => LinkAction::Rewound(MIRROR, epoch),
+    };
+    act(c, action)
+}
+
+pub(super) fn run_later_steps(c: &mut Cluster, numbers: std::ops::Range<u64>) {
+    numbers.for_each(|number| drop(c.ok(&later_step(c, number))));
+}
+
+fn after_later(steps: u64) -> Cluster {
+    let mut c = after(0);
+    (1..=4).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 15))));
+    c.ok(&raise(12, 15));
+    (1..=4).for_each(|broker| c.unfence(broker));
+    run_later_steps(&mut c, 0..steps);
+    c
+}
+
+#[test]
+fn a_resync_voids_the_cut_and_a_delayed_one() {
+    let mut c = after_later(4);
+    let delayed = later_step(&c, 3);
+    run_steps(&mut c, 7..9);
+    c.refused(&delayed);
+    c.refused(&later_step(&c, 8));
+    let mirrors = c.state().mirrors();
+    assert_eq!(
+        mirrors.cut(mirrors.topic(MIRROR.topic).unwrap().link),
+        Some(LinkCut::Awaited)
+    );
+    assert_eq!(
+        (mirrors.cut_log(MIRROR), mirrors.cut_offsets(MIRROR).count()),
+        (None, 0)
+    );
+}
+
+#[test]
+fn a_failover_at_the_cut_orders_the_truncations_in_the_same_step() {
+    let mut c = after_later(4);
+    let added = PartitionId::new(MIRROR.topic, 1);
+    run_steps(&mut c, 2..3);
+    run_later_steps(&mut c, 8..9);
+    let mirrors = c.state().mirrors();
+    let ends = [MIRROR, added].map(|id| mirrors.partition(id).unwrap().rewind_to);
+    assert_eq!(ends, [Some(at(3)), Some(at(0))]);
+    assert!(!mirrors.is_read_only(MIRROR.topic) && mirrors.cut_log(MIRROR).is_none());
+}
+
+#[test]
+fn a_topic_that_was_promoted_alone_is_out_of_its_links_reach() {
+    let mut c = after_later(5);
+    let before = record(&c).clone();
+    for number in [2, 7] {
+        c.refused(&step(&c, number));
+    }
+    c.refused(&later_step(&c, 3));
+    c.ok(&save(&c, "late"));
+    run_steps(&mut c, 12..13);
+    assert_eq!(*record(&c), before);
+    assert_eq!(c.state().partitions().count(), 1);
+}
+
+#[test]
+fn a_link_with_a_cut_leaves_nothing() {
+    let mut c = after_later(4);
+    run_steps(&mut c, 12..13);
+    assert_eq!(*c.state().mirrors(), MirrorState::default());
 }
 
 fn after(steps: u64) -> Cluster {

@@ -320,7 +320,7 @@ fn resignation(cluster: &Cluster) -> Option<Command> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::formed(1, 14);
+    let mut cluster = super::levels::formed(1, 15);
     for broker in 1..=4 {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
@@ -352,11 +352,11 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
             let brokers: Vec<_> = cluster.state().brokers().cloned().collect();
             for broker in brokers {
                 let incarnation_no = broker.incarnation.as_bytes()[0];
-                cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 14));
+                cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 15));
                 let (broker, node_epoch) = (broker.id, cluster.epoch(broker.id.get()));
                 cluster.run(&Command::UnfenceBroker { broker, node_epoch });
             }
-            cluster.run(&raise(cluster.state().level().get(), 14));
+            cluster.run(&raise(cluster.state().level().get(), 15));
             cluster.run(&set(ConfigResource::Cluster, "balancer.mode", "auto"));
         }
         let settlement = cluster.state().settlement_due(2);
@@ -377,6 +377,7 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
         if cluster.state().level() >= crate::MetadataLevel::THIRTEENTH {
             for command in [
                 super::mirror::step(&cluster, seed % super::mirror::STEPS),
+                super::mirror::later_step(&cluster, seed % super::mirror::LATER_STEPS),
                 super::bucket::step(&cluster, seed % super::bucket::STEPS),
                 super::bucket::later_step(&cluster, seed % super::bucket::LATER_STEPS),
             ] {

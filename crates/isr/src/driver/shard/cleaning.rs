@@ -61,8 +61,13 @@ fn with_request<T>(
         context.cleanup.cleaner(),
     );
     let (wall, is_disk_short) = (context.clock.wall(), context.cleanup.is_disk_short());
+    let role = context.controller.mirror_role(partition);
+    let limit = role
+        .and_then(|role| role.cleans_below)
+        .filter(|_| !is_disk_short);
     let done = replicas.drive(partition, |core, log, view, _now, _out| {
         let mut request = core.cleaning_request(config, wall, view, log)?;
+        request.committed = request.committed.min(limit.unwrap_or(request.committed));
         request.key_map_bytes = cleaner.key_map_bytes;
         request.codecs = cleaner.codecs;
         request.is_disk_short = is_disk_short;
