@@ -70,17 +70,11 @@ pub(crate) fn choose(mut all: Vec<Candidate>) -> Result<Option<Candidate>, Obsta
     if all.iter().any(|candidate| candidate.has_topics) {
         all.retain(|candidate| candidate.has_topics);
     }
-    // A restored cluster was no successor if its source took backups for longer than it did.
-    let is_outlived = |copy: &Candidate| {
-        let source = copy.origin.map(|origin| origin.cluster);
-        all.iter()
-            .any(|other| Some(other.cluster) == source && other.backup > copy.backup)
-    };
-    let left = Vec::from_iter(all.iter().filter(|candidate| !is_outlived(candidate)));
-    if left.len() <= 1 {
-        return Ok(left.first().map(|chosen| **chosen));
+    // A restored cluster may have taken over even if its source has a later backup, and their clocks may differ.
+    if all.len() <= 1 {
+        return Ok(all.pop());
     }
-    let describe = |candidate: &&Candidate| {
+    let describe = |candidate: &Candidate| {
         let restored = candidate
             .origin
             .map(|origin| format!(", which was restored from {}", origin.cluster));
@@ -90,7 +84,7 @@ pub(crate) fn choose(mut all: Vec<Candidate>) -> Result<Option<Candidate>, Obsta
             candidate.backup, candidate.cluster
         )
     };
-    let names = Vec::from_iter(left.iter().map(describe));
+    let names = Vec::from_iter(all.iter().map(describe));
     Err(lasting(format!(
         "several clusters have backups in this bucket; name one. The newest are {}",
         names.join("; ")

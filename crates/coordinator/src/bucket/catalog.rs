@@ -76,6 +76,16 @@ pub(super) async fn prune(bucket: Attached<'_>, keep: usize) -> Result<Vec<u64>>
     let ledger = ledger::read(&*current(bucket.node).await?)?;
     ledger.check_alone(&tokens)?;
     let ids = ledger.surplus(&stored, keep);
+    let kept = stored
+        .iter()
+        .filter(|id| keep > 0 && ids.last().is_some_and(|last| last < id));
+    if let Some(newest) = kept.copied().next_back()
+        && bucket.folder().intact_manifest(newest).await?.is_none()
+    {
+        return Err(refused(format!(
+            "the newest backup {newest} cannot be read, so the older ones stay; take a backup first"
+        )));
+    }
     ledger::update(bucket.node, &mut |ledger, _| Ok(ledger.prune(&ids, keep)?)).await?;
     Ok(ids)
 }

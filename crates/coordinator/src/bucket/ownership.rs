@@ -102,6 +102,15 @@ pub(super) async fn look(bucket: Attached<'_>, ownership: &mut Ownership) -> Res
 pub(super) async fn remove_cluster(bucket: Attached<'_>, cluster: ClusterId) -> Result<bool> {
     let now = bucket.node.now();
     let folder = bucket.folder();
+    // The loan in that cluster's folder says this too, but it may be lost.
+    if ledger::read(&*current(bucket.node).await?)?
+        .lenders
+        .contains(&cluster)
+    {
+        return Err(refused(
+            "this cluster was restored from it, and still needs its objects",
+        ));
+    }
     let begun = bucket.notes().removal.filter(|it| it.cluster == cluster);
     let removal = match begun {
         Some(removal) => removal,

@@ -33,6 +33,8 @@ pub struct LedLog {
     pub is_tiering: bool,
     /// Whether it is compacted.
     pub is_compacted: bool,
+    /// Whether retention also limits its size.
+    pub has_size_limit: bool,
     /// The epoch of its last unclean election.
     pub last_unclean: Option<LeaderEpoch>,
     /// The start of the local log.
@@ -90,6 +92,12 @@ impl Step {
     fn reusable_copy(&self, led: &LedLog, from: Offset) -> Option<Chain> {
         let log = &self.log;
         let may_shrink = self.is_inherited && led.is_compacted;
+        let was_compacted =
+            self.is_inherited && !led.is_compacted && led.cleaned_to > log.cut.start;
+        if was_compacted || may_shrink && led.has_size_limit {
+            // A restored log would keep the replaced values, or exceed its limit with them and lose live ones.
+            return None;
+        }
         let copy = planner::reusable_copy(log, &log.cut, from, may_shrink)?;
         // A copy still has the values whose tombstones compaction has dropped since. They must not outlive the
         // backups of their time.

@@ -153,7 +153,12 @@ impl Folder<'_> {
         for folder in clusters.into_iter().map(|cluster| self.of(cluster)) {
             let origin = folder.origin().await?;
             if options.backup.is_some() || !origin.is_some_and(|origin| origin.is_drill) {
-                candidates.extend(folder.candidate(&all, options, origin).await?);
+                let candidate = folder.candidate(&all, options, origin).await?;
+                // Another cluster may have lost its topics just before its last backup, and still be the one meant.
+                candidates.extend(candidate.map(|it| Candidate {
+                    has_topics: it.has_topics || it.cluster != self.cluster,
+                    ..it
+                }));
             }
         }
         if let Some(chosen) = restore::choose(candidates)? {

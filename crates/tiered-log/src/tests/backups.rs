@@ -118,3 +118,25 @@ async fn a_copy_is_continued_until_compaction_has_dropped_a_tombstone() {
         assert_eq!(last.as_ref().unwrap().added_bytes, added);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_log_whose_replaced_values_would_do_harm_is_copied_anew() {
+    for (is_compacted, has_size_limit) in [(true, true), (false, false)] {
+        let bucket = Bucket::with([]).await;
+        let mut last = None;
+        for end in [8, 12] {
+            let led = LedLog {
+                is_compacted,
+                has_size_limit,
+                cleaned_to: at(4),
+                ..LedLog::default()
+            };
+            let draft = draft(0, end, &mut Base::new(last.as_ref(), None));
+            last = complete(&bucket, draft, || led.clone())
+                .await
+                .unwrap()
+                .manifest();
+            assert_eq!(last.as_ref().unwrap().added_bytes, end.try_into().unwrap());
+        }
+    }
+}

@@ -12,7 +12,7 @@ use crate::schedule::Stopwatch;
 const PRODUCER: Producer = Producer::new(ProducerId::new(1), ProducerEpoch::new(0));
 
 #[test]
-fn only_a_cluster_that_its_source_has_outlived_or_an_empty_one_is_passed_over() {
+fn only_a_cluster_without_topics_is_passed_over() {
     let candidate = |cluster, backup, has_topics, source: Option<u8>| Candidate {
         cluster: ClusterId::from_bytes([cluster; 16]),
         backup,
@@ -23,7 +23,7 @@ fn only_a_cluster_that_its_source_has_outlived_or_an_empty_one_is_passed_over() 
         }),
     };
     for (other, expected) in [
-        (candidate(2, 9, true, Some(1)), Some(10)),
+        (candidate(2, 9, true, Some(1)), None),
         (candidate(2, 11, false, None), Some(10)),
         (candidate(2, 11, true, Some(1)), None),
         (candidate(2, 9, true, None), None),

@@ -81,7 +81,12 @@ pub(in crate::bucket) async fn on_leader(bucket: Attached<'_>, mut step: Step) -
     let state = bucket.node.cluster_state();
     led.remote = remote_log(&state, id);
     led.is_tiering = state.configs().tiering(id.topic) == TieringMode::On;
-    led.is_compacted = state.topic_options(&id.topic).cleanup.compact;
+    let cleanup = state.topic_options(&id.topic).cleanup;
+    let limit = state
+        .topic_by_id(&id.topic)
+        .and_then(|topic| topic.log.retention_bytes);
+    led.is_compacted = cleanup.compact;
+    led.has_size_limit = cleanup.delete && limit.is_some();
     led.last_unclean = state.last_unclean_election(&id);
     match step.advance(&led, &bucket.local.reader).await? {
         Next::Tier(end) => await_tiering(bucket, id, led.remote.end()..end).await?,

@@ -30,21 +30,63 @@ fn note<'a>(what: &str, names: impl Iterator<Item = &'a str>) -> Option<String> 
     ))
 }
 
+/// An incremental backup of release 0.1.7 keeps the values that compaction has replaced. If they take a log beyond its
+/// `retention.bytes`, retention deletes live keys before the cleaner runs.
+fn check_size_limits(backup: &Backup, options: &RestoreOptions) -> Result<()> {
+    for topic in &backup.manifest.topics {
+        let saved = backup
+            .state
+            .topics
+            .get(&topic.id)
+            .map(|(_, configs)| configs);
+        let config = |key: &str| {
+            let own = options.configs.get(key).or_else(|| saved?.get(key));
+            own.or_else(|| backup.state.defaults.get(&format!("log.{key}")))
+        };
+        let has_both = config("cleanup.policy")
+            .is_some_and(|it| it.contains("compact") && it.contains("delete"));
+        let limit = config("retention.bytes").and_then(|bytes| bytes.parse::<u64>().ok());
+        let is_inflated = |log: &SavedLog| {
+            let bytes = log.copy.map_or(0, |copy| copy.bytes());
+            limit.is_some_and(|limit| bytes > limit.max(log.cut.local_bytes))
+        };
+        let is_meant = options
+            .topic
+            .as_ref()
+            .is_none_or(|only| *only == topic.name);
+        if is_meant && has_both && topic.logs.iter().any(is_inflated) {
+            return Err(refused(format!(
+                "with its replaced values, {} exceeds its retention.bytes and would lose keys; add --set retention.bytes=-1, \
+                 and set the limit again once it is compacted",
+                topic.name
+            )));
+        }
+    }
+    Ok(())
+}
+
 pub(in crate::bucket) async fn begin(
     bucket: Attached<'_>,
     options: RestoreOptions,
 ) -> Result<RestorePlan> {
     options.check()?;
-    let (id, cluster) = bucket
-        .folder()
-        .choose(&catalog::list(bucket).await?, &options)
-        .await?;
+    let all = catalog::list(bucket).await?;
+    let (id, cluster) = bucket.folder().choose(&all, &options).await?;
     let mut backup = Backup::load(bucket, cluster, id).await?;
     let state = current(bucket.node).await?;
     if options.backup.is_none() {
         let ledger = ledger::read(&state)?;
         bucket.folder().check_choice(&ledger, id, cluster).await?;
+        if let Some(newest) = ledger
+            .newest()
+            .filter(|newest| !all.contains(&(*newest, bucket.cluster)))
+        {
+            return Err(refused(format!(
+                "the newest backup {newest} is missing; put it back, or name an older one from `bucket list`"
+            )));
+        }
     }
+    check_size_limits(&backup, &options)?;
     if options.accepts_loss || options.is_drill {
         require_upgrade(&state)?;
     }
@@ -62,6 +104,11 @@ pub(in crate::bucket) async fn begin(
     let topics = select(&state, &mut backup, &restore)?;
     check_room(bucket, &topics).await?;
     let mut notes = Vec::from_iter(check_writable(bucket, &topics).await?);
+    if restore.options.backup.is_none() && cluster != bucket.cluster {
+        notes.push(format!(
+            "this is the newest backup of the cluster {cluster}"
+        ));
+    }
     notes.extend(check_groups(bucket, &backup, &restore.options)?);
     notes.extend(check_objects(bucket, &backup, &restore.options).await?);
     notes.extend(differences(bucket, &state, &backup, &topics).await?);
