@@ -247,6 +247,7 @@ impl Bucket {
                 ByteSize(backup.added_bytes)
             )
         });
+        crate::mirror::note_in_backup(&self.client, self.console);
         let problems = patiently(|| self.status())?.problems;
         let damage = problems.iter().find(|problem| {
             matches!(problem.kind, ProblemKind::Damage | ProblemKind::Unreadable)

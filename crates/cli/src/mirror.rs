@@ -1,12 +1,12 @@
 //! `rivven-node mirror`: the links that copy topics from another cluster.
 
 mod args;
+mod ending;
 mod link;
 pub(crate) mod output;
 
 use std::time::{Duration, Instant};
 
-use hyper::StatusCode;
 use rivven_coordinator::mirroring::{LinkPlan, LinkState, LinkStatus, Verification};
 
 use serde_json::{Value, json};
@@ -14,13 +14,15 @@ use serde_json::{Value, json};
 pub(crate) use self::args::MirrorArgs;
 use self::args::{Action, NewLink};
 use self::link::{Link, explain};
-use crate::admin_client::{AdminClient, AdminError};
+use crate::admin_client::AdminClient;
 use crate::confirm::Confirm;
 use crate::console::{Console, counted, some_of};
 use crate::failure::Failure;
 
 /// How long a command that waits bears with errors or a stalled link, as during an election.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// How long `verify` waits for a link to catch up.
+const SETTLING: Duration = Duration::from_secs(10);
 /// The time between two lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,8 +47,22 @@ pub(crate) fn run(args: MirrorArgs, console: Console) -> Result<(), Failure> {
             console,
         ),
         Action::Verify(link) => verify(&Link::of(&link)?, console),
-        Action::Promote { link, timeout } => promote(&Link::of(&link)?, timeout, console),
-        Action::Failover { link, confirm } => fail_over(&Link::of(&link)?, confirm, console),
+        Action::Promote {
+            link,
+            topics,
+            timeout,
+        } => ending::promote(&Link::of(&link)?, &topics, timeout, console),
+        Action::Failover {
+            link,
+            whole_transactions,
+            confirm,
+        } => ending::fail_over(&Link::of(&link)?, whole_transactions, confirm, console),
+        Action::Reopen {
+            link,
+            topics,
+            groups,
+            confirm,
+        } => ending::reopen(&Link::of(&link)?, &topics, &groups, confirm, console),
         Action::Resync {
             link,
             topic,
@@ -131,16 +147,7 @@ fn add(new: &NewLink, reverse: Option<Confirm>, console: Console) -> Result<(), 
         return Ok(());
     }
     if let Some(confirm) = reverse {
-        let strays: Vec<u64> = plan
-            .topics
-            .iter()
-            .filter_map(|topic| topic.stray_records)
-            .collect();
-        let effect = format!(
-            "this makes {} read-only, and sets aside {} that the source lacks",
-            counted(strays.len(), "local topic"),
-            output::records(strays.iter().sum())
-        );
+        let effect = output::adoption(&plan);
         confirm.require(console, &format!("{effect}. Go on?"), &effect)?;
     }
     let added: LinkPlan = link.post("/add-link", &parameters)?;
@@ -152,11 +159,31 @@ fn add(new: &NewLink, reverse: Option<Confirm>, console: Console) -> Result<(), 
     Ok(())
 }
 
-fn list(client: &AdminClient, console: Console) -> Result<(), Failure> {
-    #[derive(serde::Serialize, serde::Deserialize)]
-    struct All {
-        links: Vec<LinkStatus>,
+#[derive(serde::Serialize, serde::Deserialize)]
+struct All {
+    links: Vec<LinkStatus>,
+}
+
+/// Says what a backup has of the mirror topics.
+pub(crate) fn note_in_backup(client: &AdminClient, console: Console) {
+    let links = client.get_json::<All>("/mirrors").map(|all| all.links);
+    for link in links
+        .iter()
+        .flatten()
+        .filter(|link| !link.state.has_ended())
+    {
+        let name = &link.name;
+        console.note(&match link.cut {
+            Some(_) => format!("note: it has the topics of the mirror link {name} up to the link's cut; {}", output::cut(link)),
+            None => format!(
+                "warning: in the topics of the mirror link {name}, transactions within the lag may be torn, because {}",
+                output::cut(link)
+            ),
+        });
     }
+}
+
+fn list(client: &AdminClient, console: Console) -> Result<(), Failure> {
     let all: All = client.get_json("/mirrors").map_err(explain)?;
     console.print(&all, || match &all.links[..] {
         [] => "There is no link. `rivven-node mirror add` creates one.\n".to_owned(),
@@ -166,7 +193,9 @@ fn list(client: &AdminClient, console: Console) -> Result<(), Failure> {
 }
 
 fn status(link: &Link, waits: bool, console: Console) -> Result<(), Failure> {
-    let (began, mut noted, mut status) = (Instant::now(), Instant::now(), link.status()?);
+    let began = Instant::now();
+    let mut noted = began;
+    let mut status = link.status()?;
     // Whatever the source had when the command began must be here. Ages are rounded down.
     let is_reached = |status: &LinkStatus| {
         let age = status.lag_seconds.max(status.offsets_age_seconds);
@@ -174,8 +203,9 @@ fn status(link: &Link, waits: bool, console: Console) -> Result<(), Failure> {
             || status.state == LinkState::CaughtUp && age < Some(began.elapsed().as_secs())
     };
     while waits && !is_reached(&status) {
+        let stalled = Duration::from_secs(status.stalled_seconds).min(began.elapsed());
         if status.state == LinkState::Paused
-            || Duration::from_secs(status.stalled_seconds).min(began.elapsed()) >= PATIENCE
+            || status.state == LinkState::Stalled && stalled >= PATIENCE
         {
             console.print(&status, || output::status(&status));
             return Err(Failure::Status(1));
@@ -204,81 +234,39 @@ fn verify(link: &Link, console: Console) -> Result<(), Failure> {
         ));
         found = patiently(advance)?;
     }
-    // What has no copy at all differs too.
-    let problems = link.status()?.problems.into_iter();
+    // What has no copy at all differs too. An election or a burst of records passes within the wait.
+    let began = Instant::now();
+    let mut status = link.status()?;
+    let may_pass = |status: &LinkStatus| {
+        matches!(status.state, LinkState::Copying | LinkState::Stalled)
+            && status.stalled_seconds < SETTLING.as_secs()
+    };
+    while found.differences.is_empty() && may_pass(&status) && began.elapsed() < SETTLING {
+        std::thread::park_timeout(POLL_INTERVAL);
+        status = patiently(|| link.status())?;
+    }
     found.differences.extend(
-        problems
-            .filter(|problem| problem.code != "failed")
-            .map(|problem| problem.message),
+        status
+            .problems
+            .iter()
+            .map(|problem| problem.message.clone()),
     );
+    if found.differences.is_empty()
+        && status.state != LinkState::CaughtUp
+        && !status.state.has_ended()
+    {
+        found.differences.push(format!(
+            "the copy is not known to be complete: {}",
+            output::headline(&status)
+        ));
+        found.differences.extend(status.notes);
+    }
     console.print(&found, || output::verification(&found));
     found
         .differences
         .is_empty()
         .then_some(())
         .ok_or(Failure::Status(1))
-}
-
-fn promote(link: &Link, timeout: Duration, console: Console) -> Result<(), Failure> {
-    let (began, name) = (Instant::now(), &link.name);
-    let before = link.status()?;
-    if before.state == LinkState::FailedOver {
-        return Err(Failure::Failed(format!(
-            "the link {name} has failed over already"
-        )));
-    }
-    loop {
-        let failure = match link.client.post(&link.path("/promote", &[])) {
-            Ok(_) => return ended(link, before.notes, console),
-            Err(AdminError::Refused {
-                status: StatusCode::PRECONDITION_FAILED,
-                text,
-            }) => {
-                format!(
-                    "the link {name} is not promoted, because:{}",
-                    output::items(&Vec::from_iter(text.lines()))
-                )
-            }
-            Err(error @ (AdminError::Denied(_) | AdminError::BadInput(_))) => {
-                return Err(error.into());
-            }
-            Err(error) => format!(
-                "{error}; `rivven-node mirror status {name}` shows whether the link is promoted"
-            ),
-        };
-        if began.elapsed() >= timeout {
-            return Err(Failure::Failed(failure));
-        }
-        std::thread::park_timeout(POLL_INTERVAL);
-    }
-}
-
-/// `notes` say what the link left out while it ran.
-fn ended(link: &Link, mut notes: Vec<String>, console: Console) -> Result<(), Failure> {
-    let mut status = patiently(|| link.status())?;
-    notes.retain(|note| !status.notes.contains(note));
-    status.notes.extend(notes);
-    console.print(&status, || {
-        format!(
-            "{}\nIts topics take writes. Start the clients against this cluster.\n",
-            output::status(&status)
-        )
-    });
-    Ok(())
-}
-
-fn fail_over(link: &Link, confirm: Confirm, console: Console) -> Result<(), Failure> {
-    let status = link.status()?;
-    if !status.state.has_ended() {
-        console.note(&output::loss(&status));
-        confirm.require(
-            console,
-            &format!("End the link {} for good?", link.name),
-            "a failover cannot be undone",
-        )?;
-        link.post::<Value>("/failover", &[])?;
-    }
-    ended(link, status.notes, console)
 }
 
 fn resync(
@@ -342,7 +330,12 @@ fn remove(
     console: Console,
 ) -> Result<(), Failure> {
     let status = link.status()?;
-    let topics = counted(status.topic_count, "topic");
+    let mirrors = status
+        .topics
+        .iter()
+        .filter(|topic| topic.cut_over.is_empty())
+        .count();
+    let topics = counted(mirrors, "topic");
     match (status.state.has_ended(), deletes_topics) {
         (true, true) => {
             return Err(Failure::BadInput(
@@ -350,7 +343,7 @@ fn remove(
                     .to_owned(),
             ));
         }
-        (false, false) if status.topic_count > 0 => {
+        (false, false) if mirrors > 0 => {
             return Err(Failure::BadInput(format!(
                 "the link mirrors {topics}; promote it first to keep them, or add --delete-topics"
             )));

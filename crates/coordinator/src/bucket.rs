@@ -169,6 +169,12 @@ impl<'a> Bucket<'a> {
         self.ask(Request::Losses)
     }
 
+    /// Fails unless the restore `id` is still the last one, and the cluster has this many of its topics. Call it after
+    /// [`Self::check_restore`] and [`Self::losses`], which describe whichever restore is the last.
+    pub fn confirm_restore(self, id: u64, topics: usize) -> BoxFuture<'a, Result<()>> {
+        Box::pin(restore::history::confirm(self.0, id, topics))
+    }
+
     /// Gives up the tiered records at `offset` that cannot be read, so that consumers pass them. Returns the first
     /// and the last of their offsets.
     pub fn skip(self, partition: PartitionId, offset: i64) -> BoxFuture<'a, Result<(i64, i64)>> {

@@ -4,11 +4,14 @@
 //! The leader of each partition copies its records. The group coordinator syncs topics, offsets and
 //! ACLs, because only it can commit offsets. All that must survive a restart is in the metadata.
 
+mod adoption;
 mod copying;
+mod cuts;
 mod following_up;
 mod messages;
 mod peers;
 mod planning;
+mod rewinding;
 mod running;
 mod settings;
 mod shared;
@@ -26,6 +29,7 @@ use rivven_core_types::{BoxFuture, Reply, RpcError, RpcRequest};
 use rivven_metadata::LinkAction;
 pub use rivven_mirror::MirrorError;
 
+pub use self::cuts::parse_cut;
 use self::messages::{CoordinatorRequest, Request};
 use self::peers::ask_coordinator;
 pub use self::settings::{LinkSettings, SourceLocation};
@@ -33,7 +37,8 @@ use self::shared::{Result, Shared, act, named};
 pub use self::sink::rules::{acl_rule, quota_rule};
 pub use self::source::{Inventory, LinkSource, OpenSource, Origin};
 pub use self::status::{
-    LinkPlan, LinkProblem, LinkState, LinkStatus, MirroredTopic, PlannedTopic, Verification,
+    CutStatus, LinkPlan, LinkProblem, LinkState, LinkStatus, MirroredTopic, PlannedTopic,
+    Verification,
 };
 use crate::jobs::Job;
 use crate::node::ClusterCoordinator;
@@ -89,12 +94,24 @@ impl<'a> Mirroring<'a> {
         if self.0.cluster_state().mirrors().links().next().is_none() {
             return Box::pin(async { Ok(Vec::new()) });
         }
-        ask_coordinator(self.0, CoordinatorRequest::Links)
+        Box::pin(async move {
+            let mut links: Vec<LinkStatus> =
+                ask_coordinator(self.0, CoordinatorRequest::Links).await?;
+            for link in &mut links {
+                link.cut = cuts::status(self.0, &link.name);
+            }
+            Ok(links)
+        })
     }
 
     /// The state of one link with its topics. The lags are current.
     pub fn status(self, name: &str) -> BoxFuture<'a, Result<LinkStatus>> {
-        ask_coordinator(self.0, |to| CoordinatorRequest::Status(name.to_owned(), to))
+        let asked = ask_coordinator(self.0, |to| CoordinatorRequest::Status(name.to_owned(), to));
+        Box::pin(async move {
+            let mut link = asked.await?;
+            link.cut = cuts::status_with_records(self.0, &link.name).await;
+            Ok(link)
+        })
     }
 
     /// A link's settings, or `None` if no link has this name.
@@ -116,7 +133,15 @@ impl<'a> Mirroring<'a> {
 
     /// Pauses a link, or resumes it. A paused link sends nothing to its source.
     pub fn pause(self, name: &'a str, is_paused: bool) -> BoxFuture<'a, Result<()>> {
-        self.act(name, LinkAction::Pause(is_paused))
+        Box::pin(async move {
+            let link = named(self.0, name).await?;
+            if link.promoted_at.is_some() {
+                return Err(MirrorError::new(format!(
+                    "the link has been promoted; to call that off, run `rivven-node mirror reopen {name}`"
+                )));
+            }
+            act(self.0, link.id, LinkAction::Pause(is_paused)).await
+        })
     }
 
     /// Removes a link. One that has mirror topics is removed only together with them.
@@ -130,6 +155,57 @@ impl<'a> Mirroring<'a> {
         ask_coordinator(self.0, |to| {
             CoordinatorRequest::Promote(name.to_owned(), to)
         })
+    }
+
+    /// Like [`Self::promote`], for the topics that match these patterns. The link goes on with the others.
+    pub fn promote_topics(
+        self,
+        name: &str,
+        patterns: Vec<String>,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        self.ask_upgraded(|to| CoordinatorRequest::PromoteTopics(name.to_owned(), patterns, to))
+    }
+
+    /// Calls off the promotion of the topics that match these patterns, and says what that sets aside. They
+    /// become read-only, and the link copies only what they lack. A dry run changes nothing.
+    ///
+    /// `groups` has the patterns of the groups that get the source's offsets again. Without it, the call fails if any
+    /// group has run here on the link's topics.
+    pub fn reopen(
+        self,
+        name: &str,
+        topics: Vec<String>,
+        groups: Option<Vec<String>>,
+        is_dry_run: bool,
+    ) -> BoxFuture<'a, Result<LinkPlan>> {
+        self.ask_upgraded(|to| CoordinatorRequest::Reopen {
+            name: name.to_owned(),
+            what: messages::Reopening { topics, groups },
+            is_dry_run,
+            to,
+        })
+    }
+
+    /// Like [`Self::fail_over`], but first goes back to the link's [cut](LinkStatus::cut), at which each
+    /// transaction is whole. The later records are set aside.
+    pub fn fail_over_at_cut(self, name: &str) -> BoxFuture<'a, Result<()>> {
+        self.ask_upgraded(|to| CoordinatorRequest::FailOverAtCut(name.to_owned(), to))
+    }
+
+    /// Takes a cut of this cluster for a link of another one, as text for [`parse_cut`]. It has only the topics
+    /// and groups that are visible. Returns `None` below metadata level 15.
+    pub async fn offer_cut(
+        self,
+        sees_topic: impl Fn(&str) -> bool,
+        sees_group: impl Fn(&str) -> bool,
+    ) -> Result<Option<String>> {
+        if !shared::is_upgraded(&self.0.cluster_state()) {
+            return Ok(None);
+        }
+        let mut cut = ask_coordinator(self.0, CoordinatorRequest::Cut).await?;
+        shared::catch_up(self.0).await?;
+        cut.hide(&self.0.cluster_state(), &sees_topic, &sees_group);
+        cut.to_text().map(Some)
     }
 
     /// Makes a link's topics writable without asking the source. What was not copied is lost.
@@ -159,6 +235,23 @@ impl<'a> Mirroring<'a> {
         Box::pin(async move { verifying::advance(self.0, &named(self.0, name).await?, run).await })
     }
 
+    /// Sends a request that an older coordinator would not understand.
+    fn ask_upgraded<T: crate::errands::Message + 'a>(
+        self,
+        request: impl FnOnce(messages::Gives<T>) -> CoordinatorRequest,
+    ) -> BoxFuture<'a, Result<T>> {
+        let asked = ask_coordinator(self.0, request);
+        Box::pin(async move {
+            shared::catch_up(self.0).await?;
+            if !shared::is_upgraded(&self.0.cluster_state()) {
+                return Err(MirrorError::new(
+                    "this needs metadata level 15; upgrade all nodes first",
+                ));
+            }
+            asked.await
+        })
+    }
+
     fn act(self, name: &'a str, action: LinkAction) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { act(self.0, named(self.0, name).await?.id, action).await })
     }
@@ -183,6 +276,7 @@ fn serve(node: ClusterCoordinator, request: Request) -> messages::Serving {
             Request::Verify((link, run), to) => {
                 response(to, verifying::of_leader(node, link, run).await)
             }
+            Request::Ends(ids, to) => response(to, Ok(cuts::ends_of_leader(node, ids).await)),
             Request::Coordinator(_) if !node.groups().is_coordinator() => {
                 Err(RpcError::Refused("not the group coordinator".to_owned()))
             }
@@ -198,8 +292,21 @@ fn serve(node: ClusterCoordinator, request: Request) -> messages::Serving {
                     response(to, summary::current(node, &name).await)
                 }
                 CoordinatorRequest::Promote(name, to) => {
-                    response(to, running::promote(node, &name).await)
+                    response(to, running::promote(node, &name, None).await)
                 }
+                CoordinatorRequest::PromoteTopics(name, patterns, to) => {
+                    response(to, running::promote(node, &name, Some(&patterns)).await)
+                }
+                CoordinatorRequest::FailOverAtCut(name, to) => {
+                    response(to, running::fail_over_at_cut(node, &name).await)
+                }
+                CoordinatorRequest::Reopen {
+                    name,
+                    what,
+                    is_dry_run,
+                    to,
+                } => response(to, adoption::reopen(node, &name, what, is_dry_run).await),
+                CoordinatorRequest::Cut(to) => response(to, cuts::take(node).await),
                 CoordinatorRequest::Resync {
                     name,
                     topic,

@@ -4,7 +4,7 @@
 mod markers;
 pub(crate) mod messages;
 mod outbox;
-#[cfg(feature = "tiered-log")]
+#[cfg(any(feature = "mirror", feature = "tiered-log"))]
 pub(crate) mod pause;
 mod peers;
 mod ports;

@@ -3,19 +3,21 @@
 mod access;
 mod configs;
 mod connections;
+mod fetching;
 mod groups;
 mod inventory;
 mod logs;
 mod queues;
 mod routes;
 mod rules;
+mod session;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rivven_cluster::coordinator::mirroring::{Inventory, LinkSettings, LinkSource, Origin};
 use rivven_cluster::mirror::{
-    Answers, Bounds, Catalog, EpochQuery, Fetch, Fetched, Group, Rule, Source, Topic,
+    Answers, Bounds, Catalog, Cut, EpochQuery, Fetch, Fetched, Group, Rule, Source, Topic,
 };
 use rivven_cluster::types::{BoxFuture, BrokerId, EpochEnd, PartitionId, TopicId};
 
@@ -25,20 +27,34 @@ use self::routes::Cluster;
 struct KafkaSource {
     settings: LinkSettings,
     cluster: Cluster,
-    pace: logs::Pace,
+    configs: configs::Cache,
+    fetcher: fetching::Fetcher,
 }
 
 pub(crate) fn open(settings: &LinkSettings) -> Arc<dyn LinkSource> {
     Arc::new(KafkaSource {
         cluster: Cluster::new(settings.source.clone()),
         settings: settings.clone(),
-        pace: logs::Pace::default(),
+        configs: configs::Cache::default(),
+        fetcher: fetching::Fetcher::default(),
     })
 }
 
 impl Source for KafkaSource {
     fn catalog(&self) -> BoxFuture<'_, Result<Catalog>> {
-        Box::pin(configs::catalog(&self.cluster, self.settings.config()))
+        Box::pin(configs::catalog(
+            &self.cluster,
+            &self.configs,
+            self.settings.config(),
+        ))
+    }
+
+    fn forget_configs(&self) {
+        self.configs.clear();
+    }
+
+    fn cut(&self) -> BoxFuture<'_, Result<Option<Cut>>> {
+        Box::pin(configs::cut(&self.cluster))
     }
 
     fn bounds(&self, partitions: Vec<PartitionId>) -> BoxFuture<'_, Answers<Bounds>> {
@@ -50,7 +66,12 @@ impl Source for KafkaSource {
     }
 
     fn fetch(&self, fetches: Vec<Fetch>, max_bytes: usize) -> BoxFuture<'_, Answers<Fetched>> {
-        Box::pin(logs::fetch(&self.cluster, &self.pace, fetches, max_bytes))
+        Box::pin(fetching::fetch(
+            &self.cluster,
+            &self.fetcher,
+            fetches,
+            max_bytes,
+        ))
     }
 
     fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>>> {

@@ -50,7 +50,7 @@ impl Bucket {
             let cancelled = self.status()?.cancelled_restore;
             self.post::<Value>("accept-loss", &[])?;
             self.await_restore(restore, |id| id != cancelled)?;
-            return self.report(json!({}), "The restore has ended.", &self.lacks(true)?);
+            return self.report(json!({}), "The restore has ended.", &self.lacks(true, "")?);
         }
         let plan: RestorePlan = self.post("restore", &restore.parameters())?;
         for note in &plan.notes {
@@ -71,7 +71,12 @@ impl Bucket {
                 .note("All partitions serve. Checking the history that they read in place");
         }
         let text = format!("Restored from the {contents}. The nodes downloaded {bytes}.");
-        self.report(json!(plan), &text, &self.lacks(checks)?)
+        let topics = restore
+            .topic
+            .as_ref()
+            .map_or(plan.backup.topics.len(), |_| 1);
+        let query = format!("?restore={}&topics={topics}", plan.id);
+        self.report(json!(plan), &text, &self.lacks(checks, &query)?)
     }
 
     fn await_restore(
@@ -100,7 +105,8 @@ impl Bucket {
         })
     }
 
-    fn lacks(&self, checks_history: bool) -> Result<Lacks, Failure> {
+    /// `query` names the restore, so that one that has begun since does not answer in its place.
+    fn lacks(&self, checks_history: bool, query: &str) -> Result<Lacks, Failure> {
         let mut lacks = Lacks::default();
         let asked = self.client.get_json::<Vec<String>>("/bucket/losses");
         if let Err(AdminError::Refused {
@@ -114,7 +120,7 @@ impl Bucket {
         if checks_history {
             lacks.unreadable = self.check("check-restore", &[])?.1;
         }
-        lacks.skipped = patiently(|| self.get("/bucket/losses"))?;
+        lacks.skipped = patiently(|| self.get(&format!("/bucket/losses{query}")))?;
         Ok(lacks)
     }
 

@@ -21,7 +21,9 @@ use crate::failure::Failure;
   rivven-node mirror add old --from kafka-1:9092
   rivven-node mirror status old
   rivven-node mirror verify old
+  rivven-node mirror promote old --topics 'billing-*'
   rivven-node mirror promote old
+  rivven-node mirror reopen old
   rivven-node mirror remove old
   rivven-node mirror change primary --max-rate 50MiB
   rivven-node mirror pause primary
@@ -53,7 +55,7 @@ pub(super) enum Action {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// Read both sides, and compare their records
+    /// Read both sides, and compare their records; it fails unless the copy is complete
     Verify(Named),
     /// Make the topics writable, if that loses and repeats nothing
     ///
@@ -62,6 +64,9 @@ pub(super) enum Action {
     Promote {
         #[command(flatten)]
         link: Named,
+        /// Promote only these topics, and go on copying the others: names, or prefixes followed by *
+        #[arg(long, alias = "topic", value_name = "LIST")]
+        topics: Vec<String>,
         /// How long to keep trying
         #[arg(long, value_name = "TIME", default_value = "15s", value_parser = crate::time::duration)]
         timeout: Duration,
@@ -70,6 +75,27 @@ pub(super) enum Action {
     Failover {
         #[command(flatten)]
         link: Named,
+        /// First go back to the last point at which each transaction is whole, and set the later records aside.
+        /// The source must be a cluster of ours
+        #[arg(long)]
+        whole_transactions: bool,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+    /// Call off a promotion or a failover, and copy only what the source has gained since
+    ///
+    /// The topics become read-only again. What was written to them here is set aside, and the groups that have gone
+    /// back get the source's offsets.
+    Reopen {
+        #[command(flatten)]
+        link: Named,
+        /// Only these topics: names, or prefixes followed by * [default: all]
+        #[arg(long, alias = "topic", value_name = "LIST")]
+        topics: Vec<String>,
+        /// The groups that have gone back to the source, or ''. With --topics, you must name them if any group has
+        /// run here [default: all]
+        #[arg(long, alias = "group", value_name = "LIST")]
+        groups: Vec<String>,
         #[command(flatten)]
         confirm: Confirm,
     },
@@ -163,7 +189,7 @@ pub(super) struct SettingsArgs {
     )]
     #[arg(value_parser = rivven_kafka_client::reach::address)]
     from: Vec<Address>,
-    /// A client settings file for the source, which every node has at this path
+    /// A client settings file or a client.properties for the source, which every node has at this path
     #[arg(long, value_name = "FILE")]
     source_config: Option<PathBuf>,
     /// The topics to copy: names, or prefixes followed by * [default: all]

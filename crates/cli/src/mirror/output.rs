@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use rivven_cluster::types::Arrange as _;
 use rivven_coordinator::mirroring::{
-    LinkPlan, LinkSettings, LinkState, LinkStatus, MirroredTopic, Verification,
+    LinkPlan, LinkSettings, LinkState, LinkStatus, MirroredTopic, PlannedTopic, Verification,
 };
 
 use crate::console::{counted, or_dash, short_table, some_of};
@@ -86,7 +86,7 @@ pub(super) fn plan(plan: &LinkPlan, copies_acls: bool, copies_quotas: bool) -> S
             )
         }));
     }
-    let mut left_out = vec!["transactional ids, delegation tokens, and the configs of brokers".to_owned(), "replication factors, min.insync.replicas and durability: the defaults of this cluster apply".to_owned()];
+    let mut left_out = vec!["transactional ids, delegation tokens, and the configs of brokers".to_owned(), "replication factors, min.insync.replicas and durability: the defaults of this cluster apply".to_owned(), "tiering: turn it on for the copies once they exist; their sizes above lack what the source has tiered".to_owned()];
     for (is_copied, count, noun, flag) in [
         (copies_acls, plan.acls, "ACL", "--acls"),
         (copies_quotas, plan.quotas, "quota", "--quotas"),
@@ -120,6 +120,51 @@ pub(super) fn plan(plan: &LinkPlan, copies_acls: bool, copies_quotas: bool) -> S
         section("Notes", &plan.notes),
     ]
     .concat()
+}
+
+/// What it means that writable topics become mirrors.
+pub(super) fn adoption(plan: &LinkPlan) -> String {
+    let strays = Vec::from_iter(plan.topics.iter().filter_map(|topic| topic.stray_records));
+    format!(
+        "this makes {} read-only, and sets aside {} that the source lacks{}",
+        counted(strays.len(), "local topic"),
+        records(strays.iter().sum()),
+        if plan.notes.is_empty() {
+            ""
+        } else {
+            ". The notes above say what else it changes or deletes"
+        }
+    )
+}
+
+pub(super) fn reopening(plan: &LinkPlan) -> String {
+    let row = |topic: &PlannedTopic| vec![topic.name.clone(), or_unknown(topic.stray_records)];
+    let table = short_table(
+        &["TOPIC", "RECORDS TO SET ASIDE"],
+        plan.topics.iter().map(row),
+    );
+    table
+        + &section("Groups that get the source's offsets", &plan.groups)
+        + &section("Notes", &plan.notes)
+}
+
+/// Whether a link can go back to a point at which its transactions are whole.
+pub(crate) fn cut(link: &LinkStatus) -> String {
+    let Some(cut) = link.cut else {
+        return "the link has no point at which transactions are whole, which needs a source of ours at metadata level 15"
+            .to_owned();
+    };
+    let Some(age) = cut.age_seconds else {
+        return "the copy has not reached a point at which transactions are whole".to_owned();
+    };
+    let after = cut
+        .records_after
+        .map(|count| format!(", and {} were copied beyond that", records(count)));
+    format!(
+        "transactions are whole as of {} ago{}",
+        time(age),
+        after.unwrap_or_default()
+    )
 }
 
 /// The state and the progress in one line.
@@ -208,6 +253,7 @@ pub(super) fn status(link: &LinkStatus) -> String {
             )
         });
         text += &format!("Groups:  {}, {age}{waits}\n", link.group_count);
+        text.extend(link.cut.map(|_| format!("Cut:     {}\n", cut(link))));
     }
     if !link.topics.is_empty() {
         text += &format!("\n{}", topics(link));
@@ -239,6 +285,9 @@ fn topics(link: &LinkStatus) -> String {
             true => row.push(some_of(&Vec::from_iter(
                 topic.cut_over.iter().copied().map(or_unknown),
             ))),
+            false if !topic.cut_over.is_empty() => {
+                row.extend(["promoted".to_owned(), "-".to_owned()])
+            }
             false => row.extend([
                 or_unknown(topic.lag_records),
                 or_unknown(topic.lag_seconds.map(time)),
@@ -250,7 +299,7 @@ fn topics(link: &LinkStatus) -> String {
 }
 
 /// What a failover would lose.
-pub(super) fn loss(link: &LinkStatus) -> String {
+pub(super) fn loss(link: &LinkStatus, is_whole: bool) -> String {
     let mut lines = vec![
         match link.lag_records {
             Some(lag) => format!("The copy lacked {} when the source last answered.", records(lag)),
@@ -261,11 +310,16 @@ pub(super) fn loss(link: &LinkStatus) -> String {
             None => "It is not known since when records may be lost.".to_owned(),
         },
         match link.offsets_age_seconds {
+            _ if is_whole => format!("The logs and the groups go back to the link's cut, and the later records are set aside: {}.", cut(link)),
             Some(age) => format!("Groups resume where they were {} ago, and may read records again.", time(age + 1)),
             None => "Groups resume from the last offsets that were copied. One without offsets starts where its auto.offset.reset says.".to_owned(),
         },
-        "A transaction that was in flight may survive in only some of its partitions.".to_owned(),
     ];
+    if !is_whole {
+        lines.push("Any transaction within the lag may be torn: it may survive in only some of its partitions, or without its offsets. An exactly-once job may then repeat or lack output.".to_owned());
+        let has_cut = link.cut.is_some_and(|cut| cut.age_seconds.is_some());
+        lines.extend(has_cut.then(|| format!("--whole-transactions avoids that: {}.", cut(link))));
+    }
     let open = &link.open_transactions;
     lines.extend(
         open.first()

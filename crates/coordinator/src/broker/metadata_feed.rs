@@ -62,6 +62,7 @@ impl PartitionController for AlterPartitions {
             return (restored.download.is_some() || restored.restored_in.is_some()).then_some(role);
         };
         (role.promoted_in, role.rewind_to) = (record.promoted_in, record.rewind_to);
+        role.cleans_below = state.mirrors().cut_log(partition).map(|log| log.stable);
         Some(role)
     }
 

@@ -1,13 +1,13 @@
 //! The partition replicas on this node: starts replication and passes follower fetches to it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, join};
 use rivven_core_types::{
-    BrokerId, Clock, LogIndex, MonoTime, NodeName, PeerIdentity, Reply, RpcError, RpcRequest,
-    SharedIoExecutor, TopicId, watch,
+    BrokerId, Clock, LogIndex, LogStore, MonoTime, NodeName, PeerIdentity, Reply, RpcError,
+    RpcRequest, SharedIoExecutor, TopicId, watch,
 };
 use rivven_isr::{CleanerConfig, ReplicationManager, ReplicationPorts, TokioExecutor};
 use rivven_raft_store::RuntimeHooks;
@@ -27,6 +27,8 @@ pub(crate) struct Replicas {
     clock: Arc<dyn Clock>,
     cleaner: CleanerConfig,
     manager: OnceLock<ReplicationManager>,
+    /// The manager owns it.
+    store: OnceLock<Weak<dyn LogStore>>,
     pub(crate) attachment: Arc<Attachment>,
     /// Each [`NodeLogs`] holds a receiver.
     is_stopping: tokio::sync::watch::Sender<bool>,
@@ -42,6 +44,7 @@ impl Replicas {
             clock,
             cleaner: CleanerConfig::default(),
             manager: OnceLock::new(),
+            store: OnceLock::new(),
             attachment: Arc::default(),
             is_stopping: tokio::sync::watch::Sender::new(false),
             feed_progress: watch::Sender::new(FeedProgress::default()),
@@ -90,6 +93,7 @@ impl Replicas {
             shards,
             disk: Arc::clone(io),
         };
+        drop(self.store.set(Arc::downgrade(&ports.logs)));
         let config = context.config.replication.clone();
         let manager = ReplicationManager::with_ports(broker, config, ports);
         let cleaner = self.cleaner.clone();
@@ -123,6 +127,12 @@ impl Replicas {
             copies,
         );
         (manager, join(feed, reconciler.run()).map(drop))
+    }
+
+    /// The store of the logs, while replication runs. Its calls block.
+    #[cfg(feature = "mirror")]
+    pub(crate) fn store(&self) -> Option<Arc<dyn LogStore>> {
+        self.store.get()?.upgrade()
     }
 
     /// The receiver for [`NodeLogs::open`].

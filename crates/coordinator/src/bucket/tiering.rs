@@ -5,7 +5,7 @@ mod work;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{Arrange as _, LeaderEpoch, PartitionId};
+use rivven_core_types::{Arrange as _, LeaderEpoch, Offset, PartitionId};
 use rivven_isr::PartitionStatus;
 use rivven_metadata::{
     BucketCommand, ClusterState, ConfigResource, TieringMode, TopicConfig, TopicRecord,
@@ -109,6 +109,13 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
     queue.into_iter().map(|(_, work)| work).collect()
 }
 
+/// A mirror may yet go back to its link's cut, so later records stay out of the bucket while the disk has room.
+fn upload_limit(bucket: Attached<'_>, state: &ClusterState, id: PartitionId) -> Option<Offset> {
+    let cut = state.mirrors().cut_log(id);
+    cut.filter(|_| bucket.logs.takes_records())
+        .map(|cut| cut.stable)
+}
+
 /// Returns `None` unless this node leads the partition and serves it.
 fn facts(
     bucket: Attached<'_>,
@@ -127,7 +134,8 @@ fn facts(
     facts.local = log.log_start..log.log_end;
     facts.local_bytes = log.size_bytes;
     if state.configs().tiering(id.topic) == TieringMode::On {
-        facts.stable = Some(bucket.logs.last_stable_offset(id)?);
+        let stable = bucket.logs.last_stable_offset(id)?;
+        facts.stable = Some(stable.min(upload_limit(bucket, state, id).unwrap_or(stable)));
     }
     facts.config = config.local_log();
     let mut retention = Retention::default();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, Gather as _, LeaderEpoch, LogIndex, PartitionId};
-use rivven_metadata::MirrorLink;
+use rivven_metadata::{LinkCut, MirrorLink};
 use rivven_mirror::{Copier, CopierConfig, Ports, Topic};
 
 use super::settings::LinkSettings;
@@ -37,6 +37,8 @@ struct Assignment {
     max_bytes: usize,
     /// This node's share of the link's rate.
     node_rate: Option<u64>,
+    /// A cut holds back deletions. Once it has gone, a new fetcher makes them.
+    has_cut: bool,
 }
 
 /// Runs until the node stops.
@@ -105,7 +107,8 @@ async fn assign(
     source: &dyn LinkSource,
 ) -> Vec<Assignment> {
     let state = node.cluster_state();
-    let topics = selected(&state, link, settings);
+    let mut topics = selected(&state, link, settings);
+    topics.retain(|(record, _)| state.mirrors().is_read_only(record.id));
     let (mut own, mut nodes) = (Vec::new(), BTreeSet::new());
     for (record, topic) in &topics {
         for (local, id) in state
@@ -148,6 +151,7 @@ async fn assign(
         .map(|one| Assignment {
             max_bytes,
             node_rate,
+            has_cut: matches!(state.mirrors().cut(link), Some(LinkCut::Stored(_))),
             ..one
         })
         .collect()

@@ -1,15 +1,17 @@
-//! What a leader owes the metadata: it truncates its log after a resync, and reports its cut-over offset
-//! after a promotion.
+//! What a leader owes the metadata: it truncates its log after a resync, follows the starts of its link's cut,
+//! and reports its cut-over offset after a promotion.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use rivven_core_types::{LeaderEpoch, LogIndex, PartitionId, limits};
-use rivven_isr::{ReplicationError, ReplicationManager};
-use rivven_metadata::{ClusterState, LinkAction};
+use rivven_isr::ReplicationManager;
+use rivven_metadata::{ClusterState, CutLog, LinkAction};
 
-use super::shared::{Shared, act, leader, leads};
+use super::cuts;
+use super::rewinding::rewind;
+use super::shared::{DEADLINE, Shared, act, leads};
 use super::sink::logs::CONCURRENT_CALLS;
 use crate::backoff::Backoff;
 use crate::node::ClusterCoordinator;
@@ -17,6 +19,7 @@ use crate::sync::lock;
 
 /// The pause after a look at the metadata. It doubles while something is left to do.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+const CONCURRENT_REWINDS: usize = 16;
 
 /// The leader epoch in which this node has last made sure of each partition's cut-over.
 type Reported = BTreeMap<PartitionId, LeaderEpoch>;
@@ -33,7 +36,7 @@ pub(super) async fn run(node: ClusterCoordinator) {
                 .partition(id)
                 .is_some_and(|p| p.leader_epoch == *epoch)
         });
-        lock(&Shared::of(&node).failed_rewinds).retain(|id, _| {
+        lock(&Shared::of(&node).rewinds).retain(|id, _| {
             let record = state.mirrors().partition(*id);
             record.is_some_and(|record| record.rewind_to.is_some()) && leads(&node, &state, *id)
         });
@@ -81,10 +84,13 @@ async fn follow_up(
     for part in promoted.chunks(limits::MAX_PARTITIONS_PER_REQUEST) {
         is_done &= report(node, logs, state, link, part, reported).await;
     }
-    for id in rewinds {
-        is_done &= rewind(node, logs, state, link, id).await.is_some();
-    }
-    is_done
+    let rewound = stream::iter(rewinds).map(|id| rewind(node, logs, state, link, id));
+    let rewound = rewound
+        .buffer_unordered(CONCURRENT_REWINDS)
+        .collect::<Vec<_>>()
+        .await;
+    is_done &= rewound.iter().all(Option::is_some);
+    trim(node, logs, state, link).await && is_done
 }
 
 /// Returns whether the metadata has the cut-over of each of these partitions.
@@ -122,45 +128,31 @@ async fn report(
     epochs.len() == partitions.len()
 }
 
-async fn rewind(
+/// Makes the deletions that an earlier cut has held back. Returns whether none is left.
+async fn trim(
     node: &ClusterCoordinator,
     logs: &ReplicationManager,
     state: &ClusterState,
     link: LogIndex,
-    id: PartitionId,
-) -> Option<()> {
-    let (epoch, topic, partition) = (
-        state.partition(&id)?.leader_epoch,
-        &state.topic_by_id(&id.topic)?.name,
-        id.index.get(),
-    );
-    match logs.rewind_mirror(id, epoch).await {
-        Ok(()) => {}
-        // The replica has yet to get this metadata.
-        Err(ReplicationError::UnknownLeaderEpoch { .. }) => return None,
-        Err(error) => {
-            let error = match error {
-                ReplicationError::LogUnavailable { reason } => reason,
-                other => other.to_string(),
-            };
-            let earlier = lock(&Shared::of(node).failed_rewinds).insert(id, error.clone());
-            if earlier.is_none() {
-                tracing::warn!(%topic, partition, %error, "a mirror cannot set its records aside");
-            }
-            return None;
-        }
-    }
-    tracing::info!(%topic, partition, "a mirror has set records aside, and follows its source again");
-    act(node, link, LinkAction::Rewound(id, epoch)).await.ok()
-}
-
-/// Says why this leader does not serve a partition, if that is because of a resync.
-pub(super) fn rewind_obstacle(node: &ClusterCoordinator, id: PartitionId) -> Option<String> {
-    let state = node.cluster_state();
-    state.mirrors().partition(id)?.rewind_to?;
-    let name = &state.broker(leader(&state, id)?)?.info.name;
-    Some(match lock(&Shared::of(node).failed_rewinds).get(&id) {
-        Some(error) => format!("{name} cannot set its records aside: {error}"),
-        None => format!("{name} is setting its records aside"),
-    })
+) -> bool {
+    let is_due = |(id, cut): &(PartitionId, CutLog)| {
+        let start = || {
+            logs.status(*id)
+                .map(|log| logs.log_start_with_remote(*id, log.log_start))
+        };
+        leads(node, state, *id) && start().is_some_and(|start| start < cut.start)
+    };
+    let due = Vec::from_iter(cuts::logs_of(state, link).filter(is_due));
+    let trim = |(id, cut): (PartitionId, CutLog)| async move {
+        let epoch = state.partition(&id)?.leader_epoch;
+        logs.trim_mirror(id, epoch, cut.start, DEADLINE).await.ok()
+    };
+    let trimmed = stream::iter(due)
+        .map(trim)
+        .buffer_unordered(CONCURRENT_CALLS);
+    trimmed
+        .collect::<Vec<_>>()
+        .await
+        .iter()
+        .all(Option::is_some)
 }

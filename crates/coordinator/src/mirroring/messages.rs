@@ -8,6 +8,7 @@ use rivven_core_types::{
 use rivven_mirror::MirrorError;
 use serde::{Deserialize, Serialize};
 
+use super::cuts::{Ends, OfferedCut};
 use super::settings::LinkSettings;
 use super::status::{LinkPlan, LinkStatus};
 use crate::errands::{self, Answer, Errand, Message};
@@ -25,6 +26,8 @@ pub(super) enum Request {
     /// The link, and the number of the run.
     Verify((LogIndex, u64), Gives<Verdicts>),
     Coordinator(CoordinatorRequest),
+    /// This and the last four of [`CoordinatorRequest`] are sent from metadata level 15 on.
+    Ends(Vec<(PartitionId, LeaderEpoch)>, Gives<Ends>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -44,6 +47,22 @@ pub(super) enum CoordinatorRequest {
         partition: u32,
         to: Gives<Option<i64>>,
     },
+    PromoteTopics(String, Vec<String>, Gives<Vec<String>>),
+    FailOverAtCut(String, Gives<()>),
+    Reopen {
+        name: String,
+        what: Reopening,
+        is_dry_run: bool,
+        to: Gives<LinkPlan>,
+    },
+    Cut(Gives<OfferedCut>),
+}
+
+/// The patterns of the topics whose promotion is called off, and of the groups that go back with them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Reopening {
+    pub(super) topics: Vec<String>,
+    pub(super) groups: Option<Vec<String>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

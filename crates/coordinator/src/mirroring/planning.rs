@@ -4,32 +4,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Arrange as _, FencedState, Gather as _, LogIndex, Offset, TopicName};
-use rivven_metadata::{AdoptedTopic, Configs, MetadataLevel, MirrorCommand, MirrorLink};
-use rivven_mirror::{
-    GroupKind, Link, MirrorError, Notice, Preview, RuleKind, Topic, reversed_checkpoint,
-};
+use rivven_core_types::{Arrange as _, FencedState, Gather as _, LogIndex, TopicName};
+use rivven_metadata::{Configs, MetadataLevel, MirrorCommand, MirrorLink};
+use rivven_mirror::{GroupKind, Link, MirrorError, Notice, Preview, RuleKind, Topic};
 
+use super::adoption::{Adoption, Purpose, adoptions};
 use super::messages::{Probed, Request};
 use super::peers::ask_each;
 use super::settings::LinkSettings;
 use super::shared::{Result, Shared, commit, find, wait_for};
 use super::sink::{self, User};
-use super::source::{Inventory, LinkSource};
+use super::source::Inventory;
 use super::status::{LinkPlan, PlannedTopic};
 use super::wording::sentences;
 use crate::node::ClusterCoordinator;
 use crate::topics::NewTopic;
 
 const PROBE_DEADLINE: Duration = Duration::from_secs(20);
+/// How often a source is checked whose leaders may be changing, and the pause in between.
+const PREVIEWS: u32 = 3;
+const PREVIEW_PAUSE: Duration = Duration::from_secs(1);
+/// No further check begins after this time, so that the operator's request ends within its deadline.
+const RETRY_TIME: Duration = Duration::from_secs(5);
 /// A new cluster reaches its metadata level within this time.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
-
-/// A local topic that a reversed link takes over.
-struct Adoption {
-    topic: AdoptedTopic,
-    stray_records: u64,
-}
 
 /// Checks that this node reaches the source.
 pub(super) async fn probe(node: &ClusterCoordinator, settings: &LinkSettings) -> Result<Probed> {
@@ -145,10 +143,17 @@ pub(super) async fn add(
         ),
     );
     // The inventory warns of what the preview was denied.
-    let (preview, inventory) = (link.preview().await, source.inventory().await);
-    let (preview, mut adopted) = (preview.map_err(MirrorError::new)?, BTreeMap::new());
+    let preview = preview(node, &link).await;
+    let inventory = source.inventory().await;
+    let preview = preview.map_err(MirrorError::new)?;
+    let mut adopted = BTreeMap::new();
     if settings.is_reverse && existing.is_none() {
-        adopted = adoptions(node, &*source, &preview.catalog.topics).await?;
+        adopted = adoptions(node, &*source, &preview.catalog.topics, Purpose::Reverse).await?;
+        if adopted.is_empty() {
+            return Err(MirrorError::new(
+                "the source has no topic that it has mirrored from this cluster",
+            ));
+        }
     }
     let mut plan = LinkPlan {
         free_bytes,
@@ -179,83 +184,21 @@ pub(super) async fn add(
     }
 }
 
-/// Finds the local topics whose promoted mirrors the source has.
-async fn adoptions(
-    node: &ClusterCoordinator,
-    source: &dyn LinkSource,
-    topics: &[Topic],
-) -> Result<BTreeMap<TopicName, Adoption>> {
-    let (origins, state) = (source.origins(topics.to_vec()).await?, node.cluster_state());
-    let pairs: Vec<_> = topics
-        .iter()
-        .filter_map(|topic| {
-            let (origin, local) = (origins.get(&topic.id)?, state.topic(&topic.name)?);
-            (origin.topic == local.id && !state.mirrors().is_read_only(local.id))
-                .then_some((topic, origin, local))
-        })
-        .collect();
-    let partitions = pairs
-        .iter()
-        .flat_map(|(.., local)| local.partition_ids())
-        .collect();
-    let (mut logs, mut adopted) = (
-        sink::logs::of_cluster(node, partitions).await,
-        BTreeMap::new(),
-    );
-    for (topic, origin, local) in pairs {
-        let refusal =
-            |reason: &str| MirrorError::new(format!("cannot reverse {}: {reason}", topic.name));
-        let at = origin.promoted_at.ok_or_else(|| {
-            refusal("it is still a mirror at the source; promote that link, or fail over")
-        })?;
-        // This topic has since been copied back, so the source's cut-over is long past.
-        if state
-            .mirrors()
-            .topic(local.id)
-            .is_some_and(|own| own.source == topic.id && own.promoted_at > Some(at))
-        {
-            return Err(refusal(
-                "it was last promoted in this cluster; reverse the link in the other one",
-            ));
+async fn preview(node: &ClusterCoordinator, link: &Link) -> std::result::Result<Preview, Notice> {
+    let began = node.now();
+    let mut attempt = 1;
+    loop {
+        let preview = link.preview().await;
+        let is_failure = |notice: &Notice| matches!(notice, Notice::Failed { .. });
+        let has_failed = preview
+            .as_ref()
+            .map_or(true, |it| it.notices.iter().any(is_failure));
+        if !has_failed || attempt == PREVIEWS || node.now().since(began) > RETRY_TIME {
+            return preview;
         }
-        if topic.partitions < local.partitions {
-            return Err(refusal(
-                "it has more partitions here; add them at the source",
-            ));
-        }
-        let (mut checkpoints, mut stray_records) = (Vec::new(), 0);
-        let ends = origin
-            .cut_over
-            .iter()
-            .copied()
-            .chain(std::iter::repeat(Some(Offset::ZERO)));
-        for (id, cut_over) in local.partition_ids().zip(ends) {
-            let cut_over = cut_over.ok_or_else(|| {
-                refusal("a partition of the source has had no leader since the promotion")
-            })?;
-            if let Some(log) = logs
-                .remove(&id)
-                .transpose()
-                .map_err(|error| refusal(&error))?
-            {
-                stray_records += log.end.since(cut_over.max(log.start));
-            }
-            checkpoints.push(reversed_checkpoint(cut_over, at)?);
-        }
-        adopted.insert(
-            topic.name.clone(),
-            Adoption {
-                topic: AdoptedTopic::new(local.id, topic.id, checkpoints),
-                stray_records,
-            },
-        );
+        attempt += 1;
+        tokio::time::sleep(PREVIEW_PAUSE).await;
     }
-    if adopted.is_empty() {
-        return Err(MirrorError::new(
-            "the source has no topic that it has mirrored from this cluster",
-        ));
-    }
-    Ok(adopted)
 }
 
 fn describe(
@@ -276,7 +219,11 @@ fn describe(
     );
     notices.extend((catalog.topics.is_empty() && notices.is_empty()).then_some(Notice::NoTopics));
     let is_obstacle = |notice: &&Notice| {
-        notice.prevents_promotion() && !matches!(notice, Notice::GroupInUse { .. })
+        notice.prevents_promotion()
+            && !matches!(
+                notice,
+                Notice::GroupInUse { .. } | Notice::RuleShared { .. }
+            )
     };
     let named = |kind| {
         groups
@@ -303,7 +250,28 @@ fn describe(
         node.cluster_state(),
         sentences(notices.iter().filter(|notice| !is_obstacle(notice))),
     );
+    notes.extend(
+        adopted
+            .values()
+            .flat_map(|adoption| adoption.deletions.clone()),
+    );
     notes.extend(inventory.warnings);
+    let was_promoted = |topic: &&Topic| {
+        let local = state
+            .topic(&topic.name)
+            .and_then(|local| state.mirrors().topic(local.id));
+        local.is_some_and(|it| it.source == topic.id && it.promoted_at.is_some())
+    };
+    let promoted = catalog
+        .topics
+        .iter()
+        .filter(was_promoted)
+        .find(|it| !adopted.contains_key(&it.name));
+    notes.extend(promoted.map(|topic| format!(
+        "{} was promoted from this source before; to call that off and copy only the difference, use `mirror reopen`, \
+         or `mirror reverse` if its link is removed",
+        topic.name
+    )));
     let absent = state
         .brokers()
         .filter(|b| !b.is_active() && b.state != FencedState::Removed);

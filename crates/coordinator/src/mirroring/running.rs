@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Offset, Term};
-use rivven_metadata::MirrorLink;
-use rivven_mirror::{Link, MirrorError, Report};
+use rivven_core_types::{Offset, PartitionId, Term};
+use rivven_metadata::{LinkAction, MirrorLink};
+use rivven_mirror::{Link, MirrorError, Notice, Report};
 use tokio::sync::Mutex;
 
 use super::settings::LinkSettings;
-use super::shared::{Result, Running, Shared, named, topics};
+use super::shared::{Result, Running, Shared, act, named, topics};
 use super::sink::{self, User};
 use super::source::LinkSource;
 use super::tasks::Tasks;
-use super::{summary, wording};
+use super::{adoption, summary, wording};
 use crate::jobs::OnEnd;
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
@@ -22,6 +22,9 @@ use crate::sync::lock;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 4;
+/// A round costs the source about 400 bytes for each partition, so a large link that is idle pauses longer.
+const IDLE_PAUSE_PER_PARTITION: Duration = Duration::from_millis(30);
+const MAX_IDLE_PAUSE: Duration = Duration::from_secs(8);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const INVENTORY_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a request looks for a link that is about to start here.
@@ -73,14 +76,19 @@ async fn run_link(node: &ClusterCoordinator, record: MirrorLink, term: Term) {
     let rounds = async {
         loop {
             let began = node.now();
-            let report = match has_ended && is_reversed(node, &record, &*source).await {
-                true => Report::default(),
-                false => link.lock().await.sync().await.clone(),
+            let report = if has_ended && is_reversed(node, &record, &*source).await {
+                Report::default()
+            } else {
+                round(node, &record, &mut *link.lock().await).await
             };
-            update(node, &record, |running| running.report = Some(report));
             let least = if has_ended { MAX_PAUSE } else { MIN_PAUSE };
-            tokio::time::sleep((node.now().since(began) * PAUSE_FACTOR).clamp(least, MAX_PAUSE))
-                .await;
+            let mut pause = (node.now().since(began) * PAUSE_FACTOR).clamp(least, MAX_PAUSE);
+            if report.is_idle {
+                let partitions = report.topics.iter().map(|topic| topic.partitions).sum();
+                pause = pause.max(MAX_IDLE_PAUSE.min(IDLE_PAUSE_PER_PARTITION * partitions));
+            }
+            update(node, &record, |running| running.report = Some(report));
+            tokio::time::sleep(pause).await;
         }
     };
     let samples = async {
@@ -102,6 +110,34 @@ async fn run_link(node: &ClusterCoordinator, record: MirrorLink, term: Term) {
         () = samples => {}
         () = inventories, if !record.is_paused && !has_ended => {}
     }
+}
+
+/// Does for a link what it cannot do through its ports.
+async fn prepare(node: &ClusterCoordinator, record: &MirrorLink, link: &mut Link) -> Result<()> {
+    let state = node.cluster_state();
+    update(node, record, |running| {
+        let topics = running.nodes.values().flat_map(|own| &own.topics);
+        let failing =
+            topics.filter_map(|(id, own)| Some((state.mirrors().topic(*id)?.source, own)));
+        link.set_failing(failing.flat_map(|(topic, own)| {
+            own.errors
+                .values()
+                .flatten()
+                .map(move |index| PartitionId::new(topic, *index))
+        }));
+    });
+    adoption::abort_transactions(node, record.id).await?;
+    sink::groups::claim(node, record.id).await
+}
+
+async fn round(node: &ClusterCoordinator, record: &MirrorLink, link: &mut Link) -> Report {
+    let failure = prepare(node, record, link).await.err();
+    let mut report = link.sync().await.clone();
+    report.notices.extend(failure.map(|error| Notice::Failed {
+        action: "take over the topics".to_owned(),
+        error,
+    }));
+    report
 }
 
 /// Whether the source has since become a mirror of this cluster. Its further records are then no loss.
@@ -140,7 +176,11 @@ async fn running_link(node: &ClusterCoordinator, record: &MirrorLink) -> Result<
 }
 
 /// Returns the reasons against the promotion, or none after it.
-pub(super) async fn promote(node: &ClusterCoordinator, name: &str) -> Result<Vec<String>> {
+pub(super) async fn promote(
+    node: &ClusterCoordinator,
+    name: &str,
+    patterns: Option<&[String]>,
+) -> Result<Vec<String>> {
     let record = named(node, name).await?;
     match record {
         MirrorLink {
@@ -155,17 +195,46 @@ pub(super) async fn promote(node: &ClusterCoordinator, name: &str) -> Result<Vec
         } => return Ok(Vec::new()),
         _ => {}
     }
-    let promoted = running_link(node, &record)
-        .await?
-        .lock()
-        .await
-        .promote()
-        .await;
+    let link = running_link(node, &record).await?;
+    let mut link = link.lock().await;
+    prepare(node, &record, &mut link).await?;
+    let promoted = match patterns {
+        Some(patterns) => link.promote_topics(patterns).await,
+        None => link.promote().await,
+    };
     let reasons = promoted
         .err()
         .map(|refusal| refusal.reasons)
         .unwrap_or_default();
     Ok(wording::sentences(reasons.iter()))
+}
+
+pub(super) async fn fail_over_at_cut(node: &ClusterCoordinator, name: &str) -> Result<()> {
+    let record = named(node, name).await?;
+    if record.promoted_at.is_some() {
+        return Ok(());
+    }
+    let settings = LinkSettings::of(&record)?;
+    let term = node.groups().leading_term().await;
+    let term =
+        term.ok_or_else(|| MirrorError::new("the group coordinator has changed; try again"))?;
+    // A round may hang on a source that is gone. The pause ends it, and keeps it from committing later offsets.
+    if !record.is_paused {
+        act(node, record.id, LinkAction::Pause(true)).await?;
+    }
+    let source = Shared::of(node).source(&settings)?;
+    let ports = sink::ports(
+        node,
+        record.id,
+        User::Coordinator(term, settings.clone()),
+        source,
+    );
+    let ended = Link::new(settings.config(), ports).fail_over_at_cut().await;
+    if ended.is_err() && !record.is_paused {
+        // If this fails too, the status shows that the link is paused.
+        let _resumed = act(node, record.id, LinkAction::Pause(false)).await;
+    }
+    ended.map(drop)
 }
 
 pub(super) async fn resync(

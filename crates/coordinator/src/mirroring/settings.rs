@@ -76,6 +76,7 @@ impl LinkSettings {
         config.excluded_topics.clone_from(&self.excluded_topics);
         config.excluded_groups.clone_from(&self.excluded_groups);
         config.copies_rules = self.acls || self.quotas;
+        config.is_reverse = self.is_reverse;
         config
     }
 

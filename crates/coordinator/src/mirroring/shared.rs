@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use rivven_core_types::{BoxFuture, BrokerId, LogIndex, MonoTime, PartitionId};
+use rivven_core_types::{BoxFuture, BrokerId, LogIndex, MonoTime, PartitionId, UnixMillis};
 use rivven_metadata::{
-    ClusterState, Command, ConfigKey, ConfigResource, LinkAction, MirrorCommand, MirrorLink,
-    TopicRecord,
+    ClusterState, Command, ConfigKey, ConfigResource, LinkAction, MetadataLevel, MirrorCommand,
+    MirrorLink, TopicRecord,
 };
 use rivven_mirror::{Link, MirrorError, Progress, Report, Topic};
 
@@ -28,8 +28,18 @@ pub(super) struct Shared {
     pub(super) leading: Mutex<BTreeMap<LogIndex, Weak<Leading>>>,
     /// By link, while this node is the group coordinator.
     pub(super) running: Mutex<BTreeMap<LogIndex, Running>>,
-    /// Why this leader has failed to set a partition's records aside.
-    pub(super) failed_rewinds: Mutex<BTreeMap<PartitionId, String>>,
+    /// The truncations that this leader has begun.
+    pub(super) rewinds: Mutex<BTreeMap<PartitionId, Rewinding>>,
+    /// The earliest time for this cluster's next cut.
+    pub(super) next_cut: tokio::sync::Mutex<MonoTime>,
+}
+
+#[derive(Clone)]
+pub(super) struct Rewinding {
+    /// It names the folder of the tiered records, so that each attempt writes the same files.
+    pub(super) began: UnixMillis,
+    /// Why the last attempt has failed.
+    pub(super) error: Option<String>,
 }
 
 /// What a node knows of the partitions of a link that it leads.
@@ -67,6 +77,8 @@ pub(super) struct Running {
     /// The latest ones, oldest first.
     pub(super) samples: VecDeque<Sample>,
     pub(super) stalled_since: Option<MonoTime>,
+    /// Since when it has had its records, but no offsets yet.
+    pub(super) lacks_offsets_since: Option<MonoTime>,
 }
 
 #[derive(Clone, Copy)]
@@ -151,6 +163,19 @@ pub(super) async fn wait_for(
     tokio::time::timeout(limit, waiting).await.is_ok()
 }
 
+pub(super) fn is_upgraded(state: &ClusterState) -> bool {
+    state.level() >= MetadataLevel::FIFTEENTH
+}
+
+/// A local partition as an operator names it.
+pub(super) fn name_of(state: &ClusterState, id: PartitionId) -> String {
+    let topic = state.topic_by_id(&id.topic);
+    topic.map_or_else(
+        || id.to_string(),
+        |topic| format!("{}-{}", topic.name, id.index.get()),
+    )
+}
+
 pub(super) fn leader(state: &ClusterState, id: PartitionId) -> Option<BrokerId> {
     state.partition(&id)?.leader
 }
@@ -186,11 +211,11 @@ pub(super) fn topics(
     state.mirrors().topics_of(link).filter_map(|(id, mirror)| {
         let record = state.topic_by_id(&id)?;
         let mut topic = Topic::new(mirror.source, record.name.clone(), record.partitions);
-        for key in ["cleanup.policy", "delete.retention.ms"] {
-            topic.configs.insert(
-                key.to_owned(),
-                effective(state, Some(record), key)?.to_owned(),
-            );
+        for key in ["cleanup.policy", "delete.retention.ms", "retention.ms"] {
+            let value = effective(state, Some(record), key);
+            topic
+                .configs
+                .extend(value.map(|value| (key.to_owned(), value.to_owned())));
         }
         Some((record, topic))
     })

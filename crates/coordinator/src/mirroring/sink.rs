@@ -1,6 +1,7 @@
 //! This cluster as the sink of a link.
 
-mod groups;
+mod cut;
+pub(super) mod groups;
 pub(super) mod logs;
 pub(super) mod rules;
 mod topics;
@@ -10,12 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{
-    BoxFuture, Bytes, Gather as _, LeaderEpoch, LogIndex, Offset, PartitionId, Term,
+    BoxFuture, Bytes, Gather as _, LeaderEpoch, LogIndex, Offset, PartitionId, RecordCodecs, Term,
+    TopicId,
 };
 use rivven_metadata::{ClusterState, LinkAction};
 use rivven_mirror::{
-    Answers, Append, Fetched, Group, LocalLog, MirrorError, Mirrors, Offsets, Ports, Rule, Sink,
-    Topic,
+    Answers, Append, CutState, Fetched, Group, LocalLog, MirrorError, Mirrors, Offsets, Ports,
+    Rule, Sink, Topic,
 };
 
 use super::settings::LinkSettings;
@@ -25,6 +27,11 @@ use crate::node::ClusterCoordinator;
 
 /// How long a promotion waits for the leaders to take writes.
 const TAKE_OVER_WAIT: Duration = Duration::from_secs(5);
+
+#[cfg(any(test, feature = "record-codecs"))]
+const CODECS: Option<&dyn RecordCodecs> = Some(&crate::codecs::Codecs);
+#[cfg(not(any(test, feature = "record-codecs")))]
+const CODECS: Option<&dyn RecordCodecs> = None;
 
 /// Who uses a sink.
 pub(super) enum User {
@@ -57,6 +64,7 @@ pub(super) fn ports(
     };
     let mut ports = Ports::new(source, Arc::new(sink));
     ports.clock = Arc::clone(&node.ports().clock);
+    ports.codecs = CODECS;
     ports
 }
 
@@ -67,13 +75,18 @@ pub(super) async fn promote(
     is_failover: bool,
 ) -> Result<()> {
     let at = node.ports().clock.wall();
-    act(node, link, LinkAction::Promote { at, is_failover }).await?;
+    take_over(node, link, LinkAction::Promote { at, is_failover }).await
+}
+
+/// Commits a promotion, and waits briefly until each promoted partition has a leader that takes writes.
+async fn take_over(node: &ClusterCoordinator, link: LogIndex, promotion: LinkAction) -> Result<()> {
+    act(node, link, promotion).await?;
     let have_reported = |state: &ClusterState| {
         let mirrors = state.mirrors();
         let mut partitions = mirrors
             .topics_of(link)
             .flat_map(|(id, _)| mirrors.partitions_of(id));
-        partitions.all(|(_, record)| record.cut_over.is_some())
+        partitions.all(|(_, record)| record.cut_over.is_some() || record.promoted_in.is_none())
     };
     wait_for(node, TAKE_OVER_WAIT, &have_reported).await;
     Ok(())
@@ -115,17 +128,25 @@ impl NodeSink {
         }
     }
 
-    fn cut_over(&self, state: &ClusterState) -> Option<Offsets> {
+    /// The cut-over offsets that leaders have reported.
+    fn cut_over(&self, state: &ClusterState) -> Offsets {
         let mirrors = state.mirrors();
-        mirrors.link(self.link)?.promoted_at?;
         let partitions = mirrors
             .topics_of(self.link)
             .flat_map(|(id, _)| mirrors.partitions_of(id));
-        Some(
-            partitions
-                .filter_map(|(id, record)| self.source_id(state, id).zip(record.cut_over))
-                .gather(),
-        )
+        partitions
+            .filter_map(|(id, record)| self.source_id(state, id).zip(record.cut_over))
+            .gather()
+    }
+
+    /// A record that is copied after this check lies below the cut-over that its leader reports.
+    async fn confirm_ends(&self, expected: &Offsets) -> Result<()> {
+        for (id, log) in self.logs(expected.keys().copied().collect()).await {
+            if Some(&log?.end) != expected.get(&id) {
+                return Err(MirrorError::new("a log has changed meanwhile"));
+            }
+        }
+        self.confirm().await
     }
 }
 
@@ -143,15 +164,33 @@ impl Sink for NodeSink {
                 .mirrors()
                 .link(self.link)
                 .map(|link| link.source_cluster.clone());
-            mirrors.topics = shared::topics(&state, self.link)
-                .map(|(_, topic)| topic)
-                .collect();
+            let link = state.mirrors().link(self.link);
+            let has_ended = link.is_some_and(|link| link.promoted_at.is_some());
+            for (record, topic) in shared::topics(&state, self.link) {
+                if has_ended || state.mirrors().is_read_only(record.id) {
+                    mirrors.topics.push(topic);
+                } else {
+                    mirrors.promoted.push(topic);
+                }
+            }
+            let has_moved = |id| {
+                state
+                    .mirrors()
+                    .topic(id)
+                    .is_some_and(|it| it.promoted_at.is_some())
+            };
+            let moved = state.topics().filter(|topic| has_moved(topic.id));
+            mirrors.moved_topics = moved.map(|topic| topic.name.clone()).gather();
             mirrors.other_topics = state
                 .topics()
                 .filter(|t| is_other(t.id))
                 .map(|t| t.name.clone())
                 .gather();
-            mirrors.cut_over = self.cut_over(&state);
+            if has_ended {
+                mirrors.cut_over = Some(self.cut_over(&state));
+            } else {
+                mirrors.promoted_ends = self.cut_over(&state);
+            }
             Ok(mirrors)
         })
     }
@@ -162,6 +201,14 @@ impl Sink for NodeSink {
             [(key.to_owned(), value.to_owned())].into(),
         )
         .map(drop)
+    }
+
+    fn nearest_config(&self, key: &str, value: &str) -> Option<String> {
+        topics::nearest(key, value)
+    }
+
+    fn check_group(&self, group: &Group) -> Result<()> {
+        groups::check(group)
     }
 
     fn check_group_config(&self, key: &str, value: &str) -> Result<()> {
@@ -205,6 +252,10 @@ impl Sink for NodeSink {
         Box::pin(groups::commit(self, groups))
     }
 
+    fn delete_offsets(&self, groups: Vec<Group>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(groups::delete_offsets(self, groups))
+    }
+
     fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>>> {
         Box::pin(async move { rules::list(self) })
     }
@@ -213,23 +264,51 @@ impl Sink for NodeSink {
         Box::pin(rules::change(self, rule, true))
     }
 
+    fn has_created(&self, rule: &Rule) -> bool {
+        rules::is_owned(self, rule)
+    }
+
     fn remove_rule(&self, rule: Rule) -> BoxFuture<'_, Result<()>> {
         Box::pin(rules::change(self, rule, false))
     }
 
-    /// A record that is copied after the check lies below the cut-over that its leader reports.
+    fn cut(&self) -> BoxFuture<'_, Result<CutState>> {
+        Box::pin(async move { Ok(cut::load(self)) })
+    }
+
+    fn save_cut(&self, state: CutState) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(cut::save(self, state))
+    }
+
+    fn promote_at(&self, ends: Offsets) -> BoxFuture<'_, Result<Offsets>> {
+        Box::pin(async move {
+            let promotion = cut::promotion(self, &ends).await?;
+            take_over(&self.node, self.link, promotion).await?;
+            Ok(ends)
+        })
+    }
+
+    fn promote_topics(
+        &self,
+        topics: Vec<TopicId>,
+        expected: Offsets,
+    ) -> BoxFuture<'_, Result<Offsets>> {
+        Box::pin(async move {
+            self.confirm_ends(&expected).await?;
+            let state = self.node.cluster_state();
+            let local = |id| Ok(self.local_id(&state, PartitionId::new(id, 0))?.topic);
+            let topics = topics.into_iter().map(local).collect::<Result<_>>()?;
+            let at = self.node.ports().clock.wall();
+            take_over(&self.node, self.link, LinkAction::PromoteTopics(at, topics)).await?;
+            Ok(expected)
+        })
+    }
+
     fn promote(&self, expected: Offsets) -> BoxFuture<'_, Result<Offsets>> {
         Box::pin(async move {
-            for (id, log) in self.logs(expected.keys().copied().collect()).await {
-                if Some(&log?.end) != expected.get(&id) {
-                    return Err(MirrorError::new("a log has changed meanwhile"));
-                }
-            }
-            self.confirm().await?;
+            self.confirm_ends(&expected).await?;
             promote(&self.node, self.link, false).await?;
-            Ok(self
-                .cut_over(&self.node.cluster_state())
-                .unwrap_or(expected))
+            Ok(self.cut_over(&self.node.cluster_state()))
         })
     }
 }

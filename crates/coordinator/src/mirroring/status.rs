@@ -11,7 +11,7 @@ use super::settings::LinkSettings;
 pub enum LinkState {
     /// It is more than a few seconds behind, or does not know its lag yet.
     Copying,
-    /// Its records are at most 2 s old, and its offsets at most 30 s.
+    /// It lacks only the last 2 s of records. Its offsets are at most 30 s old, or wait for a transaction.
     CaughtUp,
     /// It has a problem. What is not affected goes on.
     Stalled,
@@ -86,13 +86,54 @@ pub struct LinkStatus {
     pub missing_users: Vec<String>,
     /// Its topics, sorted by name.
     pub topics: Vec<MirroredTopic>,
+    /// The point at which its transactions are whole. `None` if its source offers none.
+    #[serde(default, with = "only_in_text")]
+    pub cut: Option<CutStatus>,
+}
+
+/// The point to which a link can go back, so that each transaction is whole.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CutStatus {
+    /// How long ago the source was at that point. `None` until the copy has reached one.
+    pub age_seconds: Option<u64>,
+    /// The number of copied offsets beyond it, if that is known.
+    pub records_after: Option<u64>,
+}
+
+/// For a field that the asked node fills in. It takes no bytes between nodes, so older ones can still answer.
+mod only_in_text {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<T: Serialize, S: Serializer>(
+        value: &T,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() {
+            value.serialize(to)
+        } else {
+            to.serialize_unit()
+        }
+    }
+
+    pub(super) fn deserialize<'a, T, D>(from: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'a> + Default,
+        D: Deserializer<'a>,
+    {
+        if from.is_human_readable() {
+            T::deserialize(from)
+        } else {
+            Ok(T::default())
+        }
+    }
 }
 
 /// Something that a link does not copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkProblem {
-    /// `failed` (it is retried), `diverged`, `stale`, `left_behind` or `not_copied`.
+    /// `failed` (it is retried), `diverged`, `stale`, `left_behind`, `old_offsets` or `not_copied`.
     pub code: String,
     /// A sentence for the operator.
     pub message: String,

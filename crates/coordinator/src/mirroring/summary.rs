@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, Gather as _, LogIndex, Offset, UnixMillis};
-use rivven_metadata::{ClusterState, MirrorLink, TopicRecord};
-use rivven_mirror::{MirrorError, Notice};
+use rivven_metadata::{ClusterState, LinkCut, MirrorLink, TopicRecord};
+use rivven_mirror::{Completeness, MirrorError, Notice};
 
 use super::messages::{NodeProgress, Request, TopicProgress};
 use super::peers::ask_each;
 use super::settings::LinkSettings;
 use super::shared::{Result, Running, Sample, Shared, leader, leads, named, selected, topics};
-use super::status::{LinkState, LinkStatus, MirroredTopic};
+use super::status::{LinkProblem, LinkState, LinkStatus, MirroredTopic};
 use super::wording;
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
@@ -24,12 +24,14 @@ const MAX_NAMES: usize = 100;
 /// A link has caught up while its records, and its offsets, are at most so many seconds old.
 const CURRENT_RECORDS: u64 = 2;
 const CURRENT_OFFSETS: u64 = 30;
+/// Offsets that are missing or old for so many seconds are a problem, once the records have been copied.
+const OLD_OFFSETS: u64 = 60;
 /// A problem is logged once it has lasted so many seconds. An election causes shorter ones.
 const LASTING: u64 = 5;
 
 type Nodes = BTreeMap<BrokerId, NodeProgress>;
 
-fn seconds_since(node: &ClusterCoordinator, then: UnixMillis) -> u64 {
+pub(super) fn seconds_since(node: &ClusterCoordinator, then: UnixMillis) -> u64 {
     u64::try_from(node.ports().clock.wall().0.saturating_sub(then.0) / 1_000).unwrap_or(0)
 }
 
@@ -44,7 +46,9 @@ pub(super) fn of_leader(node: &ClusterCoordinator, link: LogIndex) -> NodeProgre
     };
     let copies = lock(&leading.copies);
     own.fetched_bytes = copies.fetched_bytes;
-    for (record, topic) in topics(&state, link) {
+    for (record, topic) in
+        topics(&state, link).filter(|(it, _)| state.mirrors().is_read_only(it.id))
+    {
         let ids = record.partition_ids().zip(topic.partition_ids());
         for (local, id) in ids.filter(|(local, _)| leads(node, &state, *local)) {
             let (sum, index) = (own.topics.entry(record.id).or_default(), id.index.get());
@@ -116,10 +120,13 @@ pub(super) async fn sample(node: &ClusterCoordinator, link: &MirrorLink, setting
         (None, true) => tracing::info!(link = link.name, "a mirror link has no problem any more"),
         _ => {}
     }
-    running.stalled_since = status
+    let has_problem = status
         .problems
-        .first()
-        .map(|_| running.stalled_since.unwrap_or(at));
+        .iter()
+        .any(|it| it.code != "left_behind" || status.state.has_ended());
+    running.stalled_since = has_problem.then(|| running.stalled_since.unwrap_or(at));
+    let lacks_offsets = status.lag_seconds.is_some() && status.offsets_age_seconds.is_none();
+    running.lacks_offsets_since = lacks_offsets.then(|| running.lacks_offsets_since.unwrap_or(at));
     running.samples.push_back(Sample {
         at,
         lag: status.lag_records,
@@ -188,6 +195,14 @@ fn build(
         }
         rows.insert(&record.name, row(&state, record, &parts));
     }
+    if !has_ended {
+        // A topic that was promoted alone is no copy any more.
+        notices.retain(|notice| {
+            let row = notice.topic().and_then(|name| rows.get(name));
+            let stays = matches!(notice, Notice::LeftBehind { .. } | Notice::Overtaken { .. });
+            stays || row.is_none_or(|row| row.cut_over.is_empty())
+        });
+    }
     for notice in &notices {
         if let Notice::Diverged { topic, partition } | Notice::Stale { topic, partition } = notice
             && let Some(row) = rows.get_mut(topic).filter(|_| !has_ended)
@@ -199,7 +214,8 @@ fn build(
     let known_ends = report
         .and_then(|report| report.cut_over.as_ref())
         .map_or(0, BTreeMap::len);
-    let has_all_ends = known_ends >= topics.iter().map(|topic| topic.cut_over.len()).sum();
+    let has_all_ends =
+        !has_ended || known_ends >= topics.iter().map(|topic| topic.cut_over.len()).sum();
     let (problems, notes) = divide(link, has_all_ends, notices);
     let wait_for = report
         .and_then(|report| report.offsets_wait_for)
@@ -207,12 +223,15 @@ fn build(
             let topic = state.topic_by_id(&state.mirrors().local_id(link.id, id.topic)?)?;
             Some(format!("{}-{}", topic.name, id.index.get()))
         });
-    let lag_records = topics.iter().try_fold(0, |sum: u64, topic| {
+    let mirrors = || {
+        topics
+            .iter()
+            .filter(|topic| has_ended || topic.cut_over.is_empty())
+    };
+    let lag_records = mirrors().try_fold(0, |sum: u64, topic| {
         Some(sum.saturating_add(topic.lag_records?))
     });
-    let lag_seconds = topics
-        .iter()
-        .try_fold(0, |most: u64, topic| Some(most.max(topic.lag_seconds?)));
+    let lag_seconds = mirrors().try_fold(0, |most: u64, topic| Some(most.max(topic.lag_seconds?)));
     let users = running.inventory.users.iter();
     open_transactions.truncate(MAX_NAMES);
     let mut status = LinkStatus {
@@ -244,12 +263,68 @@ fn build(
             .cloned()
             .collect(),
         topics,
+        cut: None,
     };
     status
         .notes
         .extend(deselected(&state, link, &status.settings));
-    status.state = state_of(link, &status);
     status
+        .notes
+        .extend(outside_the_cut(&state, link, &status.settings));
+    let completeness = report.map(|report| report.completeness).unwrap_or_default();
+    status.state = state_of(link, &status, completeness);
+    let lacked = running
+        .lacks_offsets_since
+        .map(|since| node.now().since(since).as_secs());
+    status.problems.extend(old_offsets(&status, lacked));
+    status
+}
+
+/// `lacked` is the number of seconds for which the link has had its records, but no offsets.
+fn old_offsets(status: &LinkStatus, lacked: Option<u64>) -> Option<LinkProblem> {
+    let is_due = status.state == LinkState::Copying && status.lag_seconds.is_some();
+    let age = status
+        .offsets_age_seconds
+        .or(lacked)
+        .filter(|age| is_due && *age >= OLD_OFFSETS)?;
+    let mut message = match status.offsets_age_seconds {
+        Some(_) => format!("the groups' offsets are {age} s old"),
+        None => format!("no offset of a group has been copied for {age} s"),
+    };
+    message.extend(
+        status
+            .offsets_wait_for
+            .as_ref()
+            .map(|it| format!(", because they wait for {it}")),
+    );
+    Some(LinkProblem {
+        code: "old_offsets".to_owned(),
+        message,
+    })
+}
+
+/// A note on the selected topics that the link's cut lacks, because the source did not list them.
+fn outside_the_cut(
+    state: &ClusterState,
+    link: &MirrorLink,
+    settings: &LinkSettings,
+) -> Option<String> {
+    let mirrors = state.mirrors();
+    let LinkCut::Stored(_) = mirrors.cut(link.id)? else {
+        return None;
+    };
+    let is_outside = |topic: &&TopicRecord| {
+        mirrors.is_read_only(topic.id)
+            && topic
+                .partition_ids()
+                .any(|id| mirrors.cut_log(id).is_none())
+    };
+    let topics = selected(state, link.id, settings)
+        .into_iter()
+        .map(|(record, _)| record);
+    let names = topics.filter(is_outside).map(|topic| topic.name.as_str());
+    let names = Vec::from_iter(names.take(MAX_NAMES)).join(", ");
+    (!names.is_empty()).then(|| format!("the link's cut leaves these topics out, so their part of a transaction may be missing: {names}"))
 }
 
 /// A note on the mirror topics that the link no longer selects.
@@ -258,6 +333,7 @@ fn deselected(state: &ClusterState, link: &MirrorLink, settings: &LinkSettings) 
     let topics = state
         .mirrors()
         .topics_of(link.id)
+        .filter(|(_, topic)| topic.promoted_at == link.promoted_at)
         .filter_map(|(id, _)| state.topic_by_id(&id));
     let names = topics
         .map(|topic| topic.name.as_str())
@@ -295,7 +371,10 @@ fn divide(
     });
     notices.into_iter().partition(|notice| match notice {
         Notice::LeftBehind { .. } => !link.is_failover,
-        Notice::Resyncing { .. } | Notice::Reversing { .. } => false,
+        Notice::Resyncing { .. }
+        | Notice::Reversing { .. }
+        | Notice::LacksStart { .. }
+        | Notice::Unchecked { .. } => false,
         notice => !has_ended && notice.prevents_promotion(),
     })
 }
@@ -326,7 +405,15 @@ fn row(state: &ClusterState, record: &TopicRecord, parts: &[&TopicProgress]) -> 
     }
 }
 
-fn state_of(link: &MirrorLink, status: &LinkStatus) -> LinkState {
+fn state_of(link: &MirrorLink, status: &LinkStatus, completeness: Completeness) -> LinkState {
+    // Newer offsets cannot come before a transaction has ended, however well the link works.
+    let waits_for_source =
+        (status.offsets_wait_for.as_ref()).is_some_and(|it| status.open_transactions.contains(it));
+    let offsets_limit = if waits_for_source {
+        OLD_OFFSETS
+    } else {
+        CURRENT_OFFSETS
+    };
     let is_within = |age: Option<u64>, limit| age.is_some_and(|age| age <= limit);
     match link {
         MirrorLink {
@@ -339,9 +426,10 @@ fn state_of(link: &MirrorLink, status: &LinkStatus) -> LinkState {
         MirrorLink {
             is_paused: true, ..
         } => LinkState::Paused,
-        _ if !status.problems.is_empty() => LinkState::Stalled,
-        _ if is_within(status.lag_seconds, CURRENT_RECORDS)
-            && is_within(status.offsets_age_seconds, CURRENT_OFFSETS) =>
+        _ if status.problems.iter().any(|it| it.code != "left_behind") => LinkState::Stalled,
+        _ if completeness >= Completeness::Following
+            && is_within(status.lag_seconds, CURRENT_RECORDS)
+            && is_within(status.offsets_age_seconds, offsets_limit) =>
         {
             LinkState::CaughtUp
         }

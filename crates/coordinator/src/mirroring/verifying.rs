@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Gather as _, LogIndex, Offset, PartitionId, RecordCodecs};
+use rivven_core_types::{Gather as _, LogIndex, Offset, PartitionId};
 use rivven_metadata::MirrorLink;
 use rivven_mirror::{MirrorError, Ports, Topic};
 
@@ -20,11 +20,6 @@ const SLICE: Duration = Duration::from_secs(4);
 /// An election or a deletion on either side makes an attempt fail.
 const ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
-#[cfg(any(test, feature = "record-codecs"))]
-const CODECS: Option<&dyn RecordCodecs> = Some(&crate::codecs::Codecs);
-#[cfg(not(any(test, feature = "record-codecs")))]
-const CODECS: Option<&dyn RecordCodecs> = None;
 
 /// A partition to compare.
 #[derive(Clone)]
@@ -45,7 +40,7 @@ fn items(node: &ClusterCoordinator, link: &MirrorLink) -> Result<Vec<Item>> {
                 .map(|(id, p)| Item {
                     id,
                     topic: Arc::clone(&topic),
-                    cut_over: p.cut_over,
+                    cut_over: p.cut_over.or_else(|| p.promoted_in.map(|_| Offset::MAX)),
                 }),
         );
     }
@@ -149,11 +144,12 @@ async fn compare(
 ) -> (PartitionId, Verdict) {
     let mut attempt = 1;
     loop {
-        match rivven_mirror::verify(&ports, &topic, id.index.get(), cut_over, CODECS).await {
+        match rivven_mirror::verify(&ports, &topic, id.index.get(), cut_over, ports.codecs).await {
             Ok(found) => {
-                let complaint = found
-                    .differs_at
-                    .map(|offset| format!("differs at offset {offset}"));
+                let complaint = found.differs_at.map(|offset| match found.missing_at_start {
+                    0 => format!("differs at offset {offset}"),
+                    count => format!("lacks its first {count} offsets, from offset {offset} on"),
+                });
                 return (
                     id,
                     Verdict {

@@ -1,4 +1,4 @@
-//! The moment in which the logs agree with the offsets, for a backup.
+//! The moment in which the logs agree with the offsets, for a backup or a mirror.
 
 use std::sync::Arc;
 
@@ -14,9 +14,16 @@ use crate::sync::lock;
 /// While this lives and the node leads, the logs have the commit markers of exactly those transactions whose
 /// offsets it has.
 pub(crate) struct Pause<'a> {
-    pub(crate) groups: Arc<GroupsState>,
-    pub(crate) shares: Arc<ShareState>,
+    groups: Arc<GroupsState>,
+    shares: Arc<ShareState>,
     _gate: RwLockWriteGuard<'a, ()>,
+}
+
+impl Pause<'_> {
+    /// Lets the markers go on, and returns the groups as they were.
+    pub(crate) fn end(self) -> (Arc<GroupsState>, Arc<ShareState>) {
+        (self.groups, self.shares)
+    }
 }
 
 impl TransactionService {

@@ -21,6 +21,12 @@ pub(super) fn findings(link: &LinkStatus) -> Vec<Finding> {
                 Cause::MirrorLeftBehind,
                 "Find the producer that still writes to the source, and move it.".to_owned(),
             ),
+            "old_offsets" => (
+                Cause::MirrorStalled,
+                format!(
+                    "A failover now repeats or skips records. Run `rivven-node mirror status {name}`."
+                ),
+            ),
             _ if link.stalled_seconds < LASTING_SECONDS => continue,
             _ => (
                 Cause::MirrorStalled,
@@ -43,6 +49,9 @@ pub(super) fn notice(link: &LinkStatus) -> Option<Finding> {
         (LinkState::Paused, _) => format!("The mirror link {name} is paused."),
         (LinkState::Copying, Some(age @ BEHIND_SECONDS..)) => {
             format!("The mirror link {name} is {age} s behind its source.")
+        }
+        (LinkState::Copying, _) if link.offsets_age_seconds.is_none() && link.group_count > 0 => {
+            format!("The mirror link {name} has not copied the offsets of its groups yet.")
         }
         _ => return None,
     };

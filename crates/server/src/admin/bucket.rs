@@ -150,8 +150,16 @@ pub(super) async fn accept_loss(State(admin): State<Admin>, uri: Uri) -> Reply {
 }
 
 /// `GET /bucket/losses`.
-pub(super) async fn losses(State(admin): State<Admin>) -> Reply {
-    json(&Bucket::of(&admin.coordinator).losses().await?)
+pub(super) async fn losses(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let parameters = Parameters::lenient(&uri)?;
+    let bucket = Bucket::of(&admin.coordinator);
+    let losses = bucket.losses().await?;
+    if let Some(id) = parameters.optional("restore")? {
+        bucket
+            .confirm_restore(id, parameters.optional("topics")?.unwrap_or(0))
+            .await?;
+    }
+    json(&losses)
 }
 
 /// `POST /bucket/skip`.

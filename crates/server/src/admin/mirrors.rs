@@ -55,6 +55,14 @@ async fn asked(admin: &Admin, uri: &Uri, known: &[&str]) -> Result<Asked, Refusa
     })
 }
 
+fn items(list: &str) -> Vec<String> {
+    let items = list.split(',').map(str::trim);
+    items
+        .filter(|item| !item.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Applies the parameters to the `current` settings, or to those of a new link.
 fn settings(
     parameters: &Parameters,
@@ -82,12 +90,7 @@ fn settings(
         ("excluded_groups", &mut settings.excluded_groups),
     ] {
         if let Some(list) = parameters.get(name) {
-            *patterns = list
-                .split(',')
-                .map(str::trim)
-                .filter(|item| !item.is_empty())
-                .map(str::to_owned)
-                .collect();
+            *patterns = items(list);
         }
     }
     settings.acls = parameters.optional("acls")?.unwrap_or(settings.acls);
@@ -192,9 +195,19 @@ pub(super) async fn remove(State(admin): State<Admin>, uri: Uri) -> Reply {
 
 /// `POST /mirrors/promote`.
 pub(super) async fn promote(State(admin): State<Admin>, uri: Uri) -> Reply {
-    let name = asked(&admin, &uri, &[]).await?.name;
-    match &Mirroring::of(&admin.coordinator).promote(&name).await?[..] {
-        [] => done(true, format!("promoted the link {name}")),
+    let Asked {
+        name, parameters, ..
+    } = asked(&admin, &uri, &["topics"]).await?;
+    let mirroring = Mirroring::of(&admin.coordinator);
+    let (reasons, what) = match parameters.get("topics") {
+        Some(list) => (
+            mirroring.promote_topics(&name, items(list)).await?,
+            "topics of the link",
+        ),
+        None => (mirroring.promote(&name).await?, "the link"),
+    };
+    match &reasons[..] {
+        [] => done(true, format!("promoted {what} {name}")),
         reasons => Err(
             Refusal::new(StatusCode::PRECONDITION_FAILED, reasons.join("\n"))
                 .with_header(super::reply::ERROR_HEADER, "not-ready"),
@@ -204,9 +217,33 @@ pub(super) async fn promote(State(admin): State<Admin>, uri: Uri) -> Reply {
 
 /// `POST /mirrors/failover`.
 pub(super) async fn fail_over(State(admin): State<Admin>, uri: Uri) -> Reply {
-    let name = asked(&admin, &uri, &[]).await?.name;
-    Mirroring::of(&admin.coordinator).fail_over(&name).await?;
+    let Asked {
+        name, parameters, ..
+    } = asked(&admin, &uri, &["whole_transactions"]).await?;
+    let mirroring = Mirroring::of(&admin.coordinator);
+    if parameters.optional("whole_transactions")?.unwrap_or(false) {
+        mirroring.fail_over_at_cut(&name).await?;
+    } else {
+        mirroring.fail_over(&name).await?;
+    }
     done(true, format!("the link {name} has ended"))
+}
+
+/// `POST /mirrors/reopen`.
+pub(super) async fn reopen(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let Asked {
+        name, parameters, ..
+    } = asked(&admin, &uri, &["topics", "groups", "dry_run"]).await?;
+    let patterns = items(parameters.get("topics").unwrap_or("*"));
+    // With the whole link, all groups go back.
+    let all = parameters.get("topics").is_none().then_some("*");
+    let groups = parameters.get("groups").or(all).map(items);
+    let is_dry_run = parameters.optional("dry_run")?.unwrap_or(false);
+    json(
+        &Mirroring::of(&admin.coordinator)
+            .reopen(&name, patterns, groups, is_dry_run)
+            .await?,
+    )
 }
 
 /// `POST /mirrors/resync`.

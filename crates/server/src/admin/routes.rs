@@ -162,7 +162,8 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         get "/bucket" => bucket::show;
         /// Returns the ids of the backups of all clusters in the bucket. With `backup=ID` it describes that one.
         get "/bucket/backups" => bucket::backups;
-        /// Returns a sentence for each range of offsets that the last restore has skipped.
+        /// Returns a sentence for each range of offsets that the last restore has skipped. With `restore=ID`, it fails
+        /// unless that restore is the last one, and the cluster still has `topics` of its topics.
         get "/bucket/losses" => bucket::losses;
         /// Returns the caller's `principal`, which is `null` without a login, and whether it `may_change` the cluster.
         get "/api/whoami" => guard::whoami;
@@ -317,9 +318,15 @@ pub(super) fn changes() -> Vec<Route> {
         /// Removes a link. One that still has mirror topics needs `delete_topics=true`, which deletes them.
         post "/mirrors/remove-link" => mirrors::remove;
         /// Promotes a link if that loses nothing. Otherwise it responds with 412, and one reason in each line.
+        /// With the list of patterns `topics`, it promotes only those, and the link goes on.
         post "/mirrors/promote" => mirrors::promote;
-        /// Makes a link's topics writable without asking its source.
+        /// Makes a link's topics writable without asking its source. With `whole_transactions=true`, it first goes back
+        /// to the point at which each transaction is whole.
         post "/mirrors/failover" => mirrors::fail_over;
+        /// Calls off the promotion of a link, or of its `topics`. It returns what that sets aside, as
+        /// `/mirrors/check-link` does. With `dry_run=true`, it changes nothing. `groups` lists the groups that get
+        /// the source's offsets again. Without `topics`, those are all by default.
+        post "/mirrors/reopen" => mirrors::reopen;
         /// Takes `topic` and `partition`, and lets that stopped copy follow its source again. It returns the new `end`,
         /// or `null` if the copy had not stopped.
         post "/mirrors/resync" => mirrors::resync;

@@ -1,5 +1,7 @@
 //! Reads the addresses and the login of a source. Nothing here reaches the metadata or a log.
 
+mod properties;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,13 +39,16 @@ pub(super) fn read(location: &SourceLocation) -> Result<Access, String> {
     };
     // A request names the file and gets the error, so no error may quote another file of the node.
     let path = Path::new(name);
-    if !path
-        .extension()
-        .is_some_and(|end| end == "yaml" || end == "yml")
-    {
-        return Err(format!(
-            "the name of a settings file ends in .yaml or .yml, and {name} does not"
-        ));
+    match path.extension().and_then(|end| end.to_str()) {
+        Some("yaml" | "yml") => {}
+        Some("properties") => {
+            return properties::read(path, connector).map_err(|e| format!("{name}: {e}"));
+        }
+        _ => {
+            return Err(format!(
+                "the name of a settings file ends in .yaml, .yml or .properties, and {name} does not"
+            ));
+        }
     }
     let file = ClientFile::read(path, &Environment::of_process(), |_| {});
     let file = file.map_err(|error| error.lines().next().unwrap_or_default().to_owned())?;
@@ -114,6 +119,27 @@ mod tests {
             ("a.yaml", "password: hunter2", "password_file"),
             ("a.yaml", "password: hunter2: [", "a.yaml"),
             ("a.yaml", "hunter2", "expected keys"),
+            ("a.properties", "hunter2", "bootstrap.servers"),
+            (
+                "a.properties",
+                "bootstrap.servers=me:hunter2@host:1",
+                "bootstrap.servers",
+            ),
+            (
+                "a.properties",
+                "bootstrap.servers=a:1\nsecurity.protocol=hunter2",
+                "SASL_SSL",
+            ),
+            (
+                "a.properties",
+                "bootstrap.servers=a:1\nsecurity.protocol=SSL\nssl.truststore.location=hunter2",
+                "PEM",
+            ),
+            (
+                "a.properties",
+                "bootstrap.servers=a:1\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config=x password=\"hunter2",
+                "username",
+            ),
             ("a.yaml", "bootstrap: me:hunter2@host:1", "bootstrap"),
             ("a.yaml", "bootstrap: a:1\nuser: me", "need each other"),
             (

@@ -1,20 +1,28 @@
 //! A source's topics, and the configs of its topics and groups.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
-use rivven_cluster::coordinator::mirroring::Origin;
+use rivven_cluster::coordinator::mirroring::{Origin, parse_cut};
 use rivven_cluster::metadata::{ConfigKey, Configs, MirrorState};
-use rivven_cluster::mirror::{Catalog, LinkConfig, MirrorError, Topic};
-use rivven_cluster::types::{Gather as _, TopicId};
+use rivven_cluster::mirror::{Catalog, Cut, LinkConfig, MirrorError, Topic};
+use rivven_cluster::types::{Arrange as _, Gather as _, TopicId, Unpoisoned as _};
+use rivven_kafka_client::is_denial;
 use rivven_kafka_client::requests::text;
 
 use super::connections::{Result, check};
 use super::routes::Cluster;
 
 const RESOURCES_PER_REQUEST: usize = 500;
+/// Each catalog describes so many topics again, or a share of them if that is more. Their configs are most of what
+/// an idle link reads.
+const MIN_REFRESHED: usize = 20;
+const REFRESHED_SHARES: usize = 15;
+/// The resource type of brokers. The one without a name is the cluster.
+const BROKER: i8 = 4;
 /// The sources of a config's value.
 const TOPIC_OVERRIDE: i8 = 1;
 const BUILT_IN_DEFAULT: i8 = 5;
@@ -33,6 +41,27 @@ enum Kind {
     Group = 32,
 }
 
+/// The configs of each topic, and the number of the catalog for which they were read.
+#[derive(Default)]
+pub(super) struct Cache(Mutex<BTreeMap<TopicId, (u64, Configs)>>);
+
+impl Cache {
+    pub(super) fn clear(&self) {
+        self.0.lock().unpoisoned().clear();
+    }
+
+    /// The topics to describe now: those without configs, and those with the oldest.
+    fn due<'a>(&self, topics: &[&'a Topic]) -> Vec<&'a Topic> {
+        let cached = self.0.lock().unpoisoned();
+        let read_for = |topic: &&Topic| cached.get(&topic.id).map(|(number, _)| *number);
+        let mut due = topics.to_vec();
+        due.arrange_by_key(read_for);
+        let unknown = due.partition_point(|topic| read_for(topic).is_none());
+        due.truncate(unknown + MIN_REFRESHED.max(topics.len() / REFRESHED_SHARES));
+        due
+    }
+}
+
 /// Returns the entries that `keeps` selects, by resource. `key` asks for one config instead of all.
 async fn describe(
     cluster: &Cluster,
@@ -40,7 +69,7 @@ async fn describe(
     names: Vec<&str>,
     key: Option<&str>,
     keeps: fn(&DescribeConfigsResourceResult) -> bool,
-) -> Result<BTreeMap<String, Configs>> {
+) -> Result<BTreeMap<String, Result<Configs>>> {
     let (routes, mut all) = (cluster.known().await?, BTreeMap::new());
     let noun = match kind {
         Kind::Topic => "topic",
@@ -59,21 +88,28 @@ async fn describe(
                 .push(resource.with_configuration_keys(key.map(|key| vec![text(key)])));
         }
         for result in cluster.connections.call(to, 2..=4, request).await?.results {
-            check(
+            let checked = check(
                 result.error_code,
                 format_args!("DescribeConfigs on the {noun} {}", result.resource_name),
-            )?;
+            );
             let entries = result.configs.into_iter().filter(keeps);
             let configs = entries
                 .filter_map(|entry| Some((entry.name.to_string(), entry.value?.to_string())));
-            all.insert(result.resource_name.to_string(), configs.gather());
+            all.insert(
+                result.resource_name.to_string(),
+                checked.map(|()| configs.gather()),
+            );
         }
     }
     Ok(all)
 }
 
 /// Only the topics that `config` selects get their configs, so the others need no right.
-pub(super) async fn catalog(cluster: &Cluster, config: LinkConfig) -> Result<Catalog> {
+pub(super) async fn catalog(
+    cluster: &Cluster,
+    cache: &Cache,
+    config: LinkConfig,
+) -> Result<Catalog> {
     let (routes, mut topics) = (cluster.current().await?, Vec::new());
     for (name, id) in &routes.ids {
         if let Some(listed) = routes.topics.get(id).filter(|topic| !topic.is_internal) {
@@ -89,31 +125,87 @@ pub(super) async fn catalog(cluster: &Cluster, config: LinkConfig) -> Result<Cat
             ));
         }
     }
-    let names = topics
-        .iter()
-        .map(|topic| topic.name.as_str())
-        .filter(|name| config.selects(name))
-        .collect();
-    let mut configs = describe(cluster, Kind::Topic, names, None, matters).await?;
-    for topic in topics
-        .iter_mut()
-        .filter(|topic| config.selects(topic.name.as_str()))
-    {
-        let missing = || MirrorError::new(format!("the source has not described {}", topic.name));
-        topic.configs = configs.remove(topic.name.as_str()).ok_or_else(missing)?;
-        if let Some(limit) = topic.configs.remove(OLD_TIMESTAMP_LIMIT) {
-            for key in TIMESTAMP_LIMITS {
-                let own = topic
-                    .configs
-                    .remove(key)
-                    .filter(|own| own.parse() != Ok(i64::MAX));
-                topic
-                    .configs
-                    .insert(key.to_owned(), own.unwrap_or_else(|| limit.clone()));
+    let selected = Vec::from_iter(
+        topics
+            .iter()
+            .filter(|topic| config.selects(topic.name.as_str())),
+    );
+    let due = cache.due(&selected);
+    let names = due.iter().map(|topic| topic.name.as_str()).collect();
+    let mut described = describe(cluster, Kind::Topic, names, None, matters).await?;
+
+    let mut catalog = Catalog::new(&routes.cluster_id, Vec::new());
+    let mut cached = cache.0.lock().unpoisoned();
+    let number = cached
+        .values()
+        .map(|(number, _)| number + 1)
+        .max()
+        .unwrap_or(0);
+    for topic in due {
+        cached.remove(&topic.id);
+        if let Some(configs) = described.remove(topic.name.as_str()) {
+            match configs {
+                Ok(configs) => {
+                    drop(cached.insert(topic.id, (number, with_new_timestamp_limits(configs))))
+                }
+                Err(error) => drop(catalog.undescribed.insert(topic.name.clone(), error)),
             }
         }
     }
-    Ok(Catalog::new(&routes.cluster_id, topics))
+    cached.retain(|id, _| routes.topics.contains_key(id));
+    for topic in &mut topics {
+        if let Some((_, configs)) = cached.get(&topic.id) {
+            topic.configs.clone_from(configs);
+        } else if config.selects(topic.name.as_str()) {
+            let missing = || MirrorError::new("the source has not described it");
+            catalog
+                .undescribed
+                .entry(topic.name.clone())
+                .or_insert_with(missing);
+        }
+    }
+    catalog.topics = topics;
+    Ok(catalog)
+}
+
+fn with_new_timestamp_limits(mut configs: Configs) -> Configs {
+    if let Some(limit) = configs.remove(OLD_TIMESTAMP_LIMIT) {
+        for key in TIMESTAMP_LIMITS {
+            let own = configs
+                .remove(key)
+                .filter(|own| own.parse() != Ok(i64::MAX));
+            configs.insert(key.to_owned(), own.unwrap_or_else(|| limit.clone()));
+        }
+    }
+    configs
+}
+
+/// Only a cluster of ours knows the config that has a cut.
+pub(super) async fn cut(cluster: &Cluster) -> Result<Option<Cut>> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(BROKER)
+        .with_configuration_keys(Some(vec![text(MirrorState::CUT_CONFIG)]));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let to = &cluster.known().await?.from;
+    let response = cluster.connections.call(to, 2..=4, request).await?;
+    let Some(result) = response.results.first() else {
+        return Ok(None);
+    };
+    if let Err(error) = check(result.error_code, "DescribeConfigs on the cluster") {
+        let reason = result
+            .error_message
+            .as_deref()
+            .filter(|_| !is_denial(result.error_code));
+        return Err(reason.map_or(error, MirrorError::new));
+    }
+    let entry = result
+        .configs
+        .iter()
+        .find(|entry| entry.name.as_str() == MirrorState::CUT_CONFIG);
+    entry
+        .and_then(|entry| entry.value.as_deref())
+        .map(parse_cut)
+        .transpose()
 }
 
 /// A config that is unknown here is worth a notice only if somebody has set it.
@@ -130,7 +222,7 @@ fn matters(entry: &DescribeConfigsResourceResult) -> bool {
 pub(super) async fn of_groups(
     cluster: &Cluster,
     names: Vec<&str>,
-) -> Result<BTreeMap<String, Configs>> {
+) -> Result<BTreeMap<String, Result<Configs>>> {
     describe(cluster, Kind::Group, names, None, |entry| {
         entry.config_source == GROUP_OVERRIDE
     })
@@ -145,11 +237,11 @@ pub(super) async fn origins(
     topics.retain(|topic| routes.topics.contains_key(&topic.id));
     let names = topics.iter().map(|topic| topic.name.as_str()).collect();
     let configs = describe(cluster, Kind::Topic, names, Some(key), |_| true).await?;
-    let origin = |topic: &Topic| {
-        Some((
-            topic.id,
-            Origin::parse(configs.get(topic.name.as_str())?.get(key)?)?,
-        ))
-    };
-    Ok(topics.iter().filter_map(origin).gather())
+    let mut origins = BTreeMap::new();
+    for topic in &topics {
+        let configs = configs.get(topic.name.as_str()).cloned().transpose()?;
+        let origin = configs.and_then(|configs| Origin::parse(configs.get(key)?));
+        origins.extend(origin.map(|origin| (topic.id, origin)));
+    }
+    Ok(origins)
 }

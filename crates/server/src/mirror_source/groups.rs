@@ -24,6 +24,8 @@ const BATCHED_OFFSET_FETCH: i16 = 8;
 const CLASSIC: &str = "classic";
 const CONSUMER: &str = "consumer";
 const SHARE: &str = "share";
+const STREAMS: &str = "streams";
+const STREAMS_CAVEAT: &str = "uses the streams group protocol (KIP-1071), which this cluster lacks; start its application here with group.protocol=classic";
 
 pub(super) async fn list(cluster: &Cluster, config: LinkConfig) -> Result<Vec<Group>> {
     let routes = cluster.current().await?;
@@ -71,15 +73,17 @@ struct Position<'a> {
     metadata: Option<StrBytes>,
 }
 
-/// A group may have been deleted since it was listed.
-fn check_group(code: i16, id: &GroupId) -> Result<()> {
-    match ResponseError::try_from_code(code) {
-        Some(ResponseError::GroupIdNotFound) => Ok(()),
-        _ => check(code, format_args!("Describe on the group {}", id.0)),
-    }
-}
-
 impl Coordinator<'_> {
+    /// An error concerns only its group. One that was deleted since it was listed just has no offsets.
+    fn check_group(&mut self, code: i16, id: &GroupId) {
+        if code != ResponseError::GroupIdNotFound.code()
+            && let Err(error) = check(code, format_args!("Describe on the group {}", id.0))
+            && let Some(group) = self.groups.get_mut(id)
+        {
+            group.error = Some(error);
+        }
+    }
+
     async fn read(mut self, config: &LinkConfig) -> Result<BTreeMap<GroupId, Group>> {
         let listing = self
             .cluster
@@ -101,6 +105,7 @@ impl Coordinator<'_> {
             };
             let mut group = Group::new(listed.group_id.as_str(), kind, Offsets::new());
             group.has_members = !matches!(listed.group_state.as_str(), "Empty" | "Dead");
+            group.caveat = (group_type == STREAMS).then(|| STREAMS_CAVEAT.to_owned());
             if config.selects_group(&group.name) {
                 by_type
                     .entry(group_type)
@@ -132,7 +137,10 @@ impl Coordinator<'_> {
                     .await?;
             for id in ids {
                 if let Some(group) = self.groups.get_mut(id) {
-                    group.configs = configs.remove(&group.name).unwrap_or_default();
+                    match configs.remove(&group.name).transpose() {
+                        Ok(configs) => group.configs = configs.unwrap_or_default(),
+                        Err(error) => group.error = Some(error),
+                    }
                 }
             }
         }
@@ -140,28 +148,29 @@ impl Coordinator<'_> {
     }
 
     /// Returns whether the offset is stable. A group with one that is not counts as having members.
-    fn note(&mut self, id: &GroupId, position: Position<'_>) -> Result<bool> {
-        let found = self
-            .groups
-            .get_mut(id)
-            .zip(self.routes.partition(position.topic, position.index));
-        let Some((group, partition)) = found else {
-            return Ok(true);
+    fn note(&mut self, id: &GroupId, position: Position<'_>) -> bool {
+        let Some(partition) = self.routes.partition(position.topic, position.index) else {
+            return true;
+        };
+        let is_stable = position.code != ResponseError::UnstableOffsetCommit.code();
+        if is_stable {
+            self.check_group(position.code, id);
+        }
+        let Some(group) = self.groups.get_mut(id) else {
+            return true;
         };
         group.subscribed.insert(partition.topic);
-        if position.code == ResponseError::UnstableOffsetCommit.code() {
-            group.has_members = true;
-            return Ok(false);
-        }
-        check_group(position.code, id)?;
-        if let Ok(offset) = Offset::new(position.offset) {
+        group.has_members |= !is_stable;
+        if let Ok(offset) = Offset::new(position.offset)
+            && is_stable
+        {
             group.offsets.insert(partition, offset);
             match position.metadata.filter(|text| !text.is_empty()) {
                 Some(text) => group.metadata.insert(partition, text.to_string()),
                 None => group.metadata.remove(&partition),
             };
         }
-        Ok(true)
+        is_stable
     }
 
     /// Returns the groups that have an unstable offset.
@@ -177,7 +186,7 @@ impl Coordinator<'_> {
         // The two forms of the response have different types with the same fields.
         macro_rules! note_all {
             ($id:expr, $group:expr) => {
-                check_group($group.error_code, $id)?;
+                self.check_group($group.error_code, $id);
                 for topic in $group.topics {
                     for one in topic.partitions {
                         let (index, code, offset) =
@@ -192,7 +201,7 @@ impl Coordinator<'_> {
                                 offset,
                                 metadata,
                             },
-                        )? {
+                        ) {
                             unstable.push($id.clone());
                         }
                     }
@@ -242,7 +251,7 @@ impl Coordinator<'_> {
             .await?
             .groups
         {
-            check_group(group.error_code, &group.group_id)?;
+            self.check_group(group.error_code, &group.group_id);
             for topic in group.topics {
                 for one in topic.partitions {
                     let position = Position {
@@ -252,7 +261,7 @@ impl Coordinator<'_> {
                         offset: one.start_offset,
                         metadata: None,
                     };
-                    self.note(&group.group_id, position)?;
+                    self.note(&group.group_id, position);
                 }
             }
             // Only the offsets of a group that has stopped need to be exact.
@@ -275,7 +284,7 @@ impl Coordinator<'_> {
         if group_type == CLASSIC && !active.is_empty() {
             let request = DescribeGroupsRequest::default().with_groups(active);
             for group in connections.call(self.to, 4..=5, request).await?.groups {
-                check_group(group.error_code, &group.group_id)?;
+                self.check_group(group.error_code, &group.group_id);
                 let members = group
                     .members
                     .iter()
@@ -288,7 +297,7 @@ impl Coordinator<'_> {
         } else if group_type == CONSUMER && !active.is_empty() {
             let request = ConsumerGroupDescribeRequest::default().with_group_ids(active);
             for group in connections.call(self.to, 0..=1, request).await?.groups {
-                check_group(group.error_code, &group.group_id)?;
+                self.check_group(group.error_code, &group.group_id);
                 let assigned = group
                     .members
                     .iter()

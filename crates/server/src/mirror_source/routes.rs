@@ -22,9 +22,13 @@ pub(super) const METADATA_VERSIONS: RangeInclusive<i16> = 10..=12;
 /// How much later each further address is tried.
 const HEAD_START: Duration = Duration::from_millis(100);
 
+/// Routes that have arrived within this time are not asked for again.
+const RECENT: Duration = Duration::from_millis(40);
+
 /// One response to Metadata.
 pub(super) struct Routes {
     pub(super) cluster_id: String,
+    received_at: Instant,
     /// The broker that has sent it.
     pub(super) from: Address,
     pub(super) brokers: BTreeMap<i32, Address>,
@@ -49,6 +53,7 @@ impl Routes {
     fn new(from: Address, response: MetadataResponse) -> Result<Self> {
         let mut routes = Self {
             cluster_id: response.cluster_id.unwrap_or_default().to_string(),
+            received_at: Instant::now(),
             from,
             brokers: BTreeMap::new(),
             topics: BTreeMap::new(),
@@ -135,6 +140,17 @@ impl Cluster {
     /// The routes of the last refresh that has succeeded.
     pub(super) async fn known(&self) -> Result<Arc<Routes>> {
         match self.latest() {
+            Some(routes) => Ok(routes),
+            None => self.current().await,
+        }
+    }
+
+    /// Like [`Self::current`], but the call before this one may have got them.
+    pub(super) async fn recent(&self) -> Result<Arc<Routes>> {
+        match self
+            .latest()
+            .filter(|routes| routes.received_at.elapsed() < RECENT)
+        {
             Some(routes) => Ok(routes),
             None => self.current().await,
         }

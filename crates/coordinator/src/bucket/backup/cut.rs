@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rivven_consumer_groups::GroupsState;
 use rivven_core_types::{BoxFuture, BrokerId, LeaderEpoch, Offset, PartitionId, Term};
 use rivven_isr::{ExportRequest, ReplicationError};
-use rivven_metadata::ClusterState;
+use rivven_metadata::{ClusterState, LinkCut};
 use rivven_share_groups::ShareState;
 use rivven_tiered_log::backup::{Base, Cut, Draft, SavedLog};
 
@@ -89,10 +89,12 @@ fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>>
                 let start = starts.get(id).map_or(Offset::ZERO, |earlier| earlier.start);
                 cut.start = start.min(cut.end);
             }
+            let (groups, shares) = pause.end();
+            go_back_in_mirrors(&state, &mut cuts)?;
             Result::Ok(Moment {
                 state,
-                groups: pause.groups,
-                shares: pause.shares,
+                groups,
+                shares,
                 cuts,
             })
         };
@@ -106,6 +108,28 @@ fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>>
             .then_some(moment)
             .ok_or_else(|| failed("the group coordinator has changed"))
     })
+}
+
+/// No pause holds back the markers of a mirror. Its link's cut says where its transactions are whole.
+fn go_back_in_mirrors(state: &ClusterState, cuts: &mut Cuts) -> Result<()> {
+    let mirrors = state.mirrors();
+    if let Some(link) = mirrors
+        .links()
+        .find(|link| mirrors.cut(link.id) == Some(LinkCut::Awaited))
+    {
+        return Err(failed(format!(
+            "the mirror link {} has not reached a point at which its transactions are whole; wait until it has caught up",
+            link.name
+        )));
+    }
+    for (id, cut) in cuts {
+        if let Some(whole) = mirrors.cut_log(*id) {
+            cut.end = cut.end.min(whole.end);
+            cut.stable = cut.stable.min(whole.stable);
+            cut.start = cut.start.min(cut.end);
+        }
+    }
+    Ok(())
 }
 
 async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {

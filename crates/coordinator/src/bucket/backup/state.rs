@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rivven_consumer_groups::CommittedOffset;
 use rivven_core_types::{Bytes, Gather as _, PartitionId, ProducerId, TopicId, wire};
 use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
 use rivven_metadata::{ClusterState, ConfigResource, Configs};
@@ -71,14 +72,56 @@ impl SavedState {
                     .collect(),
             )
         });
-        Ok(Self {
+        let mut saved = Self {
             next_producer_id: state.next_producer_id(),
             topics: topics.gather(),
             defaults: state.configs().get(&ConfigResource::Cluster).clone(),
             groups: groups.gather(),
             queues: queues.gather(),
             rules,
-        })
+        };
+        saved.go_back_in_mirrors(moment);
+        Ok(saved)
+    }
+
+    /// Gives the groups the offsets of the links' cuts, at which the backup has the mirror topics. A group that
+    /// runs in this cluster keeps its own, as far as the backup has their records.
+    fn go_back_in_mirrors(&mut self, moment: &Moment) {
+        let mirrors = moment.state.mirrors();
+        for group in moment.groups.groups() {
+            let saved = self
+                .groups
+                .entry(group.id().as_str().to_owned())
+                .or_default();
+            saved.retain_mut(|(id, offset, _)| {
+                let Some(whole) = mirrors.cut_log(*id) else {
+                    return true;
+                };
+                *offset = whole.end.get().min(*offset);
+                group
+                    .offset(id)
+                    .is_some_and(|it| it.leader_epoch != CommittedOffset::COPIED)
+            });
+        }
+        for saved in self.queues.values_mut() {
+            saved.retain(|(id, _)| mirrors.cut_log(*id).is_none());
+        }
+        for id in moment.state.partitions().map(|partition| partition.id) {
+            for (name, at_cut) in mirrors.cut_offsets(id) {
+                let offset = at_cut.offset.get();
+                if at_cut.is_share {
+                    self.queues
+                        .entry(name.to_owned())
+                        .or_default()
+                        .push((id, Progress::at(offset)));
+                    continue;
+                }
+                let saved = self.groups.entry(name.to_owned()).or_default();
+                if saved.iter().all(|(own, ..)| *own != id) {
+                    saved.push((id, offset, at_cut.metadata.clone()));
+                }
+            }
+        }
     }
 
     pub(super) fn encode(&self) -> Result<Bytes> {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use rivven_core_types::{Offset, PartitionId};
 use rivven_isr::ExportRequest;
-use rivven_metadata::{BucketCommand, RemoteChange};
+use rivven_metadata::{BucketCommand, RemoteChange, TopicRecord};
 use rivven_tiered_log::Chain;
 
 use crate::broker::remote_tier::remote_log;
@@ -41,7 +41,10 @@ pub(in crate::bucket) async fn losses(node: &ClusterCoordinator) -> Result<Vec<S
     let ledger = ledger::read(&state)?;
     let mut lines = Vec::new();
     if let Some(last) = ledger.last_restore() {
-        for (id, offsets) in &last.losses {
+        // An earlier restore may still be skipping records of its own topic.
+        let only = last.topic.as_ref().and_then(|name| state.topic(name));
+        let is_own = |id: &PartitionId| only.is_none_or(|topic| topic.id == id.topic);
+        for (id, offsets) in last.losses.iter().filter(|(id, _)| is_own(id)) {
             let last = offsets.end.get() - 1;
             lines.push(format!(
                 "{}, offsets {} to {last}",
@@ -54,6 +57,27 @@ pub(in crate::bucket) async fn losses(node: &ClusterCoordinator) -> Result<Vec<S
         }
     }
     Ok(lines)
+}
+
+pub(in crate::bucket) async fn confirm(
+    node: &ClusterCoordinator,
+    id: u64,
+    topics: usize,
+) -> Result<()> {
+    let state = current(node).await?;
+    let ledger = ledger::read(&state)?;
+    let last = ledger.last_restore().filter(|last| last.id == id).ok_or_else(|| {
+        failed("another restore has begun, so this one's losses are unknown; check its backup with `bucket verify`")
+    })?;
+    let is_restored = |topic: &&TopicRecord| {
+        let first = state.bucket().partition(PartitionId::new(topic.id, 0));
+        let is_meant = last.topic.as_ref().is_none_or(|name| *name == topic.name);
+        is_meant && first.is_some_and(|record| record.restored_in.is_some())
+    };
+    if state.topics().filter(is_restored).count() < topics {
+        return Err(failed("a topic was deleted while it was being restored"));
+    }
+    Ok(())
 }
 
 pub(in crate::bucket) async fn check(

@@ -165,10 +165,14 @@ impl Work {
             }
             Ok(())
         };
+        let mut request = self.request(start);
+        if super::upload_limit(bucket, &bucket.node.cluster_state(), self.id).is_some() {
+            request.to = log.stable;
+        }
         let copy = Copy {
             bucket,
             id: self.id,
-            request: self.request(start),
+            request,
             object_bytes: planner::object_bytes(&log.config),
             is_paced: false,
             due_to,

@@ -1,20 +1,39 @@
 //! The offsets and configs of consumer groups and share groups. Only the group coordinator has them.
 
+use std::collections::BTreeMap;
+
 use futures_util::{StreamExt as _, stream};
-use rivven_consumer_groups::OffsetToCommit;
-use rivven_core_types::{Gather as _, Offset};
-use rivven_metadata::{ConfigChange, ConfigResource};
+use rivven_consumer_groups::{
+    CommittedOffset, Group as ConsumerGroup, GroupId, MAX_OFFSET_METADATA_BYTES, OffsetToCommit,
+    Op, Request, Response,
+};
+use rivven_core_types::{Gather as _, LogIndex, Offset, PartitionId, TopicId};
+use rivven_metadata::{ConfigChange, ConfigResource, LinkAction};
 use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
 use super::NodeSink;
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
-use crate::mirroring::shared::{DEADLINE, Result};
+use crate::mirroring::shared::{DEADLINE, Result, act, is_upgraded};
 use crate::node::ClusterCoordinator;
 
 /// The most groups whose commits are in flight.
 const CONCURRENT_GROUPS: usize = 64;
 /// The source's leader epochs mean nothing here, and a consumer would wait for a higher one.
 const NO_LEADER_EPOCH: i32 = -1;
+
+pub(super) fn check(group: &Group) -> Result<()> {
+    GroupId::new(&group.name).map_err(MirrorError::new)?;
+    if group
+        .metadata
+        .values()
+        .any(|text| text.len() > MAX_OFFSET_METADATA_BYTES)
+    {
+        return Err(MirrorError::new(format!(
+            "an offset has more than {MAX_OFFSET_METADATA_BYTES} bytes of metadata; commit it with less, or use --exclude-groups"
+        )));
+    }
+    Ok(())
+}
 
 pub(super) fn check_config(node: &ClusterCoordinator, key: &str, value: &str) -> Result<()> {
     let change = ConfigChange::setting([(key.to_owned(), value.to_owned())].into());
@@ -47,7 +66,15 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
             local.member_count(),
         );
         for (id, committed) in local.offsets() {
+            let mirrors = state.mirrors();
+            let is_promoted = mirrors
+                .topic(id.topic)
+                .is_some_and(|it| it.promoted_at.is_some());
+            let is_own = (is_promoted || mirrors.is_claimed(id.topic))
+                && committed.leader_epoch != CommittedOffset::COPIED;
+            group.has_moved |= is_own;
             if let Some((id, offset)) = located(*id, committed.offset) {
+                group.committed_here.extend(is_own.then_some(id));
                 group.offsets.insert(id, offset);
                 if !committed.metadata.is_empty() {
                     group.metadata.insert(id, committed.metadata.to_string());
@@ -58,6 +85,8 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
     }
     for (name, local) in shares.groups() {
         let mut group = new(name, GroupKind::Share, local.members().len());
+        // Only its members raise a share group's epoch.
+        group.has_moved = local.epoch() > 0;
         group.offsets = local
             .partitions()
             .filter_map(|(id, progress)| located(id, progress.start()))
@@ -99,12 +128,21 @@ async fn store(sink: &NodeSink, group: &Group) -> Result<()> {
             .await
             .map_err(MirrorError::new)?;
     }
+    let leader_epoch = if is_upgraded(&state) {
+        CommittedOffset::COPIED
+    } else {
+        NO_LEADER_EPOCH
+    };
     let mut offsets = Vec::new();
     for (id, offset) in &group.offsets {
         offsets.push(OffsetToCommit {
             partition: sink.local_id(&state, *id)?,
             offset: offset.get(),
-            leader_epoch: NO_LEADER_EPOCH,
+            leader_epoch: if group.committed_here.contains(id) {
+                NO_LEADER_EPOCH
+            } else {
+                leader_epoch
+            },
             metadata: group.metadata.get(id).map_or("", String::as_str).into(),
         });
     }
@@ -127,4 +165,152 @@ async fn store(sink: &NodeSink, group: &Group) -> Result<()> {
             .map_err(MirrorError::new)?;
     }
     Ok(())
+}
+
+pub(super) async fn delete_offsets(sink: &NodeSink, groups: Vec<Group>) -> Result<()> {
+    sink.confirm().await?;
+    let node = &sink.node;
+    let state = node.cluster_state();
+    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
+    for group in groups {
+        let local = group.offsets.keys().map(|id| sink.local_id(&state, *id));
+        let partitions: Vec<PartitionId> = local.collect::<Result<_>>()?;
+        if group.kind == GroupKind::Share {
+            delete_queues(node, &group.name, &partitions).await?;
+            continue;
+        }
+        let Some(here) = consumers
+            .groups()
+            .find(|here| here.id().as_str() == group.name)
+        else {
+            continue;
+        };
+        let removal = Op::RemoveOffsets {
+            group: here.id().clone(),
+            epoch: here.epoch(),
+            partitions,
+        };
+        match node.groups().call(Request::Propose(removal)).await {
+            Response::Done(result) => result.map_err(MirrorError::new)?,
+            other => return Err(MirrorError::new(format!("unexpected answer {other:?}"))),
+        }
+    }
+    Ok(())
+}
+
+/// A share group forgets whole topics, so one of which it keeps a partition stays.
+async fn delete_queues(
+    node: &ClusterCoordinator,
+    name: &str,
+    partitions: &[PartitionId],
+) -> Result<()> {
+    let shares = node.share_groups().applied_state();
+    let kept = shares
+        .group(name)
+        .into_iter()
+        .flat_map(|group| group.partitions());
+    let kept = Vec::from_iter(kept.map(|(id, _)| id).filter(|id| !partitions.contains(id)));
+    let mut topics = Vec::from_iter(partitions.iter().map(|id| id.topic));
+    topics.dedup();
+    topics.retain(|topic| kept.iter().all(|id| id.topic != *topic));
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let coordinator = node
+        .share_groups()
+        .coordinator()
+        .await
+        .map_err(MirrorError::new)?;
+    coordinator
+        .delete_offsets(name, topics)
+        .await
+        .map_err(MirrorError::new)
+}
+
+/// Marks all offsets as copies in the topics that a link has adopted, or has mirrored below metadata level 15.
+/// From then on, an offset without the mark is a client's.
+pub(in crate::mirroring) async fn claim(node: &ClusterCoordinator, link: LogIndex) -> Result<()> {
+    let state = node.cluster_state();
+    let mirrors = state.mirrors();
+    let is_due = |id: &TopicId| mirrors.is_read_only(*id) && !mirrors.is_claimed(*id);
+    let topics = Vec::from_iter(mirrors.topics_of(link).map(|(id, _)| id).filter(is_due));
+    if topics.is_empty() || !is_upgraded(&state) {
+        return Ok(());
+    }
+    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
+    // A group with members runs here, so its offsets are its own.
+    for group in consumers.groups().filter(|group| group.member_count() == 0) {
+        mark(node, group, &topics).await?;
+    }
+    act(node, link, LinkAction::Claim(topics)).await
+}
+
+async fn mark(node: &ClusterCoordinator, group: &ConsumerGroup, topics: &[TopicId]) -> Result<()> {
+    let mut marked = Vec::new();
+    for (id, old) in group.offsets() {
+        if old.leader_epoch != CommittedOffset::COPIED && topics.contains(&id.topic) {
+            marked.push(OffsetToCommit {
+                partition: *id,
+                offset: old.offset,
+                leader_epoch: CommittedOffset::COPIED,
+                metadata: old.metadata.as_ref().into(),
+            });
+        }
+    }
+    for part in marked.chunks(OFFSETS_PER_COMMIT) {
+        commit_offsets(node, group.id().as_str(), part)
+            .await
+            .map_err(MirrorError::new)?;
+    }
+    Ok(())
+}
+
+/// The groups that have run here on these topics, and whether each has members.
+pub(in crate::mirroring) async fn moved(
+    node: &ClusterCoordinator,
+    topics: &[TopicId],
+) -> Result<BTreeMap<String, bool>> {
+    let mut moved = BTreeMap::new();
+    for group in node
+        .groups()
+        .read()
+        .await
+        .map_err(MirrorError::new)?
+        .groups()
+    {
+        let mut own = group
+            .offsets()
+            .filter(|(_, it)| it.leader_epoch != CommittedOffset::COPIED);
+        if own.any(|(id, _)| topics.contains(&id.topic)) {
+            moved.insert(group.id().as_str().to_owned(), group.member_count() > 0);
+        }
+    }
+    for (name, group) in node.share_groups().applied_state().groups() {
+        if group.epoch() > 0 && group.partitions().any(|(id, _)| topics.contains(&id.topic)) {
+            moved.insert(name.to_owned(), group.members().len() > 0);
+        }
+    }
+    Ok(moved)
+}
+
+/// Lets a link replace what a group has committed here in these topics.
+pub(in crate::mirroring) async fn give_back(
+    node: &ClusterCoordinator,
+    name: &str,
+    topics: &[TopicId],
+) -> Result<()> {
+    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
+    if let Some(group) = consumers.groups().find(|group| group.id().as_str() == name) {
+        return mark(node, group, topics).await;
+    }
+    // A share group's offsets have no mark. The link copies those that it lacks.
+    let coordinator = node
+        .share_groups()
+        .coordinator()
+        .await
+        .map_err(MirrorError::new)?;
+    coordinator
+        .delete_offsets(name, topics.to_vec())
+        .await
+        .map_err(MirrorError::new)
 }

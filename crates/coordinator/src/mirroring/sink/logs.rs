@@ -10,9 +10,9 @@ use rivven_metadata::{ClusterState, LinkAction};
 use rivven_mirror::{Answers, Append, Fetched, LocalLog, MirrorError};
 
 use super::{NodeSink, User};
-use crate::mirroring::following_up::rewind_obstacle;
 use crate::mirroring::messages::{LedLog, LedLogs, Request};
 use crate::mirroring::peers::ask_each;
+use crate::mirroring::rewinding::rewind_obstacle;
 use crate::mirroring::shared::{DEADLINE, Result, act, leader, wait_for};
 use crate::node::ClusterCoordinator;
 use crate::sync::lock;
@@ -176,7 +176,10 @@ pub(super) async fn append(sink: &NodeSink, appends: BTreeMap<PartitionId, Appen
         match described(sink, &state, id) {
             Ok((local, epoch)) => {
                 copies.insert(local, (epoch, append.batches));
-                starts.insert(local, (id, epoch, append.start));
+                // The groups of the link's cut may still need records that the source has deleted since.
+                let needed = state.mirrors().cut_log(local).map(|log| log.start);
+                let start = append.start.min(needed.unwrap_or(Offset::MAX));
+                starts.insert(local, (id, epoch, start));
             }
             Err(error) => drop(answers.insert(id, Err(error))),
         }

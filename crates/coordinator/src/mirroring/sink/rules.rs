@@ -2,7 +2,9 @@
 
 use rivven_core_types::{limits, wire};
 use rivven_metadata::LinkAction;
-use rivven_metadata::security::{Acl, Permission, QuotaChange, SecurityCommand, SecurityRequest};
+use rivven_metadata::security::{
+    Acl, PatternType, Permission, QuotaChange, ResourceType, SecurityCommand, SecurityRequest,
+};
 use rivven_mirror::{MirrorError, Rule, RuleKind};
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +37,15 @@ impl Encoded {
                 } else {
                     RuleKind::Allow
                 };
-                Rule::new(kind, format!("{acl:?}"), "")
+                let mut rule = Rule::new(kind, format!("the ACL \"{acl}\""), "");
+                let mut pattern = acl.resource_name().to_owned();
+                pattern.extend((acl.pattern_type() == PatternType::Prefixed).then_some('*'));
+                match acl.resource_type() {
+                    ResourceType::Topic => rule.topics = Some(pattern),
+                    ResourceType::Group => rule.groups = Some(pattern),
+                    _ => {}
+                }
+                rule
             }
             Self::Quota(quota) => Rule::new(
                 RuleKind::Quota,
@@ -86,6 +96,16 @@ pub(super) fn list(sink: &NodeSink) -> Result<Vec<Rule>> {
         .chain(quotas.map(Encoded::Quota))
         .map(rule)
         .collect()
+}
+
+pub(super) fn is_owned(sink: &NodeSink, rule: &Rule) -> bool {
+    let decoded = wire::decode::<Encoded>(VERSION, &rule.encoded, limits::MAX_COMMAND_BYTES);
+    decoded.is_ok_and(|it| {
+        sink.node
+            .cluster_state()
+            .mirrors()
+            .owns_rule(sink.link, it.digest())
+    })
 }
 
 /// Creates the rule if `is_owned`, and removes it otherwise.

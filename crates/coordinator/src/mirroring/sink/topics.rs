@@ -1,6 +1,6 @@
 //! Creates mirror topics, and keeps their partitions and configs equal to the source's.
 
-use rivven_core_types::TopicId;
+use rivven_core_types::{TopicId, limits};
 use rivven_metadata::{
     ClusterState, Command, ConfigChange, ConfigResource, Configs, LinkAction, MirrorCommand,
 };
@@ -20,6 +20,13 @@ pub(super) fn normalized(state: &ClusterState, configs: Configs) -> Result<Confi
         .configs()
         .changed(&any, Configs::new(), &ConfigChange::setting(configs));
     changed.map_err(MirrorError::new)
+}
+
+/// A limit on the size above the highest one here becomes that one, and not the much lower default.
+pub(super) fn nearest(key: &str, value: &str) -> Option<String> {
+    let highest = limits::MAX_LARGE_BATCH_BYTES;
+    let is_above = value.parse::<usize>().is_ok_and(|bytes| bytes > highest);
+    (key == "max.message.bytes" && is_above).then(|| highest.to_string())
 }
 
 /// Proposes nothing if the topic is as it should be.

@@ -113,7 +113,7 @@ impl Source {
         match subject {
             Subject::Offset(..) => {
                 let found = self.offset(group, subject)?;
-                out.i64(found.offset).i32(found.leader_epoch);
+                out.i64(found.offset).i32(found.epoch_for_clients());
                 out.string(&found.metadata).i64(found.committed_at.0);
             }
             Subject::ClassicGroup => classic_group(out, group, group.classic()?),

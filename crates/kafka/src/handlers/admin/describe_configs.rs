@@ -7,11 +7,12 @@ use kafka_protocol::messages::describe_configs_response::{
 use kafka_protocol::protocol::StrBytes;
 use rivven_auth::Operation;
 use rivven_coordinator::metadata::{ConfigType, Configs, MirrorState};
+use rivven_coordinator::mirroring::{MirrorError, Mirroring};
 
 use super::config_entries::{self, Entry, Source, Synonym};
-use super::config_resources::{Resource, View, protected_by};
+use super::config_resources::{BROKER, Resource, View, protected_by};
 use super::message;
-use crate::access::Rights;
+use crate::access::{self, Rights};
 use crate::broker::TopicFailure;
 use crate::broker::error::BrokerError;
 use crate::handlers::authorized::Refused;
@@ -24,6 +25,8 @@ pub(super) const RESOURCE_BYTES: usize = 4_096;
 /// Maximum memory of a response while it is built, in bytes. It holds all configs of more than
 /// 10,000 topics. Further resources get an error.
 const MAX_RESPONSE_BYTES: usize = 192 << 20;
+/// Earlier versions limit a value to 32 KiB.
+const FIRST_WITH_LONG_VALUES: i16 = 4;
 
 pub(in crate::handlers) fn start(
     context: &Context,
@@ -32,7 +35,9 @@ pub(in crate::handlers) fn start(
 ) -> Pending {
     let (context, bytes) = (context.clone(), request.resources.len() * RESOURCE_BYTES);
     let builder = context.clone();
-    let build = move || {
+    let asks_for_cut =
+        call.version >= FIRST_WITH_LONG_VALUES && request.resources.iter().any(asks_for_cut);
+    let build = move |cut: Cut| {
         let (view, node) = (
             View::new(&builder),
             config_entries::static_configs(&builder),
@@ -43,7 +48,7 @@ pub(in crate::handlers) fn start(
                 .with_resource_type(resource.kind)
                 .with_resource_name(resource.name.clone());
             let entries = if used < MAX_RESPONSE_BYTES {
-                entries(&view, &rights, &node, resource)
+                entries(&view, &rights, &node, resource, &cut)
             } else {
                 let message = "the response is full; describe fewer resources per request";
                 Err(TopicFailure::new(BrokerError::PolicyViolation, message).into())
@@ -67,7 +72,43 @@ pub(in crate::handlers) fn start(
         let response = DescribeConfigsResponse::default().with_results(results);
         Reply::encode(call, &response, Outcome::of(failed))
     };
-    Box::pin(async move { context.respond(bytes, build).await })
+    Box::pin(async move {
+        let mut cut = Ok(None);
+        if asks_for_cut {
+            cut = take_cut(&context, call).await;
+        }
+        context.respond(bytes, move || build(cut)).await
+    })
+}
+
+/// The text of a cut, if one was asked for and the cluster offers them.
+type Cut = Result<Option<String>, MirrorError>;
+
+fn asks_for(resource: &DescribeResource, name: &str) -> bool {
+    resource
+        .keys
+        .iter()
+        .flatten()
+        .any(|key| key.as_str() == name)
+}
+
+fn asks_for_cut(resource: &DescribeResource) -> bool {
+    resource.kind == BROKER
+        && resource.name.is_empty()
+        && asks_for(resource, MirrorState::CUT_CONFIG)
+}
+
+/// A cut holds back the markers of transactions for a moment, so the right is checked first.
+async fn take_cut(context: &Context, call: Call) -> Cut {
+    let rights = context.rights(call);
+    let is_allowed = rights.allows(Operation::DescribeConfigs, access::Resource::Cluster);
+    let Some(node) = context.broker.node().filter(|_| is_allowed) else {
+        return Ok(None);
+    };
+    let sees_group = |name: &str| rights.allows(Operation::Describe, access::Resource::Group(name));
+    Mirroring::of(node)
+        .offer_cut(|name| rights.sees_topic(name), sees_group)
+        .await
 }
 
 fn entries(
@@ -75,6 +116,7 @@ fn entries(
     rights: &Rights,
     node: &Configs,
     resource: &DescribeResource,
+    cut: &Cut,
 ) -> Result<Vec<Entry>, Refused> {
     if let Some(protected) = protected_by(resource.kind, &resource.name) {
         rights.require(Operation::DescribeConfigs, protected)?;
@@ -82,18 +124,16 @@ fn entries(
     let store = view.cluster.configs();
     let mut entries = match view.find(resource.kind, &resource.name)? {
         Resource::Topic(topic) => {
-            let is_asked = resource
-                .keys
-                .iter()
-                .flatten()
-                .any(|key| key.as_str() == MirrorState::ORIGIN_CONFIG);
-            let origin = is_asked
+            let origin = asks_for(resource, MirrorState::ORIGIN_CONFIG)
                 .then(|| view.cluster.mirrors.origin(topic.id))
                 .flatten();
             let topic = view.topic(topic);
             let mut entries =
                 config_entries::of_topic(store, &topic.overrides, topic.default_min_isr);
-            entries.extend(origin.map(origin_entry));
+            let about = "The topic from which this one was mirrored, and its cut-over offsets.";
+            entries.extend(
+                origin.map(|text| hidden(MirrorState::ORIGIN_CONFIG, text, Source::Topic, about)),
+            );
             entries
         }
         Resource::Broker(id) => {
@@ -102,6 +142,18 @@ fn entries(
                 return Err(TopicFailure::new(BrokerError::InvalidRequest, message).into());
             }
             config_entries::of_broker(store, id, node, view.default_min_isr)
+        }
+        Resource::Cluster if asks_for_cut(resource) => {
+            let failed = |error: MirrorError| {
+                TopicFailure::new(BrokerError::PolicyViolation, error.to_string())
+            };
+            let about = "The ends of all logs and the offsets of all groups, at which each transaction is whole.";
+            let cut = cut.clone().map_err(failed)?;
+            let mut entries = config_entries::of_cluster(store);
+            entries.extend(
+                cut.map(|text| hidden(MirrorState::CUT_CONFIG, text, Source::Default, about)),
+            );
+            entries
         }
         Resource::Cluster => config_entries::of_cluster(store),
         Resource::Logger => config_entries::of_logger(),
@@ -115,16 +167,16 @@ fn entries(
     Ok(entries)
 }
 
-/// Only a cluster that reverses a link asks for it. Tools that copy all configs never see it.
-fn origin_entry(origin: String) -> Entry {
+/// A config that only a mirror link asks for. Tools that copy all configs never see it.
+fn hidden(name: &'static str, value: String, source: Source, documentation: &'static str) -> Entry {
     Entry {
-        name: StrBytes::from_static_str(MirrorState::ORIGIN_CONFIG),
-        value: Some(StrBytes::from_string(origin)),
-        source: Source::Topic,
+        name: StrBytes::from_static_str(name),
+        value: Some(StrBytes::from_string(value)),
+        source,
         synonyms: Vec::new(),
         read_only: true,
         value_type: ConfigType::String,
-        documentation: "The topic from which this one was mirrored, and its cut-over offsets.",
+        documentation,
     }
 }
 

@@ -367,7 +367,9 @@ fn fetch_response(version: i16, found: Vec<(StrBytes, i16, Found)>) -> OffsetFet
                     partition
                         .with_error_code(own)
                         .with_committed_offset(offset.map_or(-1, |o| o.offset))
-                        .with_committed_leader_epoch(offset.map_or(-1, |o| o.leader_epoch))
+                        .with_committed_leader_epoch(
+                            offset.map_or(-1, CommittedOffset::epoch_for_clients),
+                        )
                         .with_metadata(Some(text(offset.map_or("", |o| &o.metadata))))
                 });
                 OffsetFetchResponseTopics::default()
@@ -395,7 +397,9 @@ fn fetch_response(version: i16, found: Vec<(StrBytes, i16, Found)>) -> OffsetFet
                 .with_metadata(Some(text(offset.map_or("", |o| &o.metadata))));
             match version {
                 ..FIRST_WITH_ERROR if code != 0 => partition.with_error_code(code),
-                5.. => partition.with_committed_leader_epoch(offset.map_or(-1, |o| o.leader_epoch)),
+                5.. => partition.with_committed_leader_epoch(
+                    offset.map_or(-1, CommittedOffset::epoch_for_clients),
+                ),
                 _ => partition,
             }
         });

@@ -20,7 +20,8 @@ const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain /pl
     /placement/elect-preferred /placement/reassign /placement/add-partitions \
     /placement/set-replicas /balancer/mode /balancer/pause /mirrors/check-link /mirrors/add-link \
     /mirrors/change-link /mirrors/pause-link /mirrors/remove-link /mirrors/promote \
-    /mirrors/failover /mirrors/resync /mirrors/verify /bucket/take-backup /bucket/cancel-backup /bucket/schedule \
+    /mirrors/failover /mirrors/reopen /mirrors/resync /mirrors/verify \
+    /bucket/take-backup /bucket/cancel-backup /bucket/schedule \
     /bucket/verify /bucket/prune /bucket/restore /bucket/check-restore /bucket/accept-loss /bucket/skip \
     /bucket/cancel-restore /bucket/forget /bucket/accept /bucket/remove /bucket/give-up";
 /// No login, no ACL, `Describe`, `Alter`, and a super user.

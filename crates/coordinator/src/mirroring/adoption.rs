@@ -1,0 +1,285 @@
+//! Makes writable topics mirrors again: to reverse a link, or to call a promotion off.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::{LogIndex, Offset, PartitionId, TopicName, UnixMillis};
+use rivven_metadata::{AdoptedTopic, ClusterState, LinkAction, TopicRecord};
+use rivven_mirror::{LinkConfig, MirrorError, Notice, Shortfall, Topic, reversed_checkpoint};
+
+use super::cuts::{Ends, ends_of_cluster};
+use super::messages::Reopening;
+use super::settings::LinkSettings;
+use super::shared::{Result, Shared, act, is_upgraded, name_of, named, selected};
+use super::sink;
+use super::source::{LinkSource, Origin};
+use super::status::{LinkPlan, PlannedTopic};
+use crate::node::ClusterCoordinator;
+
+/// A local topic that a link takes over.
+pub(super) struct Adoption {
+    pub(super) topic: AdoptedTopic,
+    pub(super) stray_records: u64,
+    /// A sentence for each partition that loses records for good.
+    pub(super) deletions: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Reverse,
+    Reopen,
+}
+
+/// When two topics last parted, and where. A partition that was added later parted at 0.
+type Parting = (UnixMillis, Vec<Option<Offset>>);
+
+/// The later of the promotions on the two sides, or why the topic must not become a mirror.
+fn last_parting(
+    state: &ClusterState,
+    local: &TopicRecord,
+    source: &Topic,
+    origin: Option<&Origin>,
+    purpose: Purpose,
+) -> std::result::Result<Option<Parting>, &'static str> {
+    let own = state
+        .mirrors()
+        .topic(local.id)
+        .filter(|own| own.source == source.id);
+    let here = own.and_then(|own| own.promoted_at).map(|at| {
+        let ends = state
+            .mirrors()
+            .partitions_of(local.id)
+            .map(|(_, it)| it.cut_over);
+        (at, Vec::from_iter(ends))
+    });
+    let Some(origin) = origin.filter(|origin| origin.topic == local.id) else {
+        return Ok(here);
+    };
+    let at = origin
+        .promoted_at
+        .ok_or("it is still a mirror at the source; promote that link, or fail over")?;
+    match here.filter(|(own, _)| *own > at) {
+        // This topic has since been copied back, so the operator has probably mixed up the clusters.
+        Some(_) if purpose == Purpose::Reverse => Err(
+            "it was last promoted in this cluster; reverse the link in the other one, or call that promotion off with `mirror reopen`",
+        ),
+        Some(later) => Ok(Some(later)),
+        None => Ok(Some((at, origin.cut_over.clone()))),
+    }
+}
+
+/// Finds the local topics that share their history with one of `topics`.
+pub(super) async fn adoptions(
+    node: &ClusterCoordinator,
+    source: &dyn LinkSource,
+    topics: &[Topic],
+    purpose: Purpose,
+) -> Result<BTreeMap<TopicName, Adoption>> {
+    let origins = source.origins(topics.to_vec()).await?;
+    let state = node.cluster_state();
+    let refusal = |topic: &Topic, reason: &str| {
+        MirrorError::new(format!("cannot make {} a mirror: {reason}", topic.name))
+    };
+    let mut pairs = Vec::new();
+    for topic in topics {
+        let local = state.topic(&topic.name);
+        let Some(local) = local.filter(|local| !state.mirrors().is_read_only(local.id)) else {
+            continue;
+        };
+        let parting = last_parting(&state, local, topic, origins.get(&topic.id), purpose);
+        let Some(parting) = parting.map_err(|reason| refusal(topic, reason))? else {
+            continue;
+        };
+        if topic.partitions < local.partitions {
+            return Err(refusal(
+                topic,
+                "it has more partitions here; add them at the source",
+            ));
+        }
+        pairs.push((topic, local, parting));
+    }
+    let here = pairs.iter().flat_map(|(_, local, _)| local.partition_ids());
+    let mut logs = sink::logs::of_cluster(node, here.collect()).await;
+    let mut cleaned = Ends::new();
+    if is_upgraded(&state) {
+        let here = pairs.iter().flat_map(|(_, local, _)| local.partition_ids());
+        cleaned = ends_of_cluster(node, &state, here).await;
+    }
+    let there = pairs.iter().flat_map(|(topic, ..)| topic.partition_ids());
+    let mut bounds = source.bounds(there.collect()).await;
+
+    let mut adopted = BTreeMap::new();
+    for (topic, local, (at, ends)) in pairs {
+        let mut checkpoints = Vec::new();
+        let mut stray_records = 0;
+        let mut deletions = Vec::new();
+        let ends = ends
+            .into_iter()
+            .chain(std::iter::repeat(Some(Offset::ZERO)));
+        for (id, cut_over) in local.partition_ids().zip(ends) {
+            let unknown =
+                |what: &str| refusal(topic, &format!("{what} for partition {}", id.index.get()));
+            let cut_over =
+                cut_over.ok_or_else(|| unknown("no leader has reported the promotion"))?;
+            let log = logs
+                .remove(&id)
+                .ok_or_else(|| unknown("this cluster has no answer"))?;
+            let log = log.map_err(|error| refusal(topic, &error))?;
+            let theirs = bounds.remove(&PartitionId::new(topic.id, id.index.get()));
+            let theirs = theirs.ok_or_else(|| unknown("the source has no answer"))?;
+            let theirs = theirs.map_err(|error| refusal(topic, &error.to_string()))?;
+            // A log that was compacted only here lacks records of the source, so it shares nothing.
+            let is_thinned = cleaned
+                .get(&id)
+                .is_some_and(|own| own.cleaned_to > own.start);
+            let policy = topic.configs.get("cleanup.policy");
+            let keeps_all = policy.is_none_or(|policy| !policy.contains("compact"));
+            let cut_over = if is_thinned && keeps_all {
+                Offset::ZERO
+            } else {
+                cut_over
+            };
+            let shared = theirs.start..cut_over.min(theirs.end);
+            let Shortfall { before, after, .. } =
+                Shortfall::between(&shared, &(log.start..log.end));
+            stray_records += after.end.since(after.start);
+            deletions.extend((!before.is_empty()).then(|| format!(
+                "this deletes {} records of {} for good, from offset {} on, because the source no longer has them",
+                before.end.since(before.start),
+                name_of(&state, id),
+                before.start
+            )));
+            checkpoints.push(reversed_checkpoint(cut_over, at)?);
+        }
+        let adoption = Adoption {
+            topic: AdoptedTopic::new(local.id, topic.id, checkpoints),
+            stray_records,
+            deletions,
+        };
+        adopted.insert(topic.name.clone(), adoption);
+    }
+    Ok(adopted)
+}
+
+/// Calls off the promotion of a link's topics that match the patterns.
+pub(super) async fn reopen(
+    node: &ClusterCoordinator,
+    name: &str,
+    Reopening {
+        topics: patterns,
+        groups,
+    }: Reopening,
+    is_dry_run: bool,
+) -> Result<LinkPlan> {
+    let link = named(node, name).await?;
+    let settings = LinkSettings::of(&link)?;
+    let source = Shared::of(node).source(&settings)?;
+    let mut catalog = source.catalog().await?;
+    if catalog.cluster_id != link.source_cluster {
+        return Err(MirrorError::new(Notice::OtherCluster {
+            expected: link.source_cluster,
+            found: catalog.cluster_id,
+        }));
+    }
+    let mut meant = LinkConfig::default();
+    meant.topics = patterns;
+    let state = node.cluster_state();
+    let own = selected(&state, link.id, &settings);
+    catalog.topics.retain(|topic| {
+        meant.selects(topic.name.as_str()) && own.iter().any(|(_, copy)| copy.id == topic.id)
+    });
+    let adopted = adoptions(node, &*source, &catalog.topics, Purpose::Reopen).await?;
+    if adopted.is_empty() {
+        return Err(MirrorError::new(
+            "the link has no such promoted topic that its source still has",
+        ));
+    }
+    let mut plan = LinkPlan {
+        source_cluster: catalog.cluster_id,
+        ..LinkPlan::default()
+    };
+    for (name, adoption) in &adopted {
+        plan.topics.push(PlannedTopic {
+            name: name.to_string(),
+            partitions: state.topic(name).map_or(0, |topic| topic.partitions),
+            bytes: None,
+            stray_records: Some(adoption.stray_records),
+        });
+        plan.notes.extend(adoption.deletions.clone());
+    }
+    let is_meant = |(local, _): &&(&TopicRecord, Topic)| {
+        adopted.contains_key(&local.name) || state.mirrors().is_read_only(local.id)
+    };
+    let mirrors = Vec::from_iter(own.iter().filter(is_meant).map(|(local, _)| local.id));
+    let mut moved = sink::groups::moved(node, &mirrors).await?;
+    moved.retain(|name, _| settings.config().selects_group(name));
+    plan.groups = groups_that_go_back(moved, groups)?;
+    if !is_dry_run {
+        // The groups come first, so that a repeated call still finds the topics promoted.
+        for name in &plan.groups {
+            sink::groups::give_back(node, name, &mirrors).await?;
+        }
+        let topics = adopted.into_values().map(|adoption| adoption.topic);
+        act(node, link.id, LinkAction::Reopen(topics.collect())).await?;
+        abort_transactions(node, link.id).await?;
+    }
+    Ok(plan)
+}
+
+/// Nothing tells which application wrote the topics. One that keeps its offsets here would skip the input whose output
+/// is set aside, so the operator must choose.
+fn groups_that_go_back(
+    moved: BTreeMap<String, bool>,
+    patterns: Option<Vec<String>>,
+) -> Result<Vec<String>> {
+    if patterns.is_none() && !moved.is_empty() {
+        return Err(MirrorError::new(format!(
+            "these groups have run here: {}; name those that have gone back to the source with --groups, or give --groups ''",
+            Vec::from_iter(moved.into_keys()).join(", ")
+        )));
+    }
+    let mut meant = LinkConfig::default();
+    let patterns = patterns.unwrap_or_default();
+    for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
+        meant.topics = vec![pattern.clone()];
+        if !moved.keys().any(|name| meant.selects(name)) {
+            return Err(MirrorError::new(format!(
+                "no group {pattern} has run here on the link's topics; correct the name, or leave it out"
+            )));
+        }
+    }
+    meant.topics = patterns;
+    let mut names = Vec::new();
+    for (name, has_members) in moved.into_iter().filter(|(name, _)| meant.selects(name)) {
+        if has_members {
+            return Err(MirrorError::new(format!(
+                "the group {name} has members here; stop them"
+            )));
+        }
+        names.push(name);
+    }
+    Ok(names)
+}
+
+/// Aborts this cluster's transactions that were open in a topic when it became a mirror. Their records there are set
+/// aside, or ended by the source, so the rest must not commit.
+pub(super) async fn abort_transactions(node: &ClusterCoordinator, link: LogIndex) -> Result<()> {
+    let state = node.cluster_state();
+    let is_mirror = |id: PartitionId| {
+        let topic = state.mirrors().topic(id.topic);
+        topic.is_some_and(|topic| topic.link == link && topic.promoted_at.is_none())
+    };
+    let transactions = node.transactions();
+    for record in transactions.applied_state().active() {
+        if record
+            .open
+            .as_ref()
+            .is_some_and(|open| open.partitions().any(is_mirror))
+        {
+            transactions
+                .abort(&record.id)
+                .await
+                .map_err(MirrorError::new)?;
+        }
+    }
+    Ok(())
+}
