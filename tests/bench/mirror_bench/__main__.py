@@ -16,10 +16,10 @@ from runner.suites import Stage
 from runner.toolchain import ROOT
 from scale_bench.cluster import Line, figure
 
-from . import loads
+from . import loads, standby
 from .copiers import Mirror, MirrorMaker
 
-PARTS = ("backlog", "lag", "promote")
+PARTS = ("backlog", "lag", "promote", "idle", "cuts")
 
 
 def lines(options: argparse.Namespace, stack: contextlib.ExitStack) -> Iterator[Line]:
@@ -43,6 +43,10 @@ def lines(options: argparse.Namespace, stack: contextlib.ExitStack) -> Iterator[
             yield from loads.lag(source, copier, options.seconds)
     if "promote" in options.parts:
         yield from loads.promotion(source, mirror)
+    if "idle" in options.parts:
+        yield from standby.idle(source, mirror, options.seconds)
+    if "cuts" in options.parts:
+        yield from standby.cuts(stage, mirror, options.seconds, options.turns)
     setup = {"arguments": sys.argv[1:], "hardware": machine.hardware()}
     yield {"case": "run", "metric": "passed", "value": 1, "unit": "bool", "setup": setup}
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from ..clusters import Cluster, Rivven
 from ..secured import SecuredKafka, SecuredRivven
 from ..suites import Stage
-from . import access, fail_back, groups, jobs, records
+from . import access, fail_back, groups, jobs, records, stories
 from .link import Link
 from .oldest import OldestKafka
 
@@ -66,3 +66,12 @@ def streams(stage: Stage) -> None:
 
 def flink(stage: Stage) -> None:
     jobs.flink(stage, Link("flink", stage.kafka, stage.rivven))
+
+
+def one_by_one(stage: Stage) -> None:
+    stage.kafka.warm_up()
+    stories.one_by_one(Link("shop", stage.kafka, stage.rivven))
+
+
+def there_and_back(stage: Stage) -> None:
+    stories.there_and_back(stage)

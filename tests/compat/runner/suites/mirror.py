@@ -10,5 +10,7 @@ NAMES = (
     "secured-rivven",
     "streams",
     "flink",
+    "one-by-one",
+    "there-and-back",
 )
 SCENARIOS = {name: scenario("scenarios", name.replace("-", "_"), "mirroring") for name in NAMES}

@@ -126,11 +126,12 @@ fn gather(ctx: &RunContext) -> Vec<NodeReplicas> {
         for (id, seen) in history
             .partitions
             .iter_mut()
-            .filter(|(_, seen)| seen.resynced_in.is_some())
+            .filter(|(_, seen)| seen.may_be_truncated)
         {
             let last = node.coordinator.cluster_state().last_unclean_election(id);
             if seen.resynced_in < last {
-                (seen.resynced_in, seen.committed) = (last, Offset::ZERO);
+                seen.resynced_in = last;
+                seen.committed = Offset::ZERO;
             }
         }
         for status in statuses {

@@ -136,6 +136,19 @@ async fn check(ctx: &RunContext, upstream: &Upstream, ending: &Ending) -> Result
         || format!("the job is at {offset:?} instead of {last:?}"),
     )?;
     let end = |log| cut_overs.get(&log).copied().unwrap_or_default();
+    if ending.is_at_cut {
+        let whole = upstream
+            .ledger()
+            .transactions
+            .range(..=end(Log::Output))
+            .next_back()
+            .map(|(_, it)| *it);
+        require(
+            offset == whole,
+            "a cut has each transaction with its offset",
+            || format!("the job is at {offset:?}, and its last output is that of {whole:?}"),
+        )?;
+    }
     offset.map_or(Ok(()), |offset| {
         check_offset(upstream, offset, end(Log::Input), end(Log::Output))
     })

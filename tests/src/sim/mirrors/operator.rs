@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_coordinator::mirroring::{LinkSettings, MirrorError, Mirroring, SourceLocation};
-use rivven_core_types::{BatchBuilder, BoxFuture, PartitionId, Rng};
+use rivven_coordinator::mirroring::{
+    LinkSettings, LinkState, MirrorError, Mirroring, SourceLocation,
+};
+use rivven_core_types::{BatchBuilder, BoxFuture, LogIndex, Offset, PartitionId, Rng};
 use rivven_isr::{Acks, Produce, ReplicationError};
+use rivven_metadata::ClusterState;
 use tokio::time::timeout;
 
 use super::upstream::{Log, PRODUCER, Upstream};
@@ -18,10 +21,13 @@ const LINK: &str = "link";
 /// The operator gives a call up after this time.
 const PATIENCE: Duration = Duration::from_secs(4);
 const WRITES: i32 = 3;
+const ATTEMPTS: u32 = 8;
 
 /// How a link has ended.
 pub(super) struct Ending {
     pub(super) is_failover: bool,
+    /// Whether the failover went back to the link's cut.
+    pub(super) is_at_cut: bool,
     /// The offsets in the acknowledgements of the later writes. Their keys are `local-0` and so on.
     pub(super) acked: BTreeMap<Log, Vec<i64>>,
 }
@@ -50,15 +56,15 @@ impl Operator {
         while Log::ALL.iter().any(|log| self.local(*log).is_none()) {
             self.call("add", |links| links.add(LINK, settings())).await;
         }
+        if !is_failover && self.rng.below(2) == 0 {
+            self.move_and_call_off().await;
+        }
         while self.ctx.millis() < ends_at {
             self.look_after().await;
         }
+        let mut is_at_cut = false;
         if is_failover {
-            while self
-                .call("failover", |links| links.fail_over(LINK))
-                .await
-                .is_none()
-            {}
+            is_at_cut = self.fail_over().await;
         } else {
             self.promote().await;
         }
@@ -80,7 +86,11 @@ impl Operator {
                     .push(self.write_until_acked(log, sequence).await?);
             }
         }
-        Some(Ending { is_failover, acked })
+        Some(Ending {
+            is_failover,
+            is_at_cut,
+            acked,
+        })
     }
 
     fn local(&self, log: Log) -> Option<PartitionId> {
@@ -129,6 +139,9 @@ impl Operator {
         self.call("resume", |links| links.pause(LINK, false)).await;
         let status = self.call("status", |links| links.status(LINK)).await?;
         for log in Log::ALL {
+            if status.state == LinkState::CaughtUp {
+                self.allow_truncation(log, false);
+            }
             if !status
                 .topics
                 .iter()
@@ -145,12 +158,7 @@ impl Operator {
                     return None;
                 }
             };
-            let partition = self.local(log)?;
-            self.ctx
-                .history()
-                .seen(partition)
-                .resynced_in
-                .get_or_insert_default();
+            self.allow_truncation(log, true);
             let end = self
                 .call("resync", |links| links.resync(LINK, &log.name(), 0))
                 .await??;
@@ -158,6 +166,139 @@ impl Operator {
             self.ctx.mark(mark);
         }
         Some(())
+    }
+
+    fn allow_truncation(&self, log: Log, is_allowed: bool) {
+        if let Some(partition) = self.local(log) {
+            self.ctx.history().seen(partition).may_be_truncated = is_allowed;
+        }
+    }
+
+    /// Gives the link a few seconds to reach a cut, as after a resync. Returns whether it has one.
+    async fn await_cut(&mut self) -> bool {
+        for _ in 0..2 * ATTEMPTS {
+            let status = self.call("status", |links| links.status(LINK)).await;
+            if status.is_some_and(|it| it.cut.is_some_and(|cut| cut.age_seconds.is_some())) {
+                return true;
+            }
+            self.repair().await;
+        }
+        false
+    }
+
+    /// Returns whether the link is known to have gone back to its cut.
+    async fn fail_over(&mut self) -> bool {
+        if self.rng.below(4) > 0 && self.await_cut().await {
+            for log in Log::ALL {
+                self.allow_truncation(log, true);
+            }
+            for _ in 0..ATTEMPTS {
+                if self
+                    .call("failover at the cut", |links| links.fail_over_at_cut(LINK))
+                    .await
+                    .is_some()
+                {
+                    self.ctx.mark(Mark::FailedOverAtCut);
+                    return true;
+                }
+            }
+        }
+        while self
+            .call("failover", |links| links.fail_over(LINK))
+            .await
+            .is_none()
+        {}
+        false
+    }
+
+    /// Promotes one topic, writes to it, deletes its records, and makes it a mirror again. The link must name the
+    /// write, and the final promotion needs the deleted records back.
+    async fn move_and_call_off(&mut self) {
+        let log = Log::Unclean;
+        let patterns = || vec![log.name()];
+        self.upstream.ledger().moving = Some(log);
+        loop {
+            match self
+                .call("promote one", |links| {
+                    links.promote_topics(LINK, patterns())
+                })
+                .await
+            {
+                Some(reasons) if reasons.is_empty() => break,
+                reasons => self
+                    .ctx
+                    .log(format!("{log:?} is not promoted: {reasons:?}")),
+            }
+            self.repair().await;
+        }
+        let stray = loop {
+            if let Some(Ok(offset)) = self.write(log, None).await {
+                break offset;
+            }
+        };
+        for _ in 0..ATTEMPTS {
+            self.delete_records(log, stray / 2).await;
+        }
+        let plan = loop {
+            if let Some(plan) = self
+                .call("plan", |links| links.reopen(LINK, patterns(), None, true))
+                .await
+            {
+                break plan;
+            }
+        };
+        if plan
+            .topics
+            .iter()
+            .all(|topic| topic.stray_records < Some(1))
+        {
+            self.ctx.violate(
+                "records are named before they go",
+                format!("{plan:?} lacks {stray}"),
+            );
+        }
+        self.allow_truncation(log, true);
+        let running = self.ctx.running();
+        let promoted_at = running
+            .iter()
+            .map(|node| node.coordinator.cluster_state().applied())
+            .max();
+        while !self.is_reopened(log, promoted_at) {
+            self.call("reopen", |links| {
+                links.reopen(LINK, patterns(), None, false)
+            })
+            .await;
+        }
+        self.upstream.ledger().moving = None;
+        self.ctx.mark(Mark::PromotionCalledOff);
+    }
+
+    /// Whether every running node has seen the topic become read-only after this index of the metadata.
+    fn is_reopened(&self, log: Log, promoted_at: Option<LogIndex>) -> bool {
+        let running = self.ctx.running();
+        let knows = |state: Arc<ClusterState>| {
+            let is_mirror = log
+                .local(&state)
+                .is_some_and(|id| state.mirrors().is_read_only(id.topic));
+            is_mirror && Some(state.applied()) > promoted_at
+        };
+        !running.is_empty()
+            && running
+                .iter()
+                .map(|node| node.coordinator.cluster_state())
+                .all(knows)
+    }
+
+    async fn delete_records(&mut self, log: Log, start: i64) -> Option<()> {
+        let node = pick(&mut self.rng, &self.ctx.running())?.clone();
+        let replication = node.coordinator.replication()?;
+        let deletion =
+            replication.delete_records(self.local(log)?, Offset::new(start).ok(), PATIENCE / 4);
+        timeout(PATIENCE / 2, node.scope.hold(deletion))
+            .await
+            .ok()?
+            .ok()
+            .map(drop)
     }
 
     async fn promote(&mut self) {

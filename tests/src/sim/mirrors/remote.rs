@@ -7,7 +7,7 @@ use std::time::Duration;
 use rivven_coordinator::mirroring::{LinkSource, Mirroring, OpenSource};
 use rivven_core_types::{BoxFuture, BrokerId, EpochEnd, PartitionId, Rng, Unpoisoned};
 use rivven_mirror::{
-    Answers, Bounds, Catalog, EpochQuery, Fetch, Fetched, Group, MirrorError, Rule, Source,
+    Answers, Bounds, Catalog, Cut, EpochQuery, Fetch, Fetched, Group, MirrorError, Rule, Source,
 };
 use tokio::time::sleep;
 
@@ -77,6 +77,10 @@ impl Source for Remote {
 
     fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>> {
         self.call(self.upstream.source.groups())
+    }
+
+    fn cut(&self) -> BoxFuture<'_, Result<Option<Cut>, MirrorError>> {
+        self.call(self.upstream.source.cut())
     }
 
     fn rules(&self) -> BoxFuture<'_, Result<Vec<Rule>, MirrorError>> {

@@ -83,6 +83,10 @@ pub(super) struct Ledger {
     logs: [LogHistory; Log::ALL.len()],
     /// For each offset that the job has committed, the end of its output then.
     pub(super) commits: BTreeMap<i64, i64>,
+    /// For the end of each commit marker in the job's output, the offset that it has committed.
+    pub(super) transactions: BTreeMap<i64, i64>,
+    /// The log whose clients the operator has stopped, to promote it alone.
+    pub(super) moving: Option<Log>,
     /// The log whose broker answers no fetch.
     pub(super) silent: Option<Log>,
     /// Set by the operator, before a promotion.
@@ -163,6 +167,9 @@ impl Step<'_> {
             }
             self.source.put_topic(topic);
         }
+        if self.rng.below(3) > 0 {
+            self.source.offer_cuts();
+        }
         self.delete_input(5 << 30)
     }
 
@@ -197,7 +204,7 @@ impl Step<'_> {
         }
         match self.rng.below(120) {
             _ if self.ledger.are_clients_stopped => Some(()),
-            0 => self.lose_records(),
+            0 if self.ledger.moving.is_none() => self.lose_records(),
             1 | 2 => {
                 let start = self.ledger.of(Log::Input).end - self.rng.below(30).cast_signed();
                 self.delete_input(start)
@@ -205,6 +212,9 @@ impl Step<'_> {
             3..=6 => self.compact(),
             _ => {
                 let log = *pick(self.rng, &Log::ALL)?;
+                if self.ledger.moving == Some(log) {
+                    return Some(());
+                }
                 self.write(log)
             }
         }
@@ -276,6 +286,7 @@ impl Step<'_> {
         if outcome.is_commit() {
             let read = self.ledger.of(Log::Input).end;
             self.ledger.commits.entry(read).or_insert(end);
+            self.ledger.transactions.insert(end, read);
             let offsets = [(Log::Input.id(), Offset::new(read).ok()?)].into();
             self.source
                 .put_group(Group::new(JOB, GroupKind::Consumer, offsets));

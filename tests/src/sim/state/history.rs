@@ -67,7 +67,9 @@ pub(crate) struct PartitionHistory {
     pub(crate) read: BTreeMap<Offset, Value>,
     /// The greatest high watermark that any node has had.
     pub(crate) committed: Offset,
-    /// Set once an operator has asked for a mirror's resync. `committed` then counts from this epoch.
+    /// Whether an operator has asked for a truncation of this mirror, and has not seen it caught up since.
+    pub(crate) may_be_truncated: bool,
+    /// The epoch of the last such truncation. `committed` counts from there.
     pub(crate) resynced_in: Option<LeaderEpoch>,
     /// What was written and read, if the partition is compacted. `read` then stays empty.
     pub(crate) compacted: Option<CompactedLog>,

@@ -157,6 +157,10 @@ pub enum Mark {
     DivergedCopyResynced,
     /// A compacted mirror was copied again, because it may have missed tombstones.
     StaleCopyResynced,
+    /// A failover went back to the point at which transactions are whole.
+    FailedOverAtCut,
+    /// One topic was promoted, lost its beginning, and became a mirror again.
+    PromotionCalledOff,
     /// A consumer received records that were only in the bucket.
     ReadFromBucket,
     /// A backup was pruned during the faults.
@@ -267,12 +271,14 @@ impl Mark {
     ];
 
     /// The marks that a campaign with mirrors must hit, instead of [`Self::ALL`].
-    pub const OF_MIRRORS: [Self; 5] = [
+    pub const OF_MIRRORS: [Self; 7] = [
         Self::Promoted,
         Self::FailedOver,
         Self::AbortedAtFailover,
         Self::DivergedCopyResynced,
         Self::StaleCopyResynced,
+        Self::FailedOverAtCut,
+        Self::PromotionCalledOff,
     ];
 
     /// The marks that a campaign with a bucket must hit, instead of [`Self::ALL`].
