@@ -89,7 +89,9 @@ def one_by_one(link: Link) -> None:
     keys = [b"%d" % number for number in range(carts)]
     for name, (inputs, output) in APPLICATIONS.items():
         found = Counter((record.key, record.value) for record in target.read(output))
-        expected = Counter((key, topic.encode()) for key in keys for topic in inputs)
+        expected: Counter[tuple[bytes | None, bytes | None]] = Counter(
+            (key, topic.encode()) for key in keys for topic in inputs
+        )
         expect_equal(f"what {name} has processed", found, expected)
     kept = b"".join(map(Path.read_bytes, link.cluster.folder.glob("**/*truncated*/*/*.log")))
     expect("whether the first invoices were copied again", b"\x020\x16shop-orders" in kept, False)
