@@ -364,7 +364,7 @@ pub(super) fn verification(found: &Verification) -> String {
     }
     text += &section("Differences", &found.differences);
     if !found.differences.is_empty() {
-        text += "\nUntil the link ends, `mirror resync` repairs a stopped partition. To copy any other topic again, delete it in this cluster.\n";
+        text += "\nUntil the link ends, `mirror resync` repairs a stopped partition. To copy any other mirror topic again, delete it in this cluster. Never delete a promoted one: it may have records that the source lacks.\n";
     }
     text
 }

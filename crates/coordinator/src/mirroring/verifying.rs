@@ -32,6 +32,10 @@ struct Item {
 fn items(node: &ClusterCoordinator, link: &MirrorLink) -> Result<Vec<Item>> {
     let (state, mut all) = (node.cluster_state(), Vec::new());
     for (record, topic) in selected(&state, link.id, &LinkSettings::of(link)?) {
+        // A topic that was promoted alone has changed here since, and the link no longer answers for it.
+        if link.promoted_at.is_none() && !state.mirrors().is_read_only(record.id) {
+            continue;
+        }
         let topic = Arc::new(topic);
         all.extend(
             state

@@ -11,8 +11,9 @@ use rivven_core_types::{Gather as _, LogIndex, Offset, PartitionId, TopicId};
 use rivven_metadata::{ConfigChange, ConfigResource, LinkAction};
 use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
-use super::NodeSink;
+use super::{NodeSink, User};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
+use crate::mirroring::settings::LinkSettings;
 use crate::mirroring::shared::{DEADLINE, Result, act, is_upgraded};
 use crate::node::ClusterCoordinator;
 
@@ -65,6 +66,7 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
             GroupKind::Consumer,
             local.member_count(),
         );
+        let mut has_run_here = false;
         for (id, committed) in local.offsets() {
             let mirrors = state.mirrors();
             let is_promoted = mirrors
@@ -72,7 +74,7 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
                 .is_some_and(|it| it.promoted_at.is_some());
             let is_own = (is_promoted || mirrors.is_claimed(id.topic))
                 && committed.leader_epoch != CommittedOffset::COPIED;
-            group.has_moved |= is_own;
+            has_run_here |= is_own;
             if let Some((id, offset)) = located(*id, committed.offset) {
                 group.committed_here.extend(is_own.then_some(id));
                 group.offsets.insert(id, offset);
@@ -81,12 +83,16 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
                 }
             }
         }
+        // What it has done in the topics of another link does not protect this link's copies.
+        group.has_moved =
+            !group.committed_here.is_empty() || has_run_here && group.offsets.is_empty();
         groups.push(group);
     }
+    let is_reverse = matches!(&sink.user, User::Coordinator(_, settings) if settings.is_reverse);
     for (name, local) in shares.groups() {
         let mut group = new(name, GroupKind::Share, local.members().len());
-        // Only its members raise a share group's epoch.
-        group.has_moved = local.epoch() > 0;
+        // Only its members raise a share group's epoch. On a former source, they may be from before the failover.
+        group.has_moved = local.epoch() > 0 && !is_reverse;
         group.offsets = local
             .partitions()
             .filter_map(|(id, progress)| located(id, progress.start()))
@@ -238,9 +244,25 @@ pub(in crate::mirroring) async fn claim(node: &ClusterCoordinator, link: LogInde
         return Ok(());
     }
     let consumers = node.groups().read().await.map_err(MirrorError::new)?;
-    // A group with members runs here, so its offsets are its own.
-    for group in consumers.groups().filter(|group| group.member_count() == 0) {
-        mark(node, group, &topics).await?;
+    let record = mirrors.link(link).map(LinkSettings::of).transpose()?;
+    let reversed = record
+        .filter(|settings| settings.is_reverse)
+        .map(|settings| settings.config());
+    for group in consumers.groups() {
+        if group.member_count() == 0 {
+            mark(node, group, &topics).await?;
+            continue;
+        }
+        // Its members make a group's offsets its own, unless they may be left over from before a failover.
+        let name = group.id().as_str();
+        let is_copied = reversed
+            .as_ref()
+            .is_some_and(|config| config.selects_group(name));
+        if is_copied && group.offsets().any(|(id, _)| topics.contains(&id.topic)) {
+            return Err(MirrorError::new(format!(
+                "the group {name} has members here; stop them, wait for their sessions to end, or exclude the group"
+            )));
+        }
     }
     act(node, link, LinkAction::Claim(topics)).await
 }
