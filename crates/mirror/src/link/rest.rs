@@ -61,7 +61,11 @@ impl Rest {
     pub(super) fn observe(&mut self, view: &View, groups: &[Group], now: MonoTime) -> bool {
         let starts = Offsets::from_iter(view.known().map(|(id, it)| (id, it.source.start)));
         let mut differs = std::mem::replace(&mut self.starts, starts) != self.starts;
-        differs |= update(&mut self.ends, &view.ends(), now);
+        // A failed call is no change. An end only rises, so the next answer shows whether it has moved meanwhile.
+        let last = |id: &PartitionId| Some((*id, self.ends.get(id)?.offset?));
+        let mut ends = Offsets::from_iter(view.partitions.keys().filter_map(last));
+        ends.extend(view.ends());
+        differs |= update(&mut self.ends, &ends, now);
         let mut unlisted = std::mem::take(&mut self.groups);
         for group in groups {
             let mut series = unlisted.remove(&group.name).unwrap_or_default();

@@ -87,6 +87,18 @@ fn a_link_that_selects_nothing_is_not_promoted() {
 }
 
 #[test]
+fn a_failed_call_does_not_end_the_quiet_period() {
+    let w = World::new();
+    w.write(INPUT, records(10, "a"));
+    let mut link = w.start();
+    link.settle();
+    w.source.set_offline([INPUT]);
+    link.sync();
+    w.source.set_offline([]);
+    assert_eq!(run(link.link.promote()).unwrap()[&INPUT], at(10));
+}
+
+#[test]
 fn a_failover_needs_no_source() {
     let w = World::new();
     w.write(OUTPUT, transactional("open"));
