@@ -178,6 +178,7 @@ pub(super) async fn ends_of_cluster(
 
 /// Takes a cut, on the group coordinator.
 pub(super) async fn take(node: &ClusterCoordinator) -> Result<OfferedCut> {
+    // Cuts take turns. The wait for a turn ends with the request's deadline, and the sleep lasts at most `SPACING`.
     let mut next = Shared::of(node).next_cut.lock().await;
     let wait = next.since(node.now());
     if wait > SPACING {

@@ -222,15 +222,16 @@ async fn delete_queues(
     if topics.is_empty() {
         return Ok(());
     }
-    let coordinator = node
-        .share_groups()
-        .coordinator()
-        .await
-        .map_err(MirrorError::new)?;
-    coordinator
+    forget_queues(node, name, topics).await
+}
+
+async fn forget_queues(node: &ClusterCoordinator, name: &str, topics: Vec<TopicId>) -> Result<()> {
+    let coordinator = node.share_groups().coordinator().await;
+    let deleted = coordinator
+        .map_err(MirrorError::new)?
         .delete_offsets(name, topics)
-        .await
-        .map_err(MirrorError::new)
+        .await;
+    deleted.map_err(MirrorError::new)
 }
 
 /// Marks all offsets as copies in the topics that a link has adopted, or has mirrored below metadata level 15.
@@ -326,13 +327,5 @@ pub(in crate::mirroring) async fn give_back(
         return mark(node, group, topics).await;
     }
     // A share group's offsets have no mark. The link copies those that it lacks.
-    let coordinator = node
-        .share_groups()
-        .coordinator()
-        .await
-        .map_err(MirrorError::new)?;
-    coordinator
-        .delete_offsets(name, topics.to_vec())
-        .await
-        .map_err(MirrorError::new)
+    forget_queues(node, name, topics.to_vec()).await
 }
