@@ -31,6 +31,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 const SPACING: Duration = Duration::from_millis(500);
 /// The same after a pause has failed, so that a partition without a leader slows few other transactions.
 const SPACING_AFTER_FAILURE: Duration = Duration::from_secs(15);
+const NO_PAUSE: &str =
+    "the source could not complete its transactions in time; check `rivven-node status` there";
 
 /// The logs whose leaders have answered.
 pub(super) type Ends = BTreeMap<PartitionId, LedEnds>;
@@ -182,9 +184,7 @@ pub(super) async fn take(node: &ClusterCoordinator) -> Result<OfferedCut> {
     let mut next = Shared::of(node).next_cut.lock().await;
     let wait = next.since(node.now());
     if wait > SPACING {
-        return Err(MirrorError::new(
-            "a transaction at the source lacks its markers",
-        ));
+        return Err(MirrorError::new(NO_PAUSE));
     }
     tokio::time::sleep(wait).await;
     *next = node.now() + SPACING;
@@ -208,9 +208,7 @@ pub(super) async fn take(node: &ClusterCoordinator) -> Result<OfferedCut> {
     });
     let Ok(Some((pause, state, ends))) = paused.await else {
         *next = node.now() + SPACING_AFTER_FAILURE;
-        return Err(MirrorError::new(
-            "a transaction at the source lacks its markers",
-        ));
+        return Err(MirrorError::new(NO_PAUSE));
     };
     let mut cut = OfferedCut {
         topics: BTreeMap::new(),

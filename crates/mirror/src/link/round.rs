@@ -16,7 +16,7 @@ use crate::ports::cut::CutState;
 use crate::ports::sink::Mirrors;
 use crate::ports::source::Catalog;
 use crate::ports::values::{Group, Topic};
-use crate::ports::{MirrorError, Offsets, Ports, answer};
+use crate::ports::{Answers, MirrorError, Offsets, Ports, answer};
 use crate::survey::survey;
 
 /// Unchanged offsets are committed again after this time, so that they do not expire.
@@ -205,6 +205,9 @@ impl Link {
     async fn catalog(&mut self, mirrors: &Mirrors, round: &mut Round) -> Result<Catalog, Notice> {
         let catalog = self.ports.source.catalog().await;
         if catalog.is_err() {
+            // The offsets that were copied past these partitions still matter to a failover.
+            let known = View::new(&mirrors.topics, Answers::new());
+            round.note(&Subject::Link, self.stuck_notices(&known));
             round.note(
                 &Subject::Link,
                 recall_defects(&self.ports, &mirrors.topics).await,
@@ -227,6 +230,13 @@ impl Link {
         round.note(&Subject::Link, self.config.unmatched(&known));
         topics::select(&self.config, &mut catalog, mirrors);
         Ok(catalog)
+    }
+
+    fn stuck_notices(&self, view: &View) -> Vec<Notice> {
+        let stuck = self.snapshots.ignored().filter_map(|id| view.name(id));
+        stuck
+            .map(|(topic, partition)| Notice::Stuck { topic, partition })
+            .collect()
     }
 
     async fn put_topics(&mut self, cluster_id: &str, plan: topics::Plan, round: &mut Round) {
@@ -308,11 +318,7 @@ impl Link {
         }
         self.snapshots
             .observe(&round.view, &self.failing, now, self.config.stuck_after);
-        let stuck = self
-            .snapshots
-            .ignored()
-            .filter_map(|id| round.view.name(id));
-        notices.extend(stuck.map(|(topic, partition)| Notice::Stuck { topic, partition }));
+        notices.extend(self.stuck_notices(&round.view));
         round.note(&Subject::Link, notices);
         round.groups = Some(groups.clone());
         self.report.groups = groups.len();

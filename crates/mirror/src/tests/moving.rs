@@ -169,6 +169,16 @@ fn a_stuck_partition_or_group_holds_up_only_itself() {
         offsets.map(|(name, id)| w.sink.committed(name, id)),
         [Some(at(50)), None, None]
     );
+
+    w.source.fail(100, 0);
+    let named = Notice::Stuck {
+        topic: name("output"),
+        partition: 0,
+    };
+    assert!(
+        link.sync().notices.contains(&named),
+        "also without the source"
+    );
 }
 
 #[test]
