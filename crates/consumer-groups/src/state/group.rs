@@ -32,9 +32,17 @@ impl CommittedOffset {
     /// client has committed here.
     pub const COPIED: i32 = i32::MIN;
 
+    /// Like [`Self::COPIED`], for an offset from before its topic became a copy. The other cluster's is to replace it.
+    pub const LEFT_OVER: i32 = i32::MIN + 1;
+
+    /// Whether it has the mark [`Self::COPIED`] or [`Self::LEFT_OVER`].
+    pub const fn is_marked(&self) -> bool {
+        matches!(self.leader_epoch, Self::COPIED | Self::LEFT_OVER)
+    }
+
     /// The leader epoch that a client is told.
     pub const fn epoch_for_clients(&self) -> i32 {
-        if self.leader_epoch == Self::COPIED {
+        if self.is_marked() {
             -1
         } else {
             self.leader_epoch

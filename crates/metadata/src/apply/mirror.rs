@@ -199,6 +199,14 @@ fn act(
                 ..link
             }));
         }
+        LinkAction::Remember(facts) => {
+            for (key, value) in facts {
+                match value {
+                    Some(value) => state.put_mirror(MirrorRecord::Fact(link.id, key, value)),
+                    None => state.remove_mirror(&MirrorRecord::Fact(link.id, key, 0)),
+                }
+            }
+        }
         LinkAction::Promote { .. } | LinkAction::PromoteAtCut { .. }
             if link.promoted_at.is_some() => {}
         _ if link.promoted_at.is_some() => return Err(refusal("the link has been promoted")),
@@ -345,9 +353,9 @@ fn remove(
             state.remove_topic(&topic, index);
         }
     }
-    before
-        .rules_of(link.id)
-        .for_each(|rule| state.remove_mirror(&rule));
+    for record in before.rules_of(link.id).chain(before.facts_of(link.id)) {
+        state.remove_mirror(&record);
+    }
     state.remove_mirror(&MirrorRecord::Link(link));
     Ok(())
 }

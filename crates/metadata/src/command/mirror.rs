@@ -168,6 +168,8 @@ pub enum LinkAction {
     /// The leader of this epoch has set aside the tiered records that a `Rewind` removes. These chains are
     /// what is left, and the log is truncated where they end.
     Untier(PartitionId, LeaderEpoch, Vec<Chain>),
+    /// Stores or removes values that the link must remember, each under its key. The metadata does not read them.
+    Remember(Vec<(u64, Option<u64>)>),
 }
 
 impl MirrorCommand {
@@ -181,7 +183,8 @@ impl MirrorCommand {
                 | LinkAction::DropCut { .. }
                 | LinkAction::SaveCut { .. }
                 | LinkAction::PromoteAtCut { .. }
-                | LinkAction::Untier(..),
+                | LinkAction::Untier(..)
+                | LinkAction::Remember(_),
             ) => MetadataLevel::FIFTEENTH,
             _ => MetadataLevel::TWELFTH,
         }

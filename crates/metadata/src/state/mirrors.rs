@@ -68,6 +68,8 @@ pub(crate) enum MirrorRecord {
     /// See [`MirrorState::is_claimed`].
     Claimed(TopicId),
     Cut(CutRecord),
+    /// A key and a value of [`MirrorState::recall`].
+    Fact(LogIndex, u64, u64),
 }
 
 /// The mirror links of a cluster. Cloning is O(1).
@@ -81,6 +83,7 @@ pub struct MirrorState {
     rules: RedBlackTreeSetSync<(LogIndex, u64)>,
     claimed: RedBlackTreeSetSync<TopicId>,
     pub(super) cuts: Cuts,
+    facts: RedBlackTreeMapSync<(LogIndex, u64), u64>,
 }
 
 impl MirrorState {
@@ -174,6 +177,16 @@ impl MirrorState {
         rules.map(|(link, digest)| MirrorRecord::Rule(*link, *digest))
     }
 
+    /// Returns what [`crate::LinkAction::Remember`] has stored.
+    pub fn recall(&self, link: LogIndex, key: u64) -> Option<u64> {
+        self.facts.get(&(link, key)).copied()
+    }
+
+    pub(crate) fn facts_of(&self, link: LogIndex) -> impl Iterator<Item = MirrorRecord> {
+        let facts = self.facts.range((link, 0)..=(link, u64::MAX));
+        facts.map(|((link, key), value)| MirrorRecord::Fact(*link, *key, *value))
+    }
+
     pub(crate) fn records(&self) -> impl Iterator<Item = MirrorRecord> {
         let topics = self.topics.iter();
         let partitions = self.partitions.iter();
@@ -183,6 +196,7 @@ impl MirrorState {
             .chain(self.links().flat_map(|link| self.rules_of(link.id)))
             .chain(self.claimed.iter().copied().map(MirrorRecord::Claimed))
             .chain(self.cuts.records().map(MirrorRecord::Cut))
+            .chain(self.links().flat_map(|link| self.facts_of(link.id)))
     }
 
     /// Removes the record that has the same key as `like`, and returns it.
@@ -209,6 +223,11 @@ impl MirrorState {
             }
             MirrorRecord::Claimed(id) => self.claimed.remove_mut(&id).then(|| like.clone()),
             MirrorRecord::Cut(ref record) => self.cuts.take(record).map(MirrorRecord::Cut),
+            MirrorRecord::Fact(link, key, _) => {
+                let old = self.recall(link, key)?;
+                self.facts.remove_mut(&(link, key));
+                Some(MirrorRecord::Fact(link, key, old))
+            }
         }
     }
 }
@@ -233,6 +252,7 @@ impl ClusterState {
             MirrorRecord::Rule(link, digest) => mirrors.rules.insert_mut((link, digest)),
             MirrorRecord::Claimed(id) => mirrors.claimed.insert_mut(id),
             MirrorRecord::Cut(record) => mirrors.cuts.put(record),
+            MirrorRecord::Fact(link, key, value) => mirrors.facts.insert_mut((link, key), value),
         }
     }
 
@@ -262,9 +282,9 @@ impl ClusterState {
             MirrorRecord::Partition(id, _) => {
                 self.partition(id).is_some() && self.mirrors.topic(id.topic).is_some()
             }
-            MirrorRecord::Rule(link, _) | MirrorRecord::Cut(CutRecord::Link(link, _)) => {
-                self.mirrors.link(*link).is_some()
-            }
+            MirrorRecord::Rule(link, _)
+            | MirrorRecord::Fact(link, ..)
+            | MirrorRecord::Cut(CutRecord::Link(link, _)) => self.mirrors.link(*link).is_some(),
             MirrorRecord::Claimed(id) => self.mirrors.topic(*id).is_some(),
             MirrorRecord::Cut(CutRecord::Log(id, _) | CutRecord::Offset(id, ..)) => {
                 self.mirrors.partition(*id).is_some()

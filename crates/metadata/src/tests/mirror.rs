@@ -185,6 +185,27 @@ fn after_later(steps: u64) -> Cluster {
 }
 
 #[test]
+fn what_a_link_remembers_is_replaced_or_removed_by_key_and_goes_with_the_link() {
+    let mut c = after_later(4);
+    let link = c.state().mirrors().topic(MIRROR.topic).unwrap().link;
+    for facts in [
+        vec![(1, Some(10)), (2, Some(20)), (3, Some(30))],
+        vec![(1, Some(11)), (2, None), (4, None)],
+    ] {
+        c.ok(&act(&c, LinkAction::Remember(facts)));
+    }
+    let recalled = |c: &Cluster| [1, 2, 3].map(|key| c.state().mirrors().recall(link, key));
+    assert_eq!(recalled(&c), [Some(11), None, Some(30)]);
+    c.ok(&act(
+        &c,
+        LinkAction::Remove {
+            deletes_topics: true,
+        },
+    ));
+    assert_eq!(recalled(&c), [None; 3]);
+}
+
+#[test]
 fn a_resync_voids_the_cut_and_a_delayed_one() {
     let mut c = after_later(4);
     let delayed = later_step(&c, 3);
