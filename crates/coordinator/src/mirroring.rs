@@ -32,6 +32,7 @@ pub use rivven_mirror::MirrorError;
 pub use self::cuts::parse_cut;
 use self::messages::{CoordinatorRequest, Request};
 use self::peers::ask_coordinator;
+pub(crate) use self::settings::is_reversed;
 pub use self::settings::{LinkSettings, SourceLocation};
 use self::shared::{Result, Shared, act, named};
 pub use self::sink::rules::{acl_rule, quota_rule};

@@ -26,11 +26,12 @@ pub use copier::{Copier, CopierConfig, Progress};
 pub use link::{Link, LinkConfig, Preview, Report};
 pub use notice::{Notice, Refusal};
 pub use ports::cut::{Cut, CutPoint, CutState};
+pub use ports::fact::{Fact, Facts};
 pub use ports::sink::{Append, LocalLog, Mirrors, Sink};
 pub use ports::source::{Bounds, Catalog, EpochQuery, Fetch, Fetched, Source};
 pub use ports::values::{Group, GroupKind, Rule, RuleKind, Topic};
 pub use ports::{Answers, MirrorError, Offsets, Ports};
-pub use reversal::{is_all_at_source, reversed_checkpoint};
+pub use reversal::{is_all_at_source, recopied_checkpoint, reversed_checkpoint};
 pub use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};
 pub use rivven_core_types::{
     BatchBuilder, BatchError, BatchHeader, BoxFuture, Bytes, Clock, EpochEnd, LeaderEpoch,

@@ -2,6 +2,7 @@
 
 mod config;
 mod cuts;
+mod deletions;
 mod ending;
 mod groups;
 mod offsets;
@@ -63,6 +64,8 @@ pub struct Link {
     rest: rest::Rest,
     cuts: cuts::Cuts,
     failing: BTreeSet<PartitionId>,
+    /// What the last round that has reached the source found, apart from the state of single partitions.
+    last_findings: Vec<Notice>,
     renew_at: MonoTime,
 }
 
@@ -78,6 +81,7 @@ impl Link {
             rest: rest::Rest::default(),
             cuts: cuts::Cuts::default(),
             failing: BTreeSet::new(),
+            last_findings: Vec::new(),
             renew_at: MonoTime::default(),
         }
     }

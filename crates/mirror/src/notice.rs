@@ -205,6 +205,34 @@ pub enum Notice {
     /// The link cannot get a cut from its source, or cannot store it.
     #[error("cannot renew the point at which transactions are whole: {error}")]
     CutFailed { error: MirrorError },
+    /// A promotion of single topics waits for what a group that reads them may have written elsewhere.
+    #[error(
+        "the last offsets of the group {group} wait for records of other topics, which may be its output; let the link catch up"
+    )]
+    OffsetsWaiting { group: String },
+    /// The source has nothing to replace [`crate::Group::left_over`] with.
+    #[error(
+        "the group {group} has offsets here that the source lacks, and would skip the input whose output was set aside; delete its offsets here so that it starts anew, or exclude the group to keep them"
+    )]
+    OffsetsLeftOver { group: String },
+    /// The link does not replace [`crate::Group::left_over`], because it excludes the group or lacks its source.
+    #[error(
+        "the group {group} does not have the source's offsets; if its own are from before its topics became mirrors, it skips the input whose output was set aside"
+    )]
+    OffsetsNotReplaced { group: String },
+    /// An operator has deleted offsets of a group that has moved.
+    #[error(
+        "the group {group} has moved and then lost offsets here; it gets the source's only if it runs there again"
+    )]
+    OffsetsDeleted { group: String },
+    /// An operator has deleted a topic that was promoted alone.
+    #[error(
+        "{topic} was promoted and then deleted here, and is not copied again; add another link for it if you need its old records"
+    )]
+    TopicDeleted { topic: TopicName },
+    /// A preview of a reversed link has found a right that the sink lacks.
+    #[error("{key} will be created here; delete it at the source first if it was revoked")]
+    RuleReturns { key: String },
 }
 
 impl Notice {
@@ -228,6 +256,10 @@ impl Notice {
             | Self::OffsetBeyondEnd { .. }
             | Self::OffsetsKept { .. }
             | Self::OffsetsNotAtSource { .. }
+            | Self::OffsetsNotReplaced { .. }
+            | Self::OffsetsDeleted { .. }
+            | Self::TopicDeleted { .. }
+            | Self::RuleReturns { .. }
             | Self::RuleDiffers { .. }
             | Self::RuleRefused { .. }
             | Self::RuleKept { .. }

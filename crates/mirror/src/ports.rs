@@ -1,6 +1,7 @@
 //! What the crate needs of the two clusters.
 
 pub(crate) mod cut;
+pub(crate) mod fact;
 pub(crate) mod sink;
 pub(crate) mod source;
 pub(crate) mod values;

@@ -23,6 +23,16 @@ pub fn reversed_checkpoint(cut_over: Offset, at: UnixMillis) -> Result<Bytes, Mi
     checkpoint.encode()
 }
 
+/// Like [`reversed_checkpoint`], for a log that has lost records since. It is set aside whole, and copied again.
+pub fn recopied_checkpoint(cut_over: Offset, at: UnixMillis) -> Result<Bytes, MirrorError> {
+    let checkpoint = Checkpoint {
+        fresh: Some(Sighting { at, end: cut_over }),
+        halt: Some(Halt::Reversed(Offset::ZERO)),
+        ..Checkpoint::default()
+    };
+    checkpoint.encode()
+}
+
 /// Whether the log with this checkpoint is truncated only because it lacks its beginning. Its source has
 /// all its records, so a sink need not keep them.
 pub fn is_all_at_source(checkpoint: &[u8]) -> bool {
@@ -30,7 +40,7 @@ pub fn is_all_at_source(checkpoint: &[u8]) -> bool {
 }
 
 /// Compares the last batch below the cut-over, because either side may have lost records since.
-/// Returns the checkpoint with which to go on. If the batches differ, the whole log is copied again.
+/// Returns the checkpoint with which to go on. Unless the batches are equal, the whole log is copied again.
 pub(crate) async fn settle(
     ports: &Ports,
     partition: PartitionId,
@@ -63,6 +73,10 @@ pub(crate) async fn settle(
         let (theirs, ours) = (first(theirs.batches)?, first(ours.batches)?);
         if ours.is_same(&theirs) && ours.end == shared && ours.batch.record_count() > 0 {
             checkpoint.note_epoch(theirs.epoch, theirs.base..theirs.end);
+        } else if ours.batch.header().is_dense() && theirs.contradicts(ours.batch.header()) {
+            // The operator has agreed only to give up the records from the cut-over on.
+            checkpoint.halt = Some(Halt::Diverged(Offset::ZERO));
+            return Ok(checkpoint);
         } else {
             shared = Offset::ZERO;
         }

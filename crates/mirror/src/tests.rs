@@ -1,5 +1,6 @@
 //! Shared fixtures.
 
+mod coming_back;
 mod comparison;
 mod completeness;
 mod cut_over;

@@ -38,7 +38,15 @@ pub(super) fn promote(
     }
     loop {
         let failure = match link.client.post(&link.path("/promote", &selection(topics))) {
-            Ok(_) => return ended(link, before.notes, console),
+            Ok(_) => {
+                // The link needs a few seconds to find them again.
+                let left = before
+                    .problems
+                    .into_iter()
+                    .filter(|it| it.code == "left_behind");
+                let notes = before.notes.into_iter().chain(left.map(|it| it.message));
+                return ended(link, notes.collect(), console);
+            }
             Err(AdminError::Refused {
                 status: StatusCode::PRECONDITION_FAILED,
                 text,

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::{LogIndex, Offset, PartitionId, TopicName, UnixMillis};
 use rivven_metadata::{AdoptedTopic, ClusterState, LinkAction, TopicRecord};
-use rivven_mirror::{LinkConfig, MirrorError, Notice, Shortfall, Topic, reversed_checkpoint};
+use rivven_mirror::{
+    LinkConfig, MirrorError, Notice, Shortfall, Topic, recopied_checkpoint, reversed_checkpoint,
+};
 
 use super::cuts::{Ends, ends_of_cluster};
 use super::messages::Reopening;
@@ -19,7 +21,7 @@ use crate::node::ClusterCoordinator;
 pub(super) struct Adoption {
     pub(super) topic: AdoptedTopic,
     pub(super) stray_records: u64,
-    /// A sentence for each partition that loses records for good.
+    /// A sentence for each loss that `stray_records` does not count.
     pub(super) deletions: Vec<String>,
 }
 
@@ -133,12 +135,9 @@ pub(super) async fn adoptions(
                 .is_some_and(|own| own.cleaned_to > own.start);
             let policy = topic.configs.get("cleanup.policy");
             let keeps_all = policy.is_none_or(|policy| !policy.contains("compact"));
-            let cut_over = if is_thinned && keeps_all {
-                Offset::ZERO
-            } else {
-                cut_over
-            };
-            let shared = theirs.start..cut_over.min(theirs.end);
+            let is_recopied = is_thinned && keeps_all;
+            let shared_end = if is_recopied { Offset::ZERO } else { cut_over };
+            let shared = theirs.start..shared_end.min(theirs.end);
             let Shortfall { before, after, .. } =
                 Shortfall::between(&shared, &(log.start..log.end));
             stray_records += after.end.since(after.start);
@@ -148,7 +147,22 @@ pub(super) async fn adoptions(
                 name_of(&state, id),
                 before.start
             )));
-            checkpoints.push(reversed_checkpoint(cut_over, at)?);
+            checkpoints.push(if is_recopied {
+                recopied_checkpoint(cut_over, at)?
+            } else {
+                reversed_checkpoint(cut_over, at)?
+            });
+        }
+        if topic
+            .configs
+            .get("cleanup.policy")
+            .is_some_and(|it| it.contains("compact"))
+        {
+            deletions.push(format!(
+                "{} is compacted, so its logs may be set aside whole and copied again; that includes any earlier \
+                 record that the source never got",
+                topic.name
+            ));
         }
         let adoption = Adoption {
             topic: AdoptedTopic::new(local.id, topic.id, checkpoints),
@@ -209,14 +223,27 @@ pub(super) async fn reopen(
     let is_meant = |(local, _): &&(&TopicRecord, Topic)| {
         adopted.contains_key(&local.name) || state.mirrors().is_read_only(local.id)
     };
-    let mirrors = Vec::from_iter(own.iter().filter(is_meant).map(|(local, _)| local.id));
-    let mut moved = sink::groups::moved(node, &mirrors).await?;
+    let mut mirrors = Vec::from_iter(own.iter().filter(is_meant).map(|(local, _)| local.id));
+    let mut moved = sink::marks::moved(node, &mirrors).await?;
     moved.retain(|name, _| settings.config().selects_group(name));
+    // An application may read its input through another link from the same source. Its group goes back only by name.
+    for other in state.mirrors().links() {
+        if other.id != link.id && other.source_cluster == link.source_cluster {
+            let topics = state.mirrors().topics_of(other.id).map(|(id, _)| id);
+            mirrors.extend(topics.filter(|id| state.mirrors().is_read_only(*id)));
+        }
+    }
+    let mut elsewhere = sink::marks::moved(node, &mirrors).await?;
+    elsewhere.retain(|name, _| groups.as_ref().is_some_and(|named| named.contains(name)));
+    moved.append(&mut elsewhere);
     plan.groups = groups_that_go_back(moved, groups)?;
+    let shortened = adopted.iter().filter(|(_, it)| it.stray_records > 0);
+    let shortened = shortened.filter_map(|(name, _)| Some(state.topic(name)?.id));
+    sink::marks::check_unread(node, &Vec::from_iter(shortened)).await?;
     if !is_dry_run {
         // The groups come first, so that a repeated call still finds the topics promoted.
         for name in &plan.groups {
-            sink::groups::give_back(node, name, &mirrors).await?;
+            sink::marks::give_back(node, name, &mirrors).await?;
         }
         let topics = adopted.into_values().map(|adoption| adoption.topic);
         act(node, link.id, LinkAction::Reopen(topics.collect())).await?;

@@ -127,7 +127,7 @@ async fn prepare(node: &ClusterCoordinator, record: &MirrorLink, link: &mut Link
         }));
     });
     adoption::abort_transactions(node, record.id).await?;
-    sink::groups::claim(node, record.id).await
+    sink::marks::claim(node, record.id).await
 }
 
 async fn round(node: &ClusterCoordinator, record: &MirrorLink, link: &mut Link) -> Report {
@@ -218,6 +218,10 @@ pub(super) async fn fail_over_at_cut(node: &ClusterCoordinator, name: &str) -> R
     let term = node.groups().leading_term().await;
     let term =
         term.ok_or_else(|| MirrorError::new("the group coordinator has changed; try again"))?;
+    let state = node.cluster_state();
+    let mirrors = state.mirrors().topics_of(record.id).map(|(id, _)| id);
+    let mirrors = Vec::from_iter(mirrors.filter(|id| state.mirrors().is_read_only(*id)));
+    sink::marks::check_unread(node, &mirrors).await?;
     // A round may hang on a source that is gone. The pause ends it, and keeps it from committing later offsets.
     if !record.is_paused {
         act(node, record.id, LinkAction::Pause(true)).await?;

@@ -1,8 +1,10 @@
 //! This cluster as the sink of a link.
 
 mod cut;
+mod facts;
 pub(super) mod groups;
 pub(super) mod logs;
+pub(super) mod marks;
 pub(super) mod rules;
 mod topics;
 
@@ -16,8 +18,8 @@ use rivven_core_types::{
 };
 use rivven_metadata::{ClusterState, LinkAction};
 use rivven_mirror::{
-    Answers, Append, CutState, Fetched, Group, LocalLog, MirrorError, Mirrors, Offsets, Ports,
-    Rule, Sink, Topic,
+    Answers, Append, CutState, Fact, Facts, Fetched, Group, LocalLog, MirrorError, Mirrors,
+    Offsets, Ports, Rule, Sink, Topic,
 };
 
 use super::settings::LinkSettings;
@@ -166,10 +168,13 @@ impl Sink for NodeSink {
                 .map(|link| link.source_cluster.clone());
             let link = state.mirrors().link(self.link);
             let has_ended = link.is_some_and(|link| link.promoted_at.is_some());
-            for (record, topic) in shared::topics(&state, self.link) {
+            for (record, mut topic) in shared::topics(&state, self.link) {
                 if has_ended || state.mirrors().is_read_only(record.id) {
                     mirrors.topics.push(topic);
                 } else {
+                    // A partition that was added here since has no cut-over offset.
+                    let copied = state.mirrors().partitions_of(record.id).count();
+                    topic.partitions = u32::try_from(copied).unwrap_or(topic.partitions);
                     mirrors.promoted.push(topic);
                 }
             }
@@ -270,6 +275,14 @@ impl Sink for NodeSink {
 
     fn remove_rule(&self, rule: Rule) -> BoxFuture<'_, Result<()>> {
         Box::pin(rules::change(self, rule, false))
+    }
+
+    fn remember(&self, facts: Facts) -> BoxFuture<'_, Result<()>> {
+        Box::pin(facts::remember(self, facts))
+    }
+
+    fn recall(&self, fact: &Fact) -> Option<u64> {
+        facts::recall(self, fact)
     }
 
     fn cut(&self) -> BoxFuture<'_, Result<CutState>> {

@@ -8,7 +8,7 @@ use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId};
 use super::config::LinkConfig;
 use super::view::View;
 use crate::ports::cut::{Cut, CutPoint, CutState};
-use crate::ports::values::Group;
+use crate::ports::values::{Group, GroupKind};
 use crate::ports::{MirrorError, Offsets};
 
 /// The shortest time between two cuts. Each holds back the source's markers for a moment.
@@ -151,6 +151,24 @@ pub(super) fn confine(mut cut: Cut, config: &LinkConfig, view: &View) -> Cut {
     cut
 }
 
+/// Adds the copied offsets that the source no longer shows, so that going back to the cut does not delete them. They
+/// are older than the cut, so their groups repeat records and skip none.
+pub(super) fn keep_hidden(cut: &mut Cut, only_here: &[Group]) {
+    for here in only_here.iter().filter(|here| !here.has_moved) {
+        let mut kept = Group::new(&here.name, here.kind, here.offsets.clone());
+        kept.metadata.clone_from(&here.metadata);
+        kept.retain(|id| !here.left_over.contains(&id));
+        match cut.groups.iter_mut().find(|group| group.name == here.name) {
+            Some(group) => {
+                kept.retain(|id| !group.offsets.contains_key(&id));
+                group.offsets.append(&mut kept.offsets);
+                group.metadata.append(&mut kept.metadata);
+            }
+            None => cut.groups.push(kept),
+        }
+    }
+}
+
 /// The changes to the sink's groups that take them back to a cut.
 #[derive(Debug, Default)]
 pub(super) struct Rewinds {
@@ -158,18 +176,22 @@ pub(super) struct Rewinds {
     pub(super) deletions: Vec<Group>,
 }
 
-/// A group that has moved keeps its offsets, unless their records are set aside.
+/// A group that has moved keeps its offsets. Its output stays, so the input that it has read here must stay too.
 pub(super) fn rewinds(
     cut: &Cut,
     config: &LinkConfig,
     local: &[Group],
 ) -> Result<Rewinds, MirrorError> {
     let end = |id: &PartitionId| cut.logs.get(id).map(|point: &CutPoint| point.end);
-    let is_own = |here: &Group| here.has_moved || !config.selects_group(&here.name);
+    let is_own = |here: &Group, id: &PartitionId| {
+        here.has_moved && !here.left_over.contains(id) || !config.selects_group(&here.name)
+    };
     let mut rewinds = Rewinds::default();
     for mut group in cut.groups.iter().cloned() {
         let here = local.iter().find(|here| here.name == group.name);
-        group.retain(|id| here.is_none_or(|here| !is_own(here) || !here.offsets.contains_key(&id)));
+        group.retain(|id| {
+            here.is_none_or(|here| !is_own(here, &id) || !here.offsets.contains_key(&id))
+        });
         for (id, offset) in &mut group.offsets {
             *offset = end(id).unwrap_or_default().min(*offset);
         }
@@ -182,8 +204,19 @@ pub(super) fn rewinds(
         let mut lowered = Offsets::new();
         let mut deleted = Offsets::new();
         for (id, offset) in &here.offsets {
+            let has_read = here.has_moved
+                && (here.kind == GroupKind::Share || here.committed_here.contains(id));
             match end(id) {
-                Some(end) if is_own(here) => lowered.extend((end < *offset).then_some((*id, end))),
+                Some(end) if has_read && end < *offset => {
+                    return Err(MirrorError::new(format!(
+                        "the group {} has read beyond the cut in the target cluster, and what it has written would \
+                         stay; fail over without whole transactions, or delete the group first",
+                        here.name
+                    )));
+                }
+                Some(end) if is_own(here, id) => {
+                    lowered.extend((end < *offset).then_some((*id, end)))
+                }
                 Some(_) if at_cut.is_none_or(|group| !group.offsets.contains_key(id)) => {
                     deleted.insert(*id, *offset);
                 }
@@ -197,8 +230,10 @@ pub(super) fn rewinds(
             changes
                 .extend((!offsets.is_empty()).then(|| Group::new(&here.name, here.kind, offsets)));
         }
-        let mut changed = rewinds.commits.iter().chain(&rewinds.deletions);
-        if here.has_members && changed.any(|group| group.name == here.name) {
+        // A member may hold records beyond the cut, and commit their offsets later.
+        let reads = here.offsets.keys().any(|id| end(id).is_some());
+        let is_changed = rewinds.commits.iter().any(|group| group.name == here.name);
+        if here.has_members && (reads || is_changed) {
             let reason = format!(
                 "the group {} has members in the target cluster; stop them",
                 here.name

@@ -6,8 +6,10 @@ use rivven_core_types::{Gather as _, MonoTime, TopicId};
 
 use super::config::covers;
 use super::round::{Round, Subject};
-use super::{Link, cuts};
+use super::{Link, cuts, groups};
 use crate::notice::{Notice, Refusal};
+use crate::ports::cut::CutState;
+use crate::ports::fact::Fact;
 use crate::ports::{MirrorError, Offsets};
 
 /// The topics to promote. `None` stands for the whole link.
@@ -50,7 +52,7 @@ impl Link {
         if topics.is_empty() && patterns.is_some() {
             return Ok(Offsets::new());
         }
-        // Other topics may hold back the round's offsets. These topics have all their records.
+        // The round may have failed to commit them, because of a group that reads other topics.
         for group in &mut groups {
             group.retain(|id| topics.contains(&id.topic));
         }
@@ -60,6 +62,7 @@ impl Link {
         let local = sink.groups().await.map_err(failed())?;
         let commits = self.groups.commits(groups, &local, false, &mut reasons);
         reasons.retain(Notice::prevents_promotion);
+        reasons.extend(groups::unready(&commits, &round.ready));
         if !reasons.is_empty() {
             return Err(Refusal { reasons });
         }
@@ -68,11 +71,32 @@ impl Link {
         }
         let mut expected = round.view.ends();
         expected.retain(|id, _| topics.contains(&id.topic));
+        if patterns.is_some() {
+            // An operator may delete one before the next round. That round undoes this if the promotion fails.
+            let facts = topics.iter().map(|id| (Fact::PromotedTopic(*id), Some(0)));
+            let remembered = sink.remember(facts.collect()).await;
+            remembered.map_err(Notice::failed("note the promoted topics"))?;
+        }
+        if patterns.is_some() {
+            self.drop_cuts()
+                .await
+                .map_err(Notice::failed("drop the cut"))?;
+        }
+        let sink = &self.ports.sink;
         let promoted = match patterns {
             Some(_) => sink.promote_topics(Vec::from_iter(topics), expected).await,
             None => sink.promote(expected).await,
         };
         Ok(promoted.map_err(Notice::failed("confirm the promotion"))?)
+    }
+
+    /// Promoted topics do not go back to a cut, so one from before their promotion would tear their transactions.
+    async fn drop_cuts(&mut self) -> Result<(), MirrorError> {
+        self.cuts.forget();
+        if let CutState::Stored(_) = self.ports.sink.cut().await? {
+            self.ports.sink.save_cut(CutState::Awaited).await?;
+        }
+        Ok(())
     }
 
     /// All that keeps these topics from being complete and at rest.
@@ -100,6 +124,17 @@ impl Link {
         let found = round.notices.iter().filter(matters);
         let mut reasons = Vec::from_iter(found.map(|(_, notice)| notice.clone()));
         reasons.extend(round.view.unfinished().filter(is_named));
+        if patterns.is_some() {
+            let readers = round
+                .only_here
+                .iter()
+                .filter(|group| group.reads(|id| topics.contains(&id)));
+            reasons.extend(
+                readers
+                    .filter_map(groups::report_only_here)
+                    .filter(Notice::prevents_promotion),
+            );
+        }
         // Without the groups, a failed call is among the reasons.
         let Some(groups) = &round.groups else {
             return reasons;

@@ -9,7 +9,7 @@ use super::view::View;
 use crate::notice::Notice;
 use crate::ports::Offsets;
 use crate::ports::sink::Sink;
-use crate::ports::values::Group;
+use crate::ports::values::{Group, GroupKind};
 
 /// What a link remembers of the groups that have moved. Without it, the link changes less, and never more.
 #[derive(Debug, Default)]
@@ -18,11 +18,16 @@ pub(super) struct Memory {
     at_move: BTreeMap<String, Offsets>,
 }
 
-fn by_name(groups: &[Group]) -> BTreeMap<&str, &Group> {
+pub(super) fn by_name(groups: &[Group]) -> BTreeMap<&str, &Group> {
     groups
         .iter()
         .map(|group| (group.name.as_str(), group))
         .gather()
+}
+
+/// Whether a left-over offset needs a commit even if it is right. A share group's stay left over.
+fn must_replace(here: &Group, id: &PartitionId) -> bool {
+    here.kind == GroupKind::Consumer && here.left_over.contains(id)
 }
 
 impl Memory {
@@ -40,7 +45,9 @@ impl Memory {
         let mut commits = Vec::new();
         for mut group in wanted {
             if let Some(here) = local.get(group.name.as_str()) {
-                let is_ahead = |(id, offset): (_, &Offset)| here.offsets.get(id) < Some(offset);
+                let is_ahead = |(id, offset): (_, &Offset)| {
+                    here.offsets.get(id) < Some(offset) || must_replace(here, id)
+                };
                 let lacks_progress = group.offsets.iter().any(is_ahead);
                 // A group that has moved may go on reading a mirror topic, because it needs no commit.
                 let is_in_the_way = here.has_members && (lacks_progress || !here.has_moved);
@@ -54,6 +61,7 @@ impl Memory {
                     let differs = |id: &PartitionId| {
                         here.offsets.get(id) != group.offsets.get(id)
                             || here.metadata.get(id) != group.metadata.get(id)
+                            || must_replace(here, id)
                     };
                     let changed: BTreeSet<_> =
                         group.offsets.keys().copied().filter(differs).gather();
@@ -84,7 +92,9 @@ impl Memory {
         for (id, offset) in &group.offsets {
             let is_own = here.committed_here.contains(id);
             let has_run = !is_own || *at_move.entry(*id).or_insert(*offset) != *offset;
-            if here.offsets.get(id) >= Some(offset) {
+            if must_replace(here, id) {
+                raised.insert(*id);
+            } else if here.offsets.get(id) >= Some(offset) {
                 // The group has got further here, whatever it has done at the source so far.
                 at_move.entry(*id).and_modify(|seen| *seen = *offset);
                 is_kept |= here.offsets.get(id) != Some(offset);
@@ -101,31 +111,73 @@ impl Memory {
     }
 }
 
-/// Reports the groups that have offsets only in the sink. They are kept, because a source hides a group from a user who
-/// may not see it exactly as if it were deleted.
+/// The offsets of the selected groups that only the sink is known to have. They are kept, because a source hides a
+/// group from a user who may not see it exactly as if it were deleted.
 pub(super) fn only_here(
     config: &LinkConfig,
     source: &[Group],
     local: &[Group],
     view: &View,
-) -> Vec<Notice> {
+) -> Vec<Group> {
     let source = by_name(source);
-    let has_more = |here: &&Group| {
+    let mut groups = Vec::new();
+    for here in local.iter().filter(|here| config.selects_group(&here.name)) {
         let there = source.get(here.name.as_str());
-        let is_listed =
-            |id| there.is_some_and(|there| there.error.is_some() || there.offsets.contains_key(id));
-        let mut copied = here
-            .offsets
-            .keys()
-            .filter(|id| view.partitions.contains_key(id));
-        !here.has_moved
-            && !here.has_members
-            && config.selects_group(&here.name)
-            && !copied.all(is_listed)
-    };
-    let groups = local.iter().filter(has_more).map(|here| here.name.clone());
+        let mut group = here.clone();
+        group.error = there.and_then(|there| there.error.clone());
+        group.retain(|id| {
+            view.partitions.contains_key(&id)
+                && there.is_none_or(|there| !there.offsets.contains_key(&id))
+        });
+        if !group.offsets.is_empty() {
+            groups.push(group);
+        }
+    }
     groups
-        .map(|group| Notice::OffsetsNotAtSource { group })
+}
+
+/// What the operator must know of a result of [`only_here`].
+pub(super) fn report_only_here(here: &Group) -> Option<Notice> {
+    let group = here.name.clone();
+    if here.error.is_some() {
+        // That failure is reported already.
+        None
+    } else if here.offsets.keys().any(|id| here.left_over.contains(id)) {
+        Some(Notice::OffsetsLeftOver { group })
+    } else if here.has_moved || here.has_members {
+        None
+    } else {
+        Some(Notice::OffsetsNotAtSource { group })
+    }
+}
+
+/// Reports the commits that would get ahead of their groups' output, which may be in any topic.
+pub(super) fn unready(commits: &[Group], ready: &[Group]) -> Vec<Notice> {
+    let ready = by_name(ready);
+    let is_early = |group: &&Group| {
+        let offsets = ready.get(group.name.as_str()).map(|it| &it.offsets);
+        let is_ready = |(id, offset)| offsets.is_some_and(|all| all.get(id) == Some(offset));
+        !group.offsets.iter().all(is_ready)
+    };
+    let names = commits.iter().filter(is_early).map(|it| it.name.clone());
+    names
+        .map(|group| Notice::OffsetsWaiting { group })
+        .collect()
+}
+
+/// Reports the groups whose offsets may be from before a reversal, and stay.
+pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: bool) -> Vec<Notice> {
+    let stays = |here: &&Group| {
+        let is_left_over = here.offsets.keys().any(|id| must_replace(here, id));
+        if config.selects_group(&here.name) {
+            is_left_over && !has_source
+        } else {
+            is_left_over || config.is_reverse && !here.offsets.is_empty()
+        }
+    };
+    let names = local.iter().filter(stays).map(|here| here.name.clone());
+    names
+        .map(|group| Notice::OffsetsNotReplaced { group })
         .collect()
 }
 

@@ -10,7 +10,7 @@ use super::{groups, round, rules, topics};
 use crate::notice::Notice;
 use crate::partition::batches;
 use crate::ports::source::{Bounds, Catalog, Fetch};
-use crate::ports::values::{Group, Rule, Topic};
+use crate::ports::values::{Group, Rule, RuleKind, Topic};
 use crate::ports::{MirrorError, Ports, answer};
 
 /// How long a preview reads the first records of partitions.
@@ -73,13 +73,27 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
         rules = source.rules().await.map_err(failed())?;
         let present = sink.rules().await.map_err(failed())?;
         let names = round::names(&catalog.topics, &mirrors, &local);
-        rules::plan(
+        let known: BTreeSet<_> = present.iter().map(|rule| rule.key.clone()).gather();
+        let changes = rules::plan(
             rules.clone(),
             present,
             config.is_reverse,
             &names,
             &mut notices,
         );
+        for change in changes {
+            // The two clusters have had the same rights, so one that is missing here may have been revoked.
+            if let rules::Change::Put(Rule {
+                kind: RuleKind::Allow,
+                key,
+                ..
+            }) = change
+                && config.is_reverse
+                && !known.contains(&key)
+            {
+                notices.push(Notice::RuleReturns { key });
+            }
+        }
     }
     Ok(Preview {
         catalog,

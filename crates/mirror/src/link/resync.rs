@@ -21,9 +21,15 @@ pub(super) async fn resync(
         .ok_or_else(|| MirrorError::new(format!("the link has no partition {name}-{partition}")))?;
     let id = PartitionId::new(topic.id, partition);
     let log = answer(&mut sink.logs(vec![id]).await, id)?;
-    // The same records come back, so a group that has moved stays where it is.
-    let keeps_progress = Checkpoint::of(&log)
-        .is_ok_and(|old| matches!(old.halt, Some(Halt::Stale | Halt::LacksStart)));
+    // The same records come back below this offset, so a group that has moved need not go further back.
+    let stored = Checkpoint::of(&log).unwrap_or_default();
+    let same_below = match stored.halt {
+        Some(Halt::Stale | Halt::LacksStart) => Offset::MAX,
+        Some(Halt::Diverged(agreed)) => agreed,
+        // A reversal keeps its cut-over there, also if it could not compare the records below it.
+        Some(Halt::Stray(agreed)) => stored.fresh.map_or(agreed, |fresh| fresh.end.max(agreed)),
+        _ => Offset::ZERO,
+    };
     let (end, mut checkpoint) = match Checkpoint::of(&log) {
         Ok(Checkpoint {
             halt: None | Some(Halt::Reversed(_)),
@@ -35,8 +41,9 @@ pub(super) async fn resync(
                 halt: Some(Halt::Diverged(agreed) | Halt::Stray(agreed)),
                 ..
             },
-        ) if !topic.is_compacted() && log.start.max(old.floor) < agreed && agreed <= log.end => {
-            (agreed, old.clone().truncated(agreed))
+        ) if !topic.is_compacted() && log.start.max(old.floor) < agreed.min(log.end) => {
+            // An earlier attempt may have removed more.
+            (agreed.min(log.end), old.clone().truncated(agreed))
         }
         Ok(_) | Err(_) => (Offset::ZERO, Checkpoint::default()),
     };
@@ -51,9 +58,12 @@ pub(super) async fn resync(
                 );
                 return Err(MirrorError::new(reason));
             }
-            if !(keeps_progress && group.has_moved) {
-                let mut lowered = Group::new(group.name, group.kind, [(id, end)].into());
+            let is_own = group.has_moved && !group.left_over.contains(&id);
+            let limit = if is_own { same_below.max(end) } else { end };
+            if group.offsets.get(&id) > Some(&limit) {
+                let mut lowered = Group::new(group.name, group.kind, [(id, limit)].into());
                 lowered.committed_here = group.committed_here;
+                lowered.left_over = group.left_over;
                 rewound.push(lowered);
             }
         }

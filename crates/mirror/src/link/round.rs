@@ -5,6 +5,7 @@ use std::time::Duration;
 use rivven_core_types::{PartitionId, TopicName, UnixMillis};
 
 use super::cuts::{self, Next};
+use super::deletions::Deletions;
 use super::offsets::Snapshot;
 use super::rules::{self, Change, Names};
 use super::view::View;
@@ -13,6 +14,7 @@ use crate::completeness::{Completeness, defect};
 use crate::notice::Notice;
 use crate::partition::checkpoint::Checkpoint;
 use crate::ports::cut::CutState;
+use crate::ports::fact::Fact;
 use crate::ports::sink::Mirrors;
 use crate::ports::source::Catalog;
 use crate::ports::values::{Group, Topic};
@@ -39,6 +41,10 @@ pub(super) struct Round {
     pub(super) view: View,
     /// The source's groups that read the link's topics. `None` if the round has failed before it had them.
     pub(super) groups: Option<Vec<Group>>,
+    /// The offsets whose earlier records are copied.
+    pub(super) ready: Vec<Group>,
+    /// The offsets that only the sink has.
+    pub(super) only_here: Vec<Group>,
     pub(super) promoted: Vec<Topic>,
     pub(super) notices: Vec<(Subject, Notice)>,
     has_changed: bool,
@@ -57,6 +63,16 @@ impl Round {
                 notice,
             ));
         }
+    }
+
+    /// The notices that only the source can end.
+    fn findings(&self) -> Vec<Notice> {
+        let lasts = |(subject, notice): &&(Subject, Notice)| {
+            matches!(subject, Subject::Link | Subject::Commits)
+                || matches!(notice, Notice::NameTaken { .. } | Notice::TopicGone { .. })
+        };
+        let notices = self.notices.iter().filter(lasts);
+        notices.map(|(_, notice)| notice.clone()).collect()
     }
 
     fn note_for_topics(&mut self, notices: impl IntoIterator<Item = (TopicName, Notice)>) {
@@ -104,6 +120,14 @@ impl Link {
         let mut round = Round::default();
         self.report.completeness = Completeness::Incomplete;
         let failure = self.try_round(&mut round).await.err();
+        if failure.is_none() {
+            self.last_findings = round.findings();
+        } else if self.report.cut_over.is_none() {
+            // An operator who must decide on a failover needs them most when the source is gone.
+            let found = round.findings();
+            let earlier = self.last_findings.iter().filter(|it| !found.contains(it));
+            round.note(&Subject::Link, earlier.cloned());
+        }
         round.note(&Subject::Link, failure);
         let of_mirrors = round
             .notices
@@ -132,6 +156,11 @@ impl Link {
             self.report.topics.clear();
             self.report.offsets_wait_for = None;
             let mut topics = self.catalog(&mirrors, round).await?.topics;
+            let is_deleted = |id| {
+                self.ports.sink.recall(&Fact::PromotedTopic(id)).is_some()
+                    && mirrors.topics.iter().all(|topic| topic.id != id)
+            };
+            topics.retain(|topic| !is_deleted(topic.id));
             // Another link may copy those.
             topics.retain(|topic| !mirrors.other_topics.contains(&topic.name));
             watch(&self.ports, &topics, cut_over, round).await;
@@ -141,7 +170,11 @@ impl Link {
         self.ask_for_cut().await;
         let at = self.ports.clock.wall();
         let groups = self.ports.source.groups().await;
-        let catalog = self.catalog(&mirrors, round).await?;
+        let mut catalog = self.catalog(&mirrors, round).await?;
+        let mut deletions = Deletions::new(&*self.ports.sink);
+        deletions.sift_topics(&mut catalog, &mirrors);
+        let remembered = remember(&self.ports, deletions, round).await;
+        remembered.map_err(Notice::failed("note the promoted topics"))?;
         let local = self.ports.sink.groups().await;
         let mut notices = Vec::new();
         let plan = topics::plan(&catalog, &mirrors, &*self.ports.sink, &mut notices);
@@ -190,7 +223,7 @@ impl Link {
                 .map(Notice::failed("commit the groups' offsets")),
         );
         let failure = self
-            .store_cut(&round.view)
+            .store_cut(round)
             .await
             .err()
             .or_else(|| self.cuts.error.clone());
@@ -208,6 +241,11 @@ impl Link {
             // The offsets that were copied past these partitions still matter to a failover.
             let known = View::new(&mirrors.topics, Answers::new());
             round.note(&Subject::Link, self.stuck_notices(&known));
+            let local = self.ports.sink.groups().await.unwrap_or_default();
+            round.note(
+                &Subject::Link,
+                groups::not_replaced(&self.config, &local, false),
+            );
             round.note(
                 &Subject::Link,
                 recall_defects(&self.ports, &mirrors.topics).await,
@@ -286,10 +324,12 @@ impl Link {
 
     async fn sync_rules(&self, names: &Names<'_>, round: &mut Round) -> Result<(), MirrorError> {
         let Ports { source, sink, .. } = &self.ports;
-        let wanted = source.rules().await?;
+        let mut wanted = source.rules().await?;
         let local = sink.rules().await?;
+        let mut deletions = Deletions::new(&**sink);
+        deletions.sift_rules(&mut wanted, &local);
+        remember(&self.ports, deletions, round).await?;
         let mut notices = Vec::new();
-        let wanted = rules::without_revoked(wanted, &local, &**sink, &mut notices);
         let changes = rules::plan(wanted, local, self.config.is_reverse, names, &mut notices);
         round.note(&Subject::Link, notices);
         for change in changes {
@@ -325,11 +365,22 @@ impl Link {
 
         // This list is fresh, so that little time is left for a client to commit in between.
         let local = self.ports.sink.groups().await?;
-        let mut notices = groups::only_here(&self.config, &groups, &local, &round.view);
+        round.only_here = groups::only_here(&self.config, &groups, &local, &round.view);
+        let mut notices =
+            Vec::from_iter(round.only_here.iter().filter_map(groups::report_only_here));
+        notices.extend(groups::not_replaced(&self.config, &local, true));
+        let mut deletions = Deletions::new(&*self.ports.sink);
+        deletions.note_moves(&groups, &local);
+        deletions.sift_offsets(&mut groups, &local);
+        remember(&self.ports, deletions, round).await?;
+        round.groups = Some(groups.clone());
         let ends = round.view.ends();
-        let ready = self
+        let mut ready = self
             .snapshots
             .add(Snapshot { at, groups, ends }, &round.view);
+        // An older snapshot may have waited for its records while the offsets were deleted.
+        Deletions::new(&*self.ports.sink).sift_offsets(&mut ready.groups, &local);
+        round.ready.clone_from(&ready.groups);
         self.report.offsets_wait_for = ready.waits_for;
         let renews = ready.as_of.is_some() && self.renew_at <= now;
         let commits = self
@@ -358,11 +409,14 @@ impl Link {
         }
     }
 
-    async fn store_cut(&mut self, view: &View) -> Result<(), MirrorError> {
+    async fn store_cut(&mut self, round: &Round) -> Result<(), MirrorError> {
+        let view = &round.view;
         let sink = &self.ports.sink;
         let is_stuck = self.snapshots.has_lasting_fault();
         match self.cuts.next(view, is_stuck, self.ports.clock.now()) {
-            Next::Cut(cut) => {
+            Next::Cut(mut cut) => {
+                cuts::keep_hidden(&mut cut, &round.only_here);
+                Deletions::new(&**sink).sift_offsets(&mut cut.groups, &sink.groups().await?);
                 let mut cut = cuts::confine(cut, &self.config, view);
                 cut.groups.retain(|group| sink.check_group(group).is_ok());
                 if sink.save_cut(CutState::Stored(cut)).await? {
@@ -379,6 +433,18 @@ impl Link {
         }
         Ok(())
     }
+}
+
+async fn remember(
+    ports: &Ports,
+    found: Deletions<'_>,
+    round: &mut Round,
+) -> Result<(), MirrorError> {
+    round.note(&Subject::Link, found.notices);
+    if !found.facts.is_empty() {
+        ports.sink.remember(found.facts).await?;
+    }
+    Ok(())
 }
 
 /// What the sink alone knows to be wrong, for an operator who must decide on a failover.

@@ -1,12 +1,11 @@
 //! Decides which ACLs and quotas to change, and in which order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use rivven_core_types::{Arrange as _, Gather as _};
 
 use super::config::covers;
 use crate::notice::Notice;
-use crate::ports::sink::Sink;
 use crate::ports::values::{Rule, RuleKind};
 
 #[derive(Debug)]
@@ -71,26 +70,6 @@ impl Names<'_> {
             name,
         })
     }
-}
-
-/// Leaves out the rights that the link has copied once, and that an operator has deleted in the sink since.
-pub(super) fn without_revoked(
-    mut source: Vec<Rule>,
-    local: &[Rule],
-    sink: &dyn Sink,
-    notices: &mut Vec<Notice>,
-) -> Vec<Rule> {
-    let present: BTreeSet<&str> = local.iter().map(|rule| rule.key.as_str()).gather();
-    source.retain(|rule| {
-        let is_revoked = rule.kind == RuleKind::Allow
-            && !present.contains(rule.key.as_str())
-            && sink.has_created(rule);
-        notices.extend(is_revoked.then(|| Notice::RuleRevoked {
-            key: rule.key.clone(),
-        }));
-        !is_revoked
-    });
-    source
 }
 
 /// The changes that restrict come first. If the rest fails, no one has gained a right too early.

@@ -20,6 +20,10 @@ impl Agreement {
         let position = checkpoint.position(log_end);
         let mut candidates = checkpoint.epochs.clone();
         candidates.retain(|entry| entry.start <= position);
+        if candidates.is_empty() && position != checkpoint.floor {
+            // A truncation has removed more than it had to. A source that has a later epoch has the rest too.
+            candidates.extend(checkpoint.epochs.first());
+        }
         Self {
             candidates,
             position,
@@ -61,5 +65,26 @@ impl Agreement {
             Offset::ZERO
         };
         (agreed < self.position).then_some(Halt::Diverged(agreed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_ends_before_its_first_known_epoch_agrees_only_if_the_source_has_that_epoch() {
+        let at = |offset| Offset::new(offset).unwrap();
+        let mut checkpoint = Checkpoint::default();
+        checkpoint.note_epoch(LeaderEpoch::new(3), at(800)..at(801));
+        for (epoch, verdict) in [(3, None), (2, Some(Halt::Diverged(at(0))))] {
+            let mut agreement = Agreement::new(&checkpoint, at(500));
+            assert_eq!(agreement.question(), Some(LeaderEpoch::new(3)));
+            agreement.take(Some(EpochEnd {
+                epoch: LeaderEpoch::new(epoch),
+                end: at(900),
+            }));
+            assert_eq!(agreement.verdict(), verdict);
+        }
     }
 }

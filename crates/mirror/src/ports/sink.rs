@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rivven_core_types::{BoxFuture, Bytes, Offset, PartitionId, RecordBatch, TopicId, TopicName};
 
 use super::cut::CutState;
+use super::fact::{Fact, Facts};
 use super::source::Fetched;
 use super::values::{Group, Rule, Topic};
 use super::{Answers, MirrorError, Offsets};
@@ -83,7 +84,8 @@ pub trait Sink: Send + Sync {
     }
 
     /// Stores these offsets without a leader epoch, and these configs. It keeps the groups' others. It must
-    /// fail instead of changing a group that has members. An offset in [`Group::committed_here`] stays a client's.
+    /// fail instead of changing a group that has members. An offset in [`Group::committed_here`] or
+    /// [`Group::left_over`] stays there, and any other leaves those sets.
     fn commit(&self, _groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>> {
         unsupported("store offsets")
     }
@@ -112,6 +114,16 @@ pub trait Sink: Send + Sync {
     /// Removes a rule.
     fn remove_rule(&self, _rule: Rule) -> BoxFuture<'_, Result<(), MirrorError>> {
         unsupported("remove rules")
+    }
+
+    /// Stores facts for as long as the link exists. Without them, whatever is deleted in the sink is copied again.
+    fn remember(&self, _facts: Facts) -> BoxFuture<'_, Result<(), MirrorError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Returns what [`Sink::remember`] has stored.
+    fn recall(&self, _fact: &Fact) -> Option<u64> {
+        None
     }
 
     /// Returns what [`Sink::save_cut`] has stored. A stored cut becomes [`CutState::Awaited`] when a log

@@ -99,6 +99,9 @@ pub struct Group {
     /// In a sink: the offsets that a client has committed, and not the link. The link raises one of
     /// those only if the group runs at the source again.
     pub committed_here: BTreeSet<PartitionId>,
+    /// In a sink: the offsets from before their topic became a mirror. The output for them may have been set aside,
+    /// so the source's replace them, and one that the source lacks prevents a promotion.
+    pub left_over: BTreeSet<PartitionId>,
 }
 
 impl Group {
@@ -116,6 +119,7 @@ impl Group {
             caveat: None,
             has_moved: false,
             committed_here: BTreeSet::new(),
+            left_over: BTreeSet::new(),
         }
     }
 

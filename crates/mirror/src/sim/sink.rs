@@ -10,6 +10,7 @@ use rivven_core_types::{
 use super::faults::{Faulty, require};
 use super::log::{Log, base_of, end_of};
 use crate::ports::cut::CutState;
+use crate::ports::fact::{Fact, Facts};
 use crate::ports::sink::{Append, LocalLog, Mirrors, Sink};
 use crate::ports::source::Fetched;
 use crate::ports::values::{Group, Rule, RuleKind, Topic};
@@ -30,9 +31,10 @@ struct State {
     partitions: BTreeMap<PartitionId, Partition>,
     groups: BTreeMap<String, Group>,
     rules: BTreeMap<(RuleKind, String), Rule>,
-    /// The keys of the rules that an operator has deleted.
+    /// The keys of the link's rules that an operator has deleted.
     revoked: Vec<String>,
     cut: CutState,
+    facts: BTreeMap<Fact, u64>,
 }
 
 impl State {
@@ -121,11 +123,25 @@ impl MemorySink {
         Ok(())
     }
 
-    /// Deletes a rule that the link has created, as an operator would.
+    /// Deletes a rule, as an operator would.
     pub fn revoke(&self, key: &str) {
+        let State { rules, revoked, .. } = &mut *self.0.state();
+        let is_owned = rules
+            .values()
+            .any(|rule| rule.key == key && rule.is_mirrored);
+        revoked.extend(is_owned.then(|| key.to_owned()));
+        rules.retain(|(_, its), _| its != key);
+    }
+
+    /// Deletes a topic that was promoted alone, as an operator would.
+    pub fn delete_promoted(&self, topic: TopicId) {
         let mut state = self.0.state();
-        state.rules.retain(|(_, its), _| its != key);
-        state.revoked.push(key.to_owned());
+        state.mirrors.promoted.retain(|it| it.id != topic);
+        state
+            .mirrors
+            .promoted_ends
+            .retain(|id, _| id.topic != topic);
+        state.partitions.retain(|id, _| id.topic != topic);
     }
 
     /// Returns a group's offset.
@@ -272,6 +288,8 @@ impl Sink for MemorySink {
                 here.committed_here.retain(|id| {
                     !group.offsets.contains_key(id) || group.committed_here.contains(id)
                 });
+                here.left_over
+                    .retain(|id| !group.offsets.contains_key(id) || group.left_over.contains(id));
                 here.configs.extend(group.configs);
                 here.offsets.extend(group.offsets);
             }
@@ -316,6 +334,22 @@ impl Sink for MemorySink {
             }
             Ok(())
         })
+    }
+
+    fn remember(&self, facts: Facts) -> BoxFuture<'_, Result<(), MirrorError>> {
+        self.0.call(move |state| {
+            for (fact, value) in facts {
+                match value {
+                    Some(value) => state.facts.insert(fact, value),
+                    None => state.facts.remove(&fact),
+                };
+            }
+            Ok(())
+        })
+    }
+
+    fn recall(&self, fact: &Fact) -> Option<u64> {
+        self.0.state().facts.get(fact).copied()
     }
 
     fn cut(&self) -> BoxFuture<'_, Result<CutState, MirrorError>> {

@@ -69,6 +69,13 @@ fn a_reversed_link_sets_aside_only_what_its_source_lacks() {
         run(w.sink.save([(INPUT, checkpoint)].into()));
         let mut link = w.start();
         link.settle();
+        if cut_over == 10 {
+            // The operator has not agreed to give up the records below the cut-over.
+            assert!(matches!(link.settle()[..], [Notice::Diverged { .. }]));
+            assert_eq!(w.sink.set_aside(INPUT).unwrap(), []);
+            run(link.link.resync("input", 0)).unwrap();
+            link.settle();
+        }
         assert_eq!(link.settle(), []);
         w.assert_equal(INPUT);
         assert_eq!(w.sink.set_aside(INPUT).unwrap().len(), set_aside);

@@ -133,3 +133,48 @@ fn a_cut_whose_records_were_compacted_before_the_copy_had_them_is_not_stored() {
     }
     assert_eq!(run(w.sink.cut()), before);
 }
+
+#[test]
+fn a_group_that_the_source_hides_keeps_its_offset_at_a_later_cut() {
+    let (w, mut link) = running();
+    w.source.delete_group("job");
+    let end = w.write(INPUT, records(1, "later"));
+    link.settle();
+    link.settle();
+    assert_eq!(run(link.link.fail_over_at_cut()).unwrap()[&INPUT], end);
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(10)));
+}
+
+#[test]
+fn input_that_a_moved_group_has_read_is_not_set_aside() {
+    let (w, mut link) = running();
+    w.write(INPUT, records(10, "read here"));
+    transact(&w, 20);
+    link.copy(|id| id == INPUT);
+    w.sink.put_group(moving::moved("reader", INPUT, 110));
+    let refusal = run(link.link.fail_over_at_cut()).unwrap_err();
+    assert!(
+        refusal.to_string().contains("the group reader"),
+        "{refusal}"
+    );
+    assert_eq!(w.log(INPUT).end, at(110));
+}
+
+#[test]
+fn a_group_that_reads_here_must_stop_before_the_logs_go_back() {
+    let (w, mut link) = running();
+    let mut reader = moving::moved("reader", INPUT, 100);
+    reader.has_members = true;
+    w.sink.put_group(reader);
+    let refusal = run(link.link.fail_over_at_cut()).unwrap_err();
+    assert!(refusal.to_string().contains("has members"), "{refusal}");
+}
+
+#[test]
+fn no_cut_from_before_the_promotion_of_a_topic_stays() {
+    let (w, mut link) = running();
+    moving::promote(&mut link, "output").unwrap();
+    assert_eq!(run(w.sink.cut()), Ok(CutState::Awaited));
+    link.settle();
+    run(link.link.fail_over_at_cut()).unwrap();
+}

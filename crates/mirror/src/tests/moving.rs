@@ -3,7 +3,7 @@
 use super::*;
 
 /// A group that has committed this offset in the sink.
-fn moved(name: &str, id: PartitionId, offset: i64) -> Group {
+pub(super) fn moved(name: &str, id: PartitionId, offset: i64) -> Group {
     Group {
         has_moved: true,
         committed_here: [id].into(),
@@ -11,7 +11,7 @@ fn moved(name: &str, id: PartitionId, offset: i64) -> Group {
     }
 }
 
-fn promote(link: &mut Running, pattern: &str) -> Result<Offsets, Vec<Notice>> {
+pub(super) fn promote(link: &mut Running, pattern: &str) -> Result<Offsets, Vec<Notice>> {
     run(link.link.promote_topics(&[pattern.to_owned()])).map_err(|refusal| refusal.reasons)
 }
 
@@ -28,6 +28,13 @@ fn a_topic_is_promoted_while_the_others_are_busy_or_stopped() {
         has_members: true,
         ..group("other", TABLE, 0)
     });
+    link.settle();
+    // The job may have written to the stopped partition, so its offsets wait until that counts as stuck.
+    let waiting = Notice::OffsetsWaiting {
+        group: "job".into(),
+    };
+    assert_eq!(promote(&mut link, "in*"), Err(vec![waiting]));
+    link.settle();
     link.settle();
     w.write(TABLE, keyed(1, Some("busy")));
     let unmatched = Notice::Unmatched {
@@ -49,7 +56,10 @@ fn a_topic_is_promoted_while_the_others_are_busy_or_stopped() {
     link.settle();
     assert!(matches!(
         link.settle()[..],
-        [Notice::LeftBehind { offsets: 2, .. }]
+        [
+            Notice::LeftBehind { offsets: 2, .. },
+            Notice::OffsetsNotAtSource { .. }
+        ]
     ));
     assert_eq!(
         (w.log(INPUT).end, w.sink.committed("job", INPUT)),
@@ -297,4 +307,24 @@ fn a_vendors_topic_is_copied_only_by_name() {
         w.start().sync().topics.contains(&metrics),
         "a mirror that exists goes on"
     );
+}
+
+#[test]
+fn the_promotion_of_an_input_waits_for_the_output_of_its_readers() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(group("job", INPUT, 10));
+    let mut link = w.start();
+    link.settle();
+    w.write(OUTPUT, records(90, "results"));
+    w.source.put_group(group("job", INPUT, 100));
+    link.copy(|id| id != OUTPUT);
+    let waiting = Notice::OffsetsWaiting {
+        group: "job".into(),
+    };
+    assert_eq!(promote(&mut link, "input"), Err(vec![waiting]));
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(10)));
+    link.settle();
+    promote(&mut link, "input").unwrap();
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(100)));
 }

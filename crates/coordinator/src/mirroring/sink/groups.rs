@@ -1,20 +1,16 @@
 //! The offsets and configs of consumer groups and share groups. Only the group coordinator has them.
 
-use std::collections::BTreeMap;
-
 use futures_util::{StreamExt as _, stream};
 use rivven_consumer_groups::{
-    CommittedOffset, Group as ConsumerGroup, GroupId, MAX_OFFSET_METADATA_BYTES, OffsetToCommit,
-    Op, Request, Response,
+    CommittedOffset, GroupId, MAX_OFFSET_METADATA_BYTES, OffsetToCommit, Op, Request, Response,
 };
-use rivven_core_types::{Gather as _, LogIndex, Offset, PartitionId, TopicId};
-use rivven_metadata::{ConfigChange, ConfigResource, LinkAction};
+use rivven_core_types::{Gather as _, Offset, PartitionId, TopicId};
+use rivven_metadata::{ConfigChange, ConfigResource};
 use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
 use super::{NodeSink, User};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
-use crate::mirroring::settings::LinkSettings;
-use crate::mirroring::shared::{DEADLINE, Result, act, is_upgraded};
+use crate::mirroring::shared::{DEADLINE, Result, is_upgraded};
 use crate::node::ClusterCoordinator;
 
 /// The most groups whose commits are in flight.
@@ -72,11 +68,13 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
             let is_promoted = mirrors
                 .topic(id.topic)
                 .is_some_and(|it| it.promoted_at.is_some());
-            let is_own = (is_promoted || mirrors.is_claimed(id.topic))
-                && committed.leader_epoch != CommittedOffset::COPIED;
+            let is_own = (is_promoted || mirrors.is_claimed(id.topic)) && !committed.is_marked();
             has_run_here |= is_own;
             if let Some((id, offset)) = located(*id, committed.offset) {
                 group.committed_here.extend(is_own.then_some(id));
+                if committed.leader_epoch == CommittedOffset::LEFT_OVER {
+                    group.left_over.insert(id);
+                }
                 group.offsets.insert(id, offset);
                 if !committed.metadata.is_empty() {
                     group.metadata.insert(id, committed.metadata.to_string());
@@ -97,6 +95,9 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
             .partitions()
             .filter_map(|(id, progress)| located(id, progress.start()))
             .gather();
+        if local.epoch() > 0 && is_reverse {
+            group.left_over.extend(group.offsets.keys());
+        }
         groups.push(group);
     }
     Ok(groups)
@@ -146,6 +147,8 @@ async fn store(sink: &NodeSink, group: &Group) -> Result<()> {
             offset: offset.get(),
             leader_epoch: if group.committed_here.contains(id) {
                 NO_LEADER_EPOCH
+            } else if group.left_over.contains(id) {
+                CommittedOffset::LEFT_OVER
             } else {
                 leader_epoch
             },
@@ -225,107 +228,15 @@ async fn delete_queues(
     forget_queues(node, name, topics).await
 }
 
-async fn forget_queues(node: &ClusterCoordinator, name: &str, topics: Vec<TopicId>) -> Result<()> {
+pub(super) async fn forget_queues(
+    node: &ClusterCoordinator,
+    name: &str,
+    topics: Vec<TopicId>,
+) -> Result<()> {
     let coordinator = node.share_groups().coordinator().await;
     let deleted = coordinator
         .map_err(MirrorError::new)?
         .delete_offsets(name, topics)
         .await;
     deleted.map_err(MirrorError::new)
-}
-
-/// Marks all offsets as copies in the topics that a link has adopted, or has mirrored below metadata level 15.
-/// From then on, an offset without the mark is a client's.
-pub(in crate::mirroring) async fn claim(node: &ClusterCoordinator, link: LogIndex) -> Result<()> {
-    let state = node.cluster_state();
-    let mirrors = state.mirrors();
-    let is_due = |id: &TopicId| mirrors.is_read_only(*id) && !mirrors.is_claimed(*id);
-    let topics = Vec::from_iter(mirrors.topics_of(link).map(|(id, _)| id).filter(is_due));
-    if topics.is_empty() || !is_upgraded(&state) {
-        return Ok(());
-    }
-    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
-    let record = mirrors.link(link).map(LinkSettings::of).transpose()?;
-    let reversed = record
-        .filter(|settings| settings.is_reverse)
-        .map(|settings| settings.config());
-    for group in consumers.groups() {
-        if group.member_count() == 0 {
-            mark(node, group, &topics).await?;
-            continue;
-        }
-        // Its members make a group's offsets its own, unless they may be left over from before a failover.
-        let name = group.id().as_str();
-        let is_copied = reversed
-            .as_ref()
-            .is_some_and(|config| config.selects_group(name));
-        if is_copied && group.offsets().any(|(id, _)| topics.contains(&id.topic)) {
-            return Err(MirrorError::new(format!(
-                "the group {name} has members here; stop them, wait for their sessions to end, or exclude the group"
-            )));
-        }
-    }
-    act(node, link, LinkAction::Claim(topics)).await
-}
-
-async fn mark(node: &ClusterCoordinator, group: &ConsumerGroup, topics: &[TopicId]) -> Result<()> {
-    let mut marked = Vec::new();
-    for (id, old) in group.offsets() {
-        if old.leader_epoch != CommittedOffset::COPIED && topics.contains(&id.topic) {
-            marked.push(OffsetToCommit {
-                partition: *id,
-                offset: old.offset,
-                leader_epoch: CommittedOffset::COPIED,
-                metadata: old.metadata.as_ref().into(),
-            });
-        }
-    }
-    for part in marked.chunks(OFFSETS_PER_COMMIT) {
-        commit_offsets(node, group.id().as_str(), part)
-            .await
-            .map_err(MirrorError::new)?;
-    }
-    Ok(())
-}
-
-/// The groups that have run here on these topics, and whether each has members.
-pub(in crate::mirroring) async fn moved(
-    node: &ClusterCoordinator,
-    topics: &[TopicId],
-) -> Result<BTreeMap<String, bool>> {
-    let mut moved = BTreeMap::new();
-    for group in node
-        .groups()
-        .read()
-        .await
-        .map_err(MirrorError::new)?
-        .groups()
-    {
-        let mut own = group
-            .offsets()
-            .filter(|(_, it)| it.leader_epoch != CommittedOffset::COPIED);
-        if own.any(|(id, _)| topics.contains(&id.topic)) {
-            moved.insert(group.id().as_str().to_owned(), group.member_count() > 0);
-        }
-    }
-    for (name, group) in node.share_groups().applied_state().groups() {
-        if group.epoch() > 0 && group.partitions().any(|(id, _)| topics.contains(&id.topic)) {
-            moved.insert(name.to_owned(), group.members().len() > 0);
-        }
-    }
-    Ok(moved)
-}
-
-/// Lets a link replace what a group has committed here in these topics.
-pub(in crate::mirroring) async fn give_back(
-    node: &ClusterCoordinator,
-    name: &str,
-    topics: &[TopicId],
-) -> Result<()> {
-    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
-    if let Some(group) = consumers.groups().find(|group| group.id().as_str() == name) {
-        return mark(node, group, topics).await;
-    }
-    // A share group's offsets have no mark. The link copies those that it lacks.
-    forget_queues(node, name, topics.to_vec()).await
 }

@@ -1,0 +1,54 @@
+//! Keeps what a link must remember in the metadata, under digests that must not change between releases.
+
+use rivven_core_types::{LogIndex, PartitionId, wire};
+use rivven_metadata::LinkAction;
+use rivven_mirror::{Fact, Facts};
+
+use super::NodeSink;
+use crate::mirroring::shared::{Result, act, is_upgraded};
+use crate::node::ClusterCoordinator;
+
+const FACTS_PER_COMMAND: usize = 10_000;
+
+/// It has the local partition, so a mirror topic that is created anew gets all offsets again.
+pub(super) fn offset_key(group: &str, local: PartitionId) -> u64 {
+    wire::hash(2, &(group, local))
+}
+
+fn key(sink: &NodeSink, fact: &Fact) -> Option<u64> {
+    match fact {
+        Fact::Right(key) => Some(wire::hash(0, key)),
+        Fact::PromotedTopic(id) => Some(wire::hash(1, id)),
+        Fact::Offset(group, id) => {
+            let local = sink.local_id(&sink.node.cluster_state(), *id).ok()?;
+            Some(offset_key(group, local))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn recall(sink: &NodeSink, fact: &Fact) -> Option<u64> {
+    let state = sink.node.cluster_state();
+    state.mirrors().recall(sink.link, key(sink, fact)?)
+}
+
+pub(super) async fn remember(sink: &NodeSink, facts: Facts) -> Result<()> {
+    let keyed = facts
+        .iter()
+        .filter_map(|(fact, value)| Some((key(sink, fact)?, *value)));
+    store(&sink.node, sink.link, keyed.collect()).await
+}
+
+/// Below metadata level 15, a link remembers nothing.
+pub(super) async fn store(
+    node: &ClusterCoordinator,
+    link: LogIndex,
+    facts: Vec<(u64, Option<u64>)>,
+) -> Result<()> {
+    if is_upgraded(&node.cluster_state()) {
+        for part in facts.chunks(FACTS_PER_COMMAND) {
+            act(node, link, LinkAction::Remember(part.to_vec())).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! Marks the offsets that are no longer a client's own, when their topics become mirrors.
+
+use std::collections::BTreeMap;
+
+use rivven_consumer_groups::{CommittedOffset, Group as ConsumerGroup, GroupId, OffsetToCommit};
+use rivven_core_types::{LogIndex, TopicId};
+use rivven_metadata::LinkAction;
+use rivven_mirror::MirrorError;
+
+use super::facts;
+use super::groups::forget_queues;
+use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
+use crate::mirroring::settings::LinkSettings;
+use crate::mirroring::shared::{Result, act, is_upgraded};
+use crate::node::ClusterCoordinator;
+
+/// Marks all offsets in the topics that a link has adopted, or has mirrored below metadata level 15.
+/// From then on, an offset without the mark is a client's.
+pub(in crate::mirroring) async fn claim(node: &ClusterCoordinator, link: LogIndex) -> Result<()> {
+    let state = node.cluster_state();
+    let mirrors = state.mirrors();
+    let is_due = |id: &TopicId| mirrors.is_read_only(*id) && !mirrors.is_claimed(*id);
+    let topics = Vec::from_iter(mirrors.topics_of(link).map(|(id, _)| id).filter(is_due));
+    if topics.is_empty() || !is_upgraded(&state) {
+        return Ok(());
+    }
+    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
+    let record = mirrors.link(link).map(LinkSettings::of).transpose()?;
+    let is_reverse = record.is_some_and(|settings| settings.is_reverse);
+    let epoch = if is_reverse {
+        CommittedOffset::LEFT_OVER
+    } else {
+        CommittedOffset::COPIED
+    };
+    for group in consumers.groups() {
+        if group.member_count() == 0 {
+            mark(node, group, &topics, epoch).await?;
+            continue;
+        }
+        // Its members make a group's offsets its own, unless they may be left over from before a failover.
+        let name = group.id().as_str();
+        if is_reverse && group.offsets().any(|(id, _)| topics.contains(&id.topic)) {
+            return Err(MirrorError::new(format!(
+                "the group {name} has members here, so its offsets may be from before the failover; stop them, or wait for their sessions to end"
+            )));
+        }
+    }
+    act(node, link, LinkAction::Claim(topics)).await
+}
+
+async fn mark(
+    node: &ClusterCoordinator,
+    group: &ConsumerGroup,
+    topics: &[TopicId],
+    leader_epoch: i32,
+) -> Result<()> {
+    let mut marked = Vec::new();
+    for (id, old) in group.offsets() {
+        if old.leader_epoch != leader_epoch && topics.contains(&id.topic) {
+            marked.push(OffsetToCommit {
+                partition: *id,
+                offset: old.offset,
+                leader_epoch,
+                metadata: old.metadata.as_ref().into(),
+            });
+        }
+    }
+    for part in marked.chunks(OFFSETS_PER_COMMIT) {
+        commit_offsets(node, group.id().as_str(), part)
+            .await
+            .map_err(MirrorError::new)?;
+    }
+    Ok(())
+}
+
+/// The groups that have run here on these topics, and whether each has members.
+pub(in crate::mirroring) async fn moved(
+    node: &ClusterCoordinator,
+    topics: &[TopicId],
+) -> Result<BTreeMap<String, bool>> {
+    let mut moved = BTreeMap::new();
+    for group in node
+        .groups()
+        .read()
+        .await
+        .map_err(MirrorError::new)?
+        .groups()
+    {
+        let mut own = group.offsets().filter(|(_, it)| !it.is_marked());
+        if own.any(|(id, _)| topics.contains(&id.topic)) {
+            moved.insert(group.id().as_str().to_owned(), group.member_count() > 0);
+        }
+    }
+    for (name, group) in node.share_groups().applied_state().groups() {
+        if group.epoch() > 0 && group.partitions().any(|(id, _)| topics.contains(&id.topic)) {
+            moved.insert(name.to_owned(), group.members().len() > 0);
+        }
+    }
+    Ok(moved)
+}
+
+/// Lets a link replace what a group has committed here in these topics.
+pub(in crate::mirroring) async fn give_back(
+    node: &ClusterCoordinator,
+    name: &str,
+    topics: &[TopicId],
+) -> Result<()> {
+    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
+    if let Some(group) = consumers.groups().find(|group| group.id().as_str() == name) {
+        return mark(node, group, topics, CommittedOffset::LEFT_OVER).await;
+    }
+    // A share group's offsets have no mark. The link copies those that it lacks, unless it takes them for deleted.
+    forget_queues(node, name, topics.to_vec()).await?;
+    let state = node.cluster_state();
+    for (id, topic) in topics
+        .iter()
+        .filter_map(|id| Some((*id, state.mirrors().topic(*id)?)))
+    {
+        let keys = state
+            .partitions_of_topic(id)
+            .map(|it| facts::offset_key(name, it.id));
+        let known = keys.filter(|key| state.mirrors().recall(topic.link, *key).is_some());
+        facts::store(node, topic.link, known.map(|key| (key, None)).collect()).await?;
+    }
+    Ok(())
+}
+
+/// Fails if a group is reading topics that are about to be truncated. It may commit an offset beyond their new ends.
+pub(in crate::mirroring) async fn check_unread(
+    node: &ClusterCoordinator,
+    topics: &[TopicId],
+) -> Result<()> {
+    let consumers = node.groups().read().await.map_err(MirrorError::new)?;
+    let transactions = node.transactions().applied_state();
+    let open = transactions
+        .active()
+        .filter_map(|record| record.open.as_ref());
+    let committing = Vec::from_iter(open.flat_map(|open| open.groups()));
+    let with_members = consumers.groups().filter(|group| group.member_count() > 0);
+    let with_members = with_members.map(|group| group.id().as_str());
+    let may_read = |name: &&str| {
+        let group = GroupId::new(name).ok().and_then(|id| consumers.group(&id));
+        match group.filter(|group| group.offset_count() > 0) {
+            Some(group) => group.offsets().any(|(id, _)| topics.contains(&id.topic)),
+            // The offsets in a group's first transaction may be for any topic.
+            None => committing.contains(name) && !topics.is_empty(),
+        }
+    };
+    match with_members
+        .chain(committing.iter().copied())
+        .find(may_read)
+    {
+        Some(name) => Err(MirrorError::new(format!(
+            "the group {name} has members or an open transaction here, and may have read records that would be set \
+             aside; stop it"
+        ))),
+        None => Ok(()),
+    }
+}

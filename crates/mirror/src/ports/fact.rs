@@ -1,0 +1,18 @@
+//! What a link must not forget.
+
+use rivven_core_types::{PartitionId, TopicId};
+
+/// Something that the sink has had. If an operator deletes it there, the link does not copy it again.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Fact {
+    /// The right with this [`crate::Rule::key`], which the link has not created. The value is 0.
+    Right(String),
+    /// A topic that was promoted alone. The value is 0.
+    PromotedTopic(TopicId),
+    /// An offset of a group that has moved. The value is the source's offset at that time.
+    Offset(String, PartitionId),
+}
+
+/// New values of facts. `None` removes one.
+pub type Facts = Vec<(Fact, Option<u64>)>;

@@ -1,0 +1,197 @@
+//! What was deleted in the sink, or is left over there from before its topic became a mirror.
+
+use super::moving::{moved, promote};
+use super::*;
+
+fn left_over(name: &str, id: PartitionId, offset: i64) -> Group {
+    Group {
+        left_over: [id].into(),
+        ..group(name, id, offset)
+    }
+}
+
+#[test]
+fn a_right_that_was_here_before_the_link_stays_revoked() {
+    let w = World::new();
+    let right = Rule::new(RuleKind::Allow, "fired", "");
+    run(w.sink.put_rule(right.clone())).unwrap();
+    w.source.set_rules(vec![right]);
+    let config = LinkConfig {
+        copies_rules: true,
+        ..LinkConfig::default()
+    };
+    let start = || w.start_with(config.clone(), CopierConfig::default());
+    assert_eq!(start().settle(), []);
+    w.sink.revoke("fired");
+    let key = "fired".into();
+    assert_eq!(start().settle(), [Notice::RuleRevoked { key }]);
+    assert_eq!(run(w.sink.rules()).unwrap(), []);
+}
+
+#[test]
+fn a_right_that_the_source_takes_away_and_grants_again_is_copied_again() {
+    let w = World::new();
+    let right = Rule::new(RuleKind::Allow, "hired", "");
+    let config = LinkConfig {
+        copies_rules: true,
+        is_reverse: true,
+        ..LinkConfig::default()
+    };
+    run(w.sink.put_rule(right.clone())).unwrap();
+    let mut link = w.start_with(config, CopierConfig::default());
+    for rules in [vec![right.clone()], Vec::new(), vec![right]] {
+        w.source.set_rules(rules.clone());
+        assert_eq!(link.settle(), []);
+        assert_eq!(run(w.sink.rules()).unwrap().len(), rules.len());
+    }
+}
+
+#[test]
+fn the_preview_of_a_reversal_names_each_right_that_it_would_grant() {
+    let w = World::new();
+    w.source
+        .set_rules(vec![Rule::new(RuleKind::Allow, "fired", "")]);
+    let config = LinkConfig {
+        copies_rules: true,
+        is_reverse: true,
+        ..LinkConfig::default()
+    };
+    let link = w.start_with(config, CopierConfig::default()).link;
+    let key = "fired".into();
+    assert_eq!(
+        run(link.preview()).unwrap().notices,
+        [Notice::RuleReturns { key }]
+    );
+}
+
+#[test]
+fn a_promoted_topic_that_is_deleted_is_not_copied_again() {
+    let w = World::new();
+    w.write(OUTPUT, records(5, "old"));
+    let mut link = w.start();
+    link.settle();
+    promote(&mut link, "output").unwrap();
+    w.sink.delete_promoted(OUTPUT.topic);
+
+    let mut link = w.start();
+    let topic = name("output");
+    assert_eq!(link.settle(), [Notice::TopicDeleted { topic }]);
+    assert!(w.sink.batches(OUTPUT).is_err());
+    run(link.link.promote()).unwrap();
+    assert_eq!(link.sync().notices, []);
+}
+
+#[test]
+fn a_moved_group_that_is_deleted_follows_only_a_source_on_which_it_runs_again() {
+    let w = World::new();
+    w.source.offer_cuts();
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(group("job", INPUT, 10));
+    w.sink.put_group(moved("job", INPUT, 90));
+    w.start().settle();
+    w.sink
+        .put_group(Group::new("job", GroupKind::Consumer, Offsets::new()));
+
+    let mut link = w.start();
+    let reported = Notice::OffsetsDeleted {
+        group: "job".into(),
+    };
+    assert_eq!(link.settle(), [reported]);
+    assert_eq!(w.sink.committed("job", INPUT), None);
+    w.source.put_group(group("job", INPUT, 20));
+    assert_eq!(link.settle(), []);
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(20)));
+}
+
+#[test]
+fn a_left_over_offset_is_replaced_even_if_its_group_has_moved_in_another_topic() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(group("job", INPUT, 10));
+    let mut here = moved("job", TABLE, 0);
+    here.offsets.insert(INPUT, at(50));
+    here.left_over.insert(INPUT);
+    w.sink.put_group(here);
+    assert_eq!(w.start().settle(), []);
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(10)));
+}
+
+#[test]
+fn a_left_over_offset_that_the_source_lacks_prevents_the_promotion_of_its_topic() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    w.sink.put_group(left_over("job", INPUT, 50));
+    let mut link = w.start();
+    let reported = vec![Notice::OffsetsLeftOver {
+        group: "job".into(),
+    }];
+    assert_eq!(link.settle(), reported);
+    assert_eq!(link.sync().completeness, Completeness::Incomplete);
+    assert_eq!(run(link.link.promote()).unwrap_err().reasons, reported);
+    assert_eq!(promote(&mut link, "input"), Err(reported.clone()));
+    promote(&mut link, "table").unwrap();
+
+    w.source.fail(100, 0);
+    assert!(
+        link.sync().notices.contains(&reported[0]),
+        "also without the source"
+    );
+    w.source.fail(0, 0);
+    w.sink
+        .put_group(Group::new("job", GroupKind::Consumer, Offsets::new()));
+    run(link.link.promote()).unwrap();
+}
+
+#[test]
+fn a_left_over_offset_that_nothing_replaces_is_named() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(group("job", INPUT, 10));
+    let config = LinkConfig {
+        excluded_groups: vec!["job".into()],
+        ..LinkConfig::default()
+    };
+    w.sink.put_group(left_over("job", INPUT, 50));
+    let named = Notice::OffsetsNotReplaced {
+        group: "job".into(),
+    };
+    let mut excluding = w.start_with(config, CopierConfig::default());
+    assert_eq!(excluding.settle(), std::slice::from_ref(&named));
+    w.source.fail(100, 0);
+    assert!(w.start().sync().notices.contains(&named));
+}
+
+#[test]
+fn a_moved_group_keeps_its_place_in_a_compacted_log_that_is_copied_again() {
+    let w = World::new();
+    for key in 0..6 {
+        w.write(TABLE, keyed(key, Some("a")));
+    }
+    let mut link = w.start();
+    link.settle();
+    w.sink.put_group(moved("within", TABLE, 3));
+    w.sink.put_group(moved("beyond", TABLE, 6));
+    w.source.elect(TABLE, at(5)).unwrap();
+    link.settle();
+    assert_eq!(run(link.link.resync("table", 0)), Ok(Some(at(0))));
+    let offsets = ["within", "beyond"].map(|name| w.sink.committed(name, TABLE));
+    assert_eq!(offsets, [Some(at(3)), Some(at(5))]);
+}
+
+#[test]
+fn a_moved_group_keeps_its_place_if_a_reversal_cannot_compare_the_logs() {
+    let w = World::new();
+    w.write(INPUT, records(5, "shared"));
+    w.write(INPUT, records(5, "stray"));
+    w.start().settle();
+    w.source.elect(INPUT, at(5)).unwrap();
+    w.sink.delete_records(INPUT, at(5)).unwrap();
+    w.sink.put_group(moved("reader", INPUT, 4));
+    let checkpoint = reversed_checkpoint(at(5), w.clock.wall()).unwrap();
+    run(w.sink.save([(INPUT, checkpoint)].into()));
+    let mut link = w.start();
+    link.settle();
+    link.settle();
+    w.assert_equal(INPUT);
+    assert_eq!(w.sink.committed("reader", INPUT), Some(at(4)));
+}
