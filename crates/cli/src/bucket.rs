@@ -200,7 +200,12 @@ impl Bucket {
                     error.into_message()
                 ))
             };
-            let status = patiently(|| self.status()).map_err(lost)?;
+            // The cluster has a bucket, so an answer without one comes from a node that is starting.
+            let ask = || {
+                self.status()
+                    .map_err(|error| Failure::Failed(error.into_message()))
+            };
+            let status = patiently(ask).map_err(lost)?;
             if let Some(outcome) = outcome(&status) {
                 return outcome;
             }
@@ -252,6 +257,7 @@ impl Bucket {
         let damage = problems.iter().find(|problem| {
             matches!(problem.kind, ProblemKind::Damage | ProblemKind::Unreadable)
                 || is_blocked(problem)
+                || problem.message.starts_with(&format!("backup {id}:"))
         });
         damage.map_or(Ok(()), |damage| {
             self.console.note(&format!(
@@ -320,10 +326,19 @@ impl Bucket {
     }
 
     fn verify(&self, backup: Option<u64>) -> Result<(), Failure> {
-        let id = backup
-            .or(self.status()?.newest_backup)
-            .or(self.get::<Vec<u64>>("/bucket/backups")?.pop());
-        let id = id.ok_or_else(|| Failure::BadInput("the bucket has no backups".to_owned()))?;
+        let id = match backup.or(self.status()?.newest_backup) {
+            Some(id) => id,
+            None => {
+                let any = self.get::<Vec<u64>>("/bucket/backups")?.pop();
+                let id =
+                    any.ok_or_else(|| Failure::BadInput("the bucket has no backups".to_owned()))?;
+                self.console.note(&format!(
+                    "note: this cluster knows no backup of its own, so this checks the newest in the bucket; `bucket list` \
+                     shows which cluster has taken {id}"
+                ));
+                id
+            }
+        };
         let (bytes, problems) = self.check("verify", &[("backup", id.to_string())])?;
         self.console.print(
             &json!({"id": id, "bytes": bytes, "problems": problems}),

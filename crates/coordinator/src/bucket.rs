@@ -7,6 +7,7 @@
 mod backup;
 mod catalog;
 mod copying;
+mod damage;
 mod holding;
 mod ledger;
 mod messages;
@@ -133,9 +134,7 @@ impl<'a> Bucket<'a> {
 
     /// Checks a backup's objects for a few seconds. Start at the default position, and go on at [`BackupCheck::next`].
     pub fn verify(self, backup: u64, position: (usize, i64)) -> BoxFuture<'a, Result<BackupCheck>> {
-        // The next backup must not share what this finds, and the group coordinator takes it.
-        let request = move |to| Request::Verify(backup, position, to);
-        Box::pin(async move { errands::send_to_coordinator(self.0, request).await? })
+        self.ask(|to| Request::Verify(backup, position, to))
     }
 
     /// Discards all but this cluster's `keep` newest backups, and returns their ids. Their objects go later.
@@ -162,6 +161,12 @@ impl<'a> Bucket<'a> {
     /// Lets the last restore skip damaged records from now on.
     pub fn accept_loss(self) -> BoxFuture<'a, Result<()>> {
         self.ask(Request::AcceptLoss)
+    }
+
+    /// The id of the last restore and the number of its topics, as this node knows them, for [`Self::confirm_restore`].
+    pub fn last_restore(self) -> Option<(u64, usize)> {
+        let ledger = ledger::read(&self.0.cluster_state()).ok()?;
+        ledger.last_restore().map(|last| (last.id, last.topics))
     }
 
     /// A sentence for each range of offsets that the last restore has skipped.

@@ -2,6 +2,7 @@
 //! only if nobody else has. Each change may be repeated after a lost response.
 
 mod backups;
+mod damage;
 mod restores;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use rivven_core_types::wire::{self, WireError};
 use serde::{Deserialize, Serialize};
 
 pub use self::backups::{Attempt, Extent};
+pub use self::damage::Damage;
 pub use self::restores::{LastRestore, Restore};
 use crate::schedule::{BackupSchedule, Tally, Time};
 use crate::{Bytes, ClusterId, TopicId, UnixMillis};
@@ -62,6 +64,7 @@ pub(crate) struct Added {
     last_restore: Option<LastRestore>,
     /// The uptime at which each deleted topic was first seen.
     pub(crate) deleted_at_ms: BTreeMap<TopicId, u64>,
+    damages: damage::Damages,
 }
 
 impl Ledger {
@@ -79,8 +82,8 @@ impl Ledger {
         wire::encode(2, &(self, &self.added), MAX_BYTES)
     }
 
-    /// Writes version 1, for as long as release 0.1.7 must read it. That drops the uptime, the draft and the
-    /// notes on the last restore.
+    /// Writes version 1, for as long as release 0.1.7 must read it. That drops the uptime, the draft, the
+    /// damage and the notes on the last restore.
     pub fn encode_first_version(&self) -> Result<Bytes, WireError> {
         wire::encode(1, self, MAX_BYTES)
     }

@@ -47,10 +47,14 @@ impl Restore {
 impl Bucket {
     pub(super) fn restore(&self, restore: &Restore) -> Result<(), Failure> {
         if restore.only_accepts_loss() && self.status()?.is_restoring {
-            let cancelled = self.status()?.cancelled_restore;
-            self.post::<Value>("accept-loss", &[])?;
-            self.await_restore(restore, |id| id != cancelled)?;
-            return self.report(json!({}), "The restore has ended.", &self.lacks(true, "")?);
+            let running: Value = self.post("accept-loss", &[])?;
+            self.await_restore(restore, |id| id == running["restore"].as_u64())?;
+            let query = format!(
+                "?restore={}&topics={}",
+                running["restore"], running["topics"]
+            );
+            let lacks = self.lacks(true, &query)?;
+            return self.report(json!({}), "The restore has ended.", &lacks);
         }
         let plan: RestorePlan = self.post("restore", &restore.parameters())?;
         for note in &plan.notes {

@@ -2,6 +2,7 @@
 
 pub(super) mod cut;
 pub(super) mod keys;
+mod mirrors;
 pub(super) mod partition;
 pub(super) mod state;
 
@@ -11,12 +12,14 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rivven_core_types::Term;
 use rivven_metadata::ClusterState;
-use rivven_tiered_log::backup::{Base, Draft};
-use rivven_tiered_log::ledger::{Attempt, Extent};
+use rivven_tiered_log::backup::{Base, Draft, Manifest};
+use rivven_tiered_log::ledger::{Attempt, Damage, Extent};
 use rivven_tiered_log::save;
 
-use super::shared::{Attached, RETRY_PAUSE, Result, Shared, failed, refused};
-use super::{BackupProgress, BackupSchedule, BucketError, ledger, ownership};
+use super::shared::{Attached, RETRY_PAUSE, Result, Shared, failed, named, refused};
+use super::{
+    BackupProgress, BackupSchedule, BucketError, damage, ledger, ownership, summary, watching,
+};
 use crate::ClusterCoordinator;
 use crate::backoff::Backoff;
 use crate::jobs::OnEnd;
@@ -114,16 +117,23 @@ async fn attempt(bucket: Attached<'_>, term: Term, may_schedule: bool) -> Result
         _ = bucket.wait_for(Duration::MAX, &has_ended) => return Ok(()),
         taken = Box::pin(take(bucket, term, attempt)) => taken,
     };
-    if let Err(error) = taken {
+    let manifest = match taken {
+        Ok(manifest) => manifest,
         // The next coordinator goes on with it.
-        if bucket.leading_term().await == Some(term) {
+        Err(error) if bucket.leading_term().await != Some(term) => return Err(error),
+        Err(error) => {
             ledger::apply(node, |ledger, _| ledger.fail_backup(id, &error.to_string())).await?;
+            return Err(error);
         }
-        return Err(error);
-    }
-    let ended = ledger::update(node, &mut |ledger, _| Ok(ledger.complete_backup(id)?)).await?;
+    };
+    let ended = ledger::update(node, &mut |ledger, _| {
+        ledger.complete_backup(id)?;
+        ledger.note_shared_damage(id, &manifest);
+        Ok(())
+    })
+    .await?;
     tracing::info!(id, "a backup is complete");
-    if ended.schedule().is_some() {
+    if ended.schedule().is_some() && summary::unreadable_history(node).await.is_none() {
         let stored = bucket.folder().manifests().await?;
         let tokens = bucket.folder().tokens().await?;
         ledger::apply(node, |ledger, _| {
@@ -151,7 +161,7 @@ async fn patiently<T, F: Future<Output = Result<T>>>(
     }
 }
 
-async fn take(bucket: Attached<'_>, term: Term, attempt: Attempt) -> Result<()> {
+async fn take(bucket: Attached<'_>, term: Term, attempt: Attempt) -> Result<Manifest> {
     patiently(bucket, || check(bucket)).await?;
     let mut draft = None;
     if let Some(number) = attempt.draft {
@@ -179,16 +189,21 @@ async fn take(bucket: Attached<'_>, term: Term, attempt: Attempt) -> Result<()> 
         save(bucket.store(), &name, &manifest).await?;
         ownership::read_marker(bucket).await
     })
-    .await
+    .await?;
+    Ok(manifest)
 }
 
 /// The earlier uploads whose objects are still there. It also looks for those of the history, which no backup can replace.
 async fn base(bucket: Attached<'_>, attempt: Attempt, failed: Option<Draft>) -> Result<Base> {
     let folder = bucket.folder();
-    let last = match attempt.base {
-        Some(id) => folder.intact_manifest(id).await?,
-        None => None,
-    };
+    let mut last = None;
+    if let Some(id) = ledger::read(&bucket.node.cluster_state())?.newest() {
+        last = folder.intact_manifest(id).await?;
+        if last.is_none() {
+            damage::note_manifest(bucket, id).await?;
+        }
+    }
+    let last = last.filter(|_| attempt.base.is_some());
     let mut base = Base::new(last.as_ref(), failed);
     let state = bucket.node.cluster_state();
     let records = state.bucket().partitions();
@@ -199,18 +214,28 @@ async fn base(bucket: Attached<'_>, attempt: Attempt, failed: Option<Draft>) -> 
     );
     let all = base.chains().chain(&history).copied().collect();
     let missing = folder.missing(all).await?;
-    let mut damaged = Vec::from_iter(missing.iter().map(|(chain, _)| chain.id));
-    let noted = bucket.notes().damaged_backups.clone();
-    damaged.extend(noted.values().filter_map(|damage| Some(damage.place?.0.id)));
-    // Only the first damage of a backup is noted.
-    let is_suspect = attempt.base.is_some_and(|id| noted.contains_key(&id));
-    base.forget(|chain| is_suspect || damaged.contains(&chain.id));
+    let ledger = ledger::read(&state)?;
+    let damaged = ledger.damages().iter().map(|damage| damage.chain.id);
+    let unusable = Vec::from_iter(missing.iter().map(|(chain, _)| chain.id).chain(damaged));
+    base.forget(|chain| unusable.contains(&chain.id));
     let lost = missing.iter().filter(|(chain, _)| history.contains(chain));
     for (chain, offsets) in Vec::from_iter(lost.take(MAX_INSPECTED)) {
         let _the_reader_remembers_damage =
             bucket.local.reader.inspect(chain, offsets.start).await?;
         *Shared::of(bucket.node).reports.lock().await = None;
     }
+    let mut found = Vec::new();
+    for (chain, offsets) in missing {
+        let name = named(&state, chain.partition);
+        let last = offsets.end.get() - 1;
+        let message = format!(
+            "{name}, offsets {} to {last}: their objects are missing",
+            offsets.start
+        );
+        found.push(Damage::new(chain, offsets, &message));
+    }
+    damage::note(bucket, found).await?;
+    watching::store_damage(bucket).await?;
     Ok(base)
 }
 

@@ -3,12 +3,12 @@
 use rivven_core_types::{ClusterId, Offset};
 use rivven_tiered_log::backup::{Manifest, SavedLog, SavedTopic};
 use rivven_tiered_log::folder::Checked;
+use rivven_tiered_log::ledger::Damage;
 use rivven_tiered_log::{BlobError, Chain, planner};
 
 use super::backup::state::SavedState;
 use super::shared::{Attached, Result, current, refused};
-use super::watching::backups::{note_damage, note_damaged_manifest};
-use super::{BackupCheck, BackupSummary, TopicSize, ledger, ownership};
+use super::{BackupCheck, BackupSummary, TopicSize, damage, ledger, ownership, summary};
 
 const MAX_CONCURRENT_OBJECTS: usize = 8;
 
@@ -76,15 +76,24 @@ pub(super) async fn prune(bucket: Attached<'_>, keep: usize) -> Result<Vec<u64>>
     let ledger = ledger::read(&*current(bucket.node).await?)?;
     ledger.check_alone(&tokens)?;
     let ids = ledger.surplus(&stored, keep);
-    let kept = stored
-        .iter()
-        .filter(|id| keep > 0 && ids.last().is_some_and(|last| last < id));
-    if let Some(newest) = kept.copied().next_back()
-        && bucket.folder().intact_manifest(newest).await?.is_none()
-    {
-        return Err(refused(format!(
-            "the newest backup {newest} cannot be read, so the older ones stay; take a backup first"
-        )));
+    if let Some(newest) = ledger.newest().filter(|_| keep > 0 && !ids.is_empty()) {
+        if let Some(reason) = summary::unreadable_history(bucket.node).await {
+            return Err(refused(format!(
+                "the newest backup shares records that cannot be read, so the older ones stay: {reason}"
+            )));
+        }
+        let is_whole = match bucket.folder().intact_manifest(newest).await? {
+            Some(manifest) => {
+                let chains = manifest.chains().copied().collect();
+                bucket.folder().missing(chains).await?.is_empty()
+            }
+            None => false,
+        };
+        if !is_whole {
+            return Err(refused(format!(
+                "the newest backup {newest} cannot be read, so the older ones stay; take a backup first"
+            )));
+        }
     }
     ledger::update(bucket.node, &mut |ledger, _| Ok(ledger.prune(&ids, keep)?)).await?;
     Ok(ids)
@@ -120,11 +129,16 @@ pub(super) async fn verify(
     id: u64,
     position: (usize, i64),
 ) -> Result<BackupCheck> {
-    let cluster = bucket.folder().owner(&list(bucket).await?, id)?;
+    let mut all = list(bucket).await?;
+    let known = ledger::read(&bucket.node.cluster_state())?.with_missing(&[]);
+    if known.contains(&id) {
+        all = vec![(id, bucket.cluster)];
+    }
+    let cluster = bucket.folder().owner(&all, id)?;
     let manifest = match bucket.folder().manifest(cluster, id).await {
         Err(error @ (BlobError::Damaged(_) | BlobError::NotFound(_))) => {
             if cluster == bucket.cluster {
-                note_damaged_manifest(bucket, id);
+                damage::note_manifest(bucket, id).await?;
             }
             let problems = vec![format!("the manifest: {error}")];
             return Ok(BackupCheck::of(&Checked::default(), problems));
@@ -147,19 +161,26 @@ pub(super) async fn verify(
             logs.push(std::slice::from_ref(chain));
         }
     }
+    let needs_check = ledger::read(&bucket.node.cluster_state())?.needs_check();
+    if needs_check && position == (0, 0) {
+        ledger::apply(bucket.node, |ledger, _| ledger.begin_check(id)).await?;
+    }
     let checked = check(bucket, &logs, position).await?;
+    let mut found = Vec::new();
     for (index, hole) in &checked.holes {
         let chain = logs[*index][0];
         let message = format!("{}-{}, {hole}", names[*index], chain.partition.index);
+        let mut damage = Damage::new(chain, hole.offsets.clone(), &message);
         if cluster == bucket.cluster {
-            note_damage(
-                bucket,
-                id,
-                Some((chain, hole.offsets.start)),
-                message.clone(),
-            );
+            damage.add_backup(id);
         }
+        found.push(damage);
         problems.push(message);
     }
+    let is_intact = found.is_empty();
+    if needs_check && (!is_intact || checked.next.is_none()) {
+        ledger::apply(bucket.node, |ledger, _| ledger.end_check(id, is_intact)).await?;
+    }
+    damage::note(bucket, found).await?;
     Ok(BackupCheck::of(&checked, problems))
 }

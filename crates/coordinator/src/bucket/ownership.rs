@@ -31,12 +31,7 @@ pub(super) async fn accept(bucket: Attached<'_>) -> Result<()> {
         Err(_) => {}
     }
     let stored = bucket.folder().manifests().await?;
-    ledger::apply(bucket.node, |ledger, _| {
-        if ledger.newest().is_some_and(|id| !stored.contains(&id)) {
-            ledger.forget_newest();
-        }
-    })
-    .await?;
+    ledger::apply(bucket.node, |ledger, _| ledger.forget_missing(&stored)).await?;
     mark(bucket).await
 }
 

@@ -15,7 +15,6 @@ use rivven_tiered_log::{BlobStore, Layout, Reader};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use super::summary::Reports;
-use super::watching::backups::BackupDamage;
 use super::{BackupProgress, BucketError, BucketOptions, ProblemKind};
 use crate::ClusterCoordinator;
 use crate::sync::lock;
@@ -69,7 +68,6 @@ pub(super) struct Notes {
     pub(super) marking_error: Option<BucketError>,
     /// Whether a download waits at damage, which does not pass by itself.
     pub(super) is_download_blocked: bool,
-    pub(super) damaged_backups: BTreeMap<u64, BackupDamage>,
     pub(super) removal: Option<Removal>,
     /// The offsets up to which a backup waits for uploads.
     pub(super) wanted: BTreeMap<PartitionId, Offset>,

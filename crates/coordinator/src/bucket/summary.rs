@@ -5,7 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rivven_core_types::Arrange as _;
 use rivven_metadata::{ClusterState, TopicRecord};
+use rivven_tiered_log::ledger::Ledger;
 use rivven_tiered_log::planner;
+use rivven_tiered_log::schedule::Time;
 use serde::{Deserialize, Serialize};
 
 use super::messages::Request;
@@ -103,12 +105,6 @@ pub(super) fn report(node: &ClusterCoordinator) -> Report {
         }
         report.problems.push(problem);
     }
-    for (id, damage) in notes.damaged_backups.iter().rev().take(MAX_DAMAGED) {
-        let message = format!("backup {id}: {}", damage.message);
-        report
-            .problems
-            .push(problem(node, ProblemKind::BackupDamaged, message));
-    }
     report.pending_bytes = notes.pending_bytes;
     // The trend counts from the reading with the most room, which is when the disk began to fill.
     if let Some(((began, most), (last, free))) = notes
@@ -174,6 +170,30 @@ fn tiered_topics(state: &ClusterState) -> Vec<TopicSize> {
 }
 
 /// Call it on the group coordinator.
+/// Tiered records that some node cannot read. The newest backup shares them, and an older one may have the only copy.
+pub(super) async fn unreadable_history(node: &ClusterCoordinator) -> Option<String> {
+    let reports = reports(node).await;
+    let mut problems = reports.into_iter().flat_map(|report| report.problems);
+    let found =
+        problems.find(|it| matches!(it.kind, ProblemKind::Damage | ProblemKind::Unreadable));
+    found.map(|problem| problem.message)
+}
+
+/// What is wrong with which backup, the newest first.
+fn damaged_backups(ledger: &Ledger, now: Time) -> impl Iterator<Item = (u64, &str)> {
+    let objects = ledger.damages().iter();
+    let mut all =
+        Vec::from_iter(objects.filter_map(|it| Some((it.backup()?, it.message.as_str()))));
+    for (id, _) in ledger.damaged_manifests(now) {
+        all.push((id, "its manifest is missing or damaged"));
+    }
+    if let Some(id) = ledger.newest().filter(|_| ledger.needs_check()) {
+        all.push((id, "more objects were damaged than can be listed, so nothing is pruned until `bucket verify` passes"));
+    }
+    all.arrange_by_key(|(id, _)| std::cmp::Reverse(*id));
+    all.into_iter()
+}
+
 pub(super) async fn status(node: &ClusterCoordinator) -> Result<Option<BucketStatus>> {
     let reports = reports(node).await;
     // The caller may just have begun a restore through another node.
@@ -196,6 +216,10 @@ pub(super) async fn status(node: &ClusterCoordinator) -> Result<Option<BucketSta
             .any(|problem| problem.kind <= ProblemKind::Upload);
     if let Some(reason) = ledger.failure() {
         problems.push(problem(node, ProblemKind::BackupFailed, reason.to_owned()));
+    }
+    for (id, damage) in damaged_backups(&ledger, now).take(MAX_DAMAGED) {
+        let message = format!("backup {id}: {damage}");
+        problems.push(problem(node, ProblemKind::BackupDamaged, message));
     }
     if let Some(waited) = ledger.overdue(now) {
         let message = format!(

@@ -13,7 +13,7 @@ use rivven_tiered_log::sweeping::{Evidence, Sweeper};
 use tokio::sync::Mutex;
 
 use super::shared::{Attached, Result, Shared, commit, current, is_upgraded};
-use super::{ProblemKind, ledger, ownership, watching};
+use super::{ProblemKind, damage, ledger, ownership};
 use crate::broker::remote_tier::remote_log;
 use crate::jobs::OnEnd;
 
@@ -199,7 +199,7 @@ impl Rounds<'_> {
             .pin(folder, &listings, chains, &ledger, &mut pins)
             .await?;
         for id in self.collector.damaged_backups() {
-            watching::backups::note_damaged_manifest(bucket, *id);
+            damage::note_manifest(bucket, *id).await?;
         }
         self.pause = bucket.node.now().since(began) * PAUSE_FACTOR;
         let mut emptied = Vec::new();

@@ -8,11 +8,11 @@ use std::ops::Range;
 use rivven_core_types::{MonoTime, Offset, PartitionId};
 use rivven_metadata::{BucketPartition, ClusterState};
 use rivven_tiered_log::checking::{self, Budget};
-use rivven_tiered_log::{BlobError, Chain, Hole, StoredObject, planner};
+use rivven_tiered_log::{BlobError, Chain, Hole, StoredObject, ledger, planner};
 
 use super::restore::history;
 use super::shared::{Attached, Result, is_upgraded, named};
-use super::{ProblemKind, ownership};
+use super::{ProblemKind, damage, ownership};
 
 /// The number of readings of the free space from which its trend is taken.
 const READINGS: usize = 60;
@@ -40,7 +40,8 @@ pub(super) async fn run(bucket: Attached<'_>) {
             if ownership::check_marker(bucket).await.is_ok() {
                 recheck(bucket, &mut checked).await;
                 let _the_reader_remembers_each_fault = scrub(bucket, &mut budget).await;
-                report_unreadable(bucket).await;
+                let _the_next_round_tries_again = store_damage(bucket).await;
+                let _the_next_round_tries_again = report_unreadable(bucket).await;
             }
             tokio::time::sleep(bucket.intervals(2)).await;
         }
@@ -86,12 +87,29 @@ pub(super) fn damaged(bucket: Attached<'_>, state: &ClusterState) -> Vec<Damage>
     found.into_iter().filter_map(place).collect()
 }
 
+/// Puts the damage that this node has met in any history into the ledger.
+pub(super) async fn store_damage(bucket: Attached<'_>) -> Result<()> {
+    let state = bucket.node.cluster_state();
+    let describe = |found: Damage| {
+        let Range { start, end } = found.offsets;
+        let name = named(&state, found.id);
+        let message = format!(
+            "{name}, offsets {start} to {}: {}",
+            end.get() - 1,
+            found.error
+        );
+        ledger::Damage::new(found.chain, start..end, &message)
+    };
+    let found = damaged(bucket, &state).into_iter().map(describe).collect();
+    damage::note(bucket, found).await
+}
+
 fn budget(bucket: Attached<'_>) -> Budget {
     let percent = bucket.local.options.check_percent_per_day;
     Budget::new(percent, bucket.node.now(), bucket.random())
 }
 
-async fn inspect(
+pub(super) async fn inspect(
     bucket: Attached<'_>,
     chain: &Chain,
     offset: Offset,
@@ -146,30 +164,34 @@ async fn scrub(bucket: Attached<'_>, budget: &mut Budget) -> Result<()> {
     Ok(())
 }
 
-async fn report_unreadable(bucket: Attached<'_>) {
+async fn report_unreadable(bucket: Attached<'_>) -> Result<()> {
     let state = bucket.node.cluster_state();
-    let reader = |object: &StoredObject| {
-        let mut records = state.bucket().partitions();
-        let reads = |record: &BucketPartition| {
-            record
-                .remote
-                .chains
-                .iter()
-                .any(|chain| object.is_within(chain))
-        };
-        records.find(|(_, record)| reads(record)).map(|(id, _)| id)
-    };
-    let failed = bucket
-        .local
-        .reader
-        .retry_unreadable(|object| reader(object).is_some())
-        .await;
-    let fault = failed.map(|(object, error)| {
-        let name = named(&state, reader(&object).unwrap_or(object.partition));
-        format!(
+    let is_read = |object: &StoredObject| user(&state, object).is_some();
+    let failed = bucket.local.reader.retry_unreadable(is_read).await;
+    let found = failed.and_then(|(object, error)| {
+        let (id, chain) = user(&state, &object)?;
+        let name = named(&state, id);
+        let message = format!(
             "the history of {name} cannot be read at offset {}: {error}",
             object.id.start
-        )
+        );
+        Some(ledger::Damage::new(
+            *chain,
+            object.offsets_in(chain)?,
+            &message,
+        ))
     });
-    bucket.note(ProblemKind::Unreadable, fault);
+    bucket.note(
+        ProblemKind::Unreadable,
+        found.as_ref().map(|it| &it.message),
+    );
+    // A store that only falters soon serves the object again. One that refuses it must be known after a restart too.
+    let since = bucket
+        .notes()
+        .faults
+        .get(&ProblemKind::Unreadable)
+        .map(|(since, _)| *since);
+    let has_lasted =
+        since.is_some_and(|since| bucket.node.now().since(since) >= bucket.intervals(2));
+    damage::note(bucket, Vec::from_iter(found.filter(|_| has_lasted))).await
 }

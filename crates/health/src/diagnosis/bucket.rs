@@ -26,7 +26,7 @@ const fn wording(kind: ProblemKind) -> (Cause, &'static str, &'static str) {
         ProblemKind::BackupDamaged => (
             Cause::BucketDamaged,
             "A backup cannot be restored whole",
-            "Put the object back. Or run `rivven-node bucket backup --full`, and later prune the damaged backup.",
+            "Put the object back. Or take a new backup, and prune the damaged one once that is intact.",
         ),
         ProblemKind::Key => (
             Cause::SettingsDiffer,

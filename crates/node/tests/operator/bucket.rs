@@ -286,19 +286,44 @@ async fn a_backup_is_cancelled_without_its_bucket_and_the_bucket_is_given_up() {
 }
 
 #[tokio::test]
-async fn the_backup_after_a_failed_check_shares_no_damaged_object() {
+async fn after_a_failed_check_and_a_restart_no_backup_is_pruned_or_shares_the_damage() {
     let folder = tempfile::tempdir().unwrap();
-    let node = standalone_with(&format!(
+    let mut node = standalone_with(&format!(
         "bucket: {{directory: {}}}",
         folder.path().display()
     ))
     .await;
     create_topic(&node).await;
-    success(on(&node, "topic produce orders", "a\n"));
-    success(on(&node, "bucket backup", ""));
-    std::fs::write(&files(folder.path(), "*/topics/*")[0], "damaged").unwrap();
+    for line in ["a\n", "b\n"] {
+        success(on(&node, "topic produce orders", line));
+        success(on(&node, "bucket backup", ""));
+    }
+    std::fs::write(&files(folder.path(), "*/topics/*")[1], "damaged").unwrap();
     assert_eq!(on(&node, "bucket verify", "").status.code(), Some(3));
+    node.kill(0).unwrap();
+    node.spawn(0).unwrap();
+    node.wait_ready(LIMIT).await.unwrap();
     served(node.node(0).ports.admin, "/api/overview", "bucket_damaged").await;
+    let prune = "bucket prune --keep 1 --yes";
+    assert_fails(&on(&node, prune, ""), 2, "take a backup first");
     success(on(&node, "bucket backup", ""));
     success(on(&node, "bucket verify", ""));
+    success(on(&node, prune, ""));
+    until_says(&mut node, "bucket status --json", r#""problems":[]"#).await;
+}
+
+#[tokio::test]
+async fn a_missing_manifest_is_a_finding_after_the_next_backup_too() {
+    let folder = tempfile::tempdir().unwrap();
+    let setting = format!("bucket: {{directory: {}}}", folder.path().display());
+    let mut node = standalone_with(&setting).await;
+    create_topic(&node).await;
+    success(on(&node, "bucket backup", ""));
+    let manifest = files(folder.path(), "*/backups/*").remove(0);
+    std::fs::remove_file(&manifest).unwrap();
+    success(on(&node, "bucket backup --full", ""));
+    until_says(&mut node, "bucket status", "manifest is missing").await;
+    let id = manifest.rsplit('/').next().unwrap();
+    let checked = on(&node, &format!("bucket verify {id}"), "");
+    assert_eq!(checked.status.code(), Some(3), "{checked:?}");
 }

@@ -86,3 +86,84 @@ async fn a_topic_and_its_group_move_to_another_cluster_and_back() {
         "a\nb\nc\nd\ne\n"
     );
 }
+
+#[tokio::test]
+async fn nothing_from_before_a_fail_back_or_a_deletion_comes_back_in_silence() {
+    let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    let ok = |cluster: &ProcessCluster, line: &str| success(on(cluster, line, ""));
+    let commit = |group: &str, offset: u32| {
+        ok(
+            &old,
+            &format!("group reset {group} --topic orders --to-offset {offset} --execute"),
+        )
+    };
+    create_topic(&old).await;
+    ok(&old, "topic create invoices");
+    success(on(&old, "topic produce orders", "a\nb\nc\n"));
+    commit("billing", 1);
+    ok(
+        &new,
+        &format!("mirror add old --from {}", old.bootstrap()[0]),
+    );
+    ok(&new, "mirror status old --wait");
+
+    ok(&new, "mirror promote old --topics invoices --timeout 60s");
+    ok(&new, "topic delete invoices --yes");
+    served(
+        new.node(0).ports.admin,
+        "/mirrors",
+        "invoices was promoted and then deleted",
+    )
+    .await;
+    assert!(!ok(&new, "topic list").contains("invoices"));
+
+    ok(&new, "mirror failover old --yes");
+    commit("billing", 3);
+    commit("late", 3);
+    ok(
+        &old,
+        &format!("mirror reverse back --from {} --yes", new.bootstrap()[0]),
+    );
+    served(
+        old.node(0).ports.admin,
+        "/mirrors",
+        "the group late has offsets here",
+    )
+    .await;
+    let refused = on(&old, "mirror promote back --timeout 1s", "");
+    assert_fails(&refused, 1, "delete its offsets here");
+    ok(&old, "group delete late --yes");
+    ok(&old, "mirror promote back --timeout 60s");
+    assert_eq!(
+        ok(&old, "topic consume orders --group billing --count 2"),
+        "b\nc\n"
+    );
+}
+
+#[tokio::test]
+async fn a_backup_of_a_standby_has_all_that_a_moved_group_has_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let setting = format!("bucket: {{directory: {}}}", folder.path().display());
+    let (source, standby) = tokio::join!(standalone_with(""), standalone_with(&setting));
+    let ok = |cluster: &ProcessCluster, line: &str| success(on(cluster, line, ""));
+    create_topic(&source).await;
+    success(on(&source, "topic produce orders", "a\n"));
+    ok(
+        &standby,
+        &format!("mirror add old --from {}", source.bootstrap()[0]),
+    );
+    ok(&standby, "mirror status old --wait");
+    ok(&standby, "bucket backup");
+
+    // The link copies a record at once, and asks for a cut only every few seconds.
+    success(on(&source, "topic produce orders", "b\n"));
+    ok(&standby, "topic consume orders --from-beginning --count 2");
+    ok(
+        &standby,
+        "group reset job --topic orders --to-offset 2 --execute",
+    );
+    ok(&standby, "bucket backup");
+    ok(&standby, "bucket restore --topic orders --as saved");
+    let saved = ok(&standby, "topic consume saved --from-beginning --until-end");
+    assert_eq!(saved, "a\nb\n");
+}

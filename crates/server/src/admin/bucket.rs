@@ -99,7 +99,15 @@ pub(super) async fn restore(State(admin): State<Admin>, uri: Uri) -> Reply {
     let configs = serde_json::from_str(parameters.get("configs").unwrap_or("{}"));
     options.configs =
         configs.map_err(|_| Refusal::bad("configs must be a JSON object of strings"))?;
-    json(&Bucket::of(&admin.coordinator).restore(options).await?)
+    let is_whole = options.topic.is_none();
+    let mut plan = Bucket::of(&admin.coordinator).restore(options).await?;
+    if is_whole && plan.backup.acls > 0 && !admin.access.control.is_enforced() {
+        plan.notes.push(
+            "the backup has ACLs, but this cluster does not enforce any; set access.acls to enforce on every node"
+                .to_owned(),
+        );
+    }
+    json(&plan)
 }
 
 /// `POST /bucket/cancel-restore`.
@@ -145,8 +153,14 @@ pub(super) async fn check_restore(State(admin): State<Admin>, uri: Uri) -> Reply
 /// `POST /bucket/accept-loss`.
 pub(super) async fn accept_loss(State(admin): State<Admin>, uri: Uri) -> Reply {
     Parameters::strict(&uri, &[])?;
-    Bucket::of(&admin.coordinator).accept_loss().await?;
-    done(true, "The restore skips what is damaged")
+    let bucket = Bucket::of(&admin.coordinator);
+    bucket.accept_loss().await?;
+    let (restore, topics) = bucket.last_restore().unwrap_or_default();
+    json(&serde_json::json!({
+        "message": "The restore skips what is damaged",
+        "restore": restore,
+        "topics": topics,
+    }))
 }
 
 /// `GET /bucket/losses`.

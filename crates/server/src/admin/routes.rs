@@ -351,7 +351,7 @@ pub(super) fn changes() -> Vec<Route> {
         /// Checks the history that the last restore reads in place, in steps as `/bucket/verify` does. If the restore
         /// accepts a loss, this skips what is damaged. Call it once `is_restoring` is false.
         post "/bucket/check-restore" => bucket::check_restore;
-        /// Lets the last restore skip damaged records from now on.
+        /// Lets the last restore skip damaged records from now on. Returns its id as `restore`, and the number of its `topics`.
         post "/bucket/accept-loss" => bucket::accept_loss;
         /// Takes `topic`, `partition` and `offset`, and gives up the tiered records there that cannot be read.
         post "/bucket/skip" => bucket::skip;

@@ -12,6 +12,7 @@ use super::Folder;
 use crate::reader::Miss;
 use crate::{BlobError, Chain, ClusterId, Hole, Layout, Offset, TopicId, planner};
 
+const ATTEMPTS: usize = 3;
 const CONCURRENT_LISTINGS: usize = 8;
 /// One step of a check begins no further download after this time.
 const STEP_TIME: Duration = Duration::from_secs(3);
@@ -52,6 +53,26 @@ impl Folder<'_> {
         checks.buffered(CONCURRENT_LISTINGS).try_concat().await
     }
 
+    /// Repeats a read that fails. Its offsets are a hole if the store keeps refusing it while it answers listings.
+    async fn unless_refused<T, F: Future<Output = Result<T, Miss>>>(
+        self,
+        chain: &Chain,
+        offsets: Range<Offset>,
+        read: impl Fn() -> F,
+    ) -> Result<T, Miss> {
+        let mut attempts = 1..ATTEMPTS;
+        loop {
+            let error = match read().await {
+                Err(Miss::Failed(error)) => error,
+                other => return other,
+            };
+            self.manifests().await?;
+            if attempts.next().is_none() {
+                return Err(Miss::Lost(Hole::within(chain, offsets, error)));
+            }
+        }
+    }
+
     /// Downloads and checks objects for a few seconds, `concurrency` at a time. Each log has its chains in order.
     /// Begin at the default position.
     pub async fn verify(
@@ -72,13 +93,19 @@ impl Folder<'_> {
                     offset = Offset::ZERO;
                     continue;
                 };
-                let found = self.reader.object_at(chain, offset).await;
+                let find = || self.reader.object_at(chain, offset);
+                let found = self.unless_refused(chain, offset..chain.end, find).await;
                 offset = match found {
                     Ok(object) => object.id.end.min(chain.end),
                     Err(Miss::Lost(ref hole)) => hole.offsets.end,
                     Err(Miss::Failed(error)) => return Err(error),
                 };
-                let verified = async move { self.reader.verify_in(chain, found?).await };
+                let verified = async move {
+                    let object = found?;
+                    let verify = || self.reader.verify_in(chain, object);
+                    self.unless_refused(chain, object.id.start..object.id.end, verify)
+                        .await
+                };
                 checks.push(async move { (index, verified.await) });
             }
             for (index, verified) in join_all(checks).await {

@@ -193,13 +193,7 @@ impl Collector {
             let draft = folder.load_draft(draft).await?;
             chains.extend(draft.iter().flat_map(|draft| draft.chains()));
         }
-        let mut ids = folder.manifests().await?;
-        // The operator is told to put the newest manifest back, so a missing one counts as damaged.
-        let newest = ledger
-            .newest()
-            .filter(|id| !ids.contains(id) && !ledger.discarded.contains(id));
-        ids.extend(newest);
-        ids.sort_unstable();
+        let ids = ledger.with_missing(&folder.manifests().await?);
         // A manifest never changes, but a damaged one may be put back.
         if ids != self.saved.ids || !self.saved.damaged.is_empty() {
             self.saved = folder.saved(ids).await?;

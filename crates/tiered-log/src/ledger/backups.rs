@@ -124,6 +124,11 @@ impl Ledger {
         Ok(self.last_attempt)
     }
 
+    /// Whether a backup runs, or a failed one has left uploads for the next.
+    pub const fn has_draft(&self) -> bool {
+        self.running.is_some() || self.added.draft.is_some()
+    }
+
     /// Whether a backup runs or was requested.
     pub fn is_backup_pending(&self) -> bool {
         self.running.or(self.requested).is_some()
@@ -156,7 +161,7 @@ impl Ledger {
             let was_scheduled = self.added.begun.is_none_or(|(_, scheduled)| scheduled);
             self.added.begun = Some((now, was_scheduled && requested.is_none()));
         }
-        if requested == Some(Extent::Full) {
+        if requested == Some(Extent::Full) || self.is_suspect(self.last_attempt) {
             self.added.draft = None;
         }
         let extent = self.running.max(requested).unwrap_or(Extent::Incremental);
@@ -164,11 +169,12 @@ impl Ledger {
         self.last_attempt = u64::try_from(now.wall.0)
             .unwrap_or(0)
             .max(self.last_attempt + 1);
+        let base = self.newest.filter(|id| !self.is_suspect(*id));
         Some(Attempt {
             id: self.last_attempt,
             draft: self.added.draft,
             resumes: self.added.has_cut,
-            base: self.newest.filter(|_| extent == Extent::Incremental),
+            base: base.filter(|_| extent == Extent::Incremental),
         })
     }
 
@@ -275,6 +281,7 @@ impl Ledger {
             self.forget_newest();
         }
         self.added.tally.forget(backup);
+        self.added.damages.forget_backup(backup);
         self.discarded.retain(|known| *known != backup);
         self.discarded.push(backup);
         self.discarded
@@ -289,13 +296,14 @@ impl Ledger {
 
     /// Discards the backups that the schedule no longer keeps. `stored` has this cluster's manifests, oldest first.
     pub fn prune_by_schedule(&mut self, stored: &[u64]) {
-        let Some(schedule) = self.schedule() else {
+        let Some(schedule) = self.schedule().filter(|_| !self.doubts_newest()) else {
             return;
         };
-        let mut kept = stored.to_vec();
+        let mut kept = self.with_missing(stored);
         kept.retain(|id| self.keeps(*id) && !self.is_foreign(*id));
-        let surplus = self.added.tally.surplus(&kept, schedule.keep as usize);
-        for &id in kept.iter().take(surplus.min(MAX_DISCARDED / 2)) {
+        let keep = schedule.keep as usize;
+        let surplus = self.older_than_kept(kept, keep, |ids| self.added.tally.surplus(ids, keep));
+        for id in surplus {
             if !self.restores_from(id) {
                 self.discard(id);
             }
@@ -304,9 +312,26 @@ impl Ledger {
 
     /// The oldest of the `stored` backups beyond the newest `keep`, as many as one change may discard.
     pub fn surplus(&self, stored: &[u64], keep: usize) -> Vec<u64> {
-        let mut ids = stored.to_vec();
+        let mut ids = self.with_missing(stored);
         ids.retain(|id| self.keeps(*id) && (keep == 0 || !self.is_foreign(*id)));
-        ids.truncate(ids.len().saturating_sub(keep).min(MAX_DISCARDED / 2));
+        self.older_than_kept(ids, keep, |ids| ids.len() - keep)
+    }
+
+    /// A damaged backup does not count towards `keep`. `surplus` says how many of the others may go.
+    fn older_than_kept(
+        &self,
+        mut ids: Vec<u64>,
+        keep: usize,
+        surplus: impl Fn(&[u64]) -> usize,
+    ) -> Vec<u64> {
+        let intact = Vec::from_iter(ids.iter().copied().filter(|id| !self.is_damaged(*id)));
+        if intact.len() < keep {
+            return Vec::new();
+        }
+        if let Some(oldest_kept) = intact.get(surplus(&intact)) {
+            ids.retain(|id| id < oldest_kept);
+        }
+        ids.truncate(MAX_DISCARDED / 2);
         ids
     }
 
@@ -315,6 +340,16 @@ impl Ledger {
         if self.running.is_some() && keep == 0 || ids.iter().any(|id| self.restores_from(*id)) {
             return Err(passing(
                 "a backup or a restore uses one of these backups; wait for its end",
+            ));
+        }
+        if keep > 0 && !ids.is_empty() && self.newest.is_none() {
+            return Err(lasting(
+                "no backup is known to be whole, so all stay; take a backup first",
+            ));
+        }
+        if keep > 0 && self.doubts_newest() {
+            return Err(lasting(
+                "the newest backup may be damaged, so the older ones stay; deal with what `bucket status` reports, and take a backup first",
             ));
         }
         ids.iter().for_each(|id| self.discard(*id));

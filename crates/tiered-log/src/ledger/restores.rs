@@ -42,6 +42,8 @@ pub struct LastRestore {
     pub losses: Vec<(PartitionId, Range<Offset>)>,
     /// Whether it has skipped more than `losses` has room for.
     pub has_further_losses: bool,
+    /// The number of topics that it creates.
+    pub topics: usize,
 }
 
 impl Restore {
@@ -76,8 +78,13 @@ impl Ledger {
         self.restore().is_some_and(|own| own.backup == backup)
     }
 
-    /// Begins a restore in the cluster `own`.
-    pub fn begin_restore(&mut self, restore: &Restore, own: ClusterId) -> Result<(), Obstacle> {
+    /// Begins a restore of so many `topics` in the cluster `own`.
+    pub fn begin_restore(
+        &mut self,
+        restore: &Restore,
+        topics: usize,
+        own: ClusterId,
+    ) -> Result<(), Obstacle> {
         match &self.restore {
             Some(running) if running.id == restore.id => return Ok(()),
             Some(_) => return Err(lasting("a restore is running; `bucket status` shows it")),
@@ -100,6 +107,7 @@ impl Ledger {
             is_drill: options.is_drill,
             losses: Vec::new(),
             has_further_losses: false,
+            topics,
         });
         self.restore = Some(restore.clone());
         Ok(())

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::ledger::{Extent, Ledger};
+use crate::backup::{Manifest, SavedLog, SavedTopic};
+use crate::ledger::{Damage, Extent, Ledger};
 use crate::schedule::{BackupSchedule, Stopwatch};
 
 const PERIOD: u64 = 3_600;
@@ -184,4 +185,118 @@ fn a_backup_resumes_with_its_cut_and_one_that_nothing_can_take_ends() {
     );
     ledger.give_up(time(3));
     assert_eq!((ledger.failure(), ledger.added.draft), (None, None));
+}
+
+/// Takes a backup at this second, and returns its id and its base.
+fn back_up(ledger: &mut Ledger, now: u64) -> (u64, Option<u64>) {
+    ledger.request_backup(Extent::Incremental).unwrap();
+    let attempt = ledger.begin_backup(time(now), false).unwrap();
+    ledger.complete_backup(attempt.id).unwrap();
+    (attempt.id, attempt.base)
+}
+
+/// Damage at this offset of the only chain, which this backup needs.
+fn damage(bucket: &Bucket, offset: i64, backup: Option<u64>) -> Damage {
+    let mut damage = Damage::new(bucket.log.chains[0], at(offset)..at(offset + 1), "damaged");
+    backup.into_iter().for_each(|id| damage.add_backup(id));
+    damage
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_pruned_while_the_newest_backup_shares_any_known_damage() {
+    let bucket = Bucket::with(0..8).await;
+    let log = SavedLog {
+        history: bucket.log.chains.clone(),
+        ..SavedLog::default()
+    };
+    let mut sharing = Manifest::default();
+    let topic = SavedTopic::new(PARTITION.topic, "t".parse().unwrap(), vec![log]);
+    sharing.topics.push(topic);
+    let mut ledger = Ledger::default();
+    ledger.set_schedule(Some(BackupSchedule::new(3_600, 1)), time(0));
+    let intact = back_up(&mut ledger, 1).0;
+    for offset in [0, 4] {
+        ledger.note_damage(damage(&bucket, offset, None), time(2));
+    }
+    ledger = stored(&ledger);
+    let newest = back_up(&mut ledger, 3).0;
+    ledger.note_shared_damage(newest, &sharing);
+
+    for mended in ledger.damages().to_vec() {
+        assert!(ledger.prune(&[intact], 1).is_err());
+        ledger.prune_by_schedule(&[intact, newest]);
+        assert!(ledger.keeps(intact));
+        ledger.forget_damage(&mended);
+    }
+    ledger.prune_by_schedule(&[intact, newest]);
+    assert!(!ledger.keeps(intact));
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_damage_than_the_ledger_holds_needs_a_new_backup_and_a_whole_check() {
+    let bucket = Bucket::with(0..4).await;
+    let mut ledger = Ledger::default();
+    let first = back_up(&mut ledger, 1).0;
+    for offset in 0..100 {
+        ledger.note_damage(damage(&bucket, offset, Some(first)), time(2));
+    }
+    for listed in ledger.damages().to_vec() {
+        ledger.forget_damage(&listed);
+    }
+    assert!(ledger.prune(&[], 1).is_err());
+    let (second, base) = back_up(&mut ledger, 3);
+    assert_eq!(base, None);
+    ledger.begin_check(second);
+    ledger.end_check(second, false);
+    ledger.end_check(second, true);
+    assert!(stored(&ledger).prune(&[first], 1).is_err());
+
+    ledger.begin_check(second);
+    ledger.end_check(second, true);
+    assert!(ledger.surplus(&[first, second], 2).is_empty());
+    ledger.prune(&[first], 1).unwrap();
+    assert_eq!(back_up(&mut ledger, 4).1, Some(second));
+}
+
+#[test]
+fn a_missing_manifest_stays_known_until_it_is_pruned_and_replaces_no_intact_backup() {
+    let mut ledger = Ledger::default();
+    let [oldest, missing, newest] = [1, 2, 3].map(|now| back_up(&mut ledger, now).0);
+    ledger.note_damaged_manifest(missing, time(4));
+    let listed = [oldest, newest];
+    assert_eq!(
+        stored(&ledger).with_missing(&listed),
+        [oldest, missing, newest]
+    );
+    assert!(ledger.surplus(&listed, 2).is_empty());
+    ledger.prune(&ledger.surplus(&listed, 1), 1).unwrap();
+    assert_eq!(ledger.with_missing(&[newest]), [newest]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_backup_that_shares_damage_replaces_an_intact_one() {
+    let bucket = Bucket::with(0..4).await;
+    let mut ledger = Ledger::default();
+    let ids = [1, 2, 3, 4, 5].map(|now| back_up(&mut ledger, now).0);
+    for sharing in [ids[3], ids[1]] {
+        ledger.note_damage(damage(&bucket, 0, Some(sharing)), time(6));
+    }
+    assert!(ledger.surplus(&ids, 2).is_empty());
+    assert_eq!(ledger.surplus(&ids, 1), ids[..4]);
+    ledger.forget_newest();
+    assert!(ledger.prune(&ids[..4], 1).is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_backup_whose_damage_finds_no_room_does_not_count_and_raises_no_doubt() {
+    let bucket = Bucket::with(0..4).await;
+    let mut ledger = Ledger::default();
+    let ids = [1, 2, 3, 4].map(|now| back_up(&mut ledger, now).0);
+    for offset in 1..100 {
+        ledger.note_damage(damage(&bucket, offset, Some(ids[2])), time(5));
+    }
+    ledger.note_damage(damage(&bucket, 0, Some(ids[1])), time(6));
+    assert!(ledger.surplus(&ids, 2).is_empty());
+    ledger.prune(&ledger.surplus(&ids, 1), 1).unwrap();
+    assert_eq!(ids.map(|id| ledger.keeps(id)), [false, false, false, true]);
 }

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rivven_consumer_groups::GroupsState;
 use rivven_core_types::{BoxFuture, BrokerId, LeaderEpoch, Offset, PartitionId, Term};
 use rivven_isr::{ExportRequest, ReplicationError};
-use rivven_metadata::{ClusterState, LinkCut};
+use rivven_metadata::{ClusterState, MirrorState};
 use rivven_share_groups::ShareState;
 use rivven_tiered_log::backup::{Base, Cut, Draft, SavedLog};
 
@@ -29,7 +29,9 @@ pub(in crate::bucket) struct Moment {
     pub(super) state: Arc<ClusterState>,
     pub(super) groups: Arc<GroupsState>,
     pub(super) shares: Arc<ShareState>,
-    cuts: Cuts,
+    /// These may be later than `state`.
+    pub(super) mirrors: MirrorState,
+    pub(super) cuts: Cuts,
 }
 
 /// Begins a backup at this moment.
@@ -90,8 +92,8 @@ fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>>
                 cut.start = start.min(cut.end);
             }
             let (groups, shares) = pause.end();
-            go_back_in_mirrors(&state, &mut cuts)?;
             Result::Ok(Moment {
+                mirrors: state.mirrors().clone(),
                 state,
                 groups,
                 shares,
@@ -100,7 +102,8 @@ fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>>
         };
         let moment =
             tokio::time::timeout(bucket.node.config().raft.deadline(MAX_PAUSE), paused).await;
-        let moment = moment.map_err(|_| failed("the leaders have not responded in time"))??;
+        let mut moment = moment.map_err(|_| failed("the leaders have not responded in time"))??;
+        super::mirrors::go_to_cuts(bucket, &mut moment).await?;
         // Another coordinator would have written markers meanwhile.
         let has_led =
             transactions.read().await.is_ok() && bucket.leading_term().await == Some(term);
@@ -110,29 +113,7 @@ fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>>
     })
 }
 
-/// No pause holds back the markers of a mirror. Its link's cut says where its transactions are whole.
-fn go_back_in_mirrors(state: &ClusterState, cuts: &mut Cuts) -> Result<()> {
-    let mirrors = state.mirrors();
-    if let Some(link) = mirrors
-        .links()
-        .find(|link| mirrors.cut(link.id) == Some(LinkCut::Awaited))
-    {
-        return Err(failed(format!(
-            "the mirror link {} has not reached a point at which its transactions are whole; wait until it has caught up",
-            link.name
-        )));
-    }
-    for (id, cut) in cuts {
-        if let Some(whole) = mirrors.cut_log(*id) {
-            cut.end = cut.end.min(whole.end);
-            cut.stable = cut.stable.min(whole.stable);
-            cut.start = cut.start.min(cut.end);
-        }
-    }
-    Ok(())
-}
-
-async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {
+pub(super) async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {
     let mut by_leader = BTreeMap::<BrokerId, Vec<_>>::new();
     let mut cuts = Cuts::new();
     for partition in state.partitions() {

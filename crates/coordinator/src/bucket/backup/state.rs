@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use rivven_consumer_groups::CommittedOffset;
 use rivven_core_types::{Bytes, Gather as _, PartitionId, ProducerId, TopicId, wire};
 use rivven_metadata::security::{Acl, QuotaChange, ScramCredential};
 use rivven_metadata::{ClusterState, ConfigResource, Configs};
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cut::Moment;
 use super::keys::key;
+use super::mirrors::has_moved;
 use crate::bucket::shared::{Attached, Result, failed, refused};
 use crate::bucket::{BackupSchedule, ledger};
 use crate::environment::blocking;
@@ -87,7 +87,7 @@ impl SavedState {
     /// Gives the groups the offsets of the links' cuts, at which the backup has the mirror topics. A group that
     /// runs in this cluster keeps its own, as far as the backup has their records.
     fn go_back_in_mirrors(&mut self, moment: &Moment) {
-        let mirrors = moment.state.mirrors();
+        let mirrors = &moment.mirrors;
         for group in moment.groups.groups() {
             let saved = self
                 .groups
@@ -98,22 +98,23 @@ impl SavedState {
                     return true;
                 };
                 *offset = whole.end.get().min(*offset);
-                group
-                    .offset(id)
-                    .is_some_and(|it| it.leader_epoch != CommittedOffset::COPIED)
+                group.offset(id).is_some_and(|it| !it.is_marked())
             });
         }
-        for saved in self.queues.values_mut() {
-            saved.retain(|(id, _)| mirrors.cut_log(*id).is_none());
+        for (name, group) in moment.shares.groups() {
+            let saved = self.queues.entry(name.to_owned()).or_default();
+            saved.retain(|(id, _)| {
+                mirrors.cut_log(*id).is_none() || has_moved(&moment.state, group, id.topic)
+            });
         }
         for id in moment.state.partitions().map(|partition| partition.id) {
             for (name, at_cut) in mirrors.cut_offsets(id) {
                 let offset = at_cut.offset.get();
                 if at_cut.is_share {
-                    self.queues
-                        .entry(name.to_owned())
-                        .or_default()
-                        .push((id, Progress::at(offset)));
+                    let saved = self.queues.entry(name.to_owned()).or_default();
+                    if saved.iter().all(|(own, _)| *own != id) {
+                        saved.push((id, Progress::at(offset)));
+                    }
                     continue;
                 }
                 let saved = self.groups.entry(name.to_owned()).or_default();

@@ -7,13 +7,14 @@ use futures_util::{StreamExt as _, stream};
 use rivven_core_types::transaction::{Outcome, Producer};
 use rivven_core_types::{BoxFuture, LeaderEpoch, Offset, PartitionId, RecordBatch};
 use rivven_metadata::{BucketCommand, ClusterState, Download, RemoteChange};
-use rivven_tiered_log::Hole;
+use rivven_tiered_log::ledger::Damage;
 use rivven_tiered_log::restore::{Piece, fill_hole, is_aborted, next_piece};
+use rivven_tiered_log::{BlobError, Hole};
 
 use crate::bucket::shared::{
     Attached, DEADLINE, PARTITIONS_PER_CALL, RETRY_PAUSE, Result, commit, failed, named, refused,
 };
-use crate::bucket::{BucketError, ProblemKind, ledger};
+use crate::bucket::{BucketError, ProblemKind, damage, ledger};
 
 const CONCURRENT_PARTITIONS: usize = 16;
 /// An append may have to wait until a silent follower has left the ISR.
@@ -100,7 +101,10 @@ async fn fill(bucket: Attached<'_>, &(id, epoch, ref download): &Job) -> Result<
             match next_piece(&bucket.local.reader, &download.chains, end, download.end).await? {
                 Piece::Batches(batches) => batches,
                 Piece::GivenUp(hole) => skip(bucket, id, download, end, &hole, false).await?,
-                Piece::Damaged(hole) => skip(bucket, id, download, end, &hole, true).await?,
+                Piece::Damaged(hole) => {
+                    note_damage(bucket, id, download, &hole).await?;
+                    skip(bucket, id, download, end, &hole, true).await?
+                }
                 _ => return Err(failed("a piece of the backup is unknown")),
             };
         end = batches
@@ -124,6 +128,25 @@ async fn fill(bucket: Attached<'_>, &(id, epoch, ref download): &Job) -> Result<
             return Ok(false);
         }
     }
+}
+
+/// This cluster's own backups may share the object.
+async fn note_damage(
+    bucket: Attached<'_>,
+    id: PartitionId,
+    download: &Download,
+    hole: &Hole,
+) -> Result<()> {
+    let mut chains = download.chains.iter();
+    let chain = chains.find(|chain| (chain.start..chain.end).contains(&hole.offsets.start));
+    // Any other hole comes from the markers for an earlier one.
+    let is_object = matches!(hole.error, BlobError::Damaged(_) | BlobError::NotFound(_));
+    let Some(chain) = chain.filter(|_| is_object) else {
+        return Ok(());
+    };
+    let message = format!("{}, {hole}", named(&bucket.node.cluster_state(), id));
+    let found = Damage::new(*chain, hole.offsets.clone(), &message);
+    damage::note(bucket, vec![found]).await
 }
 
 /// The batches that stand for a hole, in a log that ends at `end`. A loss needs consent, and is recorded first.

@@ -5,14 +5,14 @@ use std::ops::Range;
 use rivven_core_types::{Offset, PartitionId};
 use rivven_isr::ExportRequest;
 use rivven_metadata::{BucketCommand, RemoteChange, TopicRecord};
-use rivven_tiered_log::Chain;
+use rivven_tiered_log::{BlobError, Chain};
 
 use crate::broker::remote_tier::remote_log;
 use crate::bucket::messages::Request;
 use crate::bucket::shared::{
     Attached, Result, commit, current, failed, named, refused, require_upgrade,
 };
-use crate::bucket::{BackupCheck, catalog, ledger, ownership};
+use crate::bucket::{BackupCheck, catalog, ledger, ownership, watching};
 use crate::errands::OPERATOR_DEADLINE;
 use crate::{ClusterCoordinator, errands};
 
@@ -99,12 +99,16 @@ pub(in crate::bucket) async fn check(
         }
     }
     let checked = catalog::check(bucket, &logs, position).await?;
+    watching::store_damage(bucket).await?;
     let mut problems = Vec::new();
     for (index, hole) in &checked.holes {
         let id = ids[*index];
         let start = remote_log(&bucket.node.cluster_state(), id).start;
         if hole.offsets.end <= start {
             // It has expired meanwhile.
+        } else if let BlobError::Unavailable(_) = hole.error {
+            // The object may be intact, so it is never skipped.
+            problems.push(format!("{}, {hole}", named(&state, id)));
         } else if ledger.last_restore().is_some_and(|last| last.accepts_loss) {
             note_loss(bucket, id, hole.offsets.clone()).await?;
             if let Some(skipped) =

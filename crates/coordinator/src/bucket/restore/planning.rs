@@ -77,12 +77,12 @@ pub(in crate::bucket) async fn begin(
     if options.backup.is_none() {
         let ledger = ledger::read(&state)?;
         bucket.folder().check_choice(&ledger, id, cluster).await?;
-        if let Some(newest) = ledger
-            .newest()
-            .filter(|newest| !all.contains(&(*newest, bucket.cluster)))
-        {
+        let is_missing = |own: &u64| !all.contains(&(*own, bucket.cluster));
+        let is_newer = |own: &u64| cluster != bucket.cluster || id < *own;
+        let mut known = ledger.with_missing(&[]).into_iter();
+        if let Some(newer) = known.rfind(|own| is_missing(own) && is_newer(own)) {
             return Err(refused(format!(
-                "the newest backup {newest} is missing; put it back, or name an older one from `bucket list`"
+                "the newer backup {newer} is missing; put it back, or name an older one from `bucket list`"
             )));
         }
     }
@@ -114,7 +114,7 @@ pub(in crate::bucket) async fn begin(
     notes.extend(differences(bucket, &state, &backup, &topics).await?);
     if !restore.options.is_dry_run {
         ledger::update(bucket.node, &mut |ledger, _| {
-            Ok(ledger.begin_restore(&restore, bucket.cluster)?)
+            Ok(ledger.begin_restore(&restore, topics.len(), bucket.cluster)?)
         })
         .await?;
     }

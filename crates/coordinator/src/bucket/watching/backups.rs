@@ -1,68 +1,29 @@
 //! The group coordinator's slow checks: of the objects that only backups have, and of the nodes' keys.
 
-use rivven_core_types::{MonoTime, Offset, wire};
+use rivven_core_types::wire;
 use rivven_metadata::ClusterState;
-use rivven_tiered_log::backup::Manifest;
+use rivven_tiered_log::backup::{Manifest, SavedLog};
 use rivven_tiered_log::checking::{self, Budget};
+use rivven_tiered_log::ledger::Damage;
 use rivven_tiered_log::{Chain, planner};
 
 use crate::bucket::backup::keys;
 use crate::bucket::shared::{Attached, Result};
-use crate::bucket::{BucketError, ProblemKind, ledger, ownership};
+use crate::bucket::{BucketError, ProblemKind, damage, ledger, ownership};
 use crate::jobs::OnEnd;
 
 /// About what a chain adds to a manifest.
 const BYTES_PER_CHAIN: u64 = 200;
 
-/// Why a backup cannot be restored whole.
-#[derive(Clone)]
-pub(in crate::bucket) struct BackupDamage {
-    /// An offset that cannot be read, or `None` for the manifest.
-    pub(in crate::bucket) place: Option<(Chain, Offset)>,
-    pub(in crate::bucket) message: String,
-    found_at: MonoTime,
-    checked_at: MonoTime,
-}
-
-pub(in crate::bucket) fn note_damage(
-    bucket: Attached<'_>,
-    id: u64,
-    place: Option<(Chain, Offset)>,
-    message: String,
-) {
-    let now = bucket.node.now();
-    bucket.notes().damaged_backups.entry(id).or_insert_with(|| {
-        tracing::warn!(id, message, "a backup is damaged");
-        BackupDamage {
-            place,
-            message,
-            found_at: now,
-            checked_at: now,
-        }
-    });
-}
-
-pub(in crate::bucket) fn note_damaged_manifest(bucket: Attached<'_>, id: u64) {
-    note_damage(
-        bucket,
-        id,
-        None,
-        "its manifest is missing or damaged".to_owned(),
-    );
-}
-
 pub(in crate::bucket) async fn run(bucket: Attached<'_>) {
-    let _resign = OnEnd(|| {
-        let mut notes = bucket.notes();
-        notes.faults.remove(&ProblemKind::Key);
-        notes.damaged_backups.clear();
-    });
+    let _resign = OnEnd(|| drop(bucket.notes().faults.remove(&ProblemKind::Key)));
+    let mut rechecks = damage::Rechecks::default();
     let mut budget = super::budget(bucket);
     let mut stored_bytes = None;
     let mut compared = None;
     loop {
         compare_keys(bucket, &mut compared).await;
-        let _the_next_round_tries_again = recheck(bucket).await;
+        let _the_next_round_tries_again = rechecks.run(bucket).await;
         if let Err(error) = scrub(bucket, &mut budget, &mut stored_bytes).await {
             tracing::debug!(%error, "cannot check a backup");
         }
@@ -87,33 +48,6 @@ async fn compare_keys(bucket: Attached<'_>, compared: &mut Option<u64>) {
         Ok(false) | Err(_) => return,
     }
     *compared = processes;
-}
-
-/// Forgets the damage of pruned backups, and that which was mended.
-async fn recheck(bucket: Attached<'_>) -> Result<()> {
-    let ledger = ledger::read(&bucket.node.cluster_state())?;
-    bucket
-        .notes()
-        .damaged_backups
-        .retain(|id, _| ledger.keeps(*id));
-    let now = bucket.node.now();
-    let all = bucket.notes().damaged_backups.clone();
-    for (id, damage) in all {
-        if now.since(damage.checked_at) < checking::recheck_pause(now.since(damage.found_at)) {
-            continue;
-        }
-        let is_intact = match damage.place {
-            Some((chain, offset)) => super::inspect(bucket, &chain, offset).await?.is_ok(),
-            None => bucket.folder().intact_manifest(id).await?.is_some(),
-        };
-        let mut notes = bucket.notes();
-        if is_intact {
-            notes.damaged_backups.remove(&id);
-        } else if let Some(damage) = notes.damaged_backups.get_mut(&id) {
-            damage.checked_at = now;
-        }
-    }
-    Ok(())
 }
 
 /// The chains of a backup that no leader checks.
@@ -157,10 +91,9 @@ async fn scrub(
         .unwrap_or(newest);
     let manifest = bucket.folder().intact_manifest(id).await?;
     let Some(manifest) = manifest else {
-        note_damaged_manifest(bucket, id);
         stored_bytes.get_or_insert(0);
         budget.spend(0);
-        return Ok(());
+        return damage::note_manifest(bucket, id).await;
     };
     let chains = unshared(&state, &manifest);
     *stored_bytes = Some(chains.iter().map(Chain::bytes).sum());
@@ -175,26 +108,19 @@ async fn scrub(
     let checked = super::inspect(bucket, chain, offset).await?;
     budget.spend(*checked.as_ref().unwrap_or(&(planner::OBJECT_BYTES as u64)));
     if let Err(hole) = checked {
-        // The finding must last as long as a backup shares the object.
-        let shares =
-            |other: &Chain| other.id == chain.id && (other.start..other.end).contains(&offset);
-        let last = bucket.folder().intact_manifest(newest).await?;
-        let id = if last.is_some_and(|last| last.chains().any(shares)) {
-            newest
-        } else {
-            id
-        };
-        let topic = manifest
-            .topics
-            .iter()
-            .find(|topic| topic.logs.iter().any(|log| log.chains().any(shares)));
+        let mut topics = manifest.topics.iter();
+        let topic = topics.find(|topic| {
+            topic
+                .logs
+                .iter()
+                .flat_map(SavedLog::chains)
+                .any(|it| it == chain)
+        });
         let name = topic.map(|topic| topic.name.as_str()).unwrap_or_default();
-        note_damage(
-            bucket,
-            id,
-            Some((*chain, offset)),
-            format!("{name}-{}, {hole}", chain.partition.index),
-        );
+        let message = format!("{name}-{}, {hole}", chain.partition.index);
+        let mut found = Damage::new(*chain, hole.offsets, &message);
+        found.add_backup(id);
+        damage::note(bucket, vec![found]).await?;
     }
     Ok(())
 }

@@ -1,0 +1,93 @@
+//! Mirror topics in a backup. No pause holds back their markers, so their link's cut says where their transactions
+//! are whole. That cut must also have all that the applications of this cluster have read.
+
+use rivven_core_types::{PartitionId, TopicId};
+use rivven_metadata::{ClusterState, LinkCut};
+use rivven_share_groups::ShareGroup;
+
+use super::cut::{Moment, collect};
+use crate::bucket::shared::{Attached, Result, current, failed, named};
+use crate::mirroring::is_reversed;
+
+/// How long one attempt waits for a later cut, in intervals.
+const PATIENCE: u32 = 3;
+
+/// Whether a share group's progress in a mirror topic is its own, and not a copy.
+pub(super) fn has_moved(state: &ClusterState, group: &ShareGroup, topic: TopicId) -> bool {
+    group.epoch() > 0 && !is_reversed(state, topic)
+}
+
+/// A group that has run here, and has read beyond the link's cut in `state`.
+fn reader_ahead<'a>(moment: &'a Moment, state: &ClusterState) -> Option<(&'a str, PartitionId)> {
+    let is_ahead = |id: PartitionId, offset: i64| {
+        let ends = state.mirrors().cut_log(id).zip(moment.cuts.get(&id));
+        ends.is_some_and(|(whole, log)| whole.end.get() < offset.min(log.end.get()))
+    };
+    for group in moment.groups.groups() {
+        let mut own = group.offsets().filter(|(_, it)| !it.is_marked());
+        if let Some((id, _)) = own.find(|(id, it)| is_ahead(**id, it.offset)) {
+            return Some((group.id().as_str(), *id));
+        }
+    }
+    for (name, group) in moment.shares.groups() {
+        for (id, progress) in group.partitions() {
+            if is_ahead(id, progress.end()) && has_moved(state, group, id.topic) {
+                return Some((name, id));
+            }
+        }
+    }
+    None
+}
+
+/// Takes the mirror topics of a moment to their links' cuts.
+pub(super) async fn go_to_cuts(bucket: Attached<'_>, moment: &mut Moment) -> Result<()> {
+    if reader_ahead(moment, &moment.state).is_some() {
+        await_later_cuts(bucket, moment).await?;
+    }
+    let mirrors = &moment.mirrors;
+    let is_awaited = |id| mirrors.cut(id) == Some(LinkCut::Awaited);
+    if let Some(link) = mirrors.links().find(|link| is_awaited(link.id)) {
+        return Err(failed(format!(
+            "the mirror link {} has not reached a point at which its transactions are whole; wait until it has caught up",
+            link.name
+        )));
+    }
+    for (id, cut) in &mut moment.cuts {
+        if let Some(whole) = mirrors.cut_log(*id) {
+            cut.end = cut.end.min(whole.end);
+            cut.stable = cut.stable.min(whole.stable);
+            cut.start = cut.start.min(cut.end);
+        }
+    }
+    Ok(())
+}
+
+/// Input that is newer than the rest of the backup tears nothing, because no group in it has read that.
+async fn await_later_cuts(bucket: Attached<'_>, moment: &mut Moment) -> Result<()> {
+    let has_all = |state: &ClusterState| reader_ahead(moment, state).is_none();
+    bucket.wait_for(bucket.intervals(PATIENCE), &has_all).await;
+    let state = current(bucket.node).await?;
+    if let Some((group, id)) = reader_ahead(moment, &state) {
+        return Err(failed(format!(
+            "the group {group} has read {} beyond the cut of its mirror link; let the link catch up, or fail over",
+            named(&state, id)
+        )));
+    }
+    let mirrored = |state: &ClusterState| {
+        let ids = state.partitions().map(|partition| partition.id);
+        Vec::from_iter(ids.filter(|id| state.mirrors().is_read_only(id.topic)))
+    };
+    if mirrored(&state) != mirrored(&moment.state) {
+        return Err(failed("the mirror topics have changed meanwhile"));
+    }
+    for (id, mut later) in collect(bucket, &state).await? {
+        if let Some(cut) = moment.cuts.get_mut(&id)
+            && state.mirrors().is_read_only(id.topic)
+        {
+            later.start = cut.start.min(later.end);
+            *cut = later;
+        }
+    }
+    moment.mirrors = state.mirrors().clone();
+    Ok(())
+}
