@@ -10,6 +10,7 @@ mod placer;
 mod plan;
 mod small_key;
 mod strategy;
+pub mod voters;
 
 pub use config::{
     ALGORITHM_VERSION, MAX_SCATTER_WIDTH, MAX_VIRTUAL_NODES, PlacementConfig, PlacementOptions,

@@ -1,13 +1,13 @@
 //! Cluster membership: joins, voter changes and removals. The leader of the metadata group makes
 //! the changes, by the rules in [`crate::raft::voters`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_core_types::{
-    Clock, FencedState, LogIndex, MonoTime, NodeName, PeerIdentity, RaftNodeId, Reply, RpcError,
-    RpcKind, RpcRequest,
+    Clock, FencedState, Gather as _, LogIndex, MonoTime, NodeName, PeerIdentity, RaftNodeId, Reply,
+    RpcError, RpcKind, RpcRequest,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, Command, PlacementCommand, Rejection};
 use rivven_raft_store::{Member, RaftHandle, RaftMembership, RaftState, RaftStoreError};
@@ -33,6 +33,8 @@ const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 /// A voter whose broker has had no session with the controller for this long is replaced by a
 /// learner, if there is one. This is longer than any restart should take.
 const VOTER_REPLACED_AFTER: Duration = Duration::from_secs(60);
+/// A vote moves for the sake of the racks only between members that have been active for this long.
+const STEADY_AFTER: Duration = Duration::from_secs(10);
 /// Pause before a request to the leader is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum time that this node spends on a forwarded request.
@@ -53,6 +55,8 @@ pub(crate) struct Members {
     clock: Arc<dyn Clock>,
     /// The time at which each Raft member was first seen without a broker session.
     away_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
+    /// The time at which each Raft member was first seen with its present session.
+    active_since: Mutex<BTreeMap<RaftNodeId, MonoTime>>,
     turns: Turns,
 }
 
@@ -84,6 +88,7 @@ impl Members {
             rpc: Arc::clone(&context.network.rpc),
             clock: Arc::clone(&context.ports.clock),
             away_since: Mutex::default(),
+            active_since: Mutex::default(),
             turns: Turns::default(),
         }
     }
@@ -91,6 +96,7 @@ impl Members {
     /// Runs for one term as the controller.
     pub(crate) async fn run(&self) {
         lock(&self.away_since).clear();
+        lock(&self.active_since).clear();
         let mut status = self.raft.watch_status();
         loop {
             self.act().await;
@@ -169,17 +175,53 @@ impl Members {
             );
         }
         drop(away);
+        let steady = self.steady(&statuses, &membership, now);
         statuses.extend(leaving.map(|id| (id, MemberStatus::Removed)));
+        let rack = |member: &Member| {
+            let record = state.broker_by_name(&member.name)?;
+            Some((member.raft_id, record.info.rack.clone()?))
+        };
         let view = View {
             own: self.own.raft_id,
             membership: &membership,
             last_log: self.raft.status().last_log.unwrap_or(LogIndex::new(0)),
             target: self.target_voters,
+            racks: membership.members().filter_map(rack).gather(),
+            steady,
         };
         voters::next_step(&view, |member| {
             let member_status = statuses.get(&member.raft_id).copied();
             member_status.unwrap_or(MemberStatus::Unknown)
         })
+    }
+
+    /// The members that have been active for a while. There are none until the other Raft groups have followed the
+    /// last change, because a new voter starts there without any state.
+    fn steady(
+        &self,
+        statuses: &BTreeMap<RaftNodeId, MemberStatus>,
+        membership: &RaftMembership,
+        now: MonoTime,
+    ) -> BTreeSet<RaftNodeId> {
+        let mut active = lock(&self.active_since);
+        active.retain(|id, _| statuses.get(id) == Some(&MemberStatus::Active));
+        for (id, status) in statuses {
+            if *status == MemberStatus::Active {
+                active.entry(*id).or_insert(now);
+            }
+        }
+        let has_followed = |raft: &RaftHandle| {
+            raft.membership().is_ok_and(|its| {
+                its.outgoing.is_empty() && its.voter_ids() == membership.voter_ids()
+            })
+        };
+        if !self.rafts.iter().all(has_followed) {
+            return BTreeSet::new();
+        }
+        let steady = active
+            .iter()
+            .filter(|(_, since)| now.since(**since) >= STEADY_AFTER);
+        steady.map(|(id, _)| *id).gather()
     }
 
     /// Handles `CLUSTER_JOIN`.

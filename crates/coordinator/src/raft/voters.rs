@@ -4,10 +4,11 @@
 //! failed one. Raft's joint consensus makes every step safe. These rules only decide which step is
 //! useful.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rivven_core_types::{Gather as _, LogIndex, NodeName, RaftNodeId};
+use rivven_core_types::{Arrange as _, Gather as _, LogIndex, NodeName, RackId, RaftNodeId};
+use rivven_placement::voters::{self as policy, Availability, Role};
 use rivven_raft_store::{Member, RaftMembership};
 
 /// A learner that lags by more entries is not promoted, because commits would wait for it.
@@ -39,6 +40,9 @@ pub(crate) struct View<'a> {
     pub(crate) last_log: LogIndex,
     /// The configured number of voters (`raft.voters`).
     pub(crate) target: usize,
+    pub(crate) racks: BTreeMap<RaftNodeId, RackId>,
+    /// The members between which a vote may move for the sake of the racks.
+    pub(crate) steady: BTreeSet<RaftNodeId>,
 }
 
 /// The next membership change of the metadata group.
@@ -99,23 +103,12 @@ pub(crate) fn next_step(
         voters.insert(candidates.first()?.raft_id);
         return Some(Step::SetVoters(voters));
     }
-    let mut voters: BTreeSet<RaftNodeId> = stay.iter().map(|voter| voter.raft_id).gather();
-    demote(view, &stay, &member_status, &mut voters);
-    let wanted = useful_size(voters.len(), candidates.len(), view.target);
-    let missing = wanted.saturating_sub(voters.len());
-    let mut candidates = candidates.into_iter().map(|learner| learner.raft_id);
-    voters.extend(candidates.by_ref().take(missing));
-    // A voter that is unlikely to return is replaced, not just dropped, so that the group keeps its
-    // size.
-    for lost in stay
-        .iter()
-        .filter(|v| member_status(v) == MemberStatus::Lost)
-    {
-        if let (true, Some(successor)) = (voters.contains(&lost.raft_id), candidates.next()) {
-            voters.remove(&lost.raft_id);
-            voters.insert(successor);
-        }
-    }
+    let mut members: Vec<&Member> = membership.members().collect();
+    members.arrange_by(|a, b| a.name.cmp(&b.name));
+    let described = members
+        .into_iter()
+        .map(|member| describe(view, member, member_status(member)));
+    let voters = policy::choose(&Vec::from_iter(described), view.target);
     if !voters.is_empty() && voters != membership.voter_ids() {
         return Some(Step::SetVoters(voters));
     }
@@ -158,20 +151,25 @@ pub(crate) fn next_to_follow(
     gone.map(|gone| FollowStep::Remove(gone.raft_id))
 }
 
-/// Demotes surplus voters: inactive ones first, then in reverse order of name. The leader is never
-/// demoted.
-fn demote(
-    view: &View<'_>,
-    stay: &[&Member],
-    member_status: &impl Fn(&Member) -> MemberStatus,
-    voters: &mut BTreeSet<RaftNodeId>,
-) {
-    let surplus = stay.len().saturating_sub(view.target);
-    let mut order: Vec<_> = stay.iter().filter(|v| v.raft_id != view.own).collect();
-    order.sort_unstable_by_key(|v| (member_status(v) != MemberStatus::Active, v.name.clone()));
-    for voter in order.into_iter().rev().take(surplus) {
-        voters.remove(&voter.raft_id);
-    }
+fn describe(view: &View<'_>, member: &Member, status: MemberStatus) -> policy::Member<RaftNodeId> {
+    let id = member.raft_id;
+    let role = if id == view.own {
+        Role::Leader
+    } else if view.membership.voters.contains(member) {
+        Role::Voter
+    } else {
+        Role::Learner
+    };
+    let has_log = role == Role::Leader || is_current(view, member);
+    let mut described = policy::Member::new(id, view.racks.get(&id).cloned(), role);
+    described.availability = match status {
+        MemberStatus::Active if has_log && view.steady.contains(&id) => Availability::Steady,
+        MemberStatus::Active if has_log || role == Role::Voter => Availability::Up,
+        MemberStatus::Active | MemberStatus::Away | MemberStatus::Unknown => Availability::Away,
+        MemberStatus::Lost => Availability::Lost,
+        MemberStatus::Removed => Availability::Removed,
+    };
+    described
 }
 
 fn is_current(view: &View<'_>, learner: &Member) -> bool {
@@ -182,24 +180,10 @@ fn is_current(view: &View<'_>, learner: &Member) -> bool {
     near && silent.is_some_and(|silent| *silent <= MAX_PROMOTION_SILENCE)
 }
 
-/// The number of voters to aim for, given `now` voters and `available` candidates. The group never
-/// grows to an even size, which needs one more vote but tolerates no more failures.
-fn useful_size(now: usize, available: usize, target: usize) -> usize {
-    let most = target.min(now + available);
-    if most <= now {
-        now
-    } else if most.is_multiple_of(2) {
-        now.max(most - 1)
-    } else {
-        most
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use rivven_core_types::Address;
-    use std::collections::BTreeMap;
 
     fn member(n: u64) -> Member {
         Member {
@@ -236,6 +220,8 @@ mod tests {
             membership,
             last_log: LogIndex::new(5_500),
             target,
+            racks: BTreeMap::new(),
+            steady: BTreeSet::new(),
         };
         next_step(&view, |m| {
             let member_status = statuses.get(&m.raft_id.get()).copied();
@@ -337,6 +323,29 @@ mod tests {
         let mut silent = four;
         silent.silent_for.clear();
         assert_eq!(step_of(&silent, 3, &[lost]), None);
+    }
+
+    #[test]
+    fn a_vote_moves_to_a_third_rack_only_between_steady_members_that_have_the_log() {
+        let mut membership = membership(&[1, 2, 3], &[4]);
+        let step = |membership: &RaftMembership, steady: &[u64]| {
+            let racks = (1..).zip(["a", "a", "b", "c"]);
+            let view = View {
+                own: RaftNodeId::new(1),
+                membership,
+                last_log: LogIndex::new(5_500),
+                target: 3,
+                racks: racks
+                    .map(|(id, rack)| (RaftNodeId::new(id), RackId::new(rack).unwrap()))
+                    .collect(),
+                steady: steady.iter().copied().map(RaftNodeId::new).collect(),
+            };
+            next_step(&view, |_| MemberStatus::Active)
+        };
+        assert_eq!(step(&membership, &[1, 2, 3, 4]), voters(&[1, 3, 4]));
+        assert_eq!(step(&membership, &[1, 2, 3]), None);
+        membership.silent_for.remove(&RaftNodeId::new(3));
+        assert_eq!(step(&membership, &[1, 2, 3, 4]), None);
     }
 
     #[test]
