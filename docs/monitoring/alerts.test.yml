@@ -79,6 +79,8 @@ tests:
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="bucket_shared",node="c"}'
         values: 1x70
+      - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="rack_critical",node="c"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="backup_failed",node="c"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="backup_too_old",node="c"}'
@@ -172,6 +174,7 @@ tests:
           - { labels: '{alertname="RivvenBucketFailing", cause="bucket_failing"}', value: 1 }
           - { labels: '{alertname="RivvenBucketDamaged", cause="bucket_damaged"}', value: 1 }
           - { labels: '{alertname="RivvenBucketShared", cause="bucket_shared"}', value: 1 }
+          - { labels: '{alertname="RivvenRackCritical", cause="rack_critical"}', value: 1 }
           - { labels: '{alertname="RivvenBackupFailed", cause="backup_failed"}', value: 1 }
           - { labels: '{alertname="RivvenBackupTooOld", cause="backup_too_old"}', value: 1 }
           - { labels: '{alertname="RivvenRestoreStalled", cause="restore_stalled"}', value: 1 }

@@ -367,6 +367,16 @@ groups:
           explain: rivven-node explain bucket_shared
           runbook: docs/reference/findings.md#bucket_shared
 
+      - alert: RivvenRackCritical
+        expr: max by (job, cause) (rivven_health_finding{cause="rack_critical"})
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The loss of one rack would stop writes"
+          description: "One rack has half of the votes, or too many in-sync replicas of some partitions."
+          explain: rivven-node explain rack_critical
+          runbook: docs/reference/findings.md#rack_critical
+
       - alert: RivvenBackupFailed
         expr: max by (job, cause) (rivven_health_finding{cause="backup_failed"})
         for: 15m

@@ -13,6 +13,7 @@ mod nodes;
 mod outages;
 mod progress;
 mod queues;
+pub(super) mod racks;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,8 @@ pub(super) struct Facts<'a> {
     /// All nodes, including this one.
     pub(super) nodes: &'a [NodeFacts],
     pub(super) partitions: &'a [TroubledPartition],
+    /// See [`racks::dependent_partitions`].
+    pub(super) dependent_partitions: &'a BTreeMap<String, usize>,
     pub(super) groups: &'a [Group],
     pub(super) strays: &'a [Stray],
     pub(super) stuck: &'a [Stuck],
@@ -157,6 +160,7 @@ pub(super) fn diagnose(facts: &Facts<'_>) -> Vec<Finding> {
     findings.extend(cluster::version_skew(facts));
     findings.extend(listeners::findings(facts));
     findings.extend(settings::differences(facts));
+    findings.extend(racks::findings(facts));
     findings.arrange_by_key(|finding| (finding.severity, finding.cause));
     transactions::add(facts.transactions, &mut findings);
     add_faults(facts, &mut findings);
@@ -217,6 +221,7 @@ pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(queues::archived(facts, Age::Notice))
         .chain(faults::notices(facts))
         .chain(balancer::notices(facts))
+        .chain(racks::notices(facts))
         .chain(facts.mirrors.iter().filter_map(mirrors::notice))
         .collect()
 }

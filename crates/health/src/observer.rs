@@ -41,6 +41,7 @@ pub(super) struct Observer {
     origin: Instant,
     sources: Sources,
     troubled: Vec<TroubledPartition>,
+    dependent_partitions: BTreeMap<String, usize>,
     topics: Arc<[Topic]>,
     groups: Arc<[Group]>,
     trends: BTreeMap<String, LagTrend>,
@@ -61,6 +62,7 @@ impl Observer {
             origin: Instant::now(),
             sources: Sources::default(),
             troubled: Vec::new(),
+            dependent_partitions: BTreeMap::new(),
             topics: Arc::default(),
             groups: Arc::default(),
             trends: BTreeMap::new(),
@@ -132,6 +134,7 @@ impl Observer {
             standing,
             nodes: &nodes,
             partitions: &self.troubled,
+            dependent_partitions: &self.dependent_partitions,
             groups: &self.groups,
             strays: &self.strays,
             stuck: &stuck,
@@ -192,6 +195,7 @@ impl Observer {
         let has_new_logs = has_new_state || !Arc::ptr_eq(&before.logs, &sources.logs);
         if has_new_state {
             self.troubled = tables::troubled(&sources.state);
+            self.dependent_partitions = diagnosis::racks::dependent_partitions(&sources.state);
         }
         let has_new_groups = has_new_logs || !Arc::ptr_eq(&before.groups, &sources.groups);
         if has_new_groups {

@@ -453,7 +453,7 @@ causes! {
     BucketDamaged = "bucket_damaged", [
         "If the bucket keeps versions or has a replica, put the object back. The finding then ends by itself.",
         "Otherwise give up its records with `rivven-node bucket skip TOPIC -p PARTITION --offset OFFSET`.",
-        "If the finding names a backup, run `rivven-node bucket backup --full`. It ends when that backup is pruned.",
+        "If the finding names a backup, take a new one. The finding ends when the damaged one is pruned.",
     ], see "operate/bucket.md";
     /// Another copy of this cluster has used the cluster's folder, so nothing is deleted there.
     ///
@@ -479,4 +479,13 @@ causes! {
         "If the backup is damaged, run `rivven-node bucket restore --accept-loss` to go on without those records.",
         "To restore another backup instead, run `rivven-node bucket cancel-restore`.",
     ], see "operate/backups.md";
+    /// The loss of one rack would stop the cluster, or the writes to some partitions.
+    ///
+    /// With only two racks, it is a notice that names the rack with the majority of the votes.
+    RackCritical = "rack_critical", [
+        "Votes move to another rack by themselves. If they do not, set `raft.voters` to 3, or add nodes to the other \
+         racks.",
+        "For partitions, run `rivven-node rebalance`. If that moves nothing, give the other racks more space or more nodes.",
+        "With two racks, add a node with `weight: 0` in a third one.",
+    ], see "operate/zones.md";
 }

@@ -174,3 +174,27 @@ fn a_slow_node_explains_the_replicas_that_it_lacks_unless_it_is_down_too() {
         "degraded: node_down node-2 > under_replicated t-0"
     );
 }
+
+#[test]
+fn a_rack_whose_loss_would_stop_writes_is_named() {
+    let mut scene = Scene::of(4);
+    for (number, rack) in (1..).zip(["a", "a", "b", "c"]) {
+        scene.node(number).rack = Some(rack.to_owned());
+    }
+    scene.node(4).is_voter = false;
+    let messages = |found: Vec<Finding>| Vec::from_iter(found.into_iter().map(|it| it.message));
+    let votes = ["The rack a has 2 of 3 votes, so its loss would stop the cluster."];
+    assert_eq!(messages(scene.findings()), votes);
+
+    scene.node(4).rack = Some("b".to_owned());
+    assert_eq!(scene.findings(), []);
+    assert_eq!(messages(notices(&scene.facts())), votes);
+
+    scene.node(4).rack = Some("c".to_owned());
+    scene.node(4).is_voter = true;
+    scene.node(2).is_voter = false;
+    assert_eq!(scene.findings(), []);
+    scene.dependent_partitions.insert("a".to_owned(), 3);
+    let writes = ["The loss of the rack a would stop the writes to 3 partitions."];
+    assert_eq!(messages(scene.findings()), writes);
+}
