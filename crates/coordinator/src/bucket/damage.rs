@@ -8,7 +8,7 @@ use rivven_tiered_log::checking;
 use rivven_tiered_log::ledger::Damage;
 
 use super::shared::{Attached, Result, is_upgraded};
-use super::{ledger, watching};
+use super::{catalog, ledger, watching};
 
 /// Stores damage, and which backups share it.
 pub(super) async fn note(bucket: Attached<'_>, mut found: Vec<Damage>) -> Result<()> {
@@ -62,7 +62,7 @@ pub(super) async fn note_manifest(bucket: Attached<'_>, id: u64) -> Result<()> {
 
 /// When the group coordinator has last looked at each damaged manifest, and at each damaged place of a chain.
 #[derive(Default)]
-pub(super) struct Rechecks(BTreeMap<(u64, Option<Offset>), MonoTime>);
+pub(super) struct Rechecks(BTreeMap<(u64, Option<[Offset; 2]>), MonoTime>);
 
 impl Rechecks {
     /// Forgets the damage that was mended, or that nothing needs.
@@ -90,7 +90,10 @@ impl Rechecks {
                 .any(|chain| damage.is_in(chain));
             // A running backup, or the draft of a failed one, may have taken the chain.
             let is_needed = is_read || damage.backup().is_some() || ledger.has_draft();
-            let key = (damage.chain.id, Some(damage.offsets.start));
+            let key = (
+                damage.chain.id,
+                Some([damage.offsets.start, damage.offsets.end]),
+            );
             if !is_needed || is_due(key, damage.age(time)) && is_mended(bucket, damage).await? {
                 ledger::apply(bucket.node, |ledger, _| ledger.forget_damage(damage)).await?;
             }
@@ -101,16 +104,20 @@ impl Rechecks {
 
 /// This also tells the node's reader of the damage, so that it is reported again after a restart.
 async fn is_mended(bucket: Attached<'_>, damage: &Damage) -> Result<bool> {
-    let last = Offset::new(damage.offsets.end.get() - 1).unwrap_or_default();
-    for offset in [damage.offsets.start, last] {
-        // An object that the store refuses must not hold up the look at the others.
-        let inspected = watching::inspect(bucket, &damage.chain, offset).await;
-        if !matches!(inspected, Ok(Ok(_))) {
+    let first = watching::inspect(bucket, &damage.chain, damage.offsets.start).await;
+    // An object that the store refuses must not hold up the look at other damage.
+    if !matches!(first, Ok(Ok(_))) {
+        return Ok(false);
+    }
+    let mut part = damage.chain;
+    part.end = part.end.min(damage.offsets.end);
+    let mut next = Some((0, damage.offsets.start));
+    while let Some((index, offset)) = next {
+        let checked = catalog::check(bucket, &[&[part]], (index, offset.get())).await?;
+        if !checked.holes.is_empty() {
             return Ok(false);
         }
+        next = checked.next;
     }
-    let missing = bucket.folder().missing(vec![damage.chain]).await?;
-    Ok(!missing
-        .iter()
-        .any(|(chain, offsets)| damage.overlaps(chain, offsets)))
+    Ok(true)
 }

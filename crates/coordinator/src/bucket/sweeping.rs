@@ -30,6 +30,8 @@ struct Rounds<'a> {
     sweeper: Sweeper,
     collector: Collector,
     loans: Vec<String>,
+    /// Whether a sweep must write one of this cluster's own loans again.
+    lacks_loan: bool,
     next_look: MonoTime,
     pause: Duration,
 }
@@ -62,6 +64,7 @@ pub(super) async fn run(bucket: Attached<'_>) {
         sweeper: Sweeper::new(interval, bucket.local.options.deleted_topic_grace),
         collector: Collector::default(),
         loans: Vec::new(),
+        lacks_loan: false,
         next_look: MonoTime::default(),
         pause: interval,
     };
@@ -129,6 +132,7 @@ impl Rounds<'_> {
         let ledger = ledger::read(&state)?;
         if now >= self.next_look && ownership::check_marker(bucket).await.is_ok() {
             self.loans = bucket.folder().loans().await?;
+            self.lacks_loan = bucket.folder().listings(&[], &ledger).await?.lacks_loan();
             self.next_look = now + bucket.intervals(LOOK);
             bucket.notes().borrowers = Folder::borrowers(&self.loans);
         }
@@ -143,7 +147,7 @@ impl Rounds<'_> {
         }
         drop(state);
         let owes_cleanup = self.sweeper.owes_cleanup(&ledger, now);
-        let has_work = owes_cleanup || !due.is_empty();
+        let has_work = owes_cleanup || self.lacks_loan || !due.is_empty();
         if !has_work || !may_delete || ledger.running().is_some() {
             return Ok(());
         }
@@ -217,6 +221,7 @@ impl Rounds<'_> {
             .collector
             .replace_loans(folder, &listings, bucket.entropy())
             .await?;
+        self.lacks_loan = false;
         for lender in settled {
             ledger::apply(bucket.node, |ledger, _| {
                 // A restore may have borrowed from it again.

@@ -185,13 +185,5 @@ async fn report_unreadable(bucket: Attached<'_>) -> Result<()> {
         ProblemKind::Unreadable,
         found.as_ref().map(|it| &it.message),
     );
-    // A store that only falters soon serves the object again. One that refuses it must be known after a restart too.
-    let since = bucket
-        .notes()
-        .faults
-        .get(&ProblemKind::Unreadable)
-        .map(|(since, _)| *since);
-    let has_lasted =
-        since.is_some_and(|since| bucket.node.now().since(since) >= bucket.intervals(2));
-    damage::note(bucket, Vec::from_iter(found.filter(|_| has_lasted))).await
+    damage::note(bucket, Vec::from_iter(found)).await
 }

@@ -28,6 +28,13 @@ pub struct Listings {
     loans: BTreeMap<ClusterId, Vec<String>>,
 }
 
+impl Listings {
+    /// Whether one of the lenders has no loan of this cluster, so that it may delete what this one reads.
+    pub fn lacks_loan(&self) -> bool {
+        self.loans.values().any(Vec::is_empty)
+    }
+}
+
 /// What the manifests need.
 #[derive(Debug, Default)]
 struct Saved {

@@ -61,14 +61,8 @@ impl Damage {
 
     /// Whether a chain needs any of these offsets.
     pub fn is_in(&self, chain: &Chain) -> bool {
-        !chain.is_hollow() && self.overlaps(chain, &(chain.start..chain.end))
-    }
-
-    /// Whether it has any of these offsets of a chain.
-    pub fn overlaps(&self, chain: &Chain, offsets: &Range<Offset>) -> bool {
-        chain.id == self.chain.id
-            && offsets.start < self.offsets.end
-            && self.offsets.start < offsets.end
+        let overlaps = chain.start < self.offsets.end && self.offsets.start < chain.end;
+        chain.id == self.chain.id && overlaps && !chain.is_hollow()
     }
 
     /// Whether a backup needs any of these offsets.
@@ -122,7 +116,7 @@ impl Ledger {
 
     fn position_of(&self, new: &Damage) -> Option<usize> {
         let mut all = self.damages().iter();
-        all.position(|known| known.overlaps(&new.chain, &new.offsets))
+        all.position(|known| known.chain.id == new.chain.id && known.offsets == new.offsets)
     }
 
     /// The newest backup that has this damage, if that is an old one, so that no later one can share it.

@@ -300,3 +300,18 @@ async fn an_old_backup_whose_damage_finds_no_room_does_not_count_and_raises_no_d
     ledger.prune(&ledger.surplus(&ids, 1), 1).unwrap();
     assert_eq!(ids.map(|id| ledger.keeps(id)), [false, false, false, true]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn damage_inside_a_known_range_outlasts_that_range() {
+    let bucket = Bucket::with(0..12).await;
+    let mut ledger = Ledger::default();
+    let id = back_up(&mut ledger, 1).0;
+    let mut wide = damage(&bucket, 0, Some(id));
+    wide.offsets.end = at(12);
+    ledger.note_damage(wide, time(2));
+    let narrow = damage(&bucket, 5, Some(id));
+    assert!(!ledger.knows(&narrow));
+    ledger.note_damage(narrow, time(3));
+    ledger.forget_damage(&ledger.damages()[0].clone());
+    assert!(ledger.prune(&[], 1).is_err());
+}
