@@ -147,7 +147,12 @@ impl<'a> Mirroring<'a> {
 
     /// Removes a link. One that has mirror topics is removed only together with them.
     pub fn remove(self, name: &'a str, deletes_topics: bool) -> BoxFuture<'a, Result<()>> {
-        self.act(name, LinkAction::Remove { deletes_topics })
+        Box::pin(async move {
+            if deletes_topics {
+                adoption::check_set_aside(self.0, name).await?;
+            }
+            self.act(name, LinkAction::Remove { deletes_topics }).await
+        })
     }
 
     /// Makes a link's topics writable, if it is certain that they have all records and offsets.

@@ -33,6 +33,14 @@ pub fn recopied_checkpoint(cut_over: Offset, at: UnixMillis) -> Result<Bytes, Mi
     checkpoint.encode()
 }
 
+/// Whether the log with this checkpoint may still have records that a reversal is to set aside.
+pub fn has_stray_records(checkpoint: &[u8]) -> bool {
+    let halt = Checkpoint::decode(checkpoint)
+        .ok()
+        .and_then(|stored| stored.halt);
+    matches!(halt, Some(Halt::Reversed(_) | Halt::Stray(_)))
+}
+
 /// Whether the log with this checkpoint is truncated only because it lacks its beginning. Its source has
 /// all its records, so a sink need not keep them.
 pub fn is_all_at_source(checkpoint: &[u8]) -> bool {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use rivven_core_types::{LogIndex, Offset, PartitionId, TopicName, UnixMillis};
 use rivven_metadata::{AdoptedTopic, ClusterState, LinkAction, TopicRecord};
 use rivven_mirror::{
-    LinkConfig, MirrorError, Notice, Shortfall, Topic, recopied_checkpoint, reversed_checkpoint,
+    LinkConfig, MirrorError, Notice, Shortfall, Topic, has_stray_records, recopied_checkpoint,
+    reversed_checkpoint,
 };
 
 use super::cuts::{Ends, ends_of_cluster};
@@ -309,4 +310,23 @@ pub(super) async fn abort_transactions(node: &ClusterCoordinator, link: LogIndex
         }
     }
     Ok(())
+}
+
+/// Fails while a link's mirror topics may have records that the operator was told would be set aside.
+pub(super) async fn check_set_aside(node: &ClusterCoordinator, name: &str) -> Result<()> {
+    let link = named(node, name).await?;
+    let state = node.cluster_state();
+    let mirrors = state.mirrors();
+    let topics = mirrors
+        .topics_of(link.id)
+        .filter(|(id, _)| mirrors.is_read_only(*id));
+    let mut partitions = topics.flat_map(|(id, _)| mirrors.partitions_of(id));
+    match partitions.find(|(_, record)| has_stray_records(&record.checkpoint)) {
+        Some((id, _)) => Err(MirrorError::new(format!(
+            "{} may have records that exist nowhere else, and are not set aside yet; let the link run, or fail over \
+             to keep them",
+            name_of(&state, id)
+        ))),
+        None => Ok(()),
+    }
 }

@@ -69,7 +69,10 @@ impl Round {
     fn findings(&self) -> Vec<Notice> {
         let lasts = |(subject, notice): &&(Subject, Notice)| {
             matches!(subject, Subject::Link | Subject::Commits)
-                || matches!(notice, Notice::NameTaken { .. } | Notice::TopicGone { .. })
+                || matches!(
+                    notice,
+                    Notice::NameTaken { .. } | Notice::TopicGone { .. } | Notice::LeftBehind { .. }
+                )
         };
         let notices = self.notices.iter().filter(lasts);
         notices.map(|(_, notice)| notice.clone()).collect()

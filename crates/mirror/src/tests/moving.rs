@@ -65,6 +65,13 @@ fn a_topic_is_promoted_while_the_others_are_busy_or_stopped() {
         (w.log(INPUT).end, w.sink.committed("job", INPUT)),
         (at(5), Some(at(3)))
     );
+    w.source.fail(100, 0);
+    let is_named = |notice: &Notice| matches!(notice, Notice::LeftBehind { .. });
+    assert!(
+        link.sync().notices.iter().any(is_named),
+        "also without the source"
+    );
+    w.source.fail(0, 0);
     let ends = [(INPUT, at(5)), (OUTPUT, at(0)), (TABLE, at(1))];
     assert_eq!(run(link.link.promote()), Ok(ends.into()));
 }

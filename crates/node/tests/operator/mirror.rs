@@ -141,6 +141,27 @@ async fn nothing_from_before_a_fail_back_or_a_deletion_comes_back_in_silence() {
 }
 
 #[tokio::test]
+async fn a_link_is_not_removed_with_records_that_it_has_yet_to_set_aside() {
+    let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    let ok = |cluster: &ProcessCluster, line: &str| success(on(cluster, line, ""));
+    create_topic(&old).await;
+    ok(
+        &new,
+        &format!("mirror add old --from {}", old.bootstrap()[0]),
+    );
+    ok(&new, "mirror status old --wait");
+    ok(&new, "mirror promote old --topics orders --timeout 60s");
+    success(on(&new, "topic produce orders", "only here\n"));
+    ok(&new, "mirror pause old");
+    ok(&new, "mirror reopen old --yes");
+    let remove = "mirror remove old --delete-topics --yes";
+    assert_fails(&on(&new, remove, ""), 1, "not set aside yet");
+    ok(&new, "mirror resume old");
+    ok(&new, "mirror status old --wait");
+    ok(&new, remove);
+}
+
+#[tokio::test]
 async fn a_backup_of_a_standby_has_all_that_a_moved_group_has_read() {
     let folder = tempfile::tempdir().unwrap();
     let setting = format!("bucket: {{directory: {}}}", folder.path().display());

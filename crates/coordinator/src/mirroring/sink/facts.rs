@@ -10,32 +10,29 @@ use crate::node::ClusterCoordinator;
 
 const FACTS_PER_COMMAND: usize = 10_000;
 
-/// It has the local partition, so a mirror topic that is created anew gets all offsets again.
-pub(super) fn offset_key(group: &str, local: PartitionId) -> u64 {
-    wire::hash(2, &(group, local))
+/// It has the source's partition, so it outlasts a mirror topic that is created anew.
+pub(super) fn offset_key(group: &str, source: PartitionId) -> u64 {
+    wire::hash(2, &(group, source))
 }
 
-fn key(sink: &NodeSink, fact: &Fact) -> Option<u64> {
+fn key(fact: &Fact) -> Option<u64> {
     match fact {
         Fact::Right(key) => Some(wire::hash(0, key)),
         Fact::PromotedTopic(id) => Some(wire::hash(1, id)),
-        Fact::Offset(group, id) => {
-            let local = sink.local_id(&sink.node.cluster_state(), *id).ok()?;
-            Some(offset_key(group, local))
-        }
+        Fact::Offset(group, id) => Some(offset_key(group, *id)),
         _ => None,
     }
 }
 
 pub(super) fn recall(sink: &NodeSink, fact: &Fact) -> Option<u64> {
     let state = sink.node.cluster_state();
-    state.mirrors().recall(sink.link, key(sink, fact)?)
+    state.mirrors().recall(sink.link, key(fact)?)
 }
 
 pub(super) async fn remember(sink: &NodeSink, facts: Facts) -> Result<()> {
     let keyed = facts
         .iter()
-        .filter_map(|(fact, value)| Some((key(sink, fact)?, *value)));
+        .filter_map(|(fact, value)| Some((key(fact)?, *value)));
     store(&sink.node, sink.link, keyed.collect()).await
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rivven_consumer_groups::{CommittedOffset, Group as ConsumerGroup, GroupId, OffsetToCommit};
-use rivven_core_types::{LogIndex, TopicId};
+use rivven_core_types::{LogIndex, PartitionId, TopicId};
 use rivven_metadata::LinkAction;
 use rivven_mirror::MirrorError;
 
@@ -118,7 +118,7 @@ pub(in crate::mirroring) async fn give_back(
     {
         let keys = state
             .partitions_of_topic(id)
-            .map(|it| facts::offset_key(name, it.id));
+            .map(|it| facts::offset_key(name, PartitionId::new(topic.source, it.id.index.get())));
         let known = keys.filter(|key| state.mirrors().recall(topic.link, *key).is_some());
         facts::store(node, topic.link, known.map(|key| (key, None)).collect()).await?;
     }
