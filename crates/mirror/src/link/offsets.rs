@@ -43,8 +43,8 @@ pub(super) struct Snapshots {
     blocked: BTreeMap<PartitionId, (Cause, Duration)>,
     observed_at: Option<MonoTime>,
     stuck: BTreeMap<PartitionId, Cause>,
-    /// The groups as they were when a partition went offline.
-    at_outage: Option<Vec<Group>>,
+    /// Each offset as it was first seen while a partition has been offline. The same outage may hide a group at first.
+    at_outage: Option<BTreeMap<String, Offsets>>,
 }
 
 /// The offsets that may be published.
@@ -110,9 +110,17 @@ impl Snapshots {
 
     /// Adds a snapshot.
     pub(super) fn add(&mut self, new: Snapshot, view: &View) -> Ready {
-        let before = self.at_outage.take();
         if !view.offline.is_empty() {
-            self.at_outage = before.or_else(|| Some(new.groups.clone()));
+            let first_seen = self.at_outage.get_or_insert_default();
+            for group in &new.groups {
+                let known = first_seen.entry(group.name.clone()).or_default();
+                for (id, offset) in &group.offsets {
+                    known.entry(*id).or_insert(*offset);
+                }
+            }
+        } else if self.at_outage.take().is_some() {
+            // A snapshot from the outage may lack the end of the partition that is back.
+            self.waiting.take_if(|old| old.ends.len() < new.ends.len());
         }
         let mut ready = Ready::default();
         match self.newest_with_records(new, view) {
@@ -129,9 +137,8 @@ impl Snapshots {
         if let Some(((id, _), earlier)) = offline.zip(self.at_outage.as_ref()) {
             // A group that has committed since does not write there. Any other may have its last output in it.
             ready.groups.retain(|group| {
-                let then = earlier.iter().find(|then| then.name == group.name);
-                let has_changed =
-                    |(id, offset)| then.is_none_or(|then| then.offsets.get(id) != Some(offset));
+                let then = |id| earlier.get(&group.name)?.get(id);
+                let has_changed = |(id, offset)| then(id).is_some_and(|then| then != offset);
                 group.offsets.iter().any(has_changed)
             });
             ready.as_of = None;

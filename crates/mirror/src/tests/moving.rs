@@ -218,6 +218,26 @@ fn an_offline_partition_holds_up_the_groups_that_may_be_blocked_on_it() {
 }
 
 #[test]
+fn a_group_that_an_outage_hides_at_first_does_not_count_as_running() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    let mut link = w.start();
+    link.settle();
+    w.write(OUTPUT, records(50, "not copied"));
+    w.source.set_offline([OUTPUT]);
+    link.sync();
+    w.source.put_group(group("blocked", INPUT, 50));
+    for _ in 0..6 {
+        link.settle();
+    }
+    assert_eq!(w.sink.committed("blocked", INPUT), None);
+    w.source.set_offline([]);
+    link.settle();
+    w.assert_equal(OUTPUT);
+    assert_eq!(w.sink.committed("blocked", INPUT), Some(at(50)));
+}
+
+#[test]
 fn no_right_on_a_promoted_topic_changes() {
     let w = World::new();
     let acl = |kind, key: &str, topics: &str| Rule {
