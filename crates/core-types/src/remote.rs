@@ -1,11 +1,16 @@
 //! Records in object storage: the interface of a bucket, and the pointers into it that metadata holds.
 
+mod export;
+mod partition;
+
 use std::fmt::Debug;
 use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::export::{ExportRequest, Exported};
+pub use self::partition::{BucketPartition, Download, RemoteChange};
 use crate::transaction::Marker;
 use crate::{BoxFuture, ClusterId, Entropy, LeaderEpoch, Offset, PartitionId, TopicId};
 

@@ -4,9 +4,8 @@
     allow(dead_code, reason = "only the driver knows the bucket")
 )]
 
-use bytes::Bytes;
+pub use rivven_core_types::remote::{ExportRequest, Exported};
 use rivven_core_types::remote::{LateMarker, RemoteLog};
-use rivven_core_types::transaction::AbortedTransaction;
 use rivven_core_types::{
     LeaderEpoch, LogError, Offset, ReplicaLog, UnixMillis, aborted_transactions,
 };
@@ -15,44 +14,6 @@ use super::partition::PartitionReplica;
 use super::shortage::Delay;
 use super::types::Output;
 use crate::error::ReplicationError;
-
-/// A read of a leader's local log, for a copy elsewhere. The default reads no batches.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ExportRequest {
-    /// The epoch that the leader must be in.
-    pub leader_epoch: LeaderEpoch,
-    /// Where the copy ends. If the log starts later, the batches begin there.
-    pub from: Offset,
-    /// The leader epoch of the copy's last batch, if it is to be compared with the log.
-    pub last_epoch: Option<LeaderEpoch>,
-    /// The end of the batches, at most the high watermark. `None` means the last stable offset.
-    pub to: Option<Offset>,
-    /// Only the first batch may exceed it.
-    pub max_bytes: usize,
-}
-
-/// Checked batches without holes, and the state of their log at that moment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Exported {
-    /// The batches.
-    pub bytes: Bytes,
-    /// The aborted transactions with records in them. The list is final below the last stable offset.
-    pub aborted: Vec<AbortedTransaction>,
-    /// Whether the log has other records than the copy, or fewer.
-    pub diverges: bool,
-    /// The start of the local log.
-    pub local_start: Offset,
-    /// The last stable offset.
-    pub stable: Offset,
-    /// The high watermark, once it is at least that of every earlier leader.
-    pub end: Option<Offset>,
-    /// See [`ReplicaLog::cleaned_to`].
-    pub cleaned_to: Offset,
-    /// See [`ReplicaLog::tombstone_horizon`].
-    pub horizon: Offset,
-}
 
 /// Whether a log continues a copy that ends at `end` in `last_epoch`.
 fn continues(log: &dyn ReplicaLog, end: Offset, last_epoch: Option<LeaderEpoch>) -> bool {
@@ -75,16 +36,13 @@ impl PartitionReplica {
             return Err(ReplicationError::OffsetNotAvailable);
         }
         self.check_restored()?;
-        let mut exported = Exported {
-            bytes: Bytes::new(),
-            aborted: Vec::new(),
-            diverges: !continues(log, request.from, request.last_epoch),
-            local_start: log.log_start(),
-            stable: self.last_stable_offset(log),
-            end: self.knows_end(leader).then_some(self.high_watermark),
-            cleaned_to: log.cleaned_to(),
-            horizon: log.tombstone_horizon(),
-        };
+        let mut exported = Exported::default();
+        exported.diverges = !continues(log, request.from, request.last_epoch);
+        exported.local_start = log.log_start();
+        exported.stable = self.last_stable_offset(log);
+        exported.end = self.knows_end(leader).then_some(self.high_watermark);
+        exported.cleaned_to = log.cleaned_to();
+        exported.horizon = log.tombstone_horizon();
         let from = request.from.max(log.log_start());
         let to = request
             .to

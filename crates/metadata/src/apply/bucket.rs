@@ -221,16 +221,11 @@ pub(super) fn change_mode(state: &mut ClusterState, index: LogIndex, id: Partiti
         );
     }
     if state.configs().tiering(id.topic) == TieringMode::Off
-        && let Some(old) = state.bucket().partition(id).cloned()
+        && let Some(mut record) = state.bucket().partition(id).cloned()
     {
+        record.remote = RemoteLog::default();
+        record.superseded.clear();
         state.set_late_markers(id, Vec::new());
-        state.set_bucket_partition(
-            id,
-            BucketPartition {
-                remote: RemoteLog::default(),
-                superseded: Vec::new(),
-                ..old
-            },
-        );
+        state.set_bucket_partition(id, record);
     }
 }

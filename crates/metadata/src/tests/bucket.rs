@@ -79,19 +79,17 @@ pub(super) fn step(c: &Cluster, number: u64) -> Command {
         ),
         3 => change(c, TIERED, RemoteChange::Trim(at(10_005), 1 << 23)),
         4 => {
-            let download = Some(Download {
-                restore: 7,
-                chains: vec![chain(TIERED, 1)],
-                end: at(10_000),
-            });
+            let mut download = Download::default();
+            download.restore = 7;
+            download.chains = vec![chain(TIERED, 1)];
+            download.end = at(10_000);
+            let mut record = BucketPartition::default();
+            record.download = Some(download);
             Command::Bucket(BucketCommand::CreateTopic {
                 topic: placed(131),
                 configs: Configs::new(),
                 leader_epoch: LeaderEpoch::new(1_003),
-                partitions: vec![BucketPartition {
-                    download,
-                    ..BucketPartition::default()
-                }],
+                partitions: vec![record],
             })
         }
         5 => change(c, RESTORED, RemoteChange::Downloaded),
