@@ -124,7 +124,9 @@ impl Stage<'_> {
     async fn await_all_nodes(&self) -> Result<(), Broken> {
         self.until("all nodes are active, and in sync", |node| {
             let state = node.cluster_state();
-            state.brokers().filter(|broker| broker.is_active()).count() == NODES
+            // A node that has just booted still sees its last registration, and refuses calls until its next.
+            node.replication().is_some()
+                && state.brokers().filter(|broker| broker.is_active()).count() == NODES
                 && state
                     .partitions()
                     .all(|it| it.isr.len() == it.replicas.len())
