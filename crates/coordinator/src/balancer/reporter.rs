@@ -145,7 +145,7 @@ fn report(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk: disk.map(|disk| (disk.used, disk.capacity)),
         log_bytes,
-        sync: measured.sync(),
+        sync: measured.sync(node.now()),
         cpu_wait: measured.cpu_wait(),
         round_trips: measured.round_trips(),
         copies,

@@ -13,6 +13,8 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 /// need more than pings and waits for a CPU do.
 const SYNC_SAMPLES: usize = 6;
 const OTHER_SAMPLES: usize = 4;
+/// A node that has not synced for this long says nothing about its disk, which may have recovered.
+const SYNC_SILENCE: Duration = Duration::from_secs(10);
 /// A shorter wait for a follower is not worth a slower repair.
 const MIN_LAG: Duration = Duration::from_millis(20);
 
@@ -57,7 +59,11 @@ pub(crate) struct Measurements {
 }
 
 impl Measurements {
-    pub(crate) fn sync(&self) -> Option<Duration> {
+    pub(crate) fn sync(&self, now: MonoTime) -> Option<Duration> {
+        let (last, _) = self.syncs.0.back()?;
+        if now.since(*last) > SYNC_SILENCE {
+            return None;
+        }
         // Slow syncs that have ended do not count. Nodes forget an overload of all at different
         // times, and the last one would be blamed for it.
         let latest = self.syncs.0.iter().rev().take(OTHER_SAMPLES);
@@ -130,12 +136,25 @@ mod tests {
                     .syncs
                     .add(MonoTime::default(), Some(Duration::from_millis(millis)));
             }
-            measured.sync().map(|time| time.as_millis())
+            measured
+                .sync(MonoTime::default())
+                .map(|time| time.as_millis())
         };
         assert_eq!(
             [add(12, 250), add(3, 2), add(1, 2), add(1, 250)],
             [250, 250, 2, 250].map(Some)
         );
+    }
+
+    #[test]
+    fn slow_syncs_stop_counting_soon_after_the_last_write() {
+        let slow = Some(Duration::from_millis(300));
+        let mut measured = Measurements::default();
+        for _ in 0..SAMPLES {
+            measured.syncs.add(MonoTime::default(), slow);
+        }
+        let after = |secs| measured.sync(MonoTime::from_origin(Duration::from_secs(secs)));
+        assert_eq!([after(10), after(11)], [slow, None]);
     }
 
     #[test]
