@@ -257,15 +257,17 @@ impl Bucket {
         let damage = problems.iter().find(|problem| {
             matches!(problem.kind, ProblemKind::Damage | ProblemKind::Unreadable)
                 || is_blocked(problem)
-                || problem.message.starts_with(&format!("backup {id}:"))
         });
-        damage.map_or(Ok(()), |damage| {
-            self.console.note(&format!(
-                "warning: it shares records that cannot be read: {}",
-                damage.message
-            ));
-            Err(DAMAGED)
-        })
+        let Some(damage) = damage
+            .map(|it| &it.message)
+            .or_else(|| backup.damage.first())
+        else {
+            return Ok(());
+        };
+        self.console.note(&format!(
+            "warning: it shares records that cannot be read: {damage}"
+        ));
+        Err(DAMAGED)
     }
 
     fn schedule(&self, schedule: Option<(Duration, u32)>) -> Result<(), Failure> {
@@ -289,7 +291,13 @@ impl Bucket {
         let (mut backups, mut outcome) = (Vec::new(), Ok(()));
         for id in self.get::<Vec<u64>>("/bucket/backups")? {
             match self.describe(id) {
-                Ok(backup) => backups.push(backup),
+                Ok(backup) => {
+                    if let Some(damage) = backup.damage.first() {
+                        self.console
+                            .note(&format!("warning: the backup {id} is damaged: {damage}"));
+                    }
+                    backups.push(backup);
+                }
                 Err(Failure::BadInput(_pruned_meanwhile)) => {}
                 Err(error) => {
                     self.console.note(&format!(

@@ -1,43 +1,33 @@
-//! Tiered topics, and backups of the running cluster, in object storage. The formats and the decisions
-//! are those of [`rivven_tiered_log`], and `docs/decisions/0032-history-and-backups-in-a-bucket.md` has the rules.
-//!
-//! The leader of each partition uploads and downloads its records. The group coordinator directs backups and
-//! restores, and only it deletes objects. All that must survive a restart is in the metadata.
+//! Tiered topics, and backups of the running cluster, in object storage. [`rivven_tiered_log::service`] does the work,
+//! and this module gives it the node's metadata, logs and groups. The group coordinator directs it.
+//! `docs/decisions/0032-history-and-backups-in-a-bucket.md` has the rules.
 
 mod backup;
-mod catalog;
-mod copying;
-mod damage;
+mod error;
 mod holding;
-mod ledger;
 mod messages;
-mod options;
-mod ownership;
 pub(crate) mod pending_deletions;
+mod ports;
 mod restore;
 mod shared;
-mod status;
-mod summary;
-mod sweeping;
-mod tiering;
-mod watching;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use rivven_core_types::{BoxFuture, ClusterId, PartitionId, Reply, RpcError, RpcRequest};
-pub use rivven_tiered_log::restore::RestoreOptions;
-pub use rivven_tiered_log::schedule::BackupSchedule;
+use rivven_metadata::MetadataLevel;
+use rivven_tiered_log::service::Task;
+pub use rivven_tiered_log::service::{
+    BackupCheck, BackupKey, BackupProgress, BackupSchedule, BackupSummary, BucketOptions,
+    BucketProblem, BucketStatus, ProblemKind, RestoreOptions, RestorePlan, TopicSize,
+};
 pub use rivven_tiered_log::{BlobError, BlobStore};
 
+pub use self::error::BucketError;
 pub(crate) use self::holding::run as watch_holds;
 use self::messages::{Gives, Request};
-pub use self::options::{BackupKey, BucketError, BucketOptions};
-use self::shared::{Attached, Result, Shared};
-pub use self::status::{
-    BackupCheck, BackupProgress, BackupSummary, BucketProblem, BucketStatus, ProblemKind,
-    RestorePlan, TopicSize,
-};
+use self::ports::Ports;
+use self::shared::{Result, memory, wait_until};
 use crate::errands::{self, Message, OPERATOR_DEADLINE};
 use crate::jobs::Job;
 use crate::node::ClusterCoordinator;
@@ -45,6 +35,7 @@ use crate::node::jobs::Runner;
 
 /// How often a job checks whether the node has registered.
 const START_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The bucket of a cluster. Any node takes any call.
 ///
@@ -62,38 +53,24 @@ impl<'a> Bucket<'a> {
 
     /// Lets this node use a bucket until it stops. Call it once on every node, right after its start.
     pub fn start(self, options: BucketOptions) {
-        let Some(reader) = Shared::attach(self.0, options) else {
+        let Some(reader) = memory(self.0).attach(options) else {
             return;
         };
+        let attachment = &self.0.replicas().attachment;
+        attachment.reader.get_or_init(|| Arc::clone(&reader));
         let runner = Runner::data(self.0);
         runner.start(Job::new("the reading of history"), move |_| {
             let reader = Arc::clone(&reader);
             async move { reader.run().await }
         });
-        runner.start(Job::new("the set-up of the bucket"), ledger::create);
-        let start = |job, work: Work| runner.start(job, move |node| run(node, work));
-        let directing = |name| Job::new(name).during(self.0.groups().terms());
-        start(Job::new("the upload of history"), |bucket| {
-            Box::pin(tiering::run(bucket))
-        });
-        start(Job::new("the download of a restore"), |bucket| {
-            Box::pin(restore::download::run(bucket))
-        });
-        start(Job::new("the check of the bucket"), |bucket| {
-            Box::pin(watching::run(bucket))
-        });
-        start(directing("the check of backups"), |bucket| {
-            Box::pin(watching::backups::run(bucket))
-        });
-        start(directing("the deletion of objects"), |bucket| {
-            Box::pin(sweeping::run(bucket))
-        });
-        start(directing("the taking of backups"), |bucket| {
-            Box::pin(backup::run(bucket))
-        });
-        start(directing("the restore from the bucket"), |bucket| {
-            Box::pin(restore::run(bucket))
-        });
+        runner.start(Job::new("the set-up of the bucket"), set_up);
+        for task in Task::OF_EACH_NODE {
+            runner.start(Job::new(task.name), |node| run(node, task));
+        }
+        for task in Task::OF_THE_COORDINATOR {
+            let job = Job::new(task.name).during(self.0.groups().terms());
+            runner.start(job, |node| run(node, task));
+        }
     }
 
     /// What is in the bucket, what runs and what fails. `None` if the cluster uses no bucket.
@@ -122,7 +99,7 @@ impl<'a> Bucket<'a> {
         self.ask(|to| Request::Schedule(schedule, to))
     }
 
-    /// The ids of the backups of all clusters in the bucket, oldest first.
+    /// The ids of the backups of all clusters in the bucket, oldest first. They include this cluster's lost ones.
     pub fn backups(self) -> BoxFuture<'a, Result<Vec<(u64, ClusterId)>>> {
         self.ask(Request::Backups)
     }
@@ -165,8 +142,7 @@ impl<'a> Bucket<'a> {
 
     /// The id of the last restore and the number of its topics, as this node knows them, for [`Self::confirm_restore`].
     pub fn last_restore(self) -> Option<(u64, usize)> {
-        let ledger = ledger::read(&self.0.cluster_state()).ok()?;
-        ledger.last_restore().map(|last| (last.id, last.topics))
+        Ports::of(self.0).service().last_restore()
     }
 
     /// A sentence for each range of offsets that the last restore has skipped.
@@ -177,7 +153,8 @@ impl<'a> Bucket<'a> {
     /// Fails unless the restore `id` is still the last one, and the cluster has this many of its topics. Call it after
     /// [`Self::check_restore`] and [`Self::losses`], which describe whichever restore is the last.
     pub fn confirm_restore(self, id: u64, topics: usize) -> BoxFuture<'a, Result<()>> {
-        Box::pin(restore::history::confirm(self.0, id, topics))
+        let ports = Ports::of(self.0);
+        Box::pin(async move { Ok(ports.service().confirm_restore(id, topics).await?) })
     }
 
     /// Gives up the tiered records at `offset` that cannot be read, so that consumers pass them. Returns the first
@@ -224,15 +201,20 @@ pub(crate) fn handle(
     errands::handle::<Request>(node, request)
 }
 
-type Work = fn(Attached<'_>) -> BoxFuture<'_, ()>;
+/// Returns once the cluster has a ledger.
+async fn set_up(node: ClusterCoordinator) {
+    wait_until(&node, |state| state.level() >= MetadataLevel::THIRTEENTH).await;
+    while Ports::of(&node).service().set_up().await.is_err() {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
 
-/// Does `work` once the cluster has a ledger, and this node has registered.
-async fn run(node: ClusterCoordinator, work: Work) {
-    let mut states = node.watch_cluster_state();
-    while node.cluster_state().bucket().ledger().is_none() && states.changed().await.is_ok() {}
+/// Runs a task once the cluster has a ledger, and this node has registered.
+async fn run(node: ClusterCoordinator, task: &Task) {
+    wait_until(&node, |state| state.bucket().ledger().is_some()).await;
     loop {
-        match Attached::of(&node) {
-            Ok(bucket) => return work(bucket).await,
+        match Ports::of(&node).service().bucket() {
+            Ok(bucket) => return (task.run)(bucket).await,
             Err(_starting) => tokio::time::sleep(START_INTERVAL).await,
         }
     }

@@ -4,10 +4,12 @@
 mod draft;
 mod step;
 
+use rivven_core_types::remote::{BucketPartition, Download};
 use serde::{Deserialize, Serialize};
 
 pub use self::draft::{Base, Draft};
-pub use self::step::{LedLog, Next, Step};
+pub use self::step::Step;
+pub(crate) use self::step::{LedLog, Next};
 use crate::{Bytes, Chain, LeaderEpoch, Offset, PartitionId, TopicId, TopicName, UnixMillis};
 
 /// A cluster at one point in time.
@@ -76,6 +78,41 @@ impl SavedTopic {
 }
 
 impl SavedLog {
+    /// The partition that the restore with this id creates. A tiered one reads its history in place.
+    pub fn restored(&self, restore: u64, is_tiered: bool) -> BucketPartition {
+        let mut partition = BucketPartition::default();
+        if is_tiered && let Some(first) = self.history.first() {
+            partition.remote.start = first.start;
+            partition.remote.chains.clone_from(&self.history);
+        }
+        let in_place = partition.remote.chains.len();
+        let mut download = Download::default();
+        download.restore = restore;
+        download.chains = self.chains().skip(in_place).copied().collect();
+        download.end = self.cut.end;
+        partition.download = Some(download);
+        partition
+    }
+
+    /// The reverse of [`Self::restored`], for a backup of a partition that has not finished its download.
+    pub fn being_restored(partition: &BucketPartition, leader_epoch: LeaderEpoch) -> Option<Self> {
+        let download = partition.download.as_ref()?;
+        let mut log = Self {
+            history: partition.remote.chains.clone(),
+            unstable: download.chains.clone(),
+            ..Self::default()
+        };
+        let start = log.chains().next().map_or(download.end, |it| it.start);
+        log.cut = Cut {
+            start,
+            stable: partition.remote.end().max(start),
+            end: download.end,
+            leader_epoch,
+            local_bytes: 0,
+        };
+        Some(log)
+    }
+
     /// All its chains, in order.
     pub fn chains(&self) -> impl Iterator<Item = &Chain> {
         self.history.iter().chain(&self.unstable).chain(&self.copy)
@@ -83,6 +120,19 @@ impl SavedLog {
 }
 
 impl Manifest {
+    /// The name of the partition that has this chain.
+    pub(crate) fn partition_with(&self, chain: &Chain) -> String {
+        let index = chain.partition.index;
+        let has_it = |topic: &&SavedTopic| {
+            let log = topic.logs.get(index.get() as usize);
+            log.is_some_and(|log| log.chains().any(|its| its == chain))
+        };
+        match self.topics.iter().find(has_it) {
+            Some(topic) => format!("{}-{index}", topic.name),
+            None => chain.partition.to_string(),
+        }
+    }
+
     /// The logs of all partitions.
     pub(crate) fn logs(&self) -> impl Iterator<Item = (PartitionId, &SavedLog)> {
         self.topics.iter().flat_map(|topic| {

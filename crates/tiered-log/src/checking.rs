@@ -12,7 +12,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Spreads the checks over the day.
 #[derive(Debug)]
-pub struct Budget {
+pub(crate) struct Budget {
     percent_per_day: u64,
     /// The bytes that were downloaded ahead of their time, times the milliseconds of a day.
     debt: u128,
@@ -22,7 +22,7 @@ pub struct Budget {
 impl Budget {
     /// A budget for that share of the stored bytes. `random` delays the first check, so that a process that starts
     /// often checks no more than one that runs on.
-    pub fn new(percent_per_day: u64, now: MonoTime, random: u64) -> Self {
+    pub(crate) fn new(percent_per_day: u64, now: MonoTime, random: u64) -> Self {
         let delayed = random % planner::OBJECT_BYTES as u64;
         Self {
             percent_per_day,
@@ -32,7 +32,7 @@ impl Budget {
     }
 
     /// Whether a check is due. Time in which none was made is not made up for.
-    pub fn is_due(&mut self, stored_bytes: u64, now: MonoTime) -> bool {
+    pub(crate) fn is_due(&mut self, stored_bytes: u64, now: MonoTime) -> bool {
         let elapsed = now.since(std::mem::replace(&mut self.counted_to, now));
         if self.percent_per_day == 0 || stored_bytes == 0 {
             return false;
@@ -44,13 +44,13 @@ impl Budget {
     }
 
     /// Counts a download.
-    pub fn spend(&mut self, bytes: u64) {
+    pub(crate) fn spend(&mut self, bytes: u64) {
         self.debt += u128::from(bytes.max(MIN_CHECK_BYTES)) * DAY.as_millis();
     }
 }
 
 /// A random offset of the chains, at which each stored byte is about as likely. Restarts thus favour no object.
-pub fn sample(chains: &[Chain], random: [u64; 2]) -> Option<(&Chain, Offset)> {
+pub(crate) fn sample(chains: &[Chain], random: [u64; 2]) -> Option<(&Chain, Offset)> {
     let total: u64 = chains.iter().map(Chain::bytes).sum();
     let mut left = random[0].checked_rem(total)?;
     for chain in chains {
@@ -64,6 +64,6 @@ pub fn sample(chains: &[Chain], random: [u64; 2]) -> Option<(&Chain, Offset)> {
 }
 
 /// The pause before an object that has been damaged for this long is downloaded again, to see whether it was put back.
-pub fn recheck_pause(damaged_for: Duration) -> Duration {
+pub(crate) fn recheck_pause(damaged_for: Duration) -> Duration {
     (damaged_for / 4).min(DAY / 24)
 }

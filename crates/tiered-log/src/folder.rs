@@ -9,9 +9,9 @@ mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::checks::Checked;
-pub use self::garbage::{Collector, Listings};
-pub use self::removal::Removal;
+pub(crate) use self::checks::Checked;
+pub(crate) use self::garbage::Collector;
+pub(crate) use self::removal::Removal;
 use crate::backup::Draft;
 use crate::ledger::Ledger;
 use crate::obstacle::lasting;
@@ -21,11 +21,11 @@ use crate::{
 };
 
 /// The chains that a cluster reads in the folder of each other one.
-pub type Loans = BTreeMap<ClusterId, BTreeSet<Chain>>;
+pub(crate) type Loans = BTreeMap<ClusterId, BTreeSet<Chain>>;
 
 /// The folder of a cluster. Each call may be cancelled, and repeated.
 #[derive(Debug, Clone, Copy)]
-pub struct Folder<'a> {
+pub(crate) struct Folder<'a> {
     reader: &'a Reader,
     cluster: ClusterId,
 }
@@ -45,7 +45,7 @@ fn intact<T>(loaded: Result<T, BlobError>) -> Result<Option<T>, BlobError> {
 
 impl<'a> Folder<'a> {
     /// The folder of `cluster` in the bucket of `reader`.
-    pub const fn new(reader: &'a Reader, cluster: ClusterId) -> Self {
+    pub(crate) const fn new(reader: &'a Reader, cluster: ClusterId) -> Self {
         Self { reader, cluster }
     }
 
@@ -79,7 +79,7 @@ impl<'a> Folder<'a> {
     }
 
     /// Creates the cluster's object in [`Layout::CLUSTERS`].
-    pub async fn mark(self) -> Result<(), BlobError> {
+    pub(crate) async fn mark(self) -> Result<(), BlobError> {
         match save(self.store(), &self.layout().marker(), &()).await {
             Err(BlobError::Damaged(_only_its_existence_counts)) => Ok(()),
             saved => saved,
@@ -87,19 +87,19 @@ impl<'a> Folder<'a> {
     }
 
     /// The names of the tokens of all copies of the cluster.
-    pub async fn tokens(self) -> Result<Vec<String>, BlobError> {
+    pub(crate) async fn tokens(self) -> Result<Vec<String>, BlobError> {
         self.list(&self.layout().owners()).await
     }
 
     /// Leaves a token.
-    pub async fn create_token(self, token: u64) -> Result<(), BlobError> {
+    pub(crate) async fn create_token(self, token: u64) -> Result<(), BlobError> {
         let name = ownership::name(token);
         let path = format!("{}/{name}", self.layout().owners());
         self.store().create(&path, vec![name.into()]).await
     }
 
     /// Deletes the ledger's tokens before its last one. `found` is the result of [`Self::tokens`].
-    pub async fn delete_old_tokens(
+    pub(crate) async fn delete_old_tokens(
         self,
         ledger: &Ledger,
         found: &[String],
@@ -118,12 +118,36 @@ impl<'a> Folder<'a> {
     }
 
     /// The names of the loans of other clusters.
-    pub async fn loans(self) -> Result<Vec<String>, BlobError> {
-        self.list(&self.layout().loans()).await
+    pub(crate) async fn loans(self) -> Result<Vec<String>, BlobError> {
+        let mut names = BTreeSet::new();
+        for folder in self.layout().loan_folders() {
+            names.extend(self.list(&folder).await?);
+        }
+        Ok(Vec::from_iter(names))
+    }
+
+    /// Reads either copy of a loan.
+    async fn loan(self, name: &str) -> Result<Vec<Chain>, BlobError> {
+        let [first, second] = self.layout().loan_folders();
+        match load(self.store(), &format!("{first}/{name}")).await {
+            Ok(chains) => Ok(chains),
+            Err(error) => load(self.store(), &format!("{second}/{name}"))
+                .await
+                .or(Err(error)),
+        }
+    }
+
+    /// The full names of both copies of the loans that `borrower` has here.
+    async fn loans_of(self, borrower: &str) -> Result<Vec<String>, BlobError> {
+        let mut names = Vec::new();
+        for folder in self.layout().loan_folders() {
+            names.extend(self.names_of(folder, borrower).await?);
+        }
+        Ok(names)
     }
 
     /// The clusters that have these `loans`.
-    pub fn borrowers(loans: &[String]) -> Vec<String> {
+    pub(crate) fn borrowers(loans: &[String]) -> Vec<String> {
         let mut all = Vec::from_iter(loans.iter().map(|name| borrower(name).to_owned()));
         all.dedup();
         all
@@ -141,26 +165,27 @@ impl<'a> Folder<'a> {
 
     /// The full names of this cluster's loans in the folder of `lender`.
     async fn loans_from(self, lender: ClusterId) -> Result<Vec<String>, BlobError> {
-        self.names_of(Layout::of(lender).loans(), &self.cluster.to_string())
-            .await
+        self.of(lender).loans_of(&self.cluster.to_string()).await
     }
 
     /// Keeps `lender` from deleting the objects of these chains.
-    pub async fn borrow(
+    pub(crate) async fn borrow(
         self,
         lender: ClusterId,
         chains: &BTreeSet<Chain>,
         entropy: &dyn Entropy,
     ) -> Result<(), BlobError> {
-        let folder = Layout::of(lender).loans();
-        let name = format!("{folder}/{}_{:016x}", self.cluster, entropy.next_u64());
-        save(self.store(), &name, chains).await
+        let name = format!("{}_{:016x}", self.cluster, entropy.next_u64());
+        for folder in Layout::of(lender).loan_folders() {
+            save(self.store(), &format!("{folder}/{name}"), chains).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the tokens of a twin, or the loans of a borrower, that is gone for good.
-    pub async fn forget(self, owner: &str) -> Result<(), Obstacle> {
+    pub(crate) async fn forget(self, owner: &str) -> Result<(), Obstacle> {
         let mut names = self.names_of(self.layout().owners(), owner).await?;
-        names.extend(self.names_of(self.layout().loans(), owner).await?);
+        names.extend(self.loans_of(owner).await?);
         if names.is_empty() {
             return Err(lasting(format!(
                 "{owner} is neither a twin nor a borrower of this cluster"
@@ -174,19 +199,28 @@ impl<'a> Folder<'a> {
     }
 
     /// Stores a draft under a random number, which it returns.
-    pub async fn save_draft(self, draft: &Draft, entropy: &dyn Entropy) -> Result<u64, BlobError> {
+    pub(crate) async fn save_draft(
+        self,
+        draft: &Draft,
+        entropy: &dyn Entropy,
+    ) -> Result<u64, BlobError> {
         let number = entropy.next_u64();
         save(self.store(), &self.draft_name(number), draft).await?;
         Ok(number)
     }
 
     /// Reads a draft, unless it is lost.
-    pub async fn load_draft(self, draft: u64) -> Result<Option<Draft>, BlobError> {
+    pub(crate) async fn load_draft(self, draft: u64) -> Result<Option<Draft>, BlobError> {
         intact(load(self.store(), &self.draft_name(draft)).await)
     }
 
+    /// Like [`Self::load_draft`], but a draft that the store refuses is lost too.
+    pub(crate) async fn served_draft(self, draft: u64) -> Result<Option<Draft>, BlobError> {
+        Ok(self.insist(|| self.load_draft(draft)).await?.ok().flatten())
+    }
+
     /// Deletes a draft that this process has stored and replaced. A twin may need any other.
-    pub async fn delete_draft(self, draft: u64) -> Result<(), BlobError> {
+    pub(crate) async fn delete_draft(self, draft: u64) -> Result<(), BlobError> {
         self.store().delete(&self.draft_name(draft)).await
     }
 }

@@ -45,6 +45,11 @@ impl Layout {
         format!("{}/loans", self.0)
     }
 
+    /// The two folders that each have all loans, so that one lost object ends none.
+    pub(crate) fn loan_folders(self) -> [String; 2] {
+        [self.loans(), format!("{}/loan-copies", self.0)]
+    }
+
     /// The folder of the backups' manifests.
     pub fn backups(self) -> String {
         format!("{}/backups", self.0)

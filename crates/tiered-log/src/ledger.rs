@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use rivven_core_types::wire::{self, WireError};
 use serde::{Deserialize, Serialize};
 
-pub use self::backups::{Attempt, Extent};
-pub use self::damage::Damage;
-pub use self::restores::{LastRestore, Restore};
+pub(crate) use self::backups::{Attempt, Extent};
+pub(crate) use self::damage::{Damage, Damages, UNLISTED_DAMAGE};
+pub(crate) use self::restores::LastRestore;
+pub use self::restores::Restore;
 use crate::schedule::{BackupSchedule, Tally, Time};
 use crate::{Bytes, ClusterId, TopicId, UnixMillis};
 
@@ -20,10 +21,9 @@ const MAX_BYTES: usize = 1 << 20;
 
 /// The notes. Their limits keep them below 32 KiB, apart from the options of a restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// Whether the cluster has created its object in [`crate::Layout::CLUSTERS`].
-    pub is_marked: bool,
+    pub(crate) is_marked: bool,
     /// The cluster's latest tokens, oldest first, and how often it had been recovered when it drew them.
     pub(crate) tokens: Vec<u64>,
     pub(crate) recoveries: u64,
@@ -40,12 +40,12 @@ pub struct Ledger {
     restore: Option<Restore>,
     cancelled_restore: Option<u64>,
     /// The clusters in whose folders this one may have a loan.
-    pub lenders: BTreeSet<ClusterId>,
+    pub(crate) lenders: BTreeSet<ClusterId>,
     #[serde(skip)]
     pub(crate) added: Added,
 }
 
-/// What version 2 of the ledger has added.
+/// What the later versions of the ledger have added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Added {
     uptime_ms: u64,
@@ -64,27 +64,40 @@ pub(crate) struct Added {
     last_restore: Option<LastRestore>,
     /// The uptime at which each deleted topic was first seen.
     pub(crate) deleted_at_ms: BTreeMap<TopicId, u64>,
-    damages: damage::Damages,
+    pub(crate) damages: Damages,
+    /// The newest backups that are complete and were not pruned, so that a lost one is missed. Version 3 has them.
+    #[serde(skip)]
+    backups: BTreeSet<u64>,
 }
 
 impl Ledger {
-    /// Reads either version.
-    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        if bytes.first() == Some(&1) {
+    /// Whether these bytes are from [`Self::encode_first_version`].
+    pub(crate) fn is_first_version(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&1)
+    }
+
+    /// Reads any version.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        if Self::is_first_version(bytes) {
             return wire::decode(1, bytes, MAX_BYTES);
         }
-        let (ledger, added): (Self, Added) = wire::decode(2, bytes, MAX_BYTES)?;
+        if bytes.first() == Some(&2) {
+            let (ledger, added) = wire::decode(2, bytes, MAX_BYTES)?;
+            return Ok(Self { added, ..ledger });
+        }
+        let (ledger, added, backups) = wire::decode(3, bytes, MAX_BYTES)?;
+        let added = Added { backups, ..added };
         Ok(Self { added, ..ledger })
     }
 
-    /// Writes version 2.
-    pub fn encode(&self) -> Result<Bytes, WireError> {
-        wire::encode(2, &(self, &self.added), MAX_BYTES)
+    /// Writes version 3.
+    pub(crate) fn encode(&self) -> Result<Bytes, WireError> {
+        wire::encode(3, &(self, &self.added, &self.added.backups), MAX_BYTES)
     }
 
     /// Writes version 1, for as long as release 0.1.7 must read it. That drops the uptime, the draft, the
     /// damage and the notes on the last restore.
-    pub fn encode_first_version(&self) -> Result<Bytes, WireError> {
+    pub(crate) fn encode_first_version(&self) -> Result<Bytes, WireError> {
         wire::encode(1, self, MAX_BYTES)
     }
 
@@ -93,7 +106,7 @@ impl Ledger {
     }
 
     /// Stores the uptime. Call it with each change.
-    pub fn note_time(&mut self, now: Time) {
+    pub(crate) fn note_time(&mut self, now: Time) {
         self.added.uptime_ms = self.added.uptime_ms.max(now.uptime_ms);
         if let Some(newest) = self.newest_at()
             && self.added.newest_at.is_none()
@@ -107,7 +120,7 @@ impl Ledger {
     }
 
     /// Whether the uptime should be stored although nothing else has changed. A restart forgets the rest of it.
-    pub fn needs_time(&self, now: Time) -> bool {
+    pub(crate) fn needs_time(&self, now: Time) -> bool {
         const LEAST_MS: u64 = 1_000;
         const MOST_MS: u64 = 10 * 60 * 1_000;
         let unstored = now.uptime_ms.saturating_sub(self.added.uptime_ms);
@@ -120,7 +133,7 @@ impl Ledger {
     }
 
     /// Forgets the bucket and all that is in it, and ends what runs. The ids of backups go on rising.
-    pub fn give_up(&mut self, now: Time) {
+    pub(crate) fn give_up(&mut self, now: Time) {
         let _none_may_run = self.cancel_backup(now);
         *self = Self {
             tokens: std::mem::take(&mut self.tokens),
@@ -134,5 +147,28 @@ impl Ledger {
             },
             ..Self::default()
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_2_lacks_only_the_list_of_backups_and_gets_that_from_a_listing() {
+        let now = Time::default();
+        let mut ledger = Ledger::default();
+        let ids = [(); 3].map(|()| {
+            ledger.request_backup(Extent::Full).unwrap();
+            let id = ledger.begin_backup(now, true).unwrap().id;
+            ledger.complete_backup(id).unwrap();
+            id
+        });
+        assert_eq!(Ledger::decode(&ledger.encode().unwrap()).unwrap(), ledger);
+        let bytes = wire::encode(2, &(&ledger, &ledger.added), MAX_BYTES).unwrap();
+        let mut old = Ledger::decode(&bytes).unwrap();
+        assert_eq!(old.with_missing(&[]), ids[2..]);
+        old.note_listing(&ids[2..], &ids, now);
+        assert_eq!(old, ledger);
     }
 }

@@ -2,25 +2,26 @@
 #![deny(clippy::print_stdout)]
 
 pub mod backup;
-pub mod checking;
+mod checking;
 mod document;
-pub mod folder;
+mod folder;
 mod layout;
-pub mod ledger;
+mod ledger;
 mod object;
 mod obstacle;
-pub mod ownership;
+mod ownership;
 pub mod planner;
 mod reader;
-pub mod restore;
-pub mod schedule;
+mod restore;
+mod schedule;
+pub mod service;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
 mod sizes;
-pub mod sweeping;
+mod sweeping;
 #[cfg(test)]
 mod tests;
-pub mod tiering;
+mod tiering;
 mod writer;
 
 pub use document::{load, save};

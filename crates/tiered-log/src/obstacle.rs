@@ -1,4 +1,4 @@
-//! The error of the cores.
+//! The error of the cores and of the service.
 
 use crate::BlobError;
 
@@ -10,6 +10,18 @@ pub struct Obstacle {
     pub reason: String,
     /// Whether the same step would fail again.
     pub is_lasting: bool,
+}
+
+impl Obstacle {
+    /// One at which the same step would fail again.
+    pub fn lasting(reason: impl ToString) -> Self {
+        lasting(reason)
+    }
+
+    /// One that may pass by itself.
+    pub fn passing(reason: impl ToString) -> Self {
+        passing(reason)
+    }
 }
 
 pub(crate) fn lasting(reason: impl ToString) -> Obstacle {

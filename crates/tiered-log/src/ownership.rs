@@ -23,7 +23,7 @@ const RENEWAL: u32 = 120;
 
 /// One coordinator's knowledge of the tokens.
 #[derive(Debug)]
-pub struct Ownership {
+pub(crate) struct Ownership {
     interval: Duration,
     /// Whether this process has seen the cluster begin to use the bucket, and no twin since. It is then no copy.
     is_founder: bool,
@@ -39,7 +39,7 @@ pub(crate) fn name(token: u64) -> String {
 
 impl Ownership {
     /// For a coordinator that has not looked yet. `is_founder` says that its process has seen [`Ledger::is_new`].
-    pub const fn new(interval: Duration, is_founder: bool) -> Self {
+    pub(crate) const fn new(interval: Duration, is_founder: bool) -> Self {
         Self {
             interval,
             is_founder,
@@ -51,13 +51,13 @@ impl Ownership {
     }
 
     /// The time between two looks.
-    pub fn period(&self) -> Duration {
+    pub(crate) fn period(&self) -> Duration {
         self.interval * LOOK
     }
 
     /// Whether to draw a token, given the names in the folder and a ledger that was read after them. `recoveries`
     /// counts the events after which the metadata may have gone back.
-    pub fn renews(
+    pub(crate) fn renews(
         &self,
         found: &[String],
         ledger: &Ledger,
@@ -80,7 +80,13 @@ impl Ownership {
     }
 
     /// Ends a look that began at `began`, once the folder has the ledger's last token and no earlier one.
-    pub fn looked(&mut self, found: &[String], ledger: &Ledger, began: MonoTime, now: MonoTime) {
+    pub(crate) fn looked(
+        &mut self,
+        found: &[String],
+        ledger: &Ledger,
+        began: MonoTime,
+        now: MonoTime,
+    ) {
         let has_token = ledger
             .tokens
             .last()
@@ -99,19 +105,19 @@ impl Ownership {
     }
 
     /// Notes that the bucket has failed. An original could not have answered either.
-    pub fn failed(&mut self) {
+    pub(crate) fn failed(&mut self) {
         if !self.may_delete() {
             self.alone_since = None;
         }
     }
 
     /// The tokens of other copies.
-    pub fn twins(&self) -> &[String] {
+    pub(crate) fn twins(&self) -> &[String] {
         &self.twins
     }
 
     /// Whether the last look allows deletions.
-    pub fn may_delete(&self) -> bool {
+    pub(crate) fn may_delete(&self) -> bool {
         let (Some(since), Some(last)) = (self.alone_since, self.looked_at) else {
             return false;
         };
@@ -121,12 +127,12 @@ impl Ownership {
 
 impl Ledger {
     /// Whether the cluster has never used a bucket.
-    pub const fn is_new(&self) -> bool {
+    pub(crate) const fn is_new(&self) -> bool {
         self.tokens.is_empty() && !self.is_marked
     }
 
     /// Adds a token. After a recovery, the earlier ones may be those of a running original.
-    pub fn add_token(&mut self, token: u64, recoveries: u64) {
+    pub(crate) fn add_token(&mut self, token: u64, recoveries: u64) {
         if self.recoveries != recoveries {
             self.tokens.clear();
         }
@@ -138,7 +144,7 @@ impl Ledger {
     }
 
     /// Refuses to prune while the `found` tokens show a twin, whose backups cannot be told from the cluster's.
-    pub fn check_alone(&self, found: &[String]) -> Result<(), Obstacle> {
+    pub(crate) fn check_alone(&self, found: &[String]) -> Result<(), Obstacle> {
         match self.strangers(found).next() {
             Some(twin) => Err(lasting(format!(
                 "some of these backups may be those of another copy of this cluster; if that is gone for good, run \

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rivven_core_types::{BatchHeader, RecordBatch, Unpoisoned};
 
+pub(crate) use self::cache::RETRY_AFTER;
 use self::cache::{Cache, Demand};
 use self::part::{Part, Slot};
 use crate::object::{self, Header};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::download::{Piece, fill_hole, is_aborted, next_piece};
+pub(crate) use self::download::{Piece, fill_hole, is_aborted, next_piece};
 use crate::obstacle::lasting;
 use crate::{ClusterId, Obstacle, TopicName};
 
@@ -37,7 +37,7 @@ pub struct RestoreOptions {
 
 impl RestoreOptions {
     /// Refuses options that do not fit together.
-    pub fn check(&self) -> Result<(), Obstacle> {
+    pub(crate) fn check(&self) -> Result<(), Obstacle> {
         match (&self.topic, &self.new_name) {
             (None, Some(_)) => Err(lasting("only one topic can get a new name")),
             (Some(_), _) if self.is_drill => Err(lasting("a drill restores a whole cluster")),

@@ -38,7 +38,7 @@ impl BackupSchedule {
 
 /// A moment on both clocks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Time {
+pub(crate) struct Time {
     pub(crate) wall: UnixMillis,
     pub(crate) uptime_ms: u64,
 }
@@ -57,14 +57,14 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 
 /// Continues the uptime that a ledger has stored, on one process's monotonic clock.
 #[derive(Debug, Default)]
-pub struct Stopwatch {
+pub(crate) struct Stopwatch {
     /// The stored uptime, and when this process first saw it.
     anchor: Option<(u64, MonoTime)>,
 }
 
 impl Stopwatch {
     /// The current time. Its uptime is never ahead of the time that has really passed.
-    pub fn read(
+    pub(crate) fn read(
         &mut self,
         ledger: &crate::ledger::Ledger,
         now: MonoTime,

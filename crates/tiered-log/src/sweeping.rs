@@ -18,11 +18,11 @@ const REST_PER_PAGE: u32 = 12;
 const MAX_REST: u32 = 720;
 const NAMES_PER_PAGE: usize = 1_000;
 /// The most deleted topics whose time the ledger has. The grace period of the others begins anew with each coordinator.
-const MAX_DATED: usize = 256;
+const MAX_DATED: usize = 128;
 
 /// For each topic, a hash of all that can turn its objects into garbage.
 #[derive(Debug, Default)]
-pub struct Evidence {
+pub(crate) struct Evidence {
     live: BTreeSet<TopicId>,
     deleted: BTreeSet<TopicId>,
     sums: BTreeMap<TopicId, u64>,
@@ -30,23 +30,28 @@ pub struct Evidence {
 
 impl Evidence {
     /// Adds a topic that exists.
-    pub fn add_topic(&mut self, id: TopicId) {
+    pub(crate) fn add_topic(&mut self, id: TopicId) {
         self.live.insert(id);
     }
 
     /// Adds a deleted topic that may still have objects.
-    pub fn add_deleted_topic(&mut self, id: TopicId) {
+    pub(crate) fn add_deleted_topic(&mut self, id: TopicId) {
         self.deleted.insert(id);
         self.add(id, 1);
     }
 
     /// Adds a tiered partition. A new leader may leave an upload of the old one behind.
-    pub fn add_partition(&mut self, id: PartitionId, start: Offset, epoch: Option<LeaderEpoch>) {
+    pub(crate) fn add_partition(
+        &mut self,
+        id: PartitionId,
+        start: Offset,
+        epoch: Option<LeaderEpoch>,
+    ) {
         self.add(id.topic, wire::hash(1, &(id, start, epoch)));
     }
 
     /// Adds a chain that some partition reads.
-    pub fn add_chain(&mut self, chain: &Chain) {
+    pub(crate) fn add_chain(&mut self, chain: &Chain) {
         self.add(
             chain.partition.topic,
             wire::hash(2, &(chain.id, chain.start)),
@@ -68,7 +73,7 @@ struct Swept {
 
 /// One coordinator's memory of its sweeps.
 #[derive(Debug)]
-pub struct Sweeper {
+pub(crate) struct Sweeper {
     interval: Duration,
     grace: Duration,
     swept: BTreeMap<TopicId, Swept>,
@@ -92,7 +97,7 @@ fn backups(ledger: &Ledger) -> u64 {
 
 impl Sweeper {
     /// The objects of a deleted topic stay for `grace`, by the cluster's uptime.
-    pub const fn new(interval: Duration, grace: Duration) -> Self {
+    pub(crate) const fn new(interval: Duration, grace: Duration) -> Self {
         Self {
             interval,
             grace,
@@ -105,13 +110,13 @@ impl Sweeper {
     }
 
     /// Whether to look for discarded manifests, drafts and loans.
-    pub fn owes_cleanup(&self, ledger: &Ledger, now: MonoTime) -> bool {
+    pub(crate) fn owes_cleanup(&self, ledger: &Ledger, now: MonoTime) -> bool {
         self.cleaned
             .is_none_or(|(seen, due_at)| seen != backups(ledger) || now >= due_at)
     }
 
     /// Notes that those were deleted, as far as `ledger` had given them up.
-    pub fn cleaned_up(&mut self, ledger: &Ledger, began: MonoTime) {
+    pub(crate) fn cleaned_up(&mut self, ledger: &Ledger, began: MonoTime) {
         let is_final = self
             .cleaned
             .is_some_and(|(seen, _)| seen == backups(ledger));
@@ -120,7 +125,7 @@ impl Sweeper {
     }
 
     /// The topics to sweep. `loans` names the loans in the cluster's folder.
-    pub fn due(
+    pub(crate) fn due(
         &mut self,
         evidence: &Evidence,
         ledger: &Ledger,
@@ -156,7 +161,7 @@ impl Sweeper {
     }
 
     /// Stores since when the deleted topics wait, so that a restart does not begin their grace period anew.
-    pub fn note_deletions(&self, ledger: &mut Ledger) {
+    pub(crate) fn note_deletions(&self, ledger: &mut Ledger) {
         let waiting = self.deleted_at_ms.iter().filter(|_| !self.grace.is_zero());
         let mut oldest = Vec::from_iter(waiting.map(|(id, since)| (*since, *id)));
         oldest.sort_unstable();
@@ -168,13 +173,13 @@ impl Sweeper {
     }
 
     /// Whether the objects of a topic that no longer exists may go. It may have been deleted during a sweep.
-    pub fn is_ripe(&self, deleted: TopicId) -> bool {
+    pub(crate) fn is_ripe(&self, deleted: TopicId) -> bool {
         self.ripe.contains(&deleted)
     }
 
     /// Notes that a due topic, whose listing had so many objects, was swept. Returns whether no late upload can
     /// have come after that listing.
-    pub fn swept(&mut self, id: TopicId, objects: usize, listed_at: MonoTime) -> bool {
+    pub(crate) fn swept(&mut self, id: TopicId, objects: usize, listed_at: MonoTime) -> bool {
         let evidence = self.due.remove(&id).unwrap_or(0);
         let is_final = self
             .swept

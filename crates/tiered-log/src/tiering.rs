@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rivven_core_types::LogConfig;
 
-pub use self::markers::MarkerSearch;
+pub(crate) use self::markers::MarkerSearch;
 use crate::obstacle::passing;
 use crate::{
     BlobError, Chain, ClusterId, MonoTime, Obstacle, Offset, PartitionId, Reader, RemoteLog,
@@ -23,51 +23,49 @@ const MAX_CHAINS: usize = 100;
 
 /// A tiered partition as its leader has it now.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct TieredLog {
+pub(crate) struct TieredLog {
     /// Its tiered records.
-    pub remote: RemoteLog,
+    pub(crate) remote: RemoteLog,
     /// The chains from before a repair, until the remote log has passed them.
-    pub superseded: Vec<Chain>,
+    pub(crate) superseded: Vec<Chain>,
     /// The offsets of the local log.
-    pub local: std::ops::Range<Offset>,
+    pub(crate) local: std::ops::Range<Offset>,
     /// The size of the local log.
-    pub local_bytes: u64,
+    pub(crate) local_bytes: u64,
     /// The last stable offset, or `None` if no further record is to be uploaded.
-    pub stable: Option<Offset>,
+    pub(crate) stable: Option<Offset>,
     /// The settings of the local log.
-    pub config: LogConfig,
+    pub(crate) config: LogConfig,
     /// The retention of the remote log, or `None` while that waits for a backup.
-    pub retention: Option<Retention>,
+    pub(crate) retention: Option<Retention>,
     /// The offset up to which a backup waits for uploads.
-    pub wanted: Offset,
+    pub(crate) wanted: Offset,
     /// Whether the disk is almost full.
-    pub is_disk_short: bool,
+    pub(crate) is_disk_short: bool,
     /// Whether the bucket lacks the cluster's object in [`crate::Layout::CLUSTERS`], and so perhaps all others.
-    pub is_bucket_unknown: bool,
+    pub(crate) is_bucket_unknown: bool,
 }
 
 /// What a leader has to do in one turn.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct Turn {
+pub(crate) struct Turn {
     /// The facts from which it was planned.
-    pub log: TieredLog,
+    pub(crate) log: TieredLog,
     /// A local offset whose object may be damaged. A turn that checks it does nothing else, and the local log
     /// must keep its records meanwhile.
-    pub suspect: Option<Offset>,
+    pub(crate) suspect: Option<Offset>,
     /// If the remote log has to follow the local one: an object that is not full is uploaded only if it begins
     /// below this offset.
-    pub due_to: Option<Offset>,
+    pub(crate) due_to: Option<Offset>,
     /// The retention, if it may let an object expire.
-    pub retention: Option<Retention>,
+    pub(crate) retention: Option<Retention>,
     /// An estimate of what is not uploaded yet.
-    pub pending_bytes: u64,
+    pub(crate) pending_bytes: u64,
 }
 
 /// What a node remembers of a tiered replica.
 #[derive(Debug, Default)]
-pub struct Memo {
+pub(crate) struct Memo {
     /// Earlier log ends, oldest first.
     marks: VecDeque<(MonoTime, Offset)>,
     /// Since when the remote log has had this end, with records to follow.
@@ -83,7 +81,7 @@ pub struct Memo {
 
 impl Memo {
     /// Notes the log's end, and returns where it was at least `window` ago.
-    pub fn mark(&mut self, now: MonoTime, end: Offset, window: Duration) -> Offset {
+    pub(crate) fn mark(&mut self, now: MonoTime, end: Offset, window: Duration) -> Offset {
         let is_recent = |(at, _): &(MonoTime, Offset)| now.since(*at) < window / MARKS;
         if !self.marks.back().is_some_and(is_recent) {
             self.marks.push_back((now, end));
@@ -96,7 +94,7 @@ impl Memo {
     }
 
     /// Notes that this node does not lead the partition.
-    pub fn follow(&mut self) {
+    pub(crate) fn follow(&mut self) {
         *self = Self {
             marks: std::mem::take(&mut self.marks),
             ..Self::default()
@@ -104,7 +102,7 @@ impl Memo {
     }
 
     /// Plans a turn. `damaged` is what [`Reader::damaged`] returns.
-    pub fn plan(
+    pub(crate) fn plan(
         &mut self,
         log: TieredLog,
         damaged: &[(StoredObject, BlobError)],
@@ -176,13 +174,18 @@ impl Memo {
     }
 
     /// When the partition last had a turn, if `turn` is to run now. The longest wait comes first.
-    pub fn queued(&self, turn: &Turn, now: MonoTime, interval: Duration) -> Option<MonoTime> {
+    pub(crate) fn queued(
+        &self,
+        turn: &Turn,
+        now: MonoTime,
+        interval: Duration,
+    ) -> Option<MonoTime> {
         let has_rested = self.error.is_none() || now.since(self.tried_at) >= interval / 2;
         (turn.has_work() && has_rested).then_some(self.tried_at)
     }
 
     /// What is wrong with the partition's uploads.
-    pub fn fault(&self, now: MonoTime, interval: Duration) -> Option<&str> {
+    pub(crate) fn fault(&self, now: MonoTime, interval: Duration) -> Option<&str> {
         let lags = |(since, _)| now.since(since) > interval * LAG_INTERVALS;
         match &self.error {
             Some(error) => Some(error),
@@ -192,7 +195,7 @@ impl Memo {
     }
 
     /// Notes the end of a turn, and what it has learned about retention.
-    pub fn ended(
+    pub(crate) fn ended(
         &mut self,
         turn: &Turn,
         retained: Option<Retained>,
@@ -227,7 +230,7 @@ impl TieredLog {
 
     /// Checks the object that has the local offset `suspect`. If it is damaged, returns the chains that the remote
     /// log keeps. Ordinary uploads then replace the rest.
-    pub async fn rewind(
+    pub(crate) async fn rewind(
         &self,
         reader: &Reader,
         suspect: Offset,
@@ -239,17 +242,13 @@ impl TieredLog {
         let Err(hole) = reader.inspect(chain, suspect).await? else {
             return Ok(None);
         };
-        if chains.len() > MAX_CHAINS {
-            return Err(passing(
-                "its objects were damaged too often for a further repair",
-            ));
-        }
+        self.check_room()?;
         let end = hole.offsets.start.max(self.local.start).min(suspect);
         Ok(Some(reader.part(chains, self.remote.start..end).await?))
     }
 
     /// The chain with which a leader that lacks the records gives up a repair.
-    pub fn undo_repair(&self) -> Option<Chain> {
+    pub(crate) fn undo_repair(&self) -> Option<Chain> {
         let end = self.remote.end();
         let mut old = *crate::reader::chain_at(&self.superseded, end)?;
         old.expired_bytes = crate::sizes::bytes_below(&old, end);
@@ -260,8 +259,18 @@ impl TieredLog {
         Some(old)
     }
 
+    /// Refuses to begin a further chain for which the metadata may have no room.
+    pub(crate) fn check_room(&self) -> Result<(), Obstacle> {
+        if self.remote.chains.len() > MAX_CHAINS {
+            return Err(passing(
+                "its objects were damaged too often for a further repair",
+            ));
+        }
+        Ok(())
+    }
+
     /// The chain that the next upload of this cluster's partition `id` continues.
-    pub fn open_chain(&self, cluster: ClusterId, id: PartitionId) -> Option<&Chain> {
+    pub(crate) fn open_chain(&self, cluster: ClusterId, id: PartitionId) -> Option<&Chain> {
         let last = self.remote.chains.last()?;
         let is_own = last.cluster == cluster && last.partition == id;
         let is_superseded = self.superseded.iter().any(|old| old.id == last.id);

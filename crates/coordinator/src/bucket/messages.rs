@@ -6,24 +6,24 @@ use rivven_core_types::{
     BoxFuture, ClusterId, LeaderEpoch, Offset, PartitionId, RpcError, RpcKind,
 };
 use rivven_tiered_log::backup::Step;
+use rivven_tiered_log::service::Report;
 use serde::{Deserialize, Serialize};
 
-use super::backup::{cut, keys, partition};
-use super::restore::history;
-use super::shared::{Attached, Result};
-use super::status::{BackupCheck, BackupSummary, BucketStatus, RestorePlan};
+use super::backup::{cut, keys};
+use super::ports::Ports;
+use super::shared::Result;
 use super::{
-    BackupSchedule, RestoreOptions, backup, catalog, holding, ownership, restore, summary,
+    BackupCheck, BackupSchedule, BackupSummary, BucketStatus, RestoreOptions, RestorePlan,
 };
 use crate::ClusterCoordinator;
-use crate::errands::{Answer, Errand, answer};
+use crate::errands::{Answer, Errand, Message, answer};
 use crate::peers::Returns;
 
 pub(super) type Gives<T> = Returns<Result<T>>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Request {
-    Report(Gives<summary::Report>),
+    Report(Gives<Report>),
     Status(Gives<Option<BucketStatus>>),
     Cut(Vec<(PartitionId, LeaderEpoch)>, Gives<cut::Cuts>),
     Copy(Box<Step>, Gives<Step>),
@@ -63,55 +63,46 @@ impl Errand for Request {
     }
 }
 
+fn give<T: Message>(to: Gives<T>, value: T) -> Answer {
+    answer(to, &Ok(value))
+}
+
 async fn dispatch(node: &ClusterCoordinator, request: Request) -> Result<Answer> {
-    let bucket = Attached::of(node);
+    let ports = Ports::of(node);
+    let service = ports.service();
+    let bucket = service.bucket();
+    if matches!(request, Request::Cut(..) | Request::Key(..)) {
+        // A node without a bucket can take no part in a backup.
+        service.bucket()?;
+    }
     Ok(match request {
-        Request::Report(to) => answer(to, &Ok(summary::report(node))),
+        Request::Report(to) => give(to, service.report()),
         Request::Status(_) if !node.groups().is_coordinator() => {
             Err(RpcError::Refused("not the group coordinator".to_owned()))
         }
-        Request::Status(to) => answer(to, &summary::status(node).await),
-        Request::Cut(partitions, to) => answer(to, &cut::of_leader(bucket?, partitions).await),
-        Request::Copy(step, to) => {
-            answer(to, &Box::pin(partition::on_leader(bucket?, *step)).await)
+        Request::Status(to) => give(to, service.status().await?),
+        Request::Cut(partitions, to) => give(to, cut::of_leader(node, partitions).await?),
+        Request::Copy(step, to) => give(to, Box::pin(bucket?.copy(*step)).await?),
+        Request::Backup(is_full, to) => give(to, bucket?.request_backup(is_full).await?),
+        Request::Schedule(schedule, to) => give(to, service.set_schedule(schedule).await?),
+        Request::Backups(to) => give(to, bucket?.backups().await?),
+        Request::Describe(id, to) => give(to, bucket?.describe(id).await?),
+        Request::Verify(id, at, to) => give(to, Box::pin(bucket?.verify(id, at)).await?),
+        Request::Prune(keep, to) => give(to, bucket?.prune(keep).await?),
+        Request::Restore(options, to) => give(to, Box::pin(bucket?.restore(options)).await?),
+        Request::CancelRestore(to) => give(to, bucket?.cancel_restore().await?),
+        Request::Forget(name, to) => give(to, bucket?.forget(&name).await?),
+        Request::Accept(to) => give(to, bucket?.accept().await?),
+        Request::Key(probe, to) => give(to, keys::opens(node, probe).await?),
+        Request::Inspect(id, offset, skips, to) => {
+            give(to, Box::pin(bucket?.inspect(id, offset, skips)).await?)
         }
-        Request::Backup(is_full, to) => answer(to, &backup::request(bucket?, is_full).await),
-        Request::Schedule(schedule, to) => answer(to, &backup::schedule(node, schedule).await),
-        Request::Backups(to) => answer(to, &catalog::list(bucket?).await),
-        Request::Describe(id, to) => {
-            let found = catalog::find(bucket?, id).await;
-            answer(to, &found.map(|backup| backup.summary()))
-        }
-        Request::Verify(id, position, to) => {
-            answer(to, &Box::pin(catalog::verify(bucket?, id, position)).await)
-        }
-        Request::Prune(keep, to) => answer(to, &catalog::prune(bucket?, keep).await),
-        Request::Restore(options, to) => answer(
-            to,
-            &Box::pin(restore::planning::begin(bucket?, options)).await,
-        ),
-        Request::CancelRestore(to) => answer(to, &restore::cancel(bucket?).await),
-        Request::Forget(name, to) => answer(
-            to,
-            &bucket?.folder().forget(&name).await.map_err(Into::into),
-        ),
-        Request::Accept(to) => answer(to, &ownership::accept(bucket?).await),
-        Request::Key(probe, to) => answer(to, &keys::opens(bucket?, probe).await),
-        Request::Inspect(id, offset, skips, to) => answer(
-            to,
-            &Box::pin(history::on_leader(bucket?, id, offset, skips)).await,
-        ),
-        Request::CancelBackup(to) => answer(to, &holding::cancel_backup(node).await),
-        Request::CheckRestore(position, to) => {
-            answer(to, &Box::pin(history::check(bucket?, position)).await)
-        }
-        Request::AcceptLoss(to) => answer(to, &history::accept_loss(node).await),
-        Request::Losses(to) => answer(to, &history::losses(node).await),
-        Request::Skip(id, offset, to) => answer(to, &history::skip(bucket?, id, offset).await),
-        Request::RemoveCluster(cluster, to) => answer(
-            to,
-            &Box::pin(ownership::remove_cluster(bucket?, cluster)).await,
-        ),
-        Request::GiveUp(to) => answer(to, &holding::give_up(node).await),
+        Request::CancelBackup(to) => give(to, service.cancel_backup().await?),
+        Request::CheckRestore(at, to) => give(to, Box::pin(bucket?.check_restore(at)).await?),
+        Request::AcceptLoss(to) => give(to, service.accept_loss().await?),
+        Request::Losses(to) => give(to, service.losses().await?),
+        Request::Skip(id, offset, to) => give(to, bucket?.skip(id, offset).await?),
+        Request::RemoveCluster(id, to) => give(to, Box::pin(bucket?.remove_cluster(id)).await?),
+        Request::GiveUp(to) => give(to, service.give_up().await?),
     })
 }

@@ -11,7 +11,7 @@ const DEFAULT_FILTER: &str = "info,openraft=error";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// The crates in the binary that log. This crate logs as `rivven_node`.
-const CRATES: [&str; 22] = [
+const CRATES: [&str; 23] = [
     "rivven_cluster",
     "rivven_consumer_groups",
     "rivven_coordinator",
@@ -25,6 +25,7 @@ const CRATES: [&str; 22] = [
     "rivven_segment_log",
     "rivven_share_groups",
     "rivven_swim",
+    "rivven_tiered_log",
     "rivven_transactions",
     "rivven_transport",
     "openraft",

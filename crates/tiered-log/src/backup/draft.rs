@@ -13,12 +13,13 @@ const BYTES_PER_PARTITION: u64 = 250;
 const SAVE_FACTOR: u64 = 32;
 
 /// The uploads that a backup continues.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct Base(BTreeMap<PartitionId, SavedLog>);
 
 impl Base {
     /// The uploads of the last backup, and those of a later one that has failed.
-    pub fn new(last: Option<&Manifest>, failed: Option<Draft>) -> Self {
+    pub(crate) fn new(last: Option<&Manifest>, failed: Option<Draft>) -> Self {
         let mut logs = BTreeMap::new();
         for (id, log) in last.into_iter().flat_map(Manifest::logs) {
             logs.insert(id, log.clone());
@@ -30,12 +31,12 @@ impl Base {
     }
 
     /// The chains of the uploads.
-    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
+    pub(crate) fn chains(&self) -> impl Iterator<Item = &Chain> {
         self.0.values().flat_map(|log| &log.copy)
     }
 
     /// Gives up the uploads that are damaged, so that their records are uploaded again.
-    pub fn forget(&mut self, is_damaged: impl Fn(&Chain) -> bool) {
+    pub(crate) fn forget(&mut self, is_damaged: impl Fn(&Chain) -> bool) {
         self.0
             .retain(|_, log| !log.copy.as_ref().is_some_and(&is_damaged));
     }
@@ -43,6 +44,7 @@ impl Base {
 
 /// A backup's cut, and how far each partition has come. Another coordinator can go on from a saved one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Draft {
     time: UnixMillis,
     added_bytes: u64,
@@ -97,7 +99,7 @@ impl Draft {
     }
 
     /// The steps of the partitions that are not complete, each with the name of its partition.
-    pub fn pending(&self) -> Vec<(String, Step)> {
+    pub(crate) fn pending(&self) -> Vec<(String, Step)> {
         let named = |step: &Step| {
             let name = &self.names[&step.id.topic];
             (format!("{name}-{}", step.id.index), step.clone())
@@ -107,7 +109,7 @@ impl Draft {
     }
 
     /// Takes what a leader has returned, and the bytes that it has added from there.
-    pub fn record(&mut self, step: &mut Step) {
+    pub(crate) fn record(&mut self, step: &mut Step) {
         let bytes = std::mem::take(&mut step.added_bytes);
         self.added_bytes += bytes;
         self.unsaved_bytes += bytes;
@@ -115,17 +117,17 @@ impl Draft {
     }
 
     /// The number of partitions.
-    pub fn partitions(&self) -> usize {
+    pub(crate) fn partitions(&self) -> usize {
         self.steps.len()
     }
 
     /// The bytes that the backup has uploaded.
-    pub const fn added_bytes(&self) -> u64 {
+    pub(crate) const fn added_bytes(&self) -> u64 {
         self.added_bytes
     }
 
     /// A copy to save, if enough was uploaded since the last one to be worth that.
-    pub fn checkpoint(&mut self) -> Option<Self> {
+    pub(crate) fn checkpoint(&mut self) -> Option<Self> {
         let size = self.state.len() as u64 + self.steps.len() as u64 * BYTES_PER_PARTITION;
         if self.unsaved_bytes <= size * SAVE_FACTOR {
             return None;
@@ -139,7 +141,7 @@ impl Draft {
     }
 
     /// The manifest, or `None` unless each partition's chains have exactly the offsets of its cut.
-    pub fn manifest(&self) -> Option<Manifest> {
+    pub(crate) fn manifest(&self) -> Option<Manifest> {
         let mut topics: Vec<SavedTopic> = Vec::new();
         for (id, step) in &self.steps {
             if !step.is_done || !step.log.is_whole() {

@@ -25,32 +25,30 @@ pub struct Step {
 
 /// A partition as its leader has it now.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct LedLog {
+pub(crate) struct LedLog {
     /// Its tiered records.
-    pub remote: RemoteLog,
+    pub(crate) remote: RemoteLog,
     /// Whether tiering uploads its further records.
-    pub is_tiering: bool,
+    pub(crate) is_tiering: bool,
     /// Whether it is compacted.
-    pub is_compacted: bool,
+    pub(crate) is_compacted: bool,
     /// Whether retention also limits its size.
-    pub has_size_limit: bool,
+    pub(crate) has_size_limit: bool,
     /// The epoch of its last unclean election.
-    pub last_unclean: Option<LeaderEpoch>,
+    pub(crate) last_unclean: Option<LeaderEpoch>,
     /// The start of the local log.
-    pub local_start: Offset,
+    pub(crate) local_start: Offset,
     /// Whether the local log has other records than the step's copy.
-    pub diverges: bool,
+    pub(crate) diverges: bool,
     /// The offset up to which compaction has cleaned it.
-    pub cleaned_to: Offset,
+    pub(crate) cleaned_to: Offset,
     /// Its tombstone horizon.
-    pub horizon: Offset,
+    pub(crate) horizon: Offset,
 }
 
 /// What the leader does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Next {
+pub(crate) enum Next {
     /// It has tiering upload the records below this offset.
     Tier(Offset),
     /// It continues the step's copy, or begins one at this offset, and then calls [`Step::uploaded`].
@@ -61,7 +59,11 @@ pub enum Next {
 
 impl Step {
     /// Brings the chains up to date with what tiering has stored, and says what is left to do.
-    pub async fn advance(&mut self, led: &LedLog, reader: &Reader) -> Result<Next, Obstacle> {
+    pub(crate) async fn advance(
+        &mut self,
+        led: &LedLog,
+        reader: &Reader,
+    ) -> Result<Next, Obstacle> {
         let cut = self.log.cut;
         let stable = cut.stable.max(cut.start);
         let from = led.remote.end().clamp(cut.start, cut.end);
@@ -107,7 +109,7 @@ impl Step {
     }
 
     /// Judges the log at each read of an upload that has reached the offset `reached`.
-    pub fn check(&self, led: &LedLog, reached: Offset) -> Result<(), Obstacle> {
+    pub(crate) fn check(&self, led: &LedLog, reached: Offset) -> Result<(), Obstacle> {
         if led.cleaned_to > self.log.cut.stable {
             Err(lasting(
                 "it was compacted meanwhile, because a disk is almost full",
@@ -122,7 +124,7 @@ impl Step {
     }
 
     /// Takes the longer copy, of which `added_bytes` are new.
-    pub fn uploaded(&mut self, copy: Chain, added_bytes: u64) -> Result<(), Obstacle> {
+    pub(crate) fn uploaded(&mut self, copy: Chain, added_bytes: u64) -> Result<(), Obstacle> {
         let cut = self.log.cut;
         if copy.last_epoch > cut.leader_epoch || copy.end > cut.end {
             return Err(lasting("it has lost records since the backup began"));

@@ -9,7 +9,7 @@ use crate::{BlobError, ClusterId, Layout, Obstacle, load, save};
 
 impl Folder<'_> {
     /// The ids of the cluster's manifests, oldest first. Some may be pruned or unfinished.
-    pub async fn manifests(self) -> Result<Vec<u64>, BlobError> {
+    pub(crate) async fn manifests(self) -> Result<Vec<u64>, BlobError> {
         let names = self.list(&self.layout().backups()).await?;
         let mut ids = Vec::from_iter(names.iter().flat_map(|name| name.parse::<u64>()));
         ids.sort_unstable();
@@ -17,13 +17,22 @@ impl Folder<'_> {
     }
 
     /// Reads a manifest of any cluster.
-    pub async fn manifest(self, cluster: ClusterId, id: u64) -> Result<Manifest, BlobError> {
+    pub(crate) async fn manifest(self, cluster: ClusterId, id: u64) -> Result<Manifest, BlobError> {
         load(self.store(), &Layout::of(cluster).backup(id)).await
     }
 
     /// Reads a manifest of this cluster, unless it is lost.
-    pub async fn intact_manifest(self, id: u64) -> Result<Option<Manifest>, BlobError> {
+    pub(crate) async fn intact_manifest(self, id: u64) -> Result<Option<Manifest>, BlobError> {
         intact(self.manifest(self.cluster, id).await)
+    }
+
+    /// Reads a manifest of any cluster. The inner error concerns only that object, which the store may also refuse.
+    pub(crate) async fn served_manifest(
+        self,
+        cluster: ClusterId,
+        id: u64,
+    ) -> Result<Result<Manifest, BlobError>, BlobError> {
+        self.insist(|| self.manifest(cluster, id)).await
     }
 
     pub(super) async fn clusters(self) -> Result<Vec<ClusterId>, BlobError> {
@@ -35,7 +44,7 @@ impl Folder<'_> {
     }
 
     /// The manifests of all clusters, oldest first. Pass them to [`Self::complete`].
-    pub async fn all_manifests(self) -> Result<Vec<(u64, ClusterId)>, BlobError> {
+    pub(crate) async fn all_manifests(self) -> Result<Vec<(u64, ClusterId)>, BlobError> {
         let mut all = Vec::new();
         for cluster in self.clusters().await? {
             let ids = self.of(cluster).manifests().await?;
@@ -45,18 +54,27 @@ impl Folder<'_> {
         Ok(all)
     }
 
-    /// Leaves out what this cluster has pruned or not finished, by a ledger that was read after the listing.
-    pub fn complete(
+    /// Leaves out what this cluster has pruned or not finished, by a ledger that was read after the listing. Adds
+    /// the backups that it has lost, so that no older one is taken for the newest.
+    pub(crate) fn complete(
         self,
         mut all: Vec<(u64, ClusterId)>,
         ledger: &Ledger,
     ) -> Vec<(u64, ClusterId)> {
+        all.extend(
+            ledger
+                .with_missing(&[])
+                .into_iter()
+                .map(|id| (id, self.cluster)),
+        );
+        all.sort_unstable();
+        all.dedup();
         all.retain(|(id, cluster)| *cluster != self.cluster || ledger.keeps(*id));
         all
     }
 
     /// The cluster among `all` backups that has taken this one.
-    pub fn owner(self, all: &[(u64, ClusterId)], id: u64) -> Result<ClusterId, Obstacle> {
+    pub(crate) fn owner(self, all: &[(u64, ClusterId)], id: u64) -> Result<ClusterId, Obstacle> {
         match Vec::from_iter(all.iter().filter(|(its, _)| *its == id))[..] {
             [] => Err(lasting(format!("the bucket has no backup {id}"))),
             [(_, cluster)] => Ok(*cluster),
@@ -68,7 +86,11 @@ impl Folder<'_> {
     }
 
     /// Notes that this cluster is restored from `cluster`, for the choice of later restores.
-    pub async fn note_origin(self, cluster: ClusterId, is_drill: bool) -> Result<(), BlobError> {
+    pub(crate) async fn note_origin(
+        self,
+        cluster: ClusterId,
+        is_drill: bool,
+    ) -> Result<(), BlobError> {
         let name = self.layout().origin();
         let origin = Origin { cluster, is_drill };
         if self.origin().await? != Some(origin) {
@@ -93,7 +115,7 @@ impl Folder<'_> {
         for &(backup, cluster) in all.iter().rev().filter(|(_, its)| *its == self.cluster) {
             let Some(Manifest { topics, .. }) = self.intact_manifest(backup).await? else {
                 return Err(lasting(format!(
-                    "the manifest of backup {backup} is damaged; name another backup from `bucket list`"
+                    "the manifest of backup {backup} is damaged or missing; put it back, or name another backup from `bucket list`"
                 )));
             };
             let has = |name: &crate::TopicName| topics.iter().any(|topic| topic.name == *name);
@@ -110,7 +132,7 @@ impl Folder<'_> {
     }
 
     /// Refuses the result of [`Self::choose`] if a twin may have taken that backup, and nobody has named it.
-    pub async fn check_choice(
+    pub(crate) async fn check_choice(
         self,
         ledger: &Ledger,
         id: u64,
@@ -132,7 +154,7 @@ impl Folder<'_> {
     }
 
     /// Chooses among `all` backups the one that a restore into this cluster takes.
-    pub async fn choose(
+    pub(crate) async fn choose(
         self,
         all: &[(u64, ClusterId)],
         options: &RestoreOptions,

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::Instant;
 
 use super::Folder;
-use crate::reader::Miss;
+use crate::reader::{Miss, RETRY_AFTER};
 use crate::{BlobError, Chain, ClusterId, Hole, Layout, Offset, TopicId, planner};
 
 const ATTEMPTS: usize = 3;
@@ -19,19 +19,18 @@ const STEP_TIME: Duration = Duration::from_secs(3);
 
 /// One step of [`Folder::verify`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Checked {
+pub(crate) struct Checked {
     /// The bytes that it has found intact.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// What cannot be read, each with the index of its log.
-    pub holes: Vec<(usize, Hole)>,
+    pub(crate) holes: Vec<(usize, Hole)>,
     /// Where to go on, unless this was the last step.
-    pub next: Option<(usize, Offset)>,
+    pub(crate) next: Option<(usize, Offset)>,
 }
 
 impl Folder<'_> {
     /// The offsets of the chains, of any cluster, for which the bucket lists no object. It lists each topic once.
-    pub async fn missing(
+    pub(crate) async fn missing(
         self,
         chains: Vec<Chain>,
     ) -> Result<Vec<(Chain, Range<Offset>)>, BlobError> {
@@ -53,29 +52,65 @@ impl Folder<'_> {
         checks.buffered(CONCURRENT_LISTINGS).try_concat().await
     }
 
-    /// Repeats a read that fails. Its offsets are a hole if the store keeps refusing it while it answers listings.
+    /// Repeats a read that fails. The inner error concerns only its object: that is lost, or the store keeps refusing
+    /// it while it answers listings.
+    pub(super) async fn insist<T, F: Future<Output = Result<T, BlobError>>>(
+        self,
+        read: impl Fn() -> F,
+    ) -> Result<Result<T, BlobError>, BlobError> {
+        let mut attempts = 1..ATTEMPTS;
+        loop {
+            let result = read().await;
+            if !matches!(result, Err(BlobError::Unavailable(_))) {
+                return Ok(result);
+            }
+            self.manifests().await?;
+            if attempts.next().is_none() {
+                return Ok(result);
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Like [`Self::insist`], for a read of these offsets. A refusal makes them a hole.
     async fn unless_refused<T, F: Future<Output = Result<T, Miss>>>(
         self,
         chain: &Chain,
         offsets: Range<Offset>,
         read: impl Fn() -> F,
     ) -> Result<T, Miss> {
-        let mut attempts = 1..ATTEMPTS;
-        loop {
-            let error = match read().await {
-                Err(Miss::Failed(error)) => error,
-                other => return other,
-            };
-            self.manifests().await?;
-            if attempts.next().is_none() {
-                return Err(Miss::Lost(Hole::within(chain, offsets, error)));
+        let attempt = || async {
+            match read().await {
+                Err(Miss::Failed(error)) => Err(error),
+                answered => Ok(answered),
             }
-        }
+        };
+        let answered = self.insist(attempt).await?;
+        answered.map_err(|error| Miss::Lost(self.refusal(chain, offsets, error)))?
+    }
+
+    /// The hole of the refused object at the start of `offsets`, or all of those if it is not known.
+    fn refusal(self, chain: &Chain, offsets: Range<Offset>, error: BlobError) -> Hole {
+        let refused = self.reader.refused(chain);
+        let mut places = refused.iter().map(|id| id.start..id.end);
+        let place = places.find(|it| it.contains(&offsets.start.max(chain.start)));
+        Hole::within(chain, place.unwrap_or(offsets), error)
+    }
+
+    /// Like [`crate::Reader::inspect`], but an object that the store refuses is a hole too.
+    pub(crate) async fn inspect(
+        self,
+        chain: &Chain,
+        offset: Offset,
+    ) -> Result<Result<u64, Hole>, BlobError> {
+        let answered = self.insist(|| self.reader.inspect(chain, offset)).await?;
+        let end = offset.checked_add(1).unwrap_or(chain.end);
+        Ok(answered.unwrap_or_else(|error| Err(self.refusal(chain, offset..end, error))))
     }
 
     /// Downloads and checks objects for a few seconds, `concurrency` at a time. Each log has its chains in order.
     /// Begin at the default position.
-    pub async fn verify(
+    pub(crate) async fn verify(
         self,
         logs: &[&[Chain]],
         position: (usize, Offset),

@@ -12,7 +12,7 @@ use crate::backup::Manifest;
 use crate::ledger::Ledger;
 use crate::obstacle::passing;
 use crate::planner::{Cuts, Pins, Verdict};
-use crate::{BlobError, Chain, ClusterId, Entropy, Obstacle, StoredObject, TopicId, load};
+use crate::{BlobError, Chain, ClusterId, Entropy, Obstacle, StoredObject, TopicId};
 
 /// A listing takes no further topic once it has so many objects, or topics.
 const MAX_OBJECTS: usize = 100_000;
@@ -21,18 +21,25 @@ const CONCURRENT_DELETIONS: usize = 16;
 
 /// The objects of some topics, and the cluster's own loans.
 #[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct Listings {
+pub(crate) struct Listings {
     /// The objects of each topic, sorted.
-    pub topics: BTreeMap<TopicId, Vec<StoredObject>>,
+    pub(crate) topics: BTreeMap<TopicId, Vec<StoredObject>>,
     loans: BTreeMap<ClusterId, Vec<String>>,
 }
 
 impl Listings {
-    /// Whether one of the lenders has no loan of this cluster, so that it may delete what this one reads.
-    pub fn lacks_loan(&self) -> bool {
-        self.loans.values().any(Vec::is_empty)
+    /// Whether one of the lenders lacks a copy of this cluster's loan.
+    pub(crate) fn lacks_loan(&self) -> bool {
+        self.loans.values().any(|names| !has_both_copies(names))
     }
+}
+
+/// Whether one loan is twice among these full names.
+fn has_both_copies(names: &[String]) -> bool {
+    let mut seen = BTreeSet::new();
+    names
+        .iter()
+        .any(|name| !seen.insert(name.rsplit('/').next()))
 }
 
 /// What the manifests need.
@@ -47,7 +54,7 @@ struct Saved {
 
 /// What one coordinator remembers between its deletions.
 #[derive(Debug, Default)]
-pub struct Collector {
+pub(crate) struct Collector {
     saved: Saved,
     /// What this cluster reads elsewhere, and what its loans say.
     needed: Loans,
@@ -67,7 +74,7 @@ fn cuts(manifest: Option<&Manifest>) -> Cuts {
 
 impl Folder<'_> {
     /// Deletes the manifests that the ledger has discarded, and the drafts that it no longer names. No backup may run.
-    pub async fn delete_discarded(
+    pub(crate) async fn delete_discarded(
         self,
         ledger: &Ledger,
         drafts: &[String],
@@ -86,7 +93,7 @@ impl Folder<'_> {
     }
 
     /// The full names of the drafts. List them before the ledger for [`Self::delete_discarded`] is read.
-    pub async fn drafts(self) -> Result<Vec<String>, BlobError> {
+    pub(crate) async fn drafts(self) -> Result<Vec<String>, BlobError> {
         let folder = self.layout().drafts();
         let names = self.list(&folder).await?;
         Ok(names
@@ -96,7 +103,7 @@ impl Folder<'_> {
     }
 
     /// Lists as many of the topics as fit into one sweep, and the loans from the ledger's lenders.
-    pub async fn listings(
+    pub(crate) async fn listings(
         self,
         topics: &[TopicId],
         ledger: &Ledger,
@@ -124,7 +131,7 @@ impl Folder<'_> {
         let mut earlier = None;
         let mut has_gap = false;
         for &id in &ids {
-            let Some(manifest) = self.intact_manifest(id).await? else {
+            let Ok(manifest) = self.served_manifest(self.cluster, id).await? else {
                 saved.damaged.push(id);
                 has_gap = true;
                 continue;
@@ -158,7 +165,7 @@ impl Folder<'_> {
     }
 
     /// Deletes those of a topic's sorted objects that the pins give up.
-    pub async fn delete_garbage(
+    pub(crate) async fn delete_garbage(
         self,
         pins: &Pins,
         objects: &[StoredObject],
@@ -184,7 +191,7 @@ impl Folder<'_> {
 impl Collector {
     /// Adds all that needs listed objects to `pins`. The `chains` of the partitions, and the ledger, must have been
     /// read after the listings, with no backup or restore running.
-    pub async fn pin(
+    pub(crate) async fn pin(
         &mut self,
         folder: Folder<'_>,
         listings: &Listings,
@@ -216,8 +223,7 @@ impl Collector {
             }
         }
         for name in folder.loans().await? {
-            let path = format!("{}/{name}", folder.layout().loans());
-            let lent: Vec<Chain> = load(folder.store(), &path).await.map_err(|error| {
+            let lent = folder.loan(&name).await.map_err(|error| {
                 let borrower = super::borrower(&name);
                 passing(format!("nothing is deleted until the loan of the cluster {borrower} can be read: {error}"))
             })?;
@@ -227,12 +233,12 @@ impl Collector {
     }
 
     /// The backups whose manifests [`Self::pin`] has last found damaged.
-    pub fn damaged_backups(&self) -> &[u64] {
+    pub(crate) fn damaged_backups(&self) -> &[u64] {
         &self.saved.damaged
     }
 
     /// Gives back what the cluster no longer reads, after [`Self::pin`]. Returns the lenders that it no longer needs.
-    pub async fn replace_loans(
+    pub(crate) async fn replace_loans(
         &mut self,
         folder: Folder<'_>,
         listings: &Listings,
@@ -240,6 +246,16 @@ impl Collector {
     ) -> Result<Vec<ClusterId>, BlobError> {
         let mut settled = Vec::new();
         if !self.saved.damaged.is_empty() {
+            // What those backups need is unknown, so no loan ends.
+            for (lender, chains) in &self.needed {
+                if listings
+                    .loans
+                    .get(lender)
+                    .is_some_and(|it| !has_both_copies(it))
+                {
+                    folder.borrow(*lender, chains, entropy).await?;
+                }
+            }
             return Ok(settled);
         }
         for (lender, names) in &listings.loans {
@@ -249,7 +265,7 @@ impl Collector {
                 .as_ref()
                 .is_some_and(|lent| lent.get(lender) == needed);
             match needed {
-                Some(_) if is_known && names.len() == 1 => continue,
+                Some(_) if is_known && names.len() == 2 && has_both_copies(names) => continue,
                 Some(chains) => folder.borrow(*lender, chains, entropy).await?,
                 None => settled.push(*lender),
             }

@@ -13,16 +13,15 @@ const LISTING_TIME: Duration = Duration::from_secs(5);
 
 /// The deletion of another cluster's folder. It first removes that cluster's token, and waits whether a new one comes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Removal {
+pub(crate) struct Removal {
     /// The cluster.
-    pub cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     may_begin_at: MonoTime,
 }
 
 impl Folder<'_> {
     /// Begins to remove the folder of `cluster`.
-    pub async fn begin_removal(
+    pub(crate) async fn begin_removal(
         self,
         cluster: ClusterId,
         now: MonoTime,
@@ -56,7 +55,11 @@ impl Folder<'_> {
     }
 
     /// Takes a step, which ends within seconds. Returns whether the folder is gone.
-    pub async fn continue_removal(self, removal: Removal, now: MonoTime) -> Result<bool, Obstacle> {
+    pub(crate) async fn continue_removal(
+        self,
+        removal: Removal,
+        now: MonoTime,
+    ) -> Result<bool, Obstacle> {
         let other = self.of(removal.cluster);
         if !other.tokens().await?.is_empty() {
             return Err(lasting("that cluster is running"));

@@ -11,12 +11,13 @@ use crate::{Obstacle, UnixMillis};
 
 /// The number of discarded backups that are remembered. A manifest may arrive after its attempt was given up.
 const MAX_DISCARDED: usize = 1024;
+/// The number of backups whose loss is noticed.
+const MAX_REMEMBERED: usize = 400;
 const MAX_REASON_CHARS: usize = 1_000;
 
 /// How much a backup uploads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Extent {
+pub(crate) enum Extent {
     /// What neither tiering nor the last backup has stored.
     Incremental,
     /// All untiered records.
@@ -25,26 +26,25 @@ pub enum Extent {
 
 /// One coordinator's work on a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Attempt {
+pub(crate) struct Attempt {
     /// The id that the backup gets if this attempt completes it.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The draft of an earlier attempt.
-    pub draft: Option<u64>,
+    pub(crate) draft: Option<u64>,
     /// Whether to go on with that draft's cut. Otherwise only its uploads are of use.
-    pub resumes: bool,
+    pub(crate) resumes: bool,
     /// The backup whose uploads it continues.
-    pub base: Option<u64>,
+    pub(crate) base: Option<u64>,
 }
 
 impl Ledger {
     /// The schedule.
-    pub fn schedule(&self) -> Option<BackupSchedule> {
+    pub(crate) fn schedule(&self) -> Option<BackupSchedule> {
         self.schedule.map(|(schedule, _)| schedule)
     }
 
     /// Sets or removes the schedule.
-    pub fn set_schedule(&mut self, schedule: Option<BackupSchedule>, now: Time) {
+    pub(crate) fn set_schedule(&mut self, schedule: Option<BackupSchedule>, now: Time) {
         self.schedule = schedule.map(|schedule| (schedule, now.wall));
         self.added.schedule_set_at_ms = now.uptime_ms;
         if schedule.is_none() {
@@ -61,7 +61,7 @@ impl Ledger {
     }
 
     /// The id of the newest backup.
-    pub const fn newest(&self) -> Option<u64> {
+    pub(crate) const fn newest(&self) -> Option<u64> {
         self.newest
     }
 
@@ -74,12 +74,12 @@ impl Ledger {
     }
 
     /// The age of the newest backup.
-    pub fn age(&self, now: Time) -> Option<Duration> {
+    pub(crate) fn age(&self, now: Time) -> Option<Duration> {
         self.newest_at().map(|then| now.since(then))
     }
 
     /// How long there has been no backup, if that is more than two periods of the schedule.
-    pub fn overdue(&self, now: Time) -> Option<Duration> {
+    pub(crate) fn overdue(&self, now: Time) -> Option<Duration> {
         let (schedule, wall) = self.schedule?;
         let uptime_ms = self.added.schedule_set_at_ms;
         let scheduled_for = now.since(Time { wall, uptime_ms });
@@ -88,23 +88,23 @@ impl Ledger {
     }
 
     /// Why the last backup has failed.
-    pub fn failure(&self) -> Option<&str> {
+    pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_ref().map(|(_, reason)| reason.as_str())
     }
 
     /// The id of the last attempt, if that has failed or was cancelled.
-    pub fn failed_backup(&self) -> Option<u64> {
+    pub(crate) fn failed_backup(&self) -> Option<u64> {
         let failed = self.failure.as_ref().map(|(id, _)| *id);
         failed.max(self.added.cancelled_backup)
     }
 
     /// The id of the running attempt. No record may be removed from a log or from the bucket meanwhile.
-    pub fn running(&self) -> Option<u64> {
+    pub(crate) fn running(&self) -> Option<u64> {
         self.running.map(|_| self.last_attempt)
     }
 
     /// Whether a manifest of this cluster belongs to a backup that is complete, and was not pruned.
-    pub fn keeps(&self, id: u64) -> bool {
+    pub(crate) fn keeps(&self, id: u64) -> bool {
         !self.discarded.contains(&id) && self.running() != Some(id)
     }
 
@@ -114,7 +114,7 @@ impl Ledger {
     }
 
     /// Asks for a backup. Its id will be above the returned number.
-    pub fn request_backup(&mut self, extent: Extent) -> Result<u64, Obstacle> {
+    pub(crate) fn request_backup(&mut self, extent: Extent) -> Result<u64, Obstacle> {
         if self.restore.is_some() {
             return Err(passing(
                 "a restore is creating topics; wait for that, or run `bucket cancel-restore`",
@@ -125,17 +125,17 @@ impl Ledger {
     }
 
     /// Whether a backup runs, or a failed one has left uploads for the next.
-    pub const fn has_draft(&self) -> bool {
+    pub(crate) const fn has_draft(&self) -> bool {
         self.running.is_some() || self.added.draft.is_some()
     }
 
     /// Whether a backup runs or was requested.
-    pub fn is_backup_pending(&self) -> bool {
+    pub(crate) fn is_backup_pending(&self) -> bool {
         self.running.or(self.requested).is_some()
     }
 
     /// Whether to begin an attempt. `may_schedule` is false while the logs rest from the last one.
-    pub fn is_backup_due(&self, now: Time, may_schedule: bool) -> bool {
+    pub(crate) fn is_backup_due(&self, now: Time, may_schedule: bool) -> bool {
         let start = self.added.period_start.or_else(|| self.newest_at());
         let has_passed = |schedule: BackupSchedule| {
             start.is_none_or(|start| now.since(start) >= schedule.period())
@@ -146,7 +146,7 @@ impl Ledger {
     }
 
     /// Begins an attempt if one is due, and fences the one that an earlier coordinator has left.
-    pub fn begin_backup(&mut self, now: Time, may_schedule: bool) -> Option<Attempt> {
+    pub(crate) fn begin_backup(&mut self, now: Time, may_schedule: bool) -> Option<Attempt> {
         if !self.is_backup_due(now, may_schedule) {
             return None;
         }
@@ -188,7 +188,7 @@ impl Ledger {
     }
 
     /// Notes that the attempt `id` has saved a draft.
-    pub fn note_draft(&mut self, id: u64, draft: u64) -> Result<(), Obstacle> {
+    pub(crate) fn note_draft(&mut self, id: u64, draft: u64) -> Result<(), Obstacle> {
         self.check_running(id)?;
         self.added.draft = Some(draft);
         self.added.has_cut = true;
@@ -196,7 +196,7 @@ impl Ledger {
     }
 
     /// Notes that the attempt `id` has saved its manifest.
-    pub fn complete_backup(&mut self, id: u64) -> Result<(), Obstacle> {
+    pub(crate) fn complete_backup(&mut self, id: u64) -> Result<(), Obstacle> {
         if self.newest == Some(id) {
             return Ok(());
         }
@@ -210,6 +210,7 @@ impl Ledger {
         self.stop();
         self.clear_failure();
         self.newest = Some(id);
+        self.remember_backup(id);
         self.added.newest_at = begun.map(|(time, _)| time);
         self.added.period_start = None;
         self.added.cancelled_backup = None;
@@ -217,7 +218,7 @@ impl Ledger {
     }
 
     /// Ends the attempt `id` if it still runs. Its draft stays, so that the next backup uploads less.
-    pub fn fail_backup(&mut self, id: u64, reason: &str) {
+    pub(crate) fn fail_backup(&mut self, id: u64, reason: &str) {
         if self.running() == Some(id) {
             self.stop();
             self.discard(id);
@@ -226,14 +227,14 @@ impl Ledger {
     }
 
     /// Fails the backups that run or were requested, because nothing can take them.
-    pub fn abandon_backups(&mut self, reason: &str) {
+    pub(crate) fn abandon_backups(&mut self, reason: &str) {
         if let Some(id) = self.end_all() {
             self.failure = Some((id, reason.chars().take(MAX_REASON_CHARS).collect()));
         }
     }
 
     /// Ends the backups that run or were requested. The schedule's next one is due after a period.
-    pub fn cancel_backup(&mut self, now: Time) -> Result<(), Obstacle> {
+    pub(crate) fn cancel_backup(&mut self, now: Time) -> Result<(), Obstacle> {
         let id = self
             .end_all()
             .ok_or_else(|| lasting("no backup is running"))?;
@@ -276,11 +277,19 @@ impl Ledger {
         }
     }
 
+    pub(super) fn remember_backup(&mut self, id: u64) {
+        self.added.backups.insert(id);
+        if self.added.backups.len() > MAX_REMEMBERED {
+            self.added.backups.pop_first();
+        }
+    }
+
     fn discard(&mut self, backup: u64) {
         if self.newest == Some(backup) {
             self.forget_newest();
         }
         self.added.tally.forget(backup);
+        self.added.backups.remove(&backup);
         self.added.damages.forget_backup(backup);
         self.discarded.retain(|known| *known != backup);
         self.discarded.push(backup);
@@ -289,13 +298,13 @@ impl Ledger {
     }
 
     /// Notes that the bucket has lost the newest backup.
-    pub fn forget_newest(&mut self) {
+    pub(crate) fn forget_newest(&mut self) {
         self.newest = None;
         self.added.newest_at = None;
     }
 
     /// Discards the backups that the schedule no longer keeps. `stored` has this cluster's manifests, oldest first.
-    pub fn prune_by_schedule(&mut self, stored: &[u64]) {
+    pub(crate) fn prune_by_schedule(&mut self, stored: &[u64]) {
         let Some(schedule) = self.schedule().filter(|_| !self.doubts_newest()) else {
             return;
         };
@@ -311,7 +320,7 @@ impl Ledger {
     }
 
     /// The oldest of the `stored` backups beyond the newest `keep`, as many as one change may discard.
-    pub fn surplus(&self, stored: &[u64], keep: usize) -> Vec<u64> {
+    pub(crate) fn surplus(&self, stored: &[u64], keep: usize) -> Vec<u64> {
         let mut ids = self.with_missing(stored);
         ids.retain(|id| self.keeps(*id) && (keep == 0 || !self.is_foreign(*id)));
         self.older_than_kept(ids, keep, |ids| ids.len() - keep)
@@ -336,7 +345,7 @@ impl Ledger {
     }
 
     /// Discards the result of [`Self::surplus`].
-    pub fn prune(&mut self, ids: &[u64], keep: usize) -> Result<(), Obstacle> {
+    pub(crate) fn prune(&mut self, ids: &[u64], keep: usize) -> Result<(), Obstacle> {
         if self.running.is_some() && keep == 0 || ids.iter().any(|id| self.restores_from(*id)) {
             return Err(passing(
                 "a backup or a restore uses one of these backups; wait for its end",

@@ -15,25 +15,25 @@ use crate::{Chain, Offset};
 const MAX_DAMAGES: usize = 24;
 const MAX_MANIFESTS: usize = 64;
 const MAX_MESSAGE_CHARS: usize = 300;
+pub(crate) const UNLISTED_DAMAGE: &str = "more objects were damaged than can be listed, so nothing is pruned until `bucket verify` passes";
 
 /// Offsets of a chain whose objects are missing or damaged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Damage {
+pub(crate) struct Damage {
     /// The chain.
-    pub chain: Chain,
+    pub(crate) chain: Chain,
     /// The offsets.
-    pub offsets: Range<Offset>,
+    pub(crate) offsets: Range<Offset>,
     /// The oldest and the newest backup that are known to need them. Those in between share them too.
     backups: Option<(u64, u64)>,
     /// A description for the operator.
-    pub message: String,
+    pub(crate) message: String,
     found_at: Time,
 }
 
 impl Damage {
     /// Describes damage that no backup is known to share.
-    pub fn new(chain: Chain, offsets: Range<Offset>, message: &str) -> Self {
+    pub(crate) fn new(chain: Chain, offsets: Range<Offset>, message: &str) -> Self {
         Self {
             chain,
             offsets,
@@ -43,13 +43,23 @@ impl Damage {
         }
     }
 
+    /// Describes offsets of the partition `name` for which the bucket lists no object.
+    pub(crate) fn missing(name: &str, chain: Chain, offsets: Range<Offset>) -> Self {
+        let last = offsets.end.get() - 1;
+        let message = format!(
+            "{name}, offsets {} to {last}: their objects are missing",
+            offsets.start
+        );
+        Self::new(chain, offsets, &message)
+    }
+
     /// The newest backup that is known to need them.
-    pub fn backup(&self) -> Option<u64> {
+    pub(crate) fn backup(&self) -> Option<u64> {
         self.backups.map(|(_, newest)| newest)
     }
 
     /// Notes that a backup needs them.
-    pub fn add_backup(&mut self, id: u64) {
+    pub(crate) fn add_backup(&mut self, id: u64) {
         let (oldest, newest) = self.backups.unwrap_or((id, id));
         self.backups = Some((oldest.min(id), newest.max(id)));
     }
@@ -60,24 +70,24 @@ impl Damage {
     }
 
     /// Whether a chain needs any of these offsets.
-    pub fn is_in(&self, chain: &Chain) -> bool {
+    pub(crate) fn is_in(&self, chain: &Chain) -> bool {
         let overlaps = chain.start < self.offsets.end && self.offsets.start < chain.end;
         chain.id == self.chain.id && overlaps && !chain.is_hollow()
     }
 
     /// Whether a backup needs any of these offsets.
-    pub fn is_in_backup(&self, manifest: &Manifest) -> bool {
+    pub(crate) fn is_in_backup(&self, manifest: &Manifest) -> bool {
         manifest.chains().any(|chain| self.is_in(chain))
     }
 
     /// The time since it was stored.
-    pub fn age(&self, now: Time) -> Duration {
+    pub(crate) fn age(&self, now: Time) -> Duration {
         now.since(self.found_at)
     }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Damages {
+pub(crate) struct Damages {
     objects: Vec<Damage>,
     /// The backups whose manifests are missing or damaged, each with the time at which that was found.
     manifests: BTreeMap<u64, Time>,
@@ -104,14 +114,45 @@ impl Damages {
 
 impl Ledger {
     /// The objects that are known to be missing or damaged.
-    pub fn damages(&self) -> &[Damage] {
+    pub(crate) fn damages(&self) -> &[Damage] {
         &self.added.damages.objects
     }
 
     /// The backups whose manifests are missing or damaged, each with the time since that was found.
-    pub fn damaged_manifests(&self, now: Time) -> impl Iterator<Item = (u64, Duration)> {
+    pub(crate) fn damaged_manifests(&self, now: Time) -> impl Iterator<Item = (u64, Duration)> {
         let manifests = self.added.damages.manifests.iter();
         manifests.map(move |(id, found_at)| (*id, now.since(*found_at)))
+    }
+
+    /// A sentence for each known fault of the backup `id`.
+    pub(crate) fn damage_in(&self, id: u64, manifest: &Manifest) -> Vec<String> {
+        let shared = self.damages().iter().filter(|it| it.is_in_backup(manifest));
+        let mut all = Vec::from_iter(shared.map(|it| it.message.clone()));
+        if self.needs_check() && self.newest == Some(id) {
+            all.push(UNLISTED_DAMAGE.to_owned());
+        }
+        all
+    }
+
+    /// Takes the damage that a process has kept in memory, because the stored version has none.
+    pub(crate) fn recall(&mut self, damages: &Damages) {
+        self.added.damages.clone_from(damages);
+        for id in &self.discarded {
+            self.added.damages.forget_backup(*id);
+        }
+    }
+
+    /// Compares a listing of the manifests with the backups that were `expected` before it began.
+    pub(crate) fn note_listing(&mut self, expected: &[u64], stored: &[u64], now: Time) {
+        for id in expected.iter().filter(|id| !stored.contains(id)) {
+            self.note_damaged_manifest(*id, now);
+        }
+        // Release 0.1.7 has kept no list of its backups.
+        for &id in stored {
+            if self.keeps(id) && Some(id) <= self.newest {
+                self.remember_backup(id);
+            }
+        }
     }
 
     fn position_of(&self, new: &Damage) -> Option<usize> {
@@ -125,7 +166,7 @@ impl Ledger {
     }
 
     /// Whether [`Self::note_damage`] would change nothing.
-    pub fn knows(&self, new: &Damage) -> bool {
+    pub(crate) fn knows(&self, new: &Damage) -> bool {
         match self.position_of(new) {
             Some(index) => new
                 .backup()
@@ -139,7 +180,7 @@ impl Ledger {
     }
 
     /// Stores damage.
-    pub fn note_damage(&mut self, mut new: Damage, now: Time) {
+    pub(crate) fn note_damage(&mut self, mut new: Damage, now: Time) {
         new.backups = new.backups.filter(|(_, newest)| self.keeps(*newest));
         new.found_at = now;
         if let Some(index) = self.position_of(&new) {
@@ -161,12 +202,12 @@ impl Ledger {
     }
 
     /// Whether nothing is pruned until a check has found the newest backup intact.
-    pub const fn needs_check(&self) -> bool {
+    pub(crate) const fn needs_check(&self) -> bool {
         self.added.damages.doubt.is_some()
     }
 
     /// Notes that a check of the backup `id` begins.
-    pub fn begin_check(&mut self, id: u64) {
+    pub(crate) fn begin_check(&mut self, id: u64) {
         if let Some(doubt) = &mut self.added.damages.doubt
             && self.newest == Some(id)
         {
@@ -175,7 +216,7 @@ impl Ledger {
     }
 
     /// Notes that a check of the backup `id` has found damage, or has reached its end without any.
-    pub fn end_check(&mut self, id: u64, is_intact: bool) {
+    pub(crate) fn end_check(&mut self, id: u64, is_intact: bool) {
         let damages = &mut self.added.damages;
         if damages
             .doubt
@@ -192,7 +233,7 @@ impl Ledger {
     }
 
     /// Notes which damage the backup `id` shares. Call it in the same change as [`Self::complete_backup`].
-    pub fn note_shared_damage(&mut self, id: u64, manifest: &Manifest) {
+    pub(crate) fn note_shared_damage(&mut self, id: u64, manifest: &Manifest) {
         for damage in &mut self.added.damages.objects {
             if damage.is_in_backup(manifest) {
                 damage.add_backup(id);
@@ -201,7 +242,7 @@ impl Ledger {
     }
 
     /// Notes that the manifest of the backup `id` is missing or damaged.
-    pub fn note_damaged_manifest(&mut self, id: u64, now: Time) {
+    pub(crate) fn note_damaged_manifest(&mut self, id: u64, now: Time) {
         if self.keeps(id) {
             let manifests = &mut self.added.damages.manifests;
             manifests.entry(id).or_insert(now);
@@ -212,20 +253,21 @@ impl Ledger {
     }
 
     /// Forgets damage whose objects were put back, or that nothing needs. It stays if it has changed meanwhile.
-    pub fn forget_damage(&mut self, damage: &Damage) {
+    pub(crate) fn forget_damage(&mut self, damage: &Damage) {
         self.added.damages.objects.retain(|known| known != damage);
     }
 
     /// Forgets the damage of a backup, because its manifest was put back.
-    pub fn forget_damaged_manifest(&mut self, id: u64) {
+    pub(crate) fn forget_damaged_manifest(&mut self, id: u64) {
         self.added.damages.manifests.remove(&id);
     }
 
     /// Forgets the backups that a new bucket lacks, and their damage. `stored` has its manifests.
-    pub fn forget_missing(&mut self, stored: &[u64]) {
+    pub(crate) fn forget_missing(&mut self, stored: &[u64]) {
         let needing = self.damages().iter().filter_map(Damage::backup);
         let known = Vec::from_iter(needing.chain(self.with_missing(&[])));
         for id in known.into_iter().filter(|id| !stored.contains(id)) {
+            self.added.backups.remove(&id);
             self.added.damages.forget_backup(id);
             if self.newest == Some(id) {
                 self.forget_newest();
@@ -250,11 +292,12 @@ impl Ledger {
         self.needs_check() || self.newest.is_some_and(|id| self.is_damaged(id))
     }
 
-    /// The `stored` manifests, and those that are known to be missing, oldest first. The operator is told to put a
+    /// The `stored` manifests, and those that should be there, oldest first. The operator is told to put a
     /// missing one back, so it keeps its objects until it is pruned.
-    pub fn with_missing(&self, stored: &[u64]) -> Vec<u64> {
+    pub(crate) fn with_missing(&self, stored: &[u64]) -> Vec<u64> {
         let damaged = self.added.damages.manifests.keys().copied();
         let mut ids = Vec::from_iter(stored.iter().copied().chain(damaged).chain(self.newest));
+        ids.extend(&self.added.backups);
         ids.sort_unstable();
         ids.dedup();
         ids

@@ -28,27 +28,31 @@ pub struct Restore {
 
 /// What is remembered of the last restore, also after its end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct LastRestore {
+pub(crate) struct LastRestore {
     /// [`Restore::id`].
-    pub id: u64,
+    pub(crate) id: u64,
     /// The topic that it has added, or `None` for a whole cluster.
-    pub topic: Option<TopicName>,
+    pub(crate) topic: Option<TopicName>,
     /// [`RestoreOptions::accepts_loss`].
-    pub accepts_loss: bool,
+    pub(crate) accepts_loss: bool,
     /// [`RestoreOptions::is_drill`].
-    pub is_drill: bool,
+    pub(crate) is_drill: bool,
     /// The offsets that it has skipped.
-    pub losses: Vec<(PartitionId, Range<Offset>)>,
+    pub(crate) losses: Vec<(PartitionId, Range<Offset>)>,
     /// Whether it has skipped more than `losses` has room for.
-    pub has_further_losses: bool,
+    pub(crate) has_further_losses: bool,
     /// The number of topics that it creates.
-    pub topics: usize,
+    pub(crate) topics: usize,
 }
 
 impl Restore {
     /// A value with these fields.
-    pub const fn new(id: u64, cluster: ClusterId, backup: u64, options: RestoreOptions) -> Self {
+    pub(crate) const fn new(
+        id: u64,
+        cluster: ClusterId,
+        backup: u64,
+        options: RestoreOptions,
+    ) -> Self {
         Self {
             id,
             cluster,
@@ -60,17 +64,17 @@ impl Restore {
 
 impl Ledger {
     /// The restore that has yet to store all but the records.
-    pub const fn restore(&self) -> Option<&Restore> {
+    pub(crate) const fn restore(&self) -> Option<&Restore> {
         self.restore.as_ref()
     }
 
     /// The last restore that has begun.
-    pub const fn last_restore(&self) -> Option<&LastRestore> {
+    pub(crate) const fn last_restore(&self) -> Option<&LastRestore> {
         self.added.last_restore.as_ref()
     }
 
     /// The id of the last restore that was cancelled.
-    pub const fn cancelled_restore(&self) -> Option<u64> {
+    pub(crate) const fn cancelled_restore(&self) -> Option<u64> {
         self.cancelled_restore
     }
 
@@ -79,7 +83,7 @@ impl Ledger {
     }
 
     /// Begins a restore of so many `topics` in the cluster `own`.
-    pub fn begin_restore(
+    pub(crate) fn begin_restore(
         &mut self,
         restore: &Restore,
         topics: usize,
@@ -114,12 +118,17 @@ impl Ledger {
     }
 
     /// Cancels a restore, in either of its phases.
-    pub const fn cancel_restore(&mut self, id: u64) {
+    pub(crate) const fn cancel_restore(&mut self, id: u64) {
         self.cancelled_restore = Some(id);
     }
 
     /// Opens the downloads of the restore `id`, unless it was cancelled meanwhile. `schedule` is the backup's.
-    pub fn complete_restore(&mut self, id: u64, schedule: Option<BackupSchedule>, now: Time) {
+    pub(crate) fn complete_restore(
+        &mut self,
+        id: u64,
+        schedule: Option<BackupSchedule>,
+        now: Time,
+    ) {
         if self.cancelled_restore == Some(id) {
             return;
         }
@@ -134,12 +143,12 @@ impl Ledger {
     }
 
     /// Ends a cancelled restore whose topics are deleted.
-    pub fn drop_restore(&mut self, id: u64) {
+    pub(crate) fn drop_restore(&mut self, id: u64) {
         self.restore.take_if(|own| own.id == id);
     }
 
     /// Lets the last restore skip what is damaged.
-    pub fn accept_loss(&mut self) -> Result<(), Obstacle> {
+    pub(crate) fn accept_loss(&mut self) -> Result<(), Obstacle> {
         let last = self.added.last_restore.as_mut();
         last.ok_or_else(|| lasting("no restore has begun since the last upgrade"))?
             .accepts_loss = true;
@@ -147,7 +156,7 @@ impl Ledger {
     }
 
     /// Records offsets before the last restore skips them.
-    pub fn note_loss(&mut self, id: PartitionId, offsets: Range<Offset>) {
+    pub(crate) fn note_loss(&mut self, id: PartitionId, offsets: Range<Offset>) {
         let Some(last) = &mut self.added.last_restore else {
             return;
         };

@@ -19,7 +19,7 @@ const HALF_READ_FOR: Duration = Duration::from_secs(10);
 /// A chunk of this size is cheaper to download again than to wait for.
 const SMALL_BYTES: usize = 64 << 10;
 /// How long an error is returned before the download is tried again. Finding damage costs two downloads.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
 const RETRY_DAMAGED_AFTER: Duration = Duration::from_secs(30);
 /// An entry that nobody has used for this long is dropped.
 const MAX_IDLE: Duration = Duration::from_secs(60);
@@ -29,6 +29,9 @@ const SEARCH_HEADERS: usize = 8;
 const MAX_WAITING: usize = 4096;
 /// The most objects whose errors are remembered.
 const MAX_FAULTS: usize = 100;
+
+/// A header counts as refused once so many downloads in a row have failed.
+const REFUSALS: u32 = 3;
 
 pub(super) type Key = (StoredObject, Slot);
 
@@ -70,6 +73,8 @@ pub(super) struct Cache {
     pub(super) damaged: BTreeMap<StoredObject, BlobError>,
     /// The downloads that the store has not served.
     pub(super) unreadable: BTreeMap<StoredObject, (Part, BlobError)>,
+    /// How many downloads of each header have failed in a row.
+    failures: BTreeMap<StoredObject, u32>,
 }
 
 impl Entry {
@@ -159,8 +164,13 @@ impl Cache {
             Some(Entry {
                 loaded: Some(Err(error)),
                 used_at,
+                is_claimed,
                 ..
-            }) if now < *used_at + retry_after(error, key.1) => {
+            }) if now < *used_at + retry_after(error, key.1)
+                || key.1 == Slot::Predecessor && !*is_claimed =>
+            {
+                // A search comes to a listing only after another failed download, which may take longer than the pause.
+                *is_claimed = true;
                 return Poll::Ready(Err(error.clone()));
             }
             _ => drop(self.entries.remove(&key)),
@@ -280,6 +290,12 @@ impl Cache {
 
     /// Remembers the outcome of a download.
     pub(super) fn note(&mut self, object: StoredObject, part: Part, error: Option<&BlobError>) {
+        if part.slot() == Slot::Predecessor && self.is_refused(&object) {
+            return;
+        }
+        if part.slot() == Slot::Header {
+            self.count_failure(object, error);
+        }
         self.unreadable.remove(&object);
         match (error, part) {
             (Some(error @ BlobError::Unavailable(_)), part) => {
@@ -318,6 +334,28 @@ impl Cache {
         id.end = offsets.end;
         let error = BlobError::NotFound(format!("with offset {}", id.start));
         self.note(StoredObject::of(chain, id), Part::Whole, Some(&error));
+    }
+
+    fn count_failure(&mut self, object: StoredObject, error: Option<&BlobError>) {
+        let before = self.failures.remove(&object).unwrap_or(0);
+        if let Some(BlobError::Unavailable(_)) = error {
+            if self.failures.len() == MAX_FAULTS {
+                self.failures.pop_first();
+            }
+            self.failures.insert(object, before.saturating_add(1));
+        }
+    }
+
+    /// Whether the store keeps failing to serve an object's header. The object may well be intact.
+    pub(super) fn is_refused(&self, object: &StoredObject) -> bool {
+        self.failures.get(object) >= Some(&REFUSALS)
+    }
+
+    /// The objects of a chain that are refused.
+    pub(super) fn refused_in(&self, chain: &Chain) -> impl Iterator<Item = ObjectId> {
+        let objects = self.failures.keys();
+        let refused = objects.filter(move |it| it.is_within(chain) && self.is_refused(it));
+        refused.map(|object| object.id)
     }
 
     /// Frees idle entries, and lets the starved readers try again. Returns whether any entry is left.

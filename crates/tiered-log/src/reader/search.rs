@@ -25,7 +25,7 @@ pub(super) struct Search<'a> {
     chain: &'a Chain,
     from: Offset,
     holds: Condition<'a>,
-    /// Whether a listing may stand in for the index of a lost object.
+    /// Whether a listing may stand in for the index of a lost or refused object.
     pub(super) passes_damage: bool,
 }
 
@@ -73,12 +73,13 @@ impl<'a> Search<'a> {
         cache: &mut Cache,
         demand: Demand<'_>,
     ) -> Poll<Result<Arc<Header>, Miss>> {
-        if !self.passes_damage || matches!(error, BlobError::Unavailable(_)) {
+        let object = StoredObject::of(self.chain, lost);
+        let may_be_intact = matches!(error, BlobError::Unavailable(_));
+        if !self.passes_damage || may_be_intact && !cache.is_refused(&object) {
             return Poll::Ready(Err(Miss::Failed(error)));
         }
         let mut start = lost.start;
         if self.from < lost.start {
-            let object = StoredObject::of(self.chain, lost);
             start = match ready!(cache.get(object, Part::Predecessor, demand)) {
                 Ok((header, _)) if header.own.last.end > self.from => {
                     return Poll::Ready(Ok(header));
@@ -87,6 +88,10 @@ impl<'a> Search<'a> {
                 Err(BlobError::NotFound(_)) => Offset::ZERO,
                 Err(error) => return Poll::Ready(Err(Miss::Failed(error))),
             };
+        }
+        if may_be_intact {
+            // Nothing may skip or expire records that are only refused.
+            return Poll::Ready(Err(Miss::Failed(error)));
         }
         if start < lost.start {
             cache.note_unnamed(self.chain, start..lost.start);

@@ -8,7 +8,7 @@ use super::part::Part;
 use super::search::Search;
 use super::{Hole, Miss, Reader};
 use crate::object::Header;
-use crate::{BlobError, Chain, Layout, Offset, StoredObject, Writer, sizes};
+use crate::{BlobError, Chain, Layout, ObjectId, Offset, StoredObject, Writer, sizes};
 
 impl Reader {
     /// A writer for the objects after the chain's head.
@@ -67,13 +67,23 @@ impl Reader {
         Ok(parts)
     }
 
-    /// The header of the object that has `offset`, unless that is lost.
+    /// The objects of a chain whose headers the store keeps refusing.
+    pub(crate) fn refused(&self, chain: &Chain) -> Vec<ObjectId> {
+        self.cache().refused_in(chain).collect()
+    }
+
+    /// The header of the object that has `offset`, unless that is lost, or the chain has a refused one.
     async fn intact_header(
         &self,
         chain: &Chain,
         offset: Offset,
     ) -> Result<Option<Arc<Header>>, BlobError> {
-        match self.first(chain, offset, &|_| true).await {
+        let found = self.first(chain, offset, &|_| true).await;
+        if !self.refused(chain).is_empty() {
+            // A listing may have found a rival of the chain's object, which must not become its head.
+            return Ok(None);
+        }
+        match found {
             Ok(found) => Ok(found),
             Err(Miss::Lost(_)) => Ok(None),
             Err(Miss::Failed(error)) => Err(error),
@@ -145,6 +155,7 @@ impl Reader {
                 let more = match self.object_at(chain, next).await {
                     Ok(_) => break,
                     Err(Miss::Lost(more)) => more.offsets,
+                    Err(Miss::Failed(_)) if !self.refused(chain).is_empty() => break,
                     Err(Miss::Failed(error)) => return Err(error),
                 };
                 hole.offsets = hole.offsets.start.min(more.start)..hole.offsets.end.max(more.end);
@@ -160,7 +171,7 @@ impl Reader {
 
     /// Repeats the downloads that the store has not served, and returns one that still fails. Those that are not
     /// `needed` are forgotten.
-    pub async fn retry_unreadable(
+    pub(crate) async fn retry_unreadable(
         &self,
         is_needed: impl Fn(&StoredObject) -> bool,
     ) -> Option<(StoredObject, BlobError)> {

@@ -12,8 +12,7 @@ use crate::{
 
 /// What follows the end of a log that is being restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Piece {
+pub(crate) enum Piece {
     /// Batches to append. There are none once the log is complete.
     Batches(Vec<RecordBatch>),
     /// Offsets that cannot be read.
@@ -24,7 +23,7 @@ pub enum Piece {
 
 /// The piece for a log that ends at `log_end`, and has to reach `end`. A gap stands for the offsets before the
 /// backup's first batch.
-pub async fn next_piece(
+pub(crate) async fn next_piece(
     reader: &Reader,
     chains: &[Chain],
     log_end: Offset,
@@ -108,7 +107,7 @@ async fn has_marker(
 
 /// Whether the transaction that begins at `first` was aborted. Only tiered records know that, because they are
 /// uploaded after their markers were written.
-pub async fn is_aborted(
+pub(crate) async fn is_aborted(
     reader: &Reader,
     chains: &[Chain],
     producer: Producer,
@@ -124,7 +123,7 @@ pub async fn is_aborted(
 ///
 /// They end the `open` transactions with `outcome`, because the hole may have had their markers. If that takes more offsets
 /// than the hole has, they reach beyond it.
-pub fn fill_hole(
+pub(crate) fn fill_hole(
     hole: &Hole,
     open: &[Producer],
     outcome: Outcome,

@@ -112,7 +112,9 @@ async fn backups_are_found_without_the_clusters_marker_and_a_damaged_manifest_is
     assert_eq!(all, [(7, CLUSTER)]);
     let refusal = folder.choose(&all, &Default::default()).await.unwrap_err();
     assert!(
-        refusal.reason.contains("backup 7 is damaged; name another"),
+        refusal
+            .reason
+            .contains("backup 7 is damaged or missing; put it back, or name another"),
         "{refusal:?}"
     );
 }

@@ -10,7 +10,7 @@ use crate::{Bytes, LateMarker, Offset, object, split_stored_batches};
 /// Reads a log from the end of an upload on, until it has a marker for each open transaction. They all exist,
 /// because an upload ends at or below the last stable offset.
 #[derive(Debug)]
-pub struct MarkerSearch {
+pub(crate) struct MarkerSearch {
     wanted: BTreeSet<ProducerId>,
     found: Vec<LateMarker>,
     next: Offset,
@@ -18,7 +18,7 @@ pub struct MarkerSearch {
 
 impl MarkerSearch {
     /// For an upload that ends at `end` with these `open` producers. `known` is the result for the upload before it.
-    pub fn new(known: &[LateMarker], mut open: BTreeSet<ProducerId>, end: Offset) -> Self {
+    pub(crate) fn new(known: &[LateMarker], mut open: BTreeSet<ProducerId>, end: Offset) -> Self {
         let found = Vec::from_iter(known.iter().copied().filter(|late| late.offset >= end));
         for late in &found {
             open.remove(&late.marker.producer.id);
@@ -31,12 +31,12 @@ impl MarkerSearch {
     }
 
     /// The offset at which to read next, up to the high watermark.
-    pub fn wanted(&self) -> Option<Offset> {
+    pub(crate) fn wanted(&self) -> Option<Offset> {
         (!self.wanted.is_empty()).then_some(self.next)
     }
 
     /// Takes those batches. A read without any ends the search.
-    pub fn take(&mut self, bytes: &Bytes) {
+    pub(crate) fn take(&mut self, bytes: &Bytes) {
         let asked = self.next;
         for (at, header) in object::batches(bytes) {
             self.next = header.end_offset().unwrap_or(self.next);
@@ -58,7 +58,7 @@ impl MarkerSearch {
     }
 
     /// The markers, with the aborts first.
-    pub fn finish(mut self) -> Vec<LateMarker> {
+    pub(crate) fn finish(mut self) -> Vec<LateMarker> {
         self.found
             .sort_unstable_by_key(|late| (late.marker.outcome.is_commit(), late.offset));
         self.found

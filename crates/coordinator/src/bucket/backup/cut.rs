@@ -15,12 +15,15 @@ use rivven_share_groups::ShareState;
 use rivven_tiered_log::backup::{Base, Cut, Draft, SavedLog};
 
 use super::state::SavedState;
+use crate::ClusterCoordinator;
 use crate::bucket::messages::Request;
-use crate::bucket::shared::{Attached, PARTITIONS_PER_CALL, Result, current, failed, named};
+use crate::bucket::ports::leading_term;
+use crate::bucket::shared::{Result, current, failed, named, wait_until};
 use crate::errands;
 
 /// The longest time for which one attempt holds back the markers of transactions.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
+const PARTITIONS_PER_CALL: usize = 5_000;
 const CONCURRENT_CALLS: usize = 32;
 
 pub(in crate::bucket) type Cuts = BTreeMap<PartitionId, Cut>;
@@ -35,11 +38,15 @@ pub(in crate::bucket) struct Moment {
 }
 
 /// Begins a backup at this moment.
-pub(super) async fn draft(bucket: Attached<'_>, term: Term, mut base: Base) -> Result<Draft> {
-    let moment = super::patiently(bucket, || of_cluster(bucket, term)).await?;
+pub(in crate::bucket) async fn draft(
+    node: &ClusterCoordinator,
+    term: Term,
+    mut base: Base,
+) -> Result<Draft> {
+    let moment = of_cluster(node, term).await?;
     let mut draft = Draft::new(
-        bucket.wall(),
-        SavedState::of(bucket, &moment).await?.encode()?,
+        node.ports().clock.wall(),
+        SavedState::of(node, &moment).await?.encode()?,
     );
     for topic in moment.state.topics() {
         for id in topic.partition_ids() {
@@ -59,33 +66,21 @@ pub(super) async fn draft(bucket: Attached<'_>, term: Term, mut base: Base) -> R
 /// What a partition that a restore has not opened yet will have.
 fn being_restored(state: &ClusterState, id: PartitionId) -> Option<SavedLog> {
     let record = state.bucket().partition(id)?;
-    let download = record.download.as_ref()?;
-    let mut log = SavedLog::default();
-    log.history.clone_from(&record.remote.chains);
-    log.unstable.clone_from(&download.chains);
-    let start = log
-        .chains()
-        .next()
-        .map_or(download.end, |first| first.start);
-    log.cut.start = start;
-    log.cut.stable = record.remote.end().max(start);
-    log.cut.end = download.end;
-    log.cut.leader_epoch = state.partition(&id)?.leader_epoch;
-    Some(log)
+    SavedLog::being_restored(record, state.partition(&id)?.leader_epoch)
 }
 
-fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>> {
+fn of_cluster(node: &ClusterCoordinator, term: Term) -> BoxFuture<'_, Result<Moment>> {
     Box::pin(async move {
         // This is also a rehearsal, so that a node that is down holds up no transaction.
-        let starts = collect(bucket, &bucket.node.cluster_state()).await?;
-        let transactions = bucket.node.transactions();
+        let starts = collect(node, &node.cluster_state()).await?;
+        let transactions = node.transactions();
         let paused = async {
             let pause = transactions
                 .pause()
                 .await
                 .ok_or_else(|| failed("a transaction lacks its markers"))?;
-            let state = current(bucket.node).await?;
-            let mut cuts = collect(bucket, &state).await?;
+            let state = current(node).await?;
+            let mut cuts = collect(node, &state).await?;
             for (id, cut) in &mut cuts {
                 // The logs keep what clients have deleted since.
                 let start = starts.get(id).map_or(Offset::ZERO, |earlier| earlier.start);
@@ -100,20 +95,18 @@ fn of_cluster(bucket: Attached<'_>, term: Term) -> BoxFuture<'_, Result<Moment>>
                 cuts,
             })
         };
-        let moment =
-            tokio::time::timeout(bucket.node.config().raft.deadline(MAX_PAUSE), paused).await;
+        let moment = tokio::time::timeout(node.config().raft.deadline(MAX_PAUSE), paused).await;
         let mut moment = moment.map_err(|_| failed("the leaders have not responded in time"))??;
-        super::mirrors::go_to_cuts(bucket, &mut moment).await?;
+        super::mirrors::go_to_cuts(node, &mut moment).await?;
         // Another coordinator would have written markers meanwhile.
-        let has_led =
-            transactions.read().await.is_ok() && bucket.leading_term().await == Some(term);
+        let has_led = transactions.read().await.is_ok() && leading_term(node).await == Some(term);
         has_led
             .then_some(moment)
             .ok_or_else(|| failed("the group coordinator has changed"))
     })
 }
 
-pub(super) async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Result<Cuts> {
+pub(super) async fn collect(node: &ClusterCoordinator, state: &ClusterState) -> Result<Cuts> {
     let mut by_leader = BTreeMap::<BrokerId, Vec<_>>::new();
     let mut cuts = Cuts::new();
     for partition in state.partitions() {
@@ -129,12 +122,13 @@ pub(super) async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Resul
             .or_default()
             .push((partition.id, partition.leader_epoch));
     }
-    let (mut asked, deadline) = (Vec::new(), bucket.node.config().raft.deadline(MAX_PAUSE));
+    let mut asked = Vec::new();
+    let deadline = node.config().raft.deadline(MAX_PAUSE);
     for (leader, partitions) in by_leader {
         for part in partitions.chunks(PARTITIONS_PER_CALL) {
             let part = part.to_vec();
             let request = |to| Request::Cut(part, to);
-            asked.push(async move { errands::send(bucket.node, leader, request, deadline).await? });
+            asked.push(async move { errands::send(node, leader, request, deadline).await? });
         }
     }
     cuts.extend(try_join_all(asked).await?.into_iter().flatten());
@@ -142,33 +136,31 @@ pub(super) async fn collect(bucket: Attached<'_>, state: &ClusterState) -> Resul
 }
 
 pub(in crate::bucket) async fn of_leader(
-    bucket: Attached<'_>,
+    node: &ClusterCoordinator,
     partitions: Vec<(PartitionId, LeaderEpoch)>,
 ) -> Result<Cuts> {
-    if !bucket
-        .wait_for(MAX_PAUSE, &|state| state.bucket().holds_logs())
-        .await
-    {
+    let logs = node
+        .replicas()
+        .manager()
+        .ok_or_else(|| failed("a leader is starting"))?;
+    let held = wait_until(node, |state| state.bucket().holds_logs());
+    if tokio::time::timeout(MAX_PAUSE, held).await.is_err() {
         return Err(failed("a leader has not heard of the backup"));
     }
     let describe = |(id, epoch)| async move {
-        let fault = |error| {
-            failed(format!(
-                "{}: {error}",
-                named(&bucket.node.cluster_state(), id)
-            ))
-        };
-        let (mut request, mut cut) = (ExportRequest::default(), Cut::default());
+        let fault = |error| failed(format!("{}: {error}", named(&node.cluster_state(), id)));
+        let mut request = ExportRequest::default();
+        let mut cut = Cut::default();
         request.leader_epoch = epoch;
-        let log = bucket.logs.export(id, request).await.map_err(fault)?;
+        let log = logs.export(id, request).await.map_err(fault)?;
         cut.end = log
             .end
             .ok_or(ReplicationError::OffsetNotAvailable)
             .map_err(fault)?;
-        cut.start = bucket.logs.log_start_with_remote(id, log.local_start);
+        cut.start = logs.log_start_with_remote(id, log.local_start);
         cut.stable = log.stable;
         cut.leader_epoch = epoch;
-        cut.local_bytes = bucket.logs.status(id).map_or(0, |status| status.size_bytes);
+        cut.local_bytes = logs.status(id).map_or(0, |status| status.size_bytes);
         Ok((id, cut))
     };
     stream::iter(partitions)

@@ -4,17 +4,25 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use crate::ClusterCoordinator;
 use crate::bucket::BackupKey;
 use crate::bucket::messages::Request;
-use crate::bucket::shared::{Attached, DEADLINE, Result, is_upgraded, refused};
+use crate::bucket::shared::{DEADLINE, Result, is_upgraded, memory, refused};
 use crate::environment::blocking;
 use crate::errands;
 
+fn own_key(node: &ClusterCoordinator) -> Option<Arc<dyn BackupKey>> {
+    memory(node).options()?.key.clone()
+}
+
 /// The key for so many users, or `None` if there are none.
-pub(super) fn key(bucket: Attached<'_>, users: usize) -> Result<Option<Arc<dyn BackupKey>>> {
-    match &bucket.local.options.key {
+pub(in crate::bucket) fn key(
+    node: &ClusterCoordinator,
+    users: usize,
+) -> Result<Option<Arc<dyn BackupKey>>> {
+    match own_key(node) {
         _ if users == 0 => Ok(None),
-        Some(key) => Ok(Some(Arc::clone(key))),
+        Some(key) => Ok(Some(key)),
         None => Err(refused(
             "a backup holds the users' credentials only encrypted; set bucket.backup_key_file on every node",
         )),
@@ -22,33 +30,29 @@ pub(super) fn key(bucket: Attached<'_>, users: usize) -> Result<Option<Arc<dyn B
 }
 
 /// Whether this node has the key that has sealed `probe`. A node without a key sends none.
-pub(in crate::bucket) async fn opens(bucket: Attached<'_>, probe: Option<Vec<u8>>) -> Result<bool> {
-    match (bucket.local.options.key.clone(), probe) {
+pub(in crate::bucket) async fn opens(
+    node: &ClusterCoordinator,
+    probe: Option<Vec<u8>>,
+) -> Result<bool> {
+    match (own_key(node), probe) {
         (Some(key), Some(probe)) => {
             let open = move || key.open(probe).is_some();
-            Ok(blocking::run(&bucket.node.ports().io, "rivven-backup", open).await?)
+            Ok(blocking::run(&node.ports().io, "rivven-backup", open).await?)
         }
         (key, probe) => Ok(key.is_none() && probe.is_none()),
     }
 }
 
 /// Refuses if an active node has another key than this one. Returns whether all have answered.
-pub(in crate::bucket) async fn compare(bucket: Attached<'_>) -> Result<bool> {
-    let node = bucket.node;
+pub(in crate::bucket) async fn compare(node: &ClusterCoordinator) -> Result<bool> {
     let state = node.cluster_state();
     if !is_upgraded(&state) {
         return Ok(false);
     }
     let mut others = Vec::from_iter(state.brokers());
-    others.retain(|broker| broker.is_active() && broker.id != bucket.logs.node_id());
+    others.retain(|broker| broker.is_active() && broker.info.name != *node.context().name());
     let mut probe = None;
-    if let Some(key) = bucket
-        .local
-        .options
-        .key
-        .clone()
-        .filter(|_| !others.is_empty())
-    {
+    if let Some(key) = own_key(node).filter(|_| !others.is_empty()) {
         probe = blocking::run(&node.ports().io, "rivven-backup", move || key.seal(vec![0])).await?;
     }
     let deadline = node.config().raft.deadline(DEADLINE / 5);

@@ -6,7 +6,8 @@ use rivven_metadata::{ClusterState, LinkCut};
 use rivven_share_groups::ShareGroup;
 
 use super::cut::{Moment, collect};
-use crate::bucket::shared::{Attached, Result, current, failed, named};
+use crate::ClusterCoordinator;
+use crate::bucket::shared::{Result, current, failed, memory, named, wait_until};
 use crate::mirroring::is_reversed;
 
 /// How long one attempt waits for a later cut, in intervals.
@@ -40,9 +41,9 @@ fn reader_ahead<'a>(moment: &'a Moment, state: &ClusterState) -> Option<(&'a str
 }
 
 /// Takes the mirror topics of a moment to their links' cuts.
-pub(super) async fn go_to_cuts(bucket: Attached<'_>, moment: &mut Moment) -> Result<()> {
+pub(super) async fn go_to_cuts(node: &ClusterCoordinator, moment: &mut Moment) -> Result<()> {
     if reader_ahead(moment, &moment.state).is_some() {
-        await_later_cuts(bucket, moment).await?;
+        await_later_cuts(node, moment).await?;
     }
     let mirrors = &moment.mirrors;
     let is_awaited = |id| mirrors.cut(id) == Some(LinkCut::Awaited);
@@ -63,10 +64,14 @@ pub(super) async fn go_to_cuts(bucket: Attached<'_>, moment: &mut Moment) -> Res
 }
 
 /// Input that is newer than the rest of the backup tears nothing, because no group in it has read that.
-async fn await_later_cuts(bucket: Attached<'_>, moment: &mut Moment) -> Result<()> {
-    let has_all = |state: &ClusterState| reader_ahead(moment, state).is_none();
-    bucket.wait_for(bucket.intervals(PATIENCE), &has_all).await;
-    let state = current(bucket.node).await?;
+async fn await_later_cuts(node: &ClusterCoordinator, moment: &mut Moment) -> Result<()> {
+    let interval = memory(node)
+        .options()
+        .map(|it| it.interval)
+        .unwrap_or_default();
+    let caught_up = wait_until(node, |state| reader_ahead(moment, &state).is_none());
+    drop(tokio::time::timeout(interval * PATIENCE, caught_up).await);
+    let state = current(node).await?;
     if let Some((group, id)) = reader_ahead(moment, &state) {
         return Err(failed(format!(
             "the group {group} has read {} beyond the cut of its mirror link; let the link catch up, or fail over",
@@ -80,7 +85,7 @@ async fn await_later_cuts(bucket: Attached<'_>, moment: &mut Moment) -> Result<(
     if mirrored(&state) != mirrored(&moment.state) {
         return Err(failed("the mirror topics have changed meanwhile"));
     }
-    for (id, mut later) in collect(bucket, &state).await? {
+    for (id, mut later) in collect(node, &state).await? {
         if let Some(cut) = moment.cuts.get_mut(&id)
             && state.mirrors().is_read_only(id.topic)
         {

@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::cut::Moment;
 use super::keys::key;
 use super::mirrors::has_moved;
-use crate::bucket::shared::{Attached, Result, failed, refused};
-use crate::bucket::{BackupSchedule, ledger};
+use crate::ClusterCoordinator;
+use crate::bucket::ports::Ports;
+use crate::bucket::shared::{Result, failed, refused};
+use crate::bucket::{BackupSchedule, BackupSummary};
 use crate::environment::blocking;
 
 const VERSION: u8 = 1;
@@ -45,11 +47,11 @@ pub(in crate::bucket) struct Rules {
 }
 
 impl SavedState {
-    pub(super) async fn of(bucket: Attached<'_>, moment: &Moment) -> Result<Self> {
-        let (state, rules) = (&moment.state, Rules::of(bucket, &moment.state).await?);
+    pub(super) async fn of(node: &ClusterCoordinator, moment: &Moment) -> Result<Self> {
+        let (state, rules) = (&moment.state, Rules::of(node, &moment.state).await?);
         let topics = state.topics().map(|topic| {
             let factor = state.replication_factor(topic);
-            let min_isr = bucket.node.config().replication.min_isr.min(factor);
+            let min_isr = node.config().replication.min_isr.min(factor);
             let mut overrides =
                 state
                     .configs()
@@ -125,6 +127,12 @@ impl SavedState {
         }
     }
 
+    pub(in crate::bucket) fn describe(&self, summary: &mut BackupSummary) {
+        summary.groups = self.groups.len() + self.queues.len();
+        summary.users = self.rules.user_count;
+        summary.acls = self.rules.acls.len();
+    }
+
     pub(super) fn encode(&self) -> Result<Bytes> {
         Ok(wire::encode(VERSION, self, MAX_BYTES)?)
     }
@@ -135,10 +143,10 @@ impl SavedState {
 }
 
 impl Rules {
-    async fn of(bucket: Attached<'_>, state: &ClusterState) -> Result<Self> {
+    async fn of(node: &ClusterCoordinator, state: &ClusterState) -> Result<Self> {
         let (security, mut rules) = (state.security(), Self::default());
         rules.user_count = security.user_count();
-        if let Some(key) = key(bucket, rules.user_count)? {
+        if let Some(key) = key(node, rules.user_count)? {
             let users: Users = security
                 .users()
                 .map(|user| {
@@ -149,10 +157,8 @@ impl Rules {
                 })
                 .gather();
             let plain = wire::encode(VERSION, &users, MAX_BYTES)?.into();
-            let sealed = blocking::run(&bucket.node.ports().io, "rivven-backup", move || {
-                key.seal(plain)
-            })
-            .await?;
+            let sealed =
+                blocking::run(&node.ports().io, "rivven-backup", move || key.seal(plain)).await?;
             rules.sealed_users = sealed.ok_or_else(|| failed("cannot encrypt the users"))?;
         }
         for (resource, overrides) in state.configs().iter() {
@@ -168,18 +174,16 @@ impl Rules {
             );
         }
         rules.acls = security.acls().iter().cloned().collect();
-        rules.schedule = ledger::read(state)?.schedule();
+        rules.schedule = Ports::of(node).service().schedule()?;
         Ok(rules)
     }
 
-    pub(in crate::bucket) async fn users(&self, bucket: Attached<'_>) -> Result<Users> {
-        let (Some(key), sealed) = (key(bucket, self.user_count)?, self.sealed_users.clone()) else {
+    pub(in crate::bucket) async fn users(&self, node: &ClusterCoordinator) -> Result<Users> {
+        let (Some(key), sealed) = (key(node, self.user_count)?, self.sealed_users.clone()) else {
             return Ok(Users::new());
         };
-        let plain = blocking::run(&bucket.node.ports().io, "rivven-backup", move || {
-            key.open(sealed)
-        })
-        .await?;
+        let plain =
+            blocking::run(&node.ports().io, "rivven-backup", move || key.open(sealed)).await?;
         let plain = plain.ok_or_else(|| refused("the backup's users were encrypted with another key than that in bucket.backup_key_file"))?;
         Ok(wire::decode(VERSION, &plain, MAX_BYTES)?)
     }

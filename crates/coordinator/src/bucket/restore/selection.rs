@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 
 use rivven_core_types::{Gather as _, LeaderEpoch, TopicId};
 use rivven_metadata::{
-    BucketPartition, ClusterState, ConfigChange, ConfigKey, ConfigResource, Configs, Download,
-    TieringMode,
+    BucketPartition, ClusterState, ConfigChange, ConfigKey, ConfigResource, Configs, TieringMode,
 };
 use rivven_tiered_log::Chain;
-use rivven_tiered_log::backup::SavedLog;
-use rivven_tiered_log::ledger::Restore;
+use rivven_tiered_log::backup::Manifest;
+use rivven_tiered_log::service::ports::Restore;
 
 use crate::NewTopic;
 use crate::bucket::RestoreOptions;
-use crate::bucket::catalog::Backup;
+use crate::bucket::backup::state::SavedState;
 use crate::bucket::shared::{Result, failed, refused};
 
 /// A topic to create.
@@ -37,40 +36,23 @@ impl Planned {
     }
 }
 
-fn partition(log: &SavedLog, is_tiered: bool, restore: u64) -> BucketPartition {
-    let mut partition = BucketPartition::default();
-    let mut download = Download::default();
-    if let Some(first) = log.history.first().filter(|_| is_tiered) {
-        partition.remote.start = first.start;
-        partition.remote.chains.clone_from(&log.history);
-    }
-    download.chains = log
-        .chains()
-        .skip(partition.remote.chains.len())
-        .copied()
-        .collect();
-    (download.restore, download.end) = (restore, log.cut.end);
-    partition.download = Some(download);
-    partition
-}
-
-/// Narrows `backup` to what the restore takes, and returns its topics.
+/// Narrows `saved` to what the restore takes, and returns the topics.
 pub(super) fn select(
     state: &ClusterState,
-    backup: &mut Backup,
+    manifest: &Manifest,
+    saved: &mut SavedState,
     restore: &Restore,
 ) -> Result<Vec<Planned>> {
     let options = &restore.options;
-    let saved = &mut backup.state;
+
     let defaults = differing_defaults(state, &saved.defaults, options);
-    if let Some(name) = &options.topic {
-        backup.manifest.topics.retain(|topic| topic.name == *name);
-        (saved.rules, saved.defaults) = Default::default();
+    if options.topic.is_some() {
+        saved.rules = Default::default();
+        saved.defaults.clear();
     }
     let has_offsets = options.topic.is_none() || options.has_offsets;
     let ids = BTreeSet::from_iter(
-        backup
-            .manifest
+        manifest
             .topics
             .iter()
             .filter(|_| has_offsets)
@@ -85,7 +67,7 @@ pub(super) fn select(
     let brokers = u32::try_from(state.brokers().filter(|broker| broker.is_active()).count())
         .unwrap_or(u32::MAX);
     let mut topics = Vec::new();
-    for topic in &backup.manifest.topics {
+    for topic in &manifest.topics {
         let (saved_factor, overrides) = saved
             .topics
             .get(&topic.id)
@@ -105,20 +87,12 @@ pub(super) fn select(
                 .changed(&ConfigResource::Topic(topic.id), Configs::new(), &configs);
         let configs = configs.map_err(|error| refused(format!("{}: {error}", topic.name)))?;
         let mut new = NewTopic::new(options.new_name.as_ref().unwrap_or(&topic.name).clone());
-        (new.partitions, new.replication_factor) = (
-            u32::try_from(topic.logs.len()).ok(),
-            Some(saved_factor.min(brokers).max(1)),
-        );
-        let partitions = topic
-            .logs
-            .iter()
-            .map(|log| {
-                partition(
-                    log,
-                    TieringMode::of(&configs) != TieringMode::Off,
-                    restore.id,
-                )
-            })
+        new.partitions = u32::try_from(topic.logs.len()).ok();
+        new.replication_factor = Some(saved_factor.min(brokers).max(1));
+        let is_tiered = TieringMode::of(&configs) != TieringMode::Off;
+        let logs = topic.logs.iter();
+        let partitions = logs
+            .map(|log| log.restored(restore.id, is_tiered))
             .collect();
         let last_epoch = topic
             .logs

@@ -5,18 +5,13 @@ mod work;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
-use rivven_core_types::{Arrange as _, LeaderEpoch, Offset, PartitionId};
-use rivven_isr::PartitionStatus;
-use rivven_metadata::{
-    BucketCommand, ClusterState, ConfigResource, TieringMode, TopicConfig, TopicRecord,
-};
-use rivven_tiered_log::Retention;
-use rivven_tiered_log::tiering::{Memo, TieredLog};
+use rivven_core_types::Arrange as _;
 
 use self::work::Work;
-use super::shared::{Attached, PARTITIONS_PER_CALL, RETRY_PAUSE, commit, named};
-use super::{ProblemKind, ownership};
-use crate::sync::lock;
+use super::ports::{LocalLog, Metadata, Policy};
+use super::{Bucket, PARTITIONS_PER_CALL, ProblemKind, RETRY_PAUSE, ownership};
+use crate::tiering::{Memo, TieredLog};
+use crate::{LeaderEpoch, Offset, PartitionId};
 
 const CONCURRENT_PARTITIONS: usize = 16;
 /// A round ends after so many failures, so that a bucket that takes nothing causes few reads.
@@ -24,20 +19,8 @@ const MAX_FAILURES: usize = 8;
 
 type Memos = BTreeMap<PartitionId, Memo>;
 
-pub(super) fn topics(state: &ClusterState) -> impl Iterator<Item = &TopicRecord> {
-    state
-        .configs()
-        .iter()
-        .filter_map(|(resource, overrides)| match resource {
-            ConfigResource::Topic(id) if TieringMode::of(overrides) != TieringMode::Off => {
-                state.topic_by_id(id)
-            }
-            _ => None,
-        })
-}
-
 /// Runs until the node stops.
-pub(super) async fn run(bucket: Attached<'_>) {
+pub(super) async fn run(bucket: Bucket<'_>) {
     let mut memos = Memos::new();
     loop {
         let began = bucket.node.now();
@@ -56,8 +39,8 @@ pub(super) async fn run(bucket: Attached<'_>) {
     }
 }
 
-fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
-    let state = bucket.node.cluster_state();
+fn plan(bucket: Bucket<'_>, memos: &mut Memos) -> Vec<Work> {
+    let state = bucket.node.metadata();
     let now = bucket.node.now();
     let options = &bucket.local.options;
     let damaged = bucket.local.reader.damaged(|_| true);
@@ -67,18 +50,19 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
     let mut held = BTreeSet::new();
     let mut fault = None;
     let mut pending_bytes = 0;
-    for topic in topics(&state) {
-        let config = state.topic_config(topic);
-        for log in topic
-            .partition_ids()
-            .filter_map(|id| bucket.logs.status(id))
-        {
-            let id = log.partition;
+    for topic in state.tiered_topics() {
+        let Some(policy) = state.policy(topic) else {
+            continue;
+        };
+        for id in state.partitions(topic) {
+            let Some(log) = bucket.logs.local(id) else {
+                continue;
+            };
             let memo = memos
                 .entry(id)
                 .or_insert_with(|| before.remove(&id).unwrap_or_default());
-            recent.insert(id, memo.mark(now, log.log_end, options.retry_window));
-            let Some((epoch, facts)) = facts(bucket, &state, &config, &log) else {
+            recent.insert(id, memo.mark(now, log.offsets.end, options.retry_window));
+            let Some((epoch, facts)) = facts(bucket, &*state, &policy, id, &log) else {
                 memo.follow();
                 continue;
             };
@@ -86,23 +70,18 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
             held.extend(turn.suspect.map(|_| id));
             pending_bytes += turn.pending_bytes;
             if let Some(reason) = memo.fault(now, options.interval) {
-                fault.get_or_insert_with(|| format!("{}: {reason}", named(&state, id)));
+                fault.get_or_insert_with(|| format!("{}: {reason}", state.named(id)));
             }
             if let Some(tried_at) = memo.queued(&turn, now, options.interval) {
                 queue.push((tried_at, Work { id, epoch, turn }));
             }
         }
     }
-    let attachment = &bucket.node.replicas().attachment;
-    *lock(&attachment.recent) = recent;
-    let was_held = std::mem::replace(&mut *lock(&attachment.held), held.clone());
-    for id in was_held.difference(&held) {
-        bucket.logs.check_retention(*id);
-    }
+    bucket.logs.keep(recent, held);
     bucket.note(ProblemKind::Upload, fault);
     let mut notes = bucket.notes();
     notes.pending_bytes = pending_bytes;
-    if !state.bucket().holds_logs() {
+    if !state.holds_logs() {
         notes.wanted.clear();
     }
     queue.arrange_by_key(|(tried_at, _)| *tried_at);
@@ -110,55 +89,53 @@ fn plan(bucket: Attached<'_>, memos: &mut Memos) -> Vec<Work> {
 }
 
 /// A mirror may yet go back to its link's cut, so later records stay out of the bucket while the disk has room.
-fn upload_limit(bucket: Attached<'_>, state: &ClusterState, id: PartitionId) -> Option<Offset> {
-    let cut = state.mirrors().cut_log(id);
-    cut.filter(|_| bucket.logs.takes_records())
-        .map(|cut| cut.stable)
+fn upload_limit(bucket: Bucket<'_>, state: &dyn Metadata, id: PartitionId) -> Option<Offset> {
+    state
+        .rewind_limit(id)
+        .filter(|_| bucket.logs.takes_records())
 }
 
 /// Returns `None` unless this node leads the partition and serves it.
 fn facts(
-    bucket: Attached<'_>,
-    state: &ClusterState,
-    config: &TopicConfig,
-    log: &PartitionStatus,
+    bucket: Bucket<'_>,
+    state: &dyn Metadata,
+    policy: &Policy,
+    id: PartitionId,
+    log: &LocalLog,
 ) -> Option<(LeaderEpoch, TieredLog)> {
-    let id = log.partition;
-    let record = state.bucket().partition(id).cloned().unwrap_or_default();
+    let record = state.record(id).cloned().unwrap_or_default();
     if bucket.leads(state, id) != Some(log.leader_epoch) || record.download.is_some() {
         return None;
     }
-    let mut facts = TieredLog::default();
-    facts.remote = record.remote;
-    facts.superseded = record.superseded;
-    facts.local = log.log_start..log.log_end;
-    facts.local_bytes = log.size_bytes;
-    if state.configs().tiering(id.topic) == TieringMode::On {
-        let stable = bucket.logs.last_stable_offset(id)?;
-        facts.stable = Some(stable.min(upload_limit(bucket, state, id).unwrap_or(stable)));
+    let mut stable = None;
+    if policy.is_uploading {
+        let limit = upload_limit(bucket, state, id).unwrap_or(Offset::MAX);
+        stable = Some(bucket.logs.last_stable_offset(id)?.min(limit));
     }
-    facts.config = config.local_log();
-    let mut retention = Retention::default();
-    // A mirror deletes what its source has deleted.
-    if config.options.cleanup.delete && !state.mirrors().is_read_only(id.topic) {
-        retention.ms = config.log.retention_ms;
-        retention.bytes = config.log.retention_bytes;
-    }
-    facts.retention = (!state.bucket().holds_logs()).then_some(retention);
-    facts.is_disk_short = !bucket.logs.takes_records();
     let notes = bucket.notes();
-    facts.wanted = notes.wanted.get(&id).copied().unwrap_or_default();
-    facts.is_bucket_unknown = notes.lacks_marker;
+    let facts = TieredLog {
+        remote: record.remote,
+        superseded: record.superseded,
+        local: log.offsets.clone(),
+        local_bytes: log.bytes,
+        stable,
+        config: policy.local,
+        retention: (!state.holds_logs()).then_some(policy.retention),
+        wanted: notes.wanted.get(&id).copied().unwrap_or_default(),
+        is_disk_short: !bucket.logs.takes_records(),
+        is_bucket_unknown: notes.lacks_marker,
+    };
     Some((log.leader_epoch, facts))
 }
 
 /// Returns whether it has changed something and met no failure.
-async fn round(bucket: Attached<'_>, due: Vec<Work>, memos: &mut Memos) -> bool {
+async fn round(bucket: Bucket<'_>, due: Vec<Work>, memos: &mut Memos) -> bool {
     let mut outcomes = stream::iter(due)
         .map(|work| work.run(bucket))
         .buffer_unordered(CONCURRENT_PARTITIONS)
         .ready_chunks(PARTITIONS_PER_CALL);
-    let (mut failures, mut has_changed) = (0, false);
+    let mut failures = 0;
+    let mut has_changed = false;
     while failures < MAX_FAILURES
         && let Some(mut done) = outcomes.next().await
     {
@@ -173,7 +150,7 @@ async fn round(bucket: Attached<'_>, due: Vec<Work>, memos: &mut Memos) -> bool 
             // The objects may have gone into another bucket.
             Err(error)
         } else {
-            commit(bucket.node, BucketCommand::Change(changes)).await
+            bucket.node.change(changes).await
         };
         has_changed |= !changed.is_empty();
         changed

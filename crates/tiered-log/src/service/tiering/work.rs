@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{BoxFuture, LeaderEpoch, Offset, PartitionId};
-use rivven_isr::{ExportRequest, Exported, ReplicationError};
-use rivven_metadata::RemoteChange;
-use rivven_tiered_log::tiering::{MarkerSearch, Turn};
-use rivven_tiered_log::{Retained, Retention, Writer, planner};
-
-use crate::bucket::copying::{self, Copied, Copy};
-use crate::bucket::shared::{Attached, Result, failed, is_upgraded, named};
+use crate::obstacle::passing;
+use crate::service::copying::{self, Copied, Copy};
+use crate::service::ports::{ExportRequest, Exported, RemoteChange};
+use crate::service::{Bucket, Result};
+use crate::tiering::{MarkerSearch, Turn};
+use crate::{BoxFuture, LeaderEpoch, Offset, PartitionId, Retained, Retention, Writer, planner};
 
 pub(super) struct Work {
     pub(super) id: PartitionId,
@@ -26,7 +24,7 @@ pub(super) struct Outcome {
 
 impl Work {
     /// A failure of one of the two parts does not stop the other.
-    pub(super) fn run(self, bucket: Attached<'_>) -> BoxFuture<'_, Outcome> {
+    pub(super) fn run(self, bucket: Bucket<'_>) -> BoxFuture<'_, Outcome> {
         Box::pin(async move {
             let uploaded = self.upload(bucket).await;
             let expired = self.expire(bucket).await;
@@ -49,7 +47,7 @@ impl Work {
         })
     }
 
-    async fn expire(&self, bucket: Attached<'_>) -> Result<Option<Retained>> {
+    async fn expire(&self, bucket: Bucket<'_>) -> Result<Option<Retained>> {
         let (Some(retention), None) = (self.turn.retention, self.turn.suspect) else {
             return Ok(None);
         };
@@ -58,15 +56,13 @@ impl Work {
             .retained(&self.turn.log.remote, retention, bucket.wall())
             .await?;
         // A slow bucket may have left an operator the time to raise the limits.
-        let state = bucket.node.cluster_state();
-        let topic = state.topic_by_id(&self.id.topic);
-        let limits = topic.map(|topic| (topic.log.retention_ms, topic.log.retention_bytes));
+        let policy = bucket.node.metadata().policy(self.id.topic);
         let is_current =
-            retention == Retention::default() || limits == Some((retention.ms, retention.bytes));
+            retention == Retention::default() || policy.is_some_and(|it| it.retention == retention);
         Ok(is_current.then_some(retained))
     }
 
-    async fn upload(&self, bucket: Attached<'_>) -> Result<Option<RemoteChange>> {
+    async fn upload(&self, bucket: Bucket<'_>) -> Result<Option<RemoteChange>> {
         let Turn { log, suspect, .. } = &self.turn;
         let Some(due_to) = self.turn.due_to.or(*suspect) else {
             return Ok(None);
@@ -74,13 +70,13 @@ impl Work {
         let last = log.remote.chains.last();
         let mut request = self.request(log.remote.end());
         request.last_epoch = last.map(|last| last.last_epoch);
-        let local_start = match bucket.logs.export(self.id, request).await {
-            Ok(local) if local.diverges => {
-                return Err(failed("the leader's log differs from the bucket's"));
+        let local_start = match bucket.logs.export(self.id, request).await? {
+            Some(local) if local.diverges => {
+                return Err(passing("the leader's log differs from the bucket's"));
             }
-            Ok(local) => local.local_start,
-            Err(ReplicationError::OffsetNotAvailable) if suspect.is_none() => return Ok(None),
-            Err(error) => return Err(error.into()),
+            Some(local) => local.local_start,
+            None if suspect.is_none() => return Ok(None),
+            None => return Err(passing("its new leader cannot check its copy yet")),
         };
         if let Some(suspect) = suspect {
             return Box::pin(self.repair(bucket, local_start, *suspect)).await;
@@ -111,7 +107,7 @@ impl Work {
 
     async fn repair(
         &self,
-        bucket: Attached<'_>,
+        bucket: Bucket<'_>,
         local_start: Offset,
         suspect: Offset,
     ) -> Result<Option<RemoteChange>> {
@@ -124,13 +120,13 @@ impl Work {
         let Some((kept, last)) = kept.zip(log.remote.chains.last()) else {
             return Ok(None);
         };
-        let partition = named(&bucket.node.cluster_state(), self.id);
+        let partition = bucket.node.metadata().named(self.id);
         tracing::warn!(partition, offset = %suspect, "an object is damaged or missing, and its records are uploaded again");
         Ok(Some(RemoteChange::Rewind(last.head, kept)))
     }
 
     /// Looks for the objects between the remote end and the local log, which a repair or older metadata has dropped.
-    async fn bridge(&self, bucket: Attached<'_>, local_start: Offset) -> Result<Option<Copied>> {
+    async fn bridge(&self, bucket: Bucket<'_>, local_start: Offset) -> Result<Option<Copied>> {
         let log = &self.turn.log;
         let mut found = log.undo_repair();
         if let Some(chain) = log.open_chain(bucket.cluster, self.id)
@@ -139,7 +135,7 @@ impl Work {
             found = bucket.local.reader.recover(chain, local_start).await?;
         }
         if found.is_none() && !log.remote.chains.is_empty() {
-            let partition = named(&bucket.node.cluster_state(), self.id);
+            let partition = bucket.node.metadata().named(self.id);
             tracing::error!(partition, from = %log.remote.end(), to = %local_start, "records are neither local nor in the bucket; consumers skip them after the next upload");
         }
         Ok(found.map(|chain| (chain, BTreeSet::new())))
@@ -147,7 +143,7 @@ impl Work {
 
     async fn copy(
         &self,
-        bucket: Attached<'_>,
+        bucket: Bucket<'_>,
         local_start: Offset,
         due_to: Offset,
     ) -> Result<Option<Copied>> {
@@ -156,17 +152,21 @@ impl Work {
         if log.remote.chains.is_empty() {
             start = start.max(local_start);
         }
-        let resumed = copying::resume(bucket, log.open_chain(bucket.cluster, self.id)).await?;
+        let open = log.open_chain(bucket.cluster, self.id);
+        let resumed = copying::resume(bucket, open).await?;
+        if open.is_some() && resumed.is_none() {
+            log.check_room()?;
+        }
         let writer = resumed
             .unwrap_or_else(|| Writer::new(bucket.cluster, self.id, start, bucket.entropy()));
         let check = |local: &Exported, end: Offset| {
             if local.local_start > end.max(local_start) {
-                return Err(failed("its records were deleted meanwhile"));
+                return Err(passing("its records were deleted meanwhile"));
             }
             Ok(())
         };
         let mut request = self.request(start);
-        if super::upload_limit(bucket, &bucket.node.cluster_state(), self.id).is_some() {
+        if super::upload_limit(bucket, &*bucket.node.metadata(), self.id).is_some() {
             request.to = log.stable;
         }
         let copy = Copy {
@@ -182,7 +182,7 @@ impl Work {
     }
 
     /// The change that commits a longer chain, with the markers of the transactions that are open at its end.
-    async fn extension(&self, bucket: Attached<'_>, (chain, open): Copied) -> Result<RemoteChange> {
+    async fn extension(&self, bucket: Bucket<'_>, (chain, open): Copied) -> Result<RemoteChange> {
         let after = self
             .turn
             .log
@@ -191,16 +191,16 @@ impl Work {
             .last()
             .map(|last| last.head)
             .unwrap_or_default();
-        let state = bucket.node.cluster_state();
-        if !is_upgraded(&state) {
+        let state = bucket.node.metadata();
+        if !state.is_upgraded() {
             return Ok(RemoteChange::Extend(after, chain));
         }
-        let mut search = MarkerSearch::new(state.bucket().late_markers(self.id), open, chain.end);
+        let mut search = MarkerSearch::new(state.late_markers(self.id), open, chain.end);
         while let Some(from) = search.wanted() {
             let mut request = self.request(from);
             request.to = Some(Offset::MAX);
             request.max_bytes = Writer::CHUNK_BYTES;
-            search.take(&bucket.logs.export(self.id, request).await?.bytes);
+            search.take(&bucket.export(self.id, request).await?.bytes);
         }
         Ok(RemoteChange::ExtendWithMarkers(
             after,

@@ -137,6 +137,9 @@ pub struct BackupSummary {
     pub users: usize,
     /// The number of ACLs.
     pub acls: usize,
+    /// The damage that this cluster has found in it so far.
+    #[serde(default)]
+    pub damage: Vec<String>,
 }
 
 /// One step of the check of a backup.

@@ -5,29 +5,24 @@ pub(super) mod backups;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use rivven_core_types::{MonoTime, Offset, PartitionId};
-use rivven_metadata::{BucketPartition, ClusterState};
-use rivven_tiered_log::checking::{self, Budget};
-use rivven_tiered_log::{BlobError, Chain, Hole, StoredObject, ledger, planner};
+use futures_util::future::join;
 
+use super::ports::{BucketPartition, Metadata};
 use super::restore::history;
-use super::shared::{Attached, Result, is_upgraded, named};
-use super::{ProblemKind, damage, ownership};
+use super::{Bucket, ProblemKind, Result, damage, ownership};
+use crate::checking::{self, Budget};
+use crate::{BlobError, Chain, Hole, MonoTime, Offset, PartitionId, StoredObject, ledger, planner};
 
 /// The number of readings of the free space from which its trend is taken.
 const READINGS: usize = 60;
 
 /// Runs until the node stops.
-pub(super) async fn run(bucket: Attached<'_>) {
+pub(super) async fn run(bucket: Bucket<'_>) {
     let disk = async {
         loop {
-            if let Some(room) = bucket.logs.disk_room() {
+            if let Some(free) = bucket.logs.free_bytes() {
                 let readings = &mut bucket.notes().free_bytes;
-                readings.push_back((
-                    bucket.node.now(),
-                    room.free
-                        .saturating_sub(bucket.logs.config().disk_reserve_bytes),
-                ));
+                readings.push_back((bucket.node.now(), free));
                 readings.drain(..readings.len().saturating_sub(READINGS));
             }
             tokio::time::sleep(bucket.intervals(1)).await;
@@ -46,7 +41,7 @@ pub(super) async fn run(bucket: Attached<'_>) {
             tokio::time::sleep(bucket.intervals(2)).await;
         }
     };
-    tokio::join!(biased; disk, objects);
+    join(disk, objects).await;
 }
 
 /// Tiered records whose object is missing or damaged.
@@ -59,17 +54,17 @@ pub(super) struct Damage {
 }
 
 /// The partition and the chain that have records in an object. Those of a download are reported with that.
-fn user<'a>(state: &'a ClusterState, object: &StoredObject) -> Option<(PartitionId, &'a Chain)> {
+fn user<'a>(state: &'a dyn Metadata, object: &StoredObject) -> Option<(PartitionId, &'a Chain)> {
     let chain = |record: &'a BucketPartition| {
         let mut chains = record.remote.chains.iter();
         chains.find(|chain| object.offsets_in(chain).is_some())
     };
-    let mut records = state.bucket().partitions();
+    let mut records = state.records();
     records.find_map(|(id, record)| Some((id, chain(record)?)))
 }
 
 /// The damage that this node has met in the history of any partition.
-pub(super) fn damaged(bucket: Attached<'_>, state: &ClusterState) -> Vec<Damage> {
+pub(super) fn damaged(bucket: Bucket<'_>, state: &dyn Metadata) -> Vec<Damage> {
     let place = |(object, error)| {
         let (id, chain) = user(state, &object)?;
         Some(Damage {
@@ -88,11 +83,11 @@ pub(super) fn damaged(bucket: Attached<'_>, state: &ClusterState) -> Vec<Damage>
 }
 
 /// Puts the damage that this node has met in any history into the ledger.
-pub(super) async fn store_damage(bucket: Attached<'_>) -> Result<()> {
-    let state = bucket.node.cluster_state();
+pub(super) async fn store_damage(bucket: Bucket<'_>) -> Result<()> {
+    let state = bucket.node.metadata();
     let describe = |found: Damage| {
         let Range { start, end } = found.offsets;
-        let name = named(&state, found.id);
+        let name = state.named(found.id);
         let message = format!(
             "{name}, offsets {start} to {}: {}",
             end.get() - 1,
@@ -100,17 +95,17 @@ pub(super) async fn store_damage(bucket: Attached<'_>) -> Result<()> {
         );
         ledger::Damage::new(found.chain, start..end, &message)
     };
-    let found = damaged(bucket, &state).into_iter().map(describe).collect();
+    let found = damaged(bucket, &*state).into_iter().map(describe).collect();
     damage::note(bucket, found).await
 }
 
-fn budget(bucket: Attached<'_>) -> Budget {
+fn budget(bucket: Bucket<'_>) -> Budget {
     let percent = bucket.local.options.check_percent_per_day;
     Budget::new(percent, bucket.node.now(), bucket.random())
 }
 
 pub(super) async fn inspect(
-    bucket: Attached<'_>,
+    bucket: Bucket<'_>,
     chain: &Chain,
     offset: Offset,
 ) -> Result<std::result::Result<u64, Hole>> {
@@ -119,10 +114,10 @@ pub(super) async fn inspect(
 }
 
 /// Looks whether one of the damaged objects was put back. `checked` has the first and the last look at each.
-async fn recheck(bucket: Attached<'_>, checked: &mut BTreeMap<StoredObject, (MonoTime, MonoTime)>) {
-    let state = bucket.node.cluster_state();
+async fn recheck(bucket: Bucket<'_>, checked: &mut BTreeMap<StoredObject, (MonoTime, MonoTime)>) {
+    let state = bucket.node.metadata();
     let now = bucket.node.now();
-    let all = damaged(bucket, &state);
+    let all = damaged(bucket, &*state);
     checked.retain(|object, _| all.iter().any(|damage| damage.object == *object));
     let last = |damage: &&Damage| checked.get(&damage.object).map(|(_, last)| *last);
     let is_due = |damage: &&Damage| {
@@ -137,7 +132,7 @@ async fn recheck(bucket: Attached<'_>, checked: &mut BTreeMap<StoredObject, (Mon
     };
     let is_new = !checked.contains_key(&damage.object);
     checked.entry(damage.object).or_insert((now, now)).1 = now;
-    if is_new && is_upgraded(&state) && bucket.leads(&state, damage.id).is_none() {
+    if is_new && state.is_upgraded() && bucket.leads(&*state, damage.id).is_none() {
         // The leader may still have the records.
         let _its_own_checks_remain =
             history::ask_leader(bucket, damage.id, damage.offsets.start, false).await;
@@ -147,12 +142,11 @@ async fn recheck(bucket: Attached<'_>, checked: &mut BTreeMap<StoredObject, (Mon
 }
 
 /// Checks a random object of the partitions that this node leads, if the budget allows that.
-async fn scrub(bucket: Attached<'_>, budget: &mut Budget) -> Result<()> {
-    let state = bucket.node.cluster_state();
+async fn scrub(bucket: Bucket<'_>, budget: &mut Budget) -> Result<()> {
+    let state = bucket.node.metadata();
     let led = state
-        .bucket()
-        .partitions()
-        .filter(|(id, _)| bucket.leads(&state, *id).is_some());
+        .records()
+        .filter(|(id, _)| bucket.leads(&*state, *id).is_some());
     let chains = Vec::from_iter(led.flat_map(|(_, record)| &record.remote.chains).copied());
     let stored = chains.iter().map(Chain::bytes).sum();
     if budget.is_due(stored, bucket.node.now())
@@ -164,13 +158,13 @@ async fn scrub(bucket: Attached<'_>, budget: &mut Budget) -> Result<()> {
     Ok(())
 }
 
-async fn report_unreadable(bucket: Attached<'_>) -> Result<()> {
-    let state = bucket.node.cluster_state();
-    let is_read = |object: &StoredObject| user(&state, object).is_some();
+async fn report_unreadable(bucket: Bucket<'_>) -> Result<()> {
+    let state = bucket.node.metadata();
+    let is_read = |object: &StoredObject| user(&*state, object).is_some();
     let failed = bucket.local.reader.retry_unreadable(is_read).await;
     let found = failed.and_then(|(object, error)| {
-        let (id, chain) = user(&state, &object)?;
-        let name = named(&state, id);
+        let (id, chain) = user(&*state, &object)?;
+        let name = state.named(id);
         let message = format!(
             "the history of {name} cannot be read at offset {}: {error}",
             object.id.start

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rivven_core_types::{BatchHeader, BoxFuture, Offset, PartitionId, ProducerId, RecordBatch};
-use rivven_isr::{ExportRequest, Exported};
-use rivven_tiered_log::{BlobError, Chain, Upload, Writer};
+use rivven_core_types::{BatchHeader, ProducerId, RecordBatch};
 
-use super::shared::{Attached, Result, failed};
+use super::ports::{ExportRequest, Exported};
+use super::{Bucket, Result};
+use crate::obstacle::passing;
+use crate::{BlobError, BoxFuture, Chain, Offset, PartitionId, Upload, Writer};
 
 /// The most objects of one call, and how many of them may be in flight.
 const MAX_OBJECTS: usize = 8;
@@ -16,7 +17,7 @@ const CONCURRENT_OBJECTS: usize = 4;
 const MAX_TIME: std::time::Duration = std::time::Duration::from_secs(5);
 
 pub(super) struct Copy<'a> {
-    pub(super) bucket: Attached<'a>,
+    pub(super) bucket: Bucket<'a>,
     pub(super) id: PartitionId,
     /// Its `leader_epoch` and `to` apply to each read.
     pub(super) request: ExportRequest,
@@ -32,13 +33,14 @@ pub(super) struct Copy<'a> {
 /// A chain, and the producers that have an open transaction at its end.
 pub(super) type Copied = (Chain, BTreeSet<ProducerId>);
 
-/// A writer that continues `chain`, or `None` if there is none or its head is lost.
-pub(super) async fn resume(bucket: Attached<'_>, chain: Option<&Chain>) -> Result<Option<Writer>> {
+/// A writer that continues `chain`, or `None` if there is none or its head is lost or refused.
+pub(super) async fn resume(bucket: Bucket<'_>, chain: Option<&Chain>) -> Result<Option<Writer>> {
     let Some(chain) = chain else {
         return Ok(None);
     };
     match bucket.local.reader.resume(chain).await {
         Err(BlobError::Damaged(_) | BlobError::NotFound(_)) => Ok(None),
+        Err(_) if bucket.local.reader.refused(chain).contains(&chain.head) => Ok(None),
         resumed => Ok(Some(resumed?)),
     }
 }
@@ -46,7 +48,8 @@ pub(super) async fn resume(bucket: Attached<'_>, chain: Option<&Chain>) -> Resul
 impl Copy<'_> {
     /// Returns the longer chain, if an object was stored. A later object's error then shows in the next call.
     pub(super) fn run(&self, writer: Writer) -> BoxFuture<'_, Result<Option<Copied>>> {
-        let (bucket, end) = (self.bucket, self.bucket.node.now() + MAX_TIME);
+        let bucket = self.bucket;
+        let end = bucket.node.now() + MAX_TIME;
         let next = move |(mut writer, is_first): (Writer, bool)| async move {
             let mut turn = if self.is_paced {
                 Some(bucket.local.backup_turn.lock().await)
@@ -95,13 +98,14 @@ impl Copy<'_> {
 
     /// Returns the next object with its size.
     async fn fill(&self, writer: &mut Writer) -> Result<Option<(Upload, usize)>> {
-        let (mut request, is_due) = (self.request, writer.end() < self.due_to);
-        (request.max_bytes, request.last_epoch) =
-            (Writer::CHUNK_BYTES.min(self.object_bytes), None);
+        let is_due = writer.end() < self.due_to;
+        let mut request = self.request;
+        request.max_bytes = Writer::CHUNK_BYTES.min(self.object_bytes);
+        request.last_epoch = None;
         // One further chunk would take the object well beyond its size.
         while writer.pending_bytes() + request.max_bytes / 2 < self.object_bytes {
             request.from = writer.end();
-            let exported = self.bucket.logs.export(self.id, request).await?;
+            let exported = self.bucket.export(self.id, request).await?;
             (self.check)(&exported, request.from)?;
             let Ok(first) = BatchHeader::parse(&exported.bytes) else {
                 if is_due && writer.pending_bytes() > 0 {
@@ -112,14 +116,15 @@ impl Copy<'_> {
             let (base, epoch) = first
                 .base()
                 .zip(first.epoch())
-                .ok_or_else(|| failed("a batch has no offset"))?;
-            match RecordBatch::gap(request.from, base) {
+                .ok_or_else(|| passing("a batch has no offset"))?;
+            let pushed = match RecordBatch::gap(request.from, base) {
                 Some(gap) => writer.push(
                     gap.restamped(request.from, epoch).bytes().clone(),
                     Vec::new(),
-                )?,
-                None => writer.push(exported.bytes, exported.aborted)?,
-            }
+                ),
+                None => writer.push(exported.bytes, exported.aborted),
+            };
+            pushed.map_err(passing)?;
         }
         let bytes = writer.pending_bytes();
         Ok(Some((

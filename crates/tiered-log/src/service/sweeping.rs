@@ -1,21 +1,20 @@
-//! Deletes the objects that nothing needs, on the group coordinator. It looks only into the folders of topics that
+//! Deletes the objects that nothing needs, on the coordinator. It looks only into the folders of topics that
 //! the metadata has, or knows to be deleted.
 
 use std::time::Duration;
 
-use rivven_core_types::{Arrange as _, MonoTime, TopicId};
-use rivven_metadata::{BucketCommand, ClusterState, TieringMode};
-use rivven_tiered_log::folder::{Collector, Folder};
-use rivven_tiered_log::ledger::Ledger;
-use rivven_tiered_log::ownership::Ownership;
-use rivven_tiered_log::planner::Pins;
-use rivven_tiered_log::sweeping::{Evidence, Sweeper};
+use futures_util::future::join;
+use rivven_core_types::Arrange as _;
 use tokio::sync::Mutex;
 
-use super::shared::{Attached, Result, Shared, commit, current, is_upgraded};
-use super::{ProblemKind, damage, ledger, ownership};
-use crate::broker::remote_tier::remote_log;
-use crate::jobs::OnEnd;
+use super::ports::Metadata;
+use super::{Bucket, OnEnd, ProblemKind, Result, damage, ownership};
+use crate::folder::{Collector, Folder};
+use crate::ledger::Ledger;
+use crate::ownership::Ownership;
+use crate::planner::Pins;
+use crate::sweeping::{Evidence, Sweeper};
+use crate::{MonoTime, TopicId};
 
 /// The time between two listings of the loans, in intervals. It is also the longest pause after a round.
 const LOOK: u32 = 12;
@@ -26,7 +25,7 @@ const PAUSE_FACTOR: u32 = 10;
 struct Watch(Mutex<(Ownership, Result<()>)>);
 
 struct Rounds<'a> {
-    bucket: Attached<'a>,
+    bucket: Bucket<'a>,
     sweeper: Sweeper,
     collector: Collector,
     loans: Vec<String>,
@@ -36,7 +35,7 @@ struct Rounds<'a> {
     pause: Duration,
 }
 
-pub(super) async fn run(bucket: Attached<'_>) {
+pub(super) async fn run(bucket: Bucket<'_>) {
     let _resign = OnEnd(|| {
         let mut notes = bucket.notes();
         notes.faults.remove(&ProblemKind::Deletion);
@@ -44,7 +43,7 @@ pub(super) async fn run(bucket: Attached<'_>) {
         notes.borrowers.clear();
     });
     let interval = bucket.intervals(1);
-    let is_founder = Shared::of(bucket.node).is_founder.get().is_some();
+    let is_founder = bucket.memory.is_founder.get().is_some();
     let ownership = Ownership::new(interval, is_founder);
     let period = ownership.period();
     let watch = Watch(Mutex::new((ownership, Ok(()))));
@@ -76,15 +75,15 @@ pub(super) async fn run(bucket: Attached<'_>) {
             tokio::time::sleep(pause.clamp(interval, interval * LOOK)).await;
         }
     };
-    tokio::join!(biased; looking, sweeping);
+    join(looking, sweeping).await;
 }
 
 impl Watch {
     /// Returns whether the cluster may delete.
-    async fn look(&self, bucket: Attached<'_>) -> Result<bool> {
+    async fn look(&self, bucket: Bucket<'_>) -> Result<bool> {
         let (ownership, outcome) = &mut *self.0.lock().await;
         let mut reached = Ok(());
-        if !ledger::read(&bucket.node.cluster_state())?.is_marked {
+        if !bucket.service().ledger()?.is_marked {
             reached = ownership::mark(bucket).await;
         }
         // The node reports these two failures as its own.
@@ -107,16 +106,14 @@ impl Watch {
     }
 }
 
-fn evidence(state: &ClusterState) -> Evidence {
+fn evidence(state: &dyn Metadata) -> Evidence {
     let mut evidence = Evidence::default();
-    state
-        .topics()
-        .for_each(|topic| evidence.add_topic(topic.id));
-    for id in state.bucket().deleted_topics() {
+    state.topics().for_each(|id| evidence.add_topic(id));
+    for id in state.deleted_topics() {
         evidence.add_deleted_topic(id);
     }
-    for (id, record) in state.bucket().partitions() {
-        let epoch = state.partition(&id).map(|partition| partition.leader_epoch);
+    for (id, record) in state.records() {
+        let epoch = state.leadership(id).map(|(_, epoch)| epoch);
         evidence.add_partition(id, record.remote.start, epoch);
         record.chains().for_each(|chain| evidence.add_chain(chain));
     }
@@ -128,22 +125,25 @@ impl Rounds<'_> {
         let bucket = self.bucket;
         let now = bucket.node.now();
         let may_delete = watch.may_delete().await?;
-        let state = bucket.node.cluster_state();
-        let ledger = ledger::read(&state)?;
+        let state = bucket.node.metadata();
+        let ledger = bucket.service().read(&*state)?;
         if now >= self.next_look && ownership::check_marker(bucket).await.is_ok() {
             self.loans = bucket.folder().loans().await?;
             self.lacks_loan = bucket.folder().listings(&[], &ledger).await?.lacks_loan();
             self.next_look = now + bucket.intervals(LOOK);
             bucket.notes().borrowers = Folder::borrowers(&self.loans);
         }
-        let time = ledger::time(bucket.node, &ledger);
+        let time = bucket.service().time(&ledger);
         let due = self
             .sweeper
-            .due(&evidence(&state), &ledger, &self.loans, now, time);
+            .due(&evidence(&*state), &ledger, &self.loans, now, time);
         let mut dated = ledger.clone();
         self.sweeper.note_deletions(&mut dated);
-        if is_upgraded(&state) && (dated != ledger || ledger.needs_time(time)) {
-            ledger::apply(bucket.node, |ledger, _| self.sweeper.note_deletions(ledger)).await?;
+        if state.is_upgraded() && (dated != ledger || ledger.needs_time(time)) {
+            bucket
+                .service()
+                .apply(|ledger, _| self.sweeper.note_deletions(ledger))
+                .await?;
         }
         drop(state);
         let owes_cleanup = self.sweeper.owes_cleanup(&ledger, now);
@@ -157,7 +157,7 @@ impl Rounds<'_> {
         }
         if owes_cleanup {
             let drafts = bucket.folder().drafts().await?;
-            let ledger = ledger::read(&*current(bucket.node).await?)?;
+            let ledger = bucket.service().current_ledger().await?;
             if ledger.running().is_some() {
                 return Ok(());
             }
@@ -177,28 +177,24 @@ impl Rounds<'_> {
         // In a random order, so that large topics that change all the time starve no others.
         due.arrange_by_key(|_| bucket.random());
         let mut listings = folder.listings(&due, before).await?;
-        let state = current(bucket.node).await?;
-        let ledger = ledger::read(&state)?;
+        let state = bucket.node.current().await?;
+        let ledger = bucket.service().read(&*state)?;
         if ledger.running().is_some() || ledger.restore().is_some() {
             return Ok(false);
         }
-        let exists = |id: &TopicId| state.topic_by_id(id).is_some();
+        let exists = |id: &TopicId| state.topic(*id).is_some();
         listings
             .topics
             .retain(|id, _| exists(id) || self.sweeper.is_ripe(*id));
         let mut pins = Pins::default();
         for topic in listings.topics.keys() {
-            if state.configs().tiering(*topic) == TieringMode::On {
-                for partition in state.partitions_of_topic(*topic) {
-                    pins.keep_uploads(partition.id, remote_log(&state, partition.id).end());
+            if state.policy(*topic).is_some_and(|it| it.is_uploading) {
+                for id in state.partitions(*topic) {
+                    pins.keep_uploads(id, state.remote(id).end());
                 }
             }
         }
-        let records = state.bucket().partitions();
-        let chains = records
-            .flat_map(|(_, record)| record.chains())
-            .copied()
-            .collect();
+        let chains = state.chains().copied().collect();
         self.collector
             .pin(folder, &listings, chains, &ledger, &mut pins)
             .await?;
@@ -215,7 +211,7 @@ impl Rounds<'_> {
             }
         }
         if !emptied.is_empty() {
-            commit(bucket.node, BucketCommand::Swept(emptied)).await?;
+            bucket.node.forget_topics(emptied).await?;
         }
         let settled = self
             .collector
@@ -223,19 +219,18 @@ impl Rounds<'_> {
             .await?;
         self.lacks_loan = false;
         for lender in settled {
-            ledger::apply(bucket.node, |ledger, _| {
-                // A restore may have borrowed from it again.
-                let state = bucket.node.cluster_state();
-                let mut chains = state
-                    .bucket()
-                    .partitions()
-                    .flat_map(|(_, record)| record.chains());
-                let is_read = chains.any(|chain| chain.cluster == lender && !chain.is_hollow());
-                if ledger.restore().is_none() && !is_read {
-                    ledger.lenders.remove(&lender);
-                }
-            })
-            .await?;
+            bucket
+                .service()
+                .apply(|ledger, _| {
+                    // A restore may have borrowed from it again.
+                    let state = bucket.node.metadata();
+                    let mut chains = state.chains();
+                    let is_read = chains.any(|chain| chain.cluster == lender && !chain.is_hollow());
+                    if ledger.restore().is_none() && !is_read {
+                        ledger.lenders.remove(&lender);
+                    }
+                })
+                .await?;
         }
         Ok(true)
     }

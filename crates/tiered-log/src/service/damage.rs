@@ -1,0 +1,169 @@
+//! Keeps the damage that any node has met in the ledger, until it is mended or nothing needs those records.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Bucket, Result, ownership, watching};
+use crate::backup::Manifest;
+use crate::ledger::Damage;
+use crate::{BlobError, ClusterId, MonoTime, Offset, checking};
+
+/// Stores damage, and which backups share it.
+pub(super) async fn note(bucket: Bucket<'_>, mut found: Vec<Damage>) -> Result<()> {
+    let state = bucket.node.metadata();
+    let before = bucket.service().read(&*state)?;
+    found.retain(|damage| !before.knows(damage));
+    if found.is_empty() {
+        return Ok(());
+    }
+    let mut ids = bucket.folder().manifests().await?;
+    ids.retain(|id| before.keeps(*id));
+    let found_in = found.iter().filter_map(Damage::backup).min();
+    for id in ids.into_iter().rev() {
+        let Ok(manifest) = bucket.folder().served_manifest(bucket.cluster, id).await? else {
+            continue;
+        };
+        let mut is_shared = false;
+        for damage in found.iter_mut().filter(|it| it.is_in_backup(&manifest)) {
+            damage.add_backup(id);
+            is_shared = true;
+        }
+        // A backup takes objects only from the one before it, and from the history.
+        if !is_shared && found_in.is_none_or(|first| id < first) {
+            break;
+        }
+    }
+    bucket
+        .service()
+        .apply(|ledger, now| {
+            for mut damage in found.clone() {
+                // A backup that has ended meanwhile did not know of the damage.
+                if let Some(id) = ledger.newest().filter(|id| Some(*id) != before.newest()) {
+                    damage.add_backup(id);
+                }
+                if damage.backup() == ledger.newest() && !state.is_upgraded() {
+                    // The ledger of release 0.1.7 has no other way to keep a backup or a prune from relying on it.
+                    ledger.forget_newest();
+                }
+                ledger.note_damage(damage, now);
+            }
+        })
+        .await?;
+    Ok(())
+}
+
+pub(super) async fn note_manifest(bucket: Bucket<'_>, id: u64) -> Result<()> {
+    bucket
+        .service()
+        .apply(|ledger, now| ledger.note_damaged_manifest(id, now))
+        .await?;
+    Ok(())
+}
+
+/// Lists this cluster's manifests, and stores which of its backups have none.
+pub(super) async fn manifests(bucket: Bucket<'_>) -> Result<Vec<u64>> {
+    // A backup that ends during the listing is not missing.
+    let before = bucket.service().current_ledger().await?;
+    let stored = bucket.folder().manifests().await?;
+    // In another bucket, all manifests are missing.
+    ownership::read_marker(bucket).await?;
+    let expected = before.with_missing(&[]);
+    bucket
+        .service()
+        .apply(|ledger, now| ledger.note_listing(&expected, &stored, now))
+        .await?;
+    Ok(stored)
+}
+
+/// Reads a manifest, and stores the damage if it is one of this cluster's. The outer error is a failure of the store.
+pub(super) async fn manifest(
+    bucket: Bucket<'_>,
+    cluster: ClusterId,
+    id: u64,
+) -> Result<std::result::Result<Manifest, BlobError>> {
+    let loaded = bucket.folder().served_manifest(cluster, id).await?;
+    if loaded.is_err() && cluster == bucket.cluster {
+        note_manifest(bucket, id).await?;
+    }
+    Ok(loaded)
+}
+
+/// The records of a backup for which the bucket lists no object.
+pub(super) async fn missing(bucket: Bucket<'_>, manifest: &Manifest) -> Result<Vec<Damage>> {
+    let chains = manifest.chains().copied().collect();
+    let missing = bucket.folder().missing(chains).await?;
+    let describe =
+        |(chain, offsets)| Damage::missing(&manifest.partition_with(&chain), chain, offsets);
+    Ok(missing.into_iter().map(describe).collect())
+}
+
+/// When the coordinator has last looked at each damaged manifest, and at each damaged place of a chain.
+#[derive(Default)]
+pub(super) struct Rechecks(BTreeMap<(u64, Option<[Offset; 2]>), MonoTime>);
+
+impl Rechecks {
+    /// Forgets the damage that was mended, or that nothing needs.
+    pub(super) async fn run(&mut self, bucket: Bucket<'_>) -> Result<()> {
+        let state = bucket.node.metadata();
+        let ledger = bucket.service().read(&*state)?;
+        let now = bucket.node.now();
+        let time = bucket.service().time(&ledger);
+        let earlier = std::mem::take(&mut self.0);
+        let mut is_due = |key, age: Duration| {
+            let last = earlier.get(&key).copied();
+            let recent = last.filter(|then| now.since(*then) < checking::recheck_pause(age));
+            self.0.insert(key, recent.unwrap_or(now));
+            recent.is_none()
+        };
+        for (id, age) in ledger.damaged_manifests(time) {
+            if is_due((id, None), age) && bucket.folder().manifest(bucket.cluster, id).await.is_ok()
+            {
+                bucket
+                    .service()
+                    .apply(|ledger, _| ledger.forget_damaged_manifest(id))
+                    .await?;
+            }
+        }
+        for damage in ledger.damages() {
+            let is_read = state.chains().any(|chain| damage.is_in(chain));
+            // A running backup, or the draft of a failed one, may have taken the chain.
+            let is_needed = is_read || damage.backup().is_some() || ledger.has_draft();
+            let key = (
+                damage.chain.id,
+                Some([damage.offsets.start, damage.offsets.end]),
+            );
+            if !is_needed || is_due(key, damage.age(time)) && is_mended(bucket, damage).await? {
+                bucket
+                    .service()
+                    .apply(|ledger, _| ledger.forget_damage(damage))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// This also tells the node's reader of the damage, so that it is reported again after a restart.
+async fn is_mended(bucket: Bucket<'_>, damage: &Damage) -> Result<bool> {
+    let first = watching::inspect(bucket, &damage.chain, damage.offsets.start).await;
+    // An object that the store refuses must not hold up the look at other damage.
+    if !matches!(first, Ok(Ok(_))) {
+        return Ok(false);
+    }
+    let mut part = damage.chain;
+    part.end = part.end.min(damage.offsets.end);
+    part.start = part.start.max(damage.offsets.start);
+    // A listing spares the downloads while only some of the objects are back.
+    if !bucket.folder().missing(vec![part]).await?.is_empty() {
+        return Ok(false);
+    }
+    let mut next = Some((0, damage.offsets.start));
+    while let Some((index, offset)) = next {
+        let checked = bucket.check(&[&[part]], (index, offset.get())).await?;
+        if !checked.holes.is_empty() {
+            return Ok(false);
+        }
+        next = checked.next;
+    }
+    Ok(true)
+}

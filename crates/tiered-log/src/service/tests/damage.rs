@@ -1,0 +1,173 @@
+//! Single objects are lost, damaged or refused.
+
+use super::*;
+
+/// Takes a backup after each of three records.
+async fn three_backups(cluster: &Cluster, is_tiered: bool) -> Vec<u64> {
+    cluster.node.create("orders", is_tiered);
+    let mut ids = Vec::new();
+    for _ in 0..3 {
+        cluster.node.write("orders");
+        ids.push(cluster.back_up().await);
+    }
+    ids
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_older_manifest_is_reported_and_no_restore_passes_over_it() {
+    let store = Store::new();
+    let mut cluster = Cluster::start(&store, 1).await;
+    let ids = three_backups(&cluster, false).await;
+    cluster.node.delete("orders").await;
+    cluster.back_up().await;
+    let name = store.names(&format!("/backups/{}", ids[2])).remove(0);
+    let bytes = store.harm(&name, Harm::Lose);
+    let refusal = cluster.restore(None).await.unwrap_err();
+    assert!(refusal.reason.contains("put it back"), "{refusal}");
+    cluster
+        .until(|it| problem(it, ProblemKind::BackupDamaged).is_some())
+        .await;
+
+    cluster.restart().await;
+    pass(4_000).await;
+    store.put(&name, Some(bytes));
+    cluster.restore(None).await.unwrap();
+    assert_eq!(cluster.restored().await, [0, 1, 2]);
+    pass(1_000).await;
+    cluster.until(|it| it.problems.is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_harm_to_one_object_of_a_backup_stops_the_next_backup_or_the_deletions() {
+    for part in ["/backups/", "/topics/"] {
+        for harm in HARMS {
+            let store = Store::new();
+            let mut cluster = Cluster::start(&store, 1).await;
+            let ids = three_backups(&cluster, false).await;
+            store.harm(store.names(part).last().unwrap(), harm);
+            cluster.restart().await;
+            assert_eq!(cluster.verify(ids[2]).await.len(), 1);
+            cluster.bucket().prune(1).await.unwrap_err();
+
+            cluster.node.write("orders");
+            let id = cluster.back_up().await;
+            assert!(cluster.verify(id).await.is_empty(), "{harm:?} in {part}");
+            assert_eq!(cluster.bucket().prune(1).await.unwrap(), ids);
+            pass(600).await;
+            assert_eq!(cluster.status().await.problems, []);
+            assert_eq!(store.names("/topics/").len(), 1, "{harm:?} in {part}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_newest_object_stops_no_upload() {
+    for is_tiered in [false, true] {
+        let store = Store::new();
+        let mut cluster = Cluster::start(&store, 1).await;
+        three_backups(&cluster, is_tiered).await;
+        let name = store.names("/topics/").remove(2);
+        let bytes = store.harm(&name, Harm::Refuse);
+        cluster.restart().await;
+        cluster.node.write("orders");
+        let id = cluster.back_up().await;
+        store.put(&name, Some(bytes));
+        cluster.restore(Some(id)).await.unwrap();
+        assert_eq!(cluster.restored().await, [0, 1, 2, 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_fails_if_its_upload_is_lost_before_its_end() {
+    let store = Store::new();
+    let cluster = Cluster::start(&store, 1).await;
+    cluster.node.create("orders", false);
+    cluster.node.write("orders");
+    let after = cluster.bucket().request_backup(false).await.unwrap();
+    pass(1).await;
+    store.harm(&store.names("/topics/")[0], Harm::Lose);
+    assert_eq!(cluster.outcome(after).await, None);
+    assert!(cluster.verify(cluster.back_up().await).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_passes_a_refused_object_once_that_is_removed_as_advised() {
+    let store = Store::new();
+    let mut cluster = Cluster::start(&store, 1).await;
+    three_backups(&cluster, false).await;
+    let name = store.names("/topics/").remove(1);
+    store.harm(&name, Harm::Refuse);
+    cluster.restart().await;
+    cluster.restore(None).await.unwrap();
+    cluster.node.service().accept_loss().await.unwrap();
+    pass(60).await;
+    let status = cluster.status().await;
+    let message = &problem(&status, ProblemKind::Download).unwrap().message;
+    assert!(
+        message.contains(&name) && message.contains("remove that"),
+        "{message}"
+    );
+
+    store.harm(&name, Harm::Lose);
+    assert_eq!(cluster.restored().await, [0, 2]);
+    let losses = cluster.node.service().losses().await.unwrap();
+    assert_eq!(losses, ["copy-0, offsets 1 to 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_does_not_get_the_damage_of_a_cancelled_one() {
+    let store = Store::new();
+    let cluster = Cluster::start(&store, 1).await;
+    let ids = three_backups(&cluster, false).await;
+    store.harm(&store.names("/topics/")[2], Harm::Flip);
+    cluster.restore(None).await.unwrap();
+    cluster
+        .until(|it| problem(it, ProblemKind::Download).is_some())
+        .await;
+    cluster.bucket().cancel_restore().await.unwrap();
+    cluster.restore(Some(ids[0])).await.unwrap();
+    assert_eq!(
+        problem(&cluster.status().await, ProblemKind::Download),
+        None
+    );
+    assert_eq!(cluster.restored().await, [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_during_an_upgrade_neither_hurries_the_schedule_nor_is_forgotten() {
+    let store = Store::new();
+    let mut cluster = Cluster::of(&store, TestNode::new(1, false)).await;
+    let ids = three_backups(&cluster, true).await;
+    store.harm(&store.names("/topics/")[2], Harm::Flip);
+    assert_eq!(cluster.verify(ids[2]).await.len(), 1);
+    let schedule = Some(BackupSchedule::new(3_600, 1));
+    cluster.node.service().set_schedule(schedule).await.unwrap();
+    pass(1_800).await;
+    assert_eq!(cluster.bucket().backups().await.unwrap().len(), 4);
+
+    cluster.node.upgrade();
+    pass(10).await;
+    cluster.restart().await;
+    let summary = cluster.bucket().describe(ids[2]).await.unwrap();
+    assert_eq!(summary.damage.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_object_hides_no_other() {
+    for offset in 0..3 {
+        let store = Store::new();
+        let mut cluster = Cluster::start(&store, 1).await;
+        let ids = three_backups(&cluster, true).await;
+        store.harm(&store.names("/topics/")[offset], Harm::Refuse);
+        cluster.restart().await;
+        let problems = cluster.verify(ids[2]).await;
+        let expected = format!("orders-0, offsets {offset} to {offset}:");
+        assert!(
+            problems.len() == 1 && problems[0].starts_with(&expected),
+            "{problems:?}"
+        );
+        cluster
+            .until(|it| problem(it, ProblemKind::Unreadable).is_some())
+            .await;
+    }
+}
