@@ -349,6 +349,9 @@ fn remove(
             )));
         }
         (false, true) => {
+            if let Some(warning) = output::last_copies(&status) {
+                console.note(&warning);
+            }
             let effect = format!(
                 "this deletes the link's {topics} here, and those that it has copied and now excludes"
             );

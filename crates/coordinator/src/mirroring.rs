@@ -216,7 +216,7 @@ impl<'a> Mirroring<'a> {
 
     /// Makes a link's topics writable without asking the source. What was not copied is lost.
     pub fn fail_over(self, name: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move { sink::promote(self.0, named(self.0, name).await?.id, true).await })
+        Box::pin(async move { sink::fail_over(self.0, &named(self.0, name).await?).await })
     }
 
     /// Lets a diverged or stale partition follow its source again, and sets aside the records that this

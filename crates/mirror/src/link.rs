@@ -23,6 +23,7 @@ use crate::notice::Notice;
 use crate::ports::values::Topic;
 use crate::ports::{MirrorError, Offsets, Ports};
 pub use config::LinkConfig;
+pub use groups::check_failover;
 pub use preview::Preview;
 
 /// The state of a link after a round.
@@ -47,6 +48,8 @@ pub struct Report {
     pub completeness: Completeness,
     /// Whether the source has not changed and nothing waits, so that the next round may come later.
     pub is_idle: bool,
+    /// Whether this [`Link`] has completed any round. Until then its notices name only what the sink knows.
+    pub has_reached_source: bool,
 }
 
 /// Copies topics, configs, group offsets, ACLs and quotas, and carries out the cut-over.
@@ -99,6 +102,19 @@ impl Link {
     pub async fn sync(&mut self) -> &Report {
         self.round().await;
         &self.report
+    }
+
+    /// Reports what the sink alone knows, for a link that is paused. It changes nothing, and does not call the source.
+    pub async fn recall(&self) -> Report {
+        let notices = match self.ports.sink.mirrors().await {
+            Ok(mirrors) => self.known_faults(&mirrors).await,
+            Err(error) => vec![Notice::failed("list the mirror topics")(error)],
+        };
+
+        Report {
+            notices,
+            ..Report::default()
+        }
     }
 
     /// Tells the link which partitions have a [`crate::Progress::error`], so that those do not hold back the

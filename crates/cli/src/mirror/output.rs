@@ -352,6 +352,16 @@ pub(super) fn loss(link: &LinkStatus, is_whole: bool) -> String {
     )
 }
 
+/// What speaks against the source having all that the mirror topics have.
+pub(super) fn last_copies(link: &LinkStatus) -> Option<String> {
+    let problems = link.problems.iter().map(|problem| problem.message.clone());
+    let mut lines = Vec::from_iter(problems.chain(link.notes.iter().cloned()));
+    if link.state != LinkState::CaughtUp {
+        lines.insert(0, headline(link));
+    }
+    (!lines.is_empty()).then(|| format!("warning: these topics may have the last copy of some records; a failover would keep them:{}", items(&lines)))
+}
+
 pub(super) fn verification(found: &Verification) -> String {
     let verdict = if found.differences.is_empty() {
         ", and found no difference"

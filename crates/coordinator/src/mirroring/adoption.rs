@@ -115,6 +115,7 @@ pub(super) async fn adoptions(
         let mut checkpoints = Vec::new();
         let mut stray_records = 0;
         let mut deletions = Vec::new();
+        let mut shared_offsets = 0;
         let ends = ends
             .into_iter()
             .chain(std::iter::repeat(Some(Offset::ZERO)));
@@ -142,6 +143,7 @@ pub(super) async fn adoptions(
             let Shortfall { before, after, .. } =
                 Shortfall::between(&shared, &(log.start..log.end));
             stray_records += after.end.since(after.start);
+            shared_offsets += after.start.since(before.end);
             deletions.extend((!before.is_empty()).then(|| format!(
                 "this deletes {} records of {} for good, from offset {} on, because the source no longer has them",
                 before.end.since(before.start),
@@ -160,8 +162,8 @@ pub(super) async fn adoptions(
             .is_some_and(|it| it.contains("compact"))
         {
             deletions.push(format!(
-                "{} is compacted, so its logs may be set aside whole and copied again; that includes any earlier \
-                 record that the source never got",
+                "{} is compacted, so its logs may be set aside whole and copied again; that is up to {shared_offsets} \
+                 further records, and includes any that the source never got",
                 topic.name
             ));
         }
@@ -173,6 +175,22 @@ pub(super) async fn adoptions(
         adopted.insert(topic.name.clone(), adoption);
     }
     Ok(adopted)
+}
+
+/// A note on the local topics that a reversal leaves as they are.
+pub(super) fn left_out(state: &ClusterState, config: &LinkConfig) -> Option<String> {
+    const MAX_NAMES: usize = 100;
+    let writable = state
+        .topics()
+        .filter(|it| !state.mirrors().is_read_only(it.id));
+    let names = writable
+        .map(|it| it.name.as_str())
+        .filter(|name| !config.selects(name));
+    let names = Vec::from_iter(names.take(MAX_NAMES)).join(", ");
+    (!names.is_empty()).then(|| format!(
+"these topics stay as they are: {names}; an application that uses one of them and a reversed topic skips or \
+             repeats input, so reverse all its topics together"
+))
 }
 
 /// Calls off the promotion of a link's topics that match the patterns.
@@ -199,6 +217,15 @@ pub(super) async fn reopen(
     meant.topics = patterns;
     let state = node.cluster_state();
     let own = selected(&state, link.id, &settings);
+    let is_deleted = |topic: &&Topic| {
+        let was_promoted = state
+            .mirrors()
+            .recall(link.id, sink::facts::topic_key(topic.id));
+        was_promoted.is_some()
+            && state.mirrors().local_id(link.id, topic.id).is_none()
+            && meant.selects(topic.name.as_str())
+    };
+    let deleted = Vec::from_iter(catalog.topics.iter().filter(is_deleted).cloned());
     catalog.topics.retain(|topic| {
         meant.selects(topic.name.as_str()) && own.iter().any(|(_, copy)| copy.id == topic.id)
     });
@@ -220,6 +247,11 @@ pub(super) async fn reopen(
             stray_records: Some(adoption.stray_records),
         });
         plan.notes.extend(adoption.deletions.clone());
+    }
+    for Topic { name, .. } in &deleted {
+        plan.notes.push(format!(
+            "{name} was promoted and then deleted here, and is copied again"
+        ));
     }
     let is_meant = |(local, _): &&(&TopicRecord, Topic)| {
         adopted.contains_key(&local.name) || state.mirrors().is_read_only(local.id)
@@ -246,6 +278,10 @@ pub(super) async fn reopen(
         for name in &plan.groups {
             sink::marks::give_back(node, name, &mirrors).await?;
         }
+        let forgotten = deleted
+            .iter()
+            .map(|it| (sink::facts::topic_key(it.id), None));
+        sink::facts::store(node, link.id, forgotten.collect()).await?;
         let topics = adopted.into_values().map(|adoption| adoption.topic);
         act(node, link.id, LinkAction::Reopen(topics.collect())).await?;
         abort_transactions(node, link.id).await?;

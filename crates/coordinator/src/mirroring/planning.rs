@@ -8,7 +8,7 @@ use rivven_core_types::{Arrange as _, FencedState, Gather as _, LogIndex, TopicN
 use rivven_metadata::{Configs, MetadataLevel, MirrorCommand, MirrorLink};
 use rivven_mirror::{GroupKind, Link, MirrorError, Notice, Preview, RuleKind, Topic};
 
-use super::adoption::{Adoption, Purpose, adoptions};
+use super::adoption::{Adoption, Purpose, adoptions, left_out};
 use super::messages::{Probed, Request};
 use super::peers::ask_each;
 use super::settings::LinkSettings;
@@ -159,6 +159,10 @@ pub(super) async fn add(
         free_bytes,
         ..describe(node, preview, inventory, &adopted)
     };
+    if !adopted.is_empty() {
+        plan.notes
+            .extend(left_out(&node.cluster_state(), &settings.config()));
+    }
     check_room(node, &mut plan).await;
     if is_dry_run || existing.is_some() || !plan.obstacles.is_empty() {
         return Ok(plan);

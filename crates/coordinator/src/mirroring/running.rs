@@ -73,6 +73,13 @@ async fn run_link(node: &ClusterCoordinator, record: MirrorLink, term: Term) {
         running.link = Arc::downgrade(&link);
         running.report.take_if(|_| !record.is_paused);
     });
+    if record.is_paused && !has_ended {
+        // A failover must name what is wrong, also if this node has never run a round.
+        let known = link.lock().await.recall().await;
+        update(node, &record, |running| {
+            _ = running.report.get_or_insert(known)
+        });
+    }
     let rounds = async {
         loop {
             let began = node.now();

@@ -1,7 +1,7 @@
 //! This cluster as the sink of a link.
 
 mod cut;
-mod facts;
+pub(super) mod facts;
 pub(super) mod groups;
 pub(super) mod logs;
 pub(super) mod marks;
@@ -16,7 +16,7 @@ use rivven_core_types::{
     BoxFuture, Bytes, Gather as _, LeaderEpoch, LogIndex, Offset, PartitionId, RecordCodecs, Term,
     TopicId,
 };
-use rivven_metadata::{ClusterState, LinkAction};
+use rivven_metadata::{ClusterState, LinkAction, MirrorLink};
 use rivven_mirror::{
     Answers, Append, CutState, Fact, Facts, Fetched, Group, LocalLog, MirrorError, Mirrors,
     Offsets, Ports, Rule, Sink, Topic,
@@ -58,24 +58,31 @@ pub(super) fn ports(
     user: User,
     source: Arc<dyn LinkSource>,
 ) -> Ports {
-    let sink = NodeSink {
-        node: node.clone(),
-        link,
-        user,
-        epochs: Mutex::default(),
-    };
+    let sink = NodeSink::new(node, link, user);
     let mut ports = Ports::new(source, Arc::new(sink));
     ports.clock = Arc::clone(&node.ports().clock);
     ports.codecs = CODECS;
     ports
 }
 
+/// Ends a link without its source. It needs no group coordinator, so it goes by the groups as this node has them.
+pub(super) async fn fail_over(node: &ClusterCoordinator, link: &MirrorLink) -> Result<()> {
+    if link.promoted_at.is_none() && shared::is_upgraded(&node.cluster_state()) {
+        let settings = LinkSettings::of(link)?;
+        let sink = NodeSink::new(node, link.id, User::Leader);
+        let mut local =
+            groups::describe(&sink, &node.groups().applied_state(), settings.is_reverse);
+        let promoted = sink.cut_over(&node.cluster_state());
+        for group in &mut local {
+            group.left_over.retain(|id| !promoted.contains_key(id));
+        }
+        rivven_mirror::check_failover(&settings.config(), &sink, &local)?;
+    }
+    promote(node, link.id, true).await
+}
+
 /// Ends a link, and waits briefly until each partition has a leader that takes writes.
-pub(super) async fn promote(
-    node: &ClusterCoordinator,
-    link: LogIndex,
-    is_failover: bool,
-) -> Result<()> {
+async fn promote(node: &ClusterCoordinator, link: LogIndex, is_failover: bool) -> Result<()> {
     let at = node.ports().clock.wall();
     take_over(node, link, LinkAction::Promote { at, is_failover }).await
 }
@@ -83,6 +90,12 @@ pub(super) async fn promote(
 /// Commits a promotion, and waits briefly until each promoted partition has a leader that takes writes.
 async fn take_over(node: &ClusterCoordinator, link: LogIndex, promotion: LinkAction) -> Result<()> {
     act(node, link, promotion).await?;
+    // An operator may delete one of the topics before the link's next round has noted it.
+    let state = node.cluster_state();
+    let topics = state.mirrors().topics_of(link).map(|(_, topic)| topic);
+    let promoted = topics.filter(|topic| topic.promoted_at.is_some());
+    let noted = Vec::from_iter(promoted.map(|it| (facts::topic_key(it.source), Some(0))));
+    let _that_round_tries_again = facts::store(node, link, noted).await;
     let have_reported = |state: &ClusterState| {
         let mirrors = state.mirrors();
         let mut partitions = mirrors
@@ -95,6 +108,15 @@ async fn take_over(node: &ClusterCoordinator, link: LogIndex, promotion: LinkAct
 }
 
 impl NodeSink {
+    fn new(node: &ClusterCoordinator, link: LogIndex, user: User) -> Self {
+        Self {
+            node: node.clone(),
+            link,
+            user,
+            epochs: Mutex::default(),
+        }
+    }
+
     fn local_id(&self, state: &ClusterState, id: PartitionId) -> Result<PartitionId> {
         let topic = state.mirrors().local_id(self.link, id.topic);
         let local = topic.map(|topic| PartitionId::new(topic, id.index.get()));

@@ -29,6 +29,8 @@ const OLD_OFFSETS: u64 = 60;
 /// A problem is logged once it has lasted so many seconds. An election causes shorter ones.
 const LASTING: u64 = 5;
 
+const UNSURVEYED: &str = "the link has not reached its source since it last started, so it cannot name the topics, groups and rights that it lacks";
+
 type Nodes = BTreeMap<BrokerId, NodeProgress>;
 
 pub(super) fn seconds_since(node: &ClusterCoordinator, then: UnixMillis) -> u64 {
@@ -271,6 +273,10 @@ fn build(
     status
         .notes
         .extend(outside_the_cut(&state, link, &status.settings));
+    if !has_ended && report.is_some_and(|it| !it.has_reached_source) {
+        status.notes.push(UNSURVEYED.to_owned());
+    }
+    status.notes.extend(sibling(&state, link));
     let completeness = report.map(|report| report.completeness).unwrap_or_default();
     status.state = state_of(link, &status, completeness);
     let lacked = running
@@ -325,6 +331,19 @@ fn outside_the_cut(
     let names = topics.filter(is_outside).map(|topic| topic.name.as_str());
     let names = Vec::from_iter(names.take(MAX_NAMES)).join(", ");
     (!names.is_empty()).then(|| format!("the link's cut leaves these topics out, so their part of a transaction may be missing: {names}"))
+}
+
+/// A note on another running link from the same source.
+fn sibling(state: &ClusterState, link: &MirrorLink) -> Option<String> {
+    let runs = |it: &MirrorLink| it.promoted_at.is_none();
+    let mut others = state.mirrors().links().filter(|it| it.id != link.id);
+    let other =
+        others.find(|it| runs(it) && runs(link) && it.source_cluster == link.source_cluster)?;
+    Some(format!(
+        "the link {} copies the same source on its own; in a failover, an application with topics in both may skip or \
+         repeat input, even with --whole-transactions",
+        other.name
+    ))
 }
 
 /// A note on the mirror topics that the link no longer selects.

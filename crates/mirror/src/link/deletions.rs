@@ -56,14 +56,18 @@ impl<'a> Deletions<'a> {
         });
     }
 
-    /// Leaves out the topics that were promoted alone, and have been deleted since.
+    pub(super) fn note_promotions(&mut self, promoted: &[Topic]) {
+        for topic in promoted {
+            self.set(Fact::PromotedTopic(topic.id), Some(0));
+        }
+    }
+
+    /// Leaves out the topics that were promoted, and have been deleted since.
     pub(super) fn sift_topics(&mut self, catalog: &mut Catalog, mirrors: &Mirrors) {
         for topic in &mirrors.topics {
             self.set(Fact::PromotedTopic(topic.id), None);
         }
-        for topic in &mirrors.promoted {
-            self.set(Fact::PromotedTopic(topic.id), Some(0));
-        }
+        self.note_promotions(&mirrors.promoted);
         let known = mirrors.topics.iter().chain(&mirrors.promoted);
         let known: BTreeSet<_> = known.map(|topic| topic.id).gather();
         let sink = self.sink;

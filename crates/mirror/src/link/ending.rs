@@ -180,7 +180,11 @@ impl Link {
         match mirrors.cut_over {
             Some(cut_over) => Ok(cut_over),
             None if mirrors.topics.is_empty() => Err(MirrorError::new(Notice::NoTopics)),
-            None => self.ports.sink.promote(Offsets::new()).await,
+            None => {
+                let sink = &*self.ports.sink;
+                groups::check_failover(&self.config, sink, &sink.groups().await?)?;
+                sink.promote(Offsets::new()).await
+            }
         }
     }
 

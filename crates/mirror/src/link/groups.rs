@@ -7,7 +7,9 @@ use rivven_core_types::{Gather as _, Offset, PartitionId};
 use super::config::LinkConfig;
 use super::view::View;
 use crate::notice::Notice;
+use crate::ports::MirrorError;
 use crate::ports::Offsets;
+use crate::ports::fact::Fact;
 use crate::ports::sink::Sink;
 use crate::ports::values::{Group, GroupKind};
 
@@ -179,6 +181,36 @@ pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: boo
     names
         .map(|group| Notice::OffsetsNotReplaced { group })
         .collect()
+}
+
+/// Refuses a failover while a selected group of the sink still has offsets from before its topics became mirrors.
+/// The output for those may be set aside, so the group would skip that input. [`crate::Link::fail_over`] calls this.
+pub fn check_failover(
+    config: &LinkConfig,
+    sink: &dyn Sink,
+    local: &[Group],
+) -> Result<(), MirrorError> {
+    const MAX_NAMES: usize = 20;
+    // A share group's offsets do not show whether they were replaced.
+    let has_replaced = sink.recall(&Fact::OffsetsReplaced).is_some();
+    let would_skip = |here: &&Group| {
+        let is_old = |id| must_replace(here, id) || here.left_over.contains(id) && !has_replaced;
+        config.selects_group(&here.name) && here.offsets.keys().any(is_old)
+    };
+    let mut names = Vec::from_iter(local.iter().filter(would_skip).map(|it| it.name.as_str()));
+    if names.is_empty() {
+        return Ok(());
+    }
+    if names.len() > MAX_NAMES {
+        names.truncate(MAX_NAMES);
+        names.push("and others");
+    }
+    Err(MirrorError::new(format!(
+        "these groups still have their offsets from before their topics became mirrors, and would skip the input whose \
+         output was set aside: {}; delete them so that they start anew, or exclude them from the link to keep their \
+         offsets and reset those yourself",
+        names.join(", ")
+    )))
 }
 
 /// Reports what keeps a group from being copied, and leaves out what the sink does not take.

@@ -125,6 +125,7 @@ impl Link {
         let failure = self.try_round(&mut round).await.err();
         if failure.is_none() {
             self.last_findings = round.findings();
+            self.report.has_reached_source = true;
         } else if self.report.cut_over.is_none() {
             // An operator who must decide on a failover needs them most when the source is gone.
             let found = round.findings();
@@ -158,6 +159,10 @@ impl Link {
         if let Some(cut_over) = &mirrors.cut_over {
             self.report.topics.clear();
             self.report.offsets_wait_for = None;
+            let mut deletions = Deletions::new(&*self.ports.sink);
+            deletions.note_promotions(&mirrors.topics);
+            let remembered = remember(&self.ports, deletions, round).await;
+            remembered.map_err(Notice::failed("note the promoted topics"))?;
             let mut topics = self.catalog(&mirrors, round).await?.topics;
             let is_deleted = |id| {
                 self.ports.sink.recall(&Fact::PromotedTopic(id)).is_some()
@@ -241,18 +246,7 @@ impl Link {
     async fn catalog(&mut self, mirrors: &Mirrors, round: &mut Round) -> Result<Catalog, Notice> {
         let catalog = self.ports.source.catalog().await;
         if catalog.is_err() {
-            // The offsets that were copied past these partitions still matter to a failover.
-            let known = View::new(&mirrors.topics, Answers::new());
-            round.note(&Subject::Link, self.stuck_notices(&known));
-            let local = self.ports.sink.groups().await.unwrap_or_default();
-            round.note(
-                &Subject::Link,
-                groups::not_replaced(&self.config, &local, false),
-            );
-            round.note(
-                &Subject::Link,
-                recall_defects(&self.ports, &mirrors.topics).await,
-            );
+            round.note(&Subject::Link, self.known_faults(mirrors).await);
         }
         let mut catalog = catalog.map_err(Notice::failed("list the source's topics"))?;
         if let Some(expected) = mirrors
@@ -271,6 +265,17 @@ impl Link {
         round.note(&Subject::Link, self.config.unmatched(&known));
         topics::select(&self.config, &mut catalog, mirrors);
         Ok(catalog)
+    }
+
+    /// What matters to a failover, and is known without the source.
+    pub(super) async fn known_faults(&self, mirrors: &Mirrors) -> Vec<Notice> {
+        let mut topics = mirrors.topics.clone();
+        topics.retain(|topic| self.config.selects(topic.name.as_str()));
+        let mut notices = self.stuck_notices(&View::new(&topics, Answers::new()));
+        let local = self.ports.sink.groups().await.unwrap_or_default();
+        notices.extend(groups::not_replaced(&self.config, &local, false));
+        notices.extend(recall_defects(&self.ports, &topics).await);
+        notices
     }
 
     fn stuck_notices(&self, view: &View) -> Vec<Notice> {
@@ -389,9 +394,15 @@ impl Link {
         let commits = self
             .groups
             .commits(ready.groups, &local, renews, &mut notices);
+        let has_all = ready.as_of.is_some() && !notices.iter().any(Notice::prevents_promotion);
         round.note(&Subject::Commits, notices);
         if !commits.is_empty() {
             self.ports.sink.commit(commits).await?;
+        }
+        let sink = &self.ports.sink;
+        if has_all && self.config.is_reverse && sink.recall(&Fact::OffsetsReplaced).is_none() {
+            sink.remember(vec![(Fact::OffsetsReplaced, Some(0))])
+                .await?;
         }
         if renews {
             self.renew_at = now + RENEWAL;

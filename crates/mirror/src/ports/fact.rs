@@ -8,10 +8,12 @@ use rivven_core_types::{PartitionId, TopicId};
 pub enum Fact {
     /// The right with this [`crate::Rule::key`], which the link has not created. The value is 0.
     Right(String),
-    /// A topic that was promoted alone. The value is 0.
+    /// A topic that was promoted. The value is 0.
     PromotedTopic(TopicId),
     /// An offset of a group that has moved. The value is the source's offset at that time.
     Offset(String, PartitionId),
+    /// A reversed link has given all groups the offsets of its source. The value is 0.
+    OffsetsReplaced,
 }
 
 /// New values of facts. `None` removes one.

@@ -195,3 +195,51 @@ fn a_moved_group_keeps_its_place_if_a_reversal_cannot_compare_the_logs() {
     w.assert_equal(INPUT);
     assert_eq!(w.sink.committed("reader", INPUT), Some(at(4)));
 }
+
+#[test]
+fn a_failover_waits_until_left_over_offsets_are_replaced_or_their_group_is_excluded() {
+    for kind in [GroupKind::Consumer, GroupKind::Share] {
+        for excludes in [false, true] {
+            let w = World::new();
+            w.write(INPUT, records(100, "a"));
+            w.start().settle();
+            w.source.put_group(Group {
+                kind,
+                ..group("job", INPUT, 10)
+            });
+            w.sink.put_group(Group {
+                kind,
+                ..left_over("job", INPUT, 90)
+            });
+            let mut config = LinkConfig {
+                is_reverse: true,
+                ..LinkConfig::default()
+            };
+            let mut link = w.start_with(config.clone(), CopierConfig::default());
+            let refusal = run(link.link.fail_over()).unwrap_err();
+            assert!(refusal.to_string().contains(": job;"), "{refusal}");
+
+            if excludes {
+                config.excluded_groups = vec!["job".into()];
+            } else {
+                link.settle();
+            }
+            let mut link = w.start_with(config, CopierConfig::default());
+            run(link.link.fail_over()).unwrap();
+            let expected = if excludes { 90 } else { 10 };
+            assert_eq!(w.sink.committed("job", INPUT), Some(at(expected)));
+        }
+    }
+}
+
+#[test]
+fn a_paused_link_names_what_the_sink_knows_and_says_that_the_rest_is_unknown() {
+    let w = World::new();
+    w.start().settle();
+    w.sink.put_group(left_over("job", INPUT, 90));
+    let report = run(w.start().link.recall());
+    let group = "job".into();
+    assert_eq!(report.notices, [Notice::OffsetsNotReplaced { group }]);
+    assert!(!report.has_reached_source);
+    assert_eq!(report.completeness, Completeness::Incomplete);
+}

@@ -132,6 +132,11 @@ async fn nothing_from_before_a_fail_back_or_a_deletion_comes_back_in_silence() {
     .await;
     let refused = on(&old, "mirror promote back --timeout 1s", "");
     assert_fails(&refused, 1, "delete its offsets here");
+    assert_fails(
+        &on(&old, "mirror failover back --yes", ""),
+        1,
+        "late; delete them",
+    );
     ok(&old, "group delete late --yes");
     ok(&old, "mirror promote back --timeout 60s");
     assert_eq!(
@@ -187,4 +192,36 @@ async fn a_backup_of_a_standby_has_all_that_a_moved_group_has_read() {
     ok(&standby, "bucket restore --topic orders --as saved");
     let saved = ok(&standby, "topic consume saved --from-beginning --until-end");
     assert_eq!(saved, "a\nb\n");
+}
+
+#[tokio::test]
+async fn calling_a_move_off_names_what_comes_back_and_what_a_failover_would_skip() {
+    let (mut old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    let ok = |line: &str| success(on(&new, line, ""));
+    create_topic(&old).await;
+    success(on(&old, "topic create invoices", ""));
+    success(on(&old, "topic produce orders", "a\nb\n"));
+    ok(&format!("mirror add old --from {}", old.bootstrap()[0]));
+    ok("mirror promote old --timeout 60s");
+    ok("topic delete invoices --yes");
+    ok("group reset job --topic orders --to-offset 2 --execute");
+
+    let whole = on(&new, "mirror reopen old --groups job", "");
+    assert_fails(
+        &whole,
+        2,
+        "invoices was promoted and then deleted here, and is copied again",
+    );
+    ok("mirror reopen old --topics orders --groups job --yes");
+    let admin = new.node(0).ports.admin;
+    served(admin, "/mirrors", "and is not copied again").await;
+    assert!(!ok("topic list").contains("invoices"));
+
+    old.kill(0).unwrap();
+    let removal = on(&new, "mirror remove old --delete-topics", "");
+    assert_fails(&removal, 2, "may have the last copy");
+    let failover = "mirror failover old --yes";
+    assert_fails(&on(&new, failover, ""), 1, "job; delete them");
+    ok("mirror change old --exclude-groups job");
+    ok(failover);
 }

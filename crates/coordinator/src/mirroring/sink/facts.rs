@@ -1,6 +1,6 @@
 //! Keeps what a link must remember in the metadata, under digests that must not change between releases.
 
-use rivven_core_types::{LogIndex, PartitionId, wire};
+use rivven_core_types::{LogIndex, PartitionId, TopicId, wire};
 use rivven_metadata::LinkAction;
 use rivven_mirror::{Fact, Facts};
 
@@ -15,10 +15,15 @@ pub(super) fn offset_key(group: &str, source: PartitionId) -> u64 {
     wire::hash(2, &(group, source))
 }
 
+pub(in crate::mirroring) fn topic_key(source: TopicId) -> u64 {
+    wire::hash(1, &source)
+}
+
 fn key(fact: &Fact) -> Option<u64> {
     match fact {
         Fact::Right(key) => Some(wire::hash(0, key)),
-        Fact::PromotedTopic(id) => Some(wire::hash(1, id)),
+        Fact::PromotedTopic(id) => Some(topic_key(*id)),
+        Fact::OffsetsReplaced => Some(wire::hash(3, &())),
         Fact::Offset(group, id) => Some(offset_key(group, *id)),
         _ => None,
     }
@@ -37,7 +42,7 @@ pub(super) async fn remember(sink: &NodeSink, facts: Facts) -> Result<()> {
 }
 
 /// Below metadata level 15, a link remembers nothing.
-pub(super) async fn store(
+pub(in crate::mirroring) async fn store(
     node: &ClusterCoordinator,
     link: LogIndex,
     facts: Vec<(u64, Option<u64>)>,

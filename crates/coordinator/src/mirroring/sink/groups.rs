@@ -2,7 +2,8 @@
 
 use futures_util::{StreamExt as _, stream};
 use rivven_consumer_groups::{
-    CommittedOffset, GroupId, MAX_OFFSET_METADATA_BYTES, OffsetToCommit, Op, Request, Response,
+    CommittedOffset, GroupId, GroupsState, MAX_OFFSET_METADATA_BYTES, OffsetToCommit, Op, Request,
+    Response,
 };
 use rivven_core_types::{Gather as _, Offset, PartitionId, TopicId};
 use rivven_metadata::{ConfigChange, ConfigResource};
@@ -41,10 +42,13 @@ pub(super) fn check_config(node: &ClusterCoordinator, key: &str, value: &str) ->
 
 pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
     let consumers = sink.node.groups().read().await.map_err(MirrorError::new)?;
-    let (shares, state) = (
-        sink.node.share_groups().applied_state(),
-        sink.node.cluster_state(),
-    );
+    let is_reverse = matches!(&sink.user, User::Coordinator(_, settings) if settings.is_reverse);
+    Ok(describe(sink, &consumers, is_reverse))
+}
+
+pub(super) fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: bool) -> Vec<Group> {
+    let shares = sink.node.share_groups().applied_state();
+    let state = sink.node.cluster_state();
     let new = |name: &str, kind, members: usize| {
         let mut group = Group::new(name, kind, Offsets::new());
         group.has_members = members > 0;
@@ -70,9 +74,11 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
                 .is_some_and(|it| it.promoted_at.is_some());
             let is_own = (is_promoted || mirrors.is_claimed(id.topic)) && !committed.is_marked();
             has_run_here |= is_own;
+            let awaits_mark =
+                is_reverse && is_upgraded(&state) && !is_own && !committed.is_marked();
             if let Some((id, offset)) = located(*id, committed.offset) {
                 group.committed_here.extend(is_own.then_some(id));
-                if committed.leader_epoch == CommittedOffset::LEFT_OVER {
+                if committed.leader_epoch == CommittedOffset::LEFT_OVER || awaits_mark {
                     group.left_over.insert(id);
                 }
                 group.offsets.insert(id, offset);
@@ -86,7 +92,6 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
             !group.committed_here.is_empty() || has_run_here && group.offsets.is_empty();
         groups.push(group);
     }
-    let is_reverse = matches!(&sink.user, User::Coordinator(_, settings) if settings.is_reverse);
     for (name, local) in shares.groups() {
         let mut group = new(name, GroupKind::Share, local.members().len());
         // Only its members raise a share group's epoch. On a former source, they may be from before the failover.
@@ -100,7 +105,7 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
         }
         groups.push(group);
     }
-    Ok(groups)
+    groups
 }
 
 /// A group that fails does not keep the others from being stored.

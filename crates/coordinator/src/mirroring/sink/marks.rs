@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use rivven_consumer_groups::{CommittedOffset, Group as ConsumerGroup, GroupId, OffsetToCommit};
+use rivven_consumer_groups::{
+    CommittedOffset, Group as ConsumerGroup, GroupId, OffsetToCommit, SubscribedTopics,
+};
 use rivven_core_types::{LogIndex, PartitionId, TopicId};
 use rivven_metadata::LinkAction;
 use rivven_mirror::MirrorError;
@@ -138,8 +140,19 @@ pub(in crate::mirroring) async fn check_unread(
     let committing = Vec::from_iter(open.flat_map(|open| open.groups()));
     let with_members = consumers.groups().filter(|group| group.member_count() > 0);
     let with_members = with_members.map(|group| group.id().as_str());
+    let state = node.cluster_state();
+    let names = Vec::from_iter(
+        topics
+            .iter()
+            .filter_map(|id| Some(&state.topic_by_id(id)?.name)),
+    );
     let may_read = |name: &&str| {
         let group = GroupId::new(name).ok().and_then(|id| consumers.group(&id));
+        // A member may have read for a while before its first commit.
+        let subscribed = group.and_then(SubscribedTopics::of).unwrap_or_default();
+        if names.iter().any(|name| subscribed.contains(name.as_str())) {
+            return true;
+        }
         match group.filter(|group| group.offset_count() > 0) {
             Some(group) => group.offsets().any(|(id, _)| topics.contains(&id.topic)),
             // The offsets in a group's first transaction may be for any topic.
