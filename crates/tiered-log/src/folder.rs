@@ -182,6 +182,14 @@ impl<'a> Folder<'a> {
         Ok(())
     }
 
+    /// Fails unless this cluster can write into the folder of `lender`.
+    pub(crate) async fn probe(self, lender: ClusterId) -> Result<(), BlobError> {
+        let name = format!("{lender}/probe");
+        self.store().create(&name, vec!["probe".into()]).await?;
+        let _the_next_probe_deletes_it = self.store().delete(&name).await;
+        Ok(())
+    }
+
     /// Deletes the tokens of a twin, or the loans of a borrower, that is gone for good.
     pub(crate) async fn forget(self, owner: &str) -> Result<(), Obstacle> {
         let mut names = self.names_of(self.layout().owners(), owner).await?;

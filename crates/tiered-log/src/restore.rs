@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::download::{Piece, fill_hole, is_aborted, next_piece};
+pub(crate) use self::download::{OpenAtHole, Piece, fill_hole, is_aborted, next_piece};
+use crate::backup::Manifest;
 use crate::obstacle::lasting;
 use crate::{ClusterId, Obstacle, TopicName};
 
@@ -36,6 +37,13 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
+    /// Whether a restore of these topics reads any history where that is.
+    pub(crate) fn reads_in_place(&self, manifest: &Manifest) -> bool {
+        let tiering = self.configs.get("remote.storage.enable");
+        let is_off = tiering.is_some_and(|value| value.trim().eq_ignore_ascii_case("false"));
+        !is_off && manifest.logs().any(|(_, log)| !log.history.is_empty())
+    }
+
     /// Refuses options that do not fit together.
     pub(crate) fn check(&self) -> Result<(), Obstacle> {
         match (&self.topic, &self.new_name) {

@@ -26,6 +26,8 @@ pub(crate) struct Evidence {
     live: BTreeSet<TopicId>,
     deleted: BTreeSet<TopicId>,
     sums: BTreeMap<TopicId, u64>,
+    /// The history that each restored topic reads in another topic's folder.
+    borrowed: BTreeMap<TopicId, Vec<Chain>>,
 }
 
 impl Evidence {
@@ -58,6 +60,13 @@ impl Evidence {
         );
     }
 
+    /// Adds a chain of a topic's history.
+    pub(crate) fn add_history(&mut self, topic: TopicId, chain: &Chain) {
+        if chain.partition.topic != topic {
+            self.borrowed.entry(topic).or_default().push(*chain);
+        }
+    }
+
     fn add(&mut self, topic: TopicId, hash: u64) {
         let sum = self.sums.entry(topic).or_default();
         *sum = sum.wrapping_add(hash);
@@ -82,6 +91,10 @@ pub(crate) struct Sweeper {
     /// The uptime at which each deleted topic was first seen, and those whose grace period has ended.
     deleted_at_ms: BTreeMap<TopicId, u64>,
     ripe: BTreeSet<TopicId>,
+    /// [`Evidence::borrowed`], also of the deleted topics during their grace period.
+    borrowed: BTreeMap<TopicId, Vec<Chain>>,
+    /// The topics in their grace period that were deleted before the first round, and may have been restored ones.
+    unknown: Option<BTreeSet<TopicId>>,
     /// The state of the backups at the last cleanup, and when the next one is due anyway.
     cleaned: Option<(u64, MonoTime)>,
 }
@@ -105,6 +118,8 @@ impl Sweeper {
             due: BTreeMap::new(),
             deleted_at_ms: BTreeMap::new(),
             ripe: BTreeSet::new(),
+            borrowed: BTreeMap::new(),
+            unknown: None,
             cleaned: None,
         }
     }
@@ -146,8 +161,20 @@ impl Sweeper {
         }
         self.swept
             .retain(|id, _| evidence.live.contains(id) || evidence.deleted.contains(id));
-        let common = wire::hash(0, &(ledger.discarded.last(), ledger.added.draft, loans));
+        self.note_borrowers(evidence, ledger);
+        let waiting = Vec::from_iter(
+            self.borrowed
+                .keys()
+                .filter(|id| evidence.deleted.contains(id)),
+        );
+        let common = wire::hash(
+            0,
+            &(ledger.discarded.last(), ledger.added.draft, loans, waiting),
+        );
         self.due.clear();
+        if !self.knows_borrowed() {
+            return Vec::new();
+        }
         for id in evidence.live.iter().chain(&self.ripe) {
             let hash = common.wrapping_add(evidence.sums.get(id).copied().unwrap_or(0));
             let is_due = |last: &Swept| {
@@ -158,6 +185,25 @@ impl Sweeper {
             }
         }
         self.due.keys().copied().collect()
+    }
+
+    fn note_borrowers(&mut self, evidence: &Evidence, ledger: &Ledger) {
+        let has_grace = |id: &TopicId| evidence.deleted.contains(id) && !self.ripe.contains(id);
+        self.borrowed.retain(|id, _| has_grace(id));
+        self.borrowed.extend(evidence.borrowed.clone());
+        let has_restored = ledger.last_restore().is_some() || !ledger.lenders.is_empty();
+        let unknown = self.unknown.get_or_insert_with(|| evidence.deleted.clone());
+        unknown.retain(|id| has_restored && has_grace(id));
+    }
+
+    /// The history of restored topics. That of a deleted one stays until its grace period ends.
+    pub(crate) fn borrowed(&self) -> impl Iterator<Item = &Chain> {
+        self.borrowed.values().flatten()
+    }
+
+    /// Whether [`Self::borrowed`] is complete. Until then no topic is due, and no loan may end.
+    pub(crate) fn knows_borrowed(&self) -> bool {
+        self.unknown.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
     /// Stores since when the deleted topics wait, so that a restart does not begin their grace period anew.

@@ -14,9 +14,7 @@ use rivven_metadata::{BucketCommand, Command, RemoteChange};
 use rivven_raft_store::offline::times_forced;
 use rivven_tiered_log::Obstacle;
 use rivven_tiered_log::backup::{Base, Draft, Manifest, Step};
-use rivven_tiered_log::service::ports::{
-    Call, Condition, Contents, Logs, Metadata, Needs, Node, Restore,
-};
+use rivven_tiered_log::service::ports::{Call, Condition, Contents, Logs, Metadata, Node, Restore};
 use rivven_tiered_log::service::{Report, Service};
 
 use self::logs::NodeLogs;
@@ -187,7 +185,7 @@ impl Contents for Ports<'_> {
         restore: &'a Restore,
         manifest: &'a Manifest,
         plan: &'a mut RestorePlan,
-    ) -> Call<'a, Needs> {
+    ) -> Call<'a, u64> {
         call(restore::planning::check(self.node, restore, manifest, plan))
     }
 

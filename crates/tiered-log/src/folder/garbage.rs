@@ -242,11 +242,12 @@ impl Collector {
         &mut self,
         folder: Folder<'_>,
         listings: &Listings,
+        had_all_chains: bool,
         entropy: &dyn Entropy,
     ) -> Result<Vec<ClusterId>, BlobError> {
         let mut settled = Vec::new();
-        if !self.saved.damaged.is_empty() {
-            // What those backups need is unknown, so no loan ends.
+        if !had_all_chains || !self.saved.damaged.is_empty() {
+            // The cluster may need more than it knows, so no loan ends.
             for (lender, chains) in &self.needed {
                 if listings
                     .loans

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Folder;
 use crate::obstacle::lasting;
 use crate::ownership::PROBATION;
-use crate::{ClusterId, MonoTime, Obstacle};
+use crate::{ClusterId, Layout, MonoTime, Obstacle};
 
 /// The most objects that one step deletes, and how long it lists them.
 const OBJECTS_PER_STEP: usize = 1_000;
@@ -37,6 +37,14 @@ impl Folder<'_> {
         other.check_unused().await?;
         let folder = other.layout().owners();
         let tokens = other.tokens().await?;
+        // A removal deletes the marker last, so one that was interrupted has left no token.
+        let markers = self.list(Layout::CLUSTERS).await?;
+        if !tokens.is_empty() && !markers.contains(&cluster.to_string()) {
+            return Err(lasting(format!(
+                "the bucket lacks {}, so that cluster cannot show whether it runs; if it is gone, delete its folder yourself",
+                other.layout().marker()
+            )));
+        }
         let names = Vec::from_iter(tokens.iter().map(|name| format!("{folder}/{name}")));
         self.delete(&names).await?;
         Ok(Removal {

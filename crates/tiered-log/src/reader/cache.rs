@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::part::{Loaded, Part, Slot};
+use super::part::{Loaded, Part, Passing, Slot};
 use crate::object::Header;
 use crate::{BlobError, Chain, ObjectId, Offset, StoredObject};
 
@@ -108,9 +108,9 @@ impl Demand<'_> {
 
 const fn retry_after(error: &BlobError, slot: Slot) -> Duration {
     match (error, slot) {
-        (BlobError::Damaged(_), _) | (BlobError::NotFound(_), Slot::Predecessor) => {
-            RETRY_DAMAGED_AFTER
-        }
+        (BlobError::Damaged(_), _)
+        | (BlobError::NotFound(_), Slot::Predecessor(_))
+        | (_, Slot::Predecessor(Passing::AlsoRefused)) => RETRY_DAMAGED_AFTER,
         _ => RETRY_AFTER,
     }
 }
@@ -154,7 +154,7 @@ impl Cache {
                 ..
             }) => {
                 // The result of a listing must expire, because an object may be put back.
-                if key.1 != Slot::Predecessor {
+                if !key.1.is_listing() {
                     *used_at = now;
                 }
                 *turn = self.turns;
@@ -167,7 +167,7 @@ impl Cache {
                 is_claimed,
                 ..
             }) if now < *used_at + retry_after(error, key.1)
-                || key.1 == Slot::Predecessor && !*is_claimed =>
+                || key.1.is_listing() && !*is_claimed =>
             {
                 // A search comes to a listing only after another failed download, which may take longer than the pause.
                 *is_claimed = true;
@@ -290,7 +290,7 @@ impl Cache {
 
     /// Remembers the outcome of a download.
     pub(super) fn note(&mut self, object: StoredObject, part: Part, error: Option<&BlobError>) {
-        if part.slot() == Slot::Predecessor && self.is_refused(&object) {
+        if part.slot() == Slot::Predecessor(Passing::AlsoRefused) {
             return;
         }
         if part.slot() == Slot::Header {
@@ -303,7 +303,7 @@ impl Cache {
                     self.unreadable.insert(object, (part, error.clone()));
                 }
             }
-            (Some(_), Part::Predecessor) => {}
+            (Some(_), Part::Predecessor(_)) => {}
             (Some(error), _) => {
                 if self.damaged.len() < MAX_FAULTS {
                     self.damaged.insert(object, error.clone());

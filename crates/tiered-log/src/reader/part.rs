@@ -21,17 +21,25 @@ pub(super) enum Part {
         bytes: u32,
     },
     /// The header of the nearest intact object before this one, which is lost. It is found by a listing.
-    Predecessor,
+    Predecessor(Passing),
     Chunk(Arc<Header>, usize),
     /// The whole object, of which only the header is kept.
     Whole,
+}
+
+/// The objects that the search for a predecessor passes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Passing {
+    Lost,
+    /// The result is then no evidence of a loss.
+    AlsoRefused,
 }
 
 /// Identifies a part within its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Slot {
     Header,
-    Predecessor,
+    Predecessor(Passing),
     Chunk(usize),
 }
 
@@ -39,6 +47,10 @@ pub(super) enum Slot {
 pub(super) type Loaded = Result<(Arc<Header>, Bytes), BlobError>;
 
 impl Slot {
+    pub(super) const fn is_listing(self) -> bool {
+        matches!(self, Self::Predecessor(_))
+    }
+
     pub(super) const fn is_chunk(self) -> bool {
         matches!(self, Self::Chunk(_))
     }
@@ -48,7 +60,7 @@ impl Part {
     pub(super) const fn slot(&self) -> Slot {
         match self {
             Self::Header { .. } | Self::Whole => Slot::Header,
-            Self::Predecessor => Slot::Predecessor,
+            Self::Predecessor(passing) => Slot::Predecessor(*passing),
             Self::Chunk(_, index) => Slot::Chunk(*index),
         }
     }
@@ -57,7 +69,7 @@ impl Part {
         MIN_BYTES.max(match self {
             Self::Header { bytes } => *bytes as usize * HEADER_FACTOR,
             Self::Chunk(header, index) => header.chunks[*index].bytes,
-            Self::Predecessor | Self::Whole => 0,
+            Self::Predecessor(_) | Self::Whole => 0,
         })
     }
 
@@ -65,7 +77,7 @@ impl Part {
         let name = object.name();
         let header = match self {
             Self::Header { bytes } => header(store, object, *bytes).await?,
-            Self::Predecessor => predecessor(store, object).await?,
+            Self::Predecessor(passing) => predecessor(store, object, *passing).await?,
             Self::Whole => {
                 read_checked(store, &name, None, |bytes| Header::verify(&object, bytes)).await?
             }
@@ -120,7 +132,11 @@ async fn listed_header(
 }
 
 /// Fails with `NotFound` if no earlier object is intact.
-async fn predecessor(store: &dyn BlobStore, lost: StoredObject) -> Result<Header, BlobError> {
+async fn predecessor(
+    store: &dyn BlobStore,
+    lost: StoredObject,
+    passing: Passing,
+) -> Result<Header, BlobError> {
     let mut earlier = Layout::siblings(store, lost).await?;
     earlier.retain(|id| id.end <= lost.id.start);
     earlier.sort_unstable_by_key(|id| id.end);
@@ -132,7 +148,14 @@ async fn predecessor(store: &dyn BlobStore, lost: StoredObject) -> Result<Header
         }
         let mut headers = Vec::new();
         for &id in rivals {
-            headers.extend(listed_header(store, StoredObject { id, ..lost }).await?);
+            match listed_header(store, StoredObject { id, ..lost }).await {
+                Err(_) if passing == Passing::AlsoRefused => {
+                    // No choice among rivals is safe without all of them.
+                    headers.clear();
+                    break;
+                }
+                header => headers.extend(header?),
+            }
         }
         if let Some(header) = choose(headers, lost)? {
             return Ok(header);

@@ -7,7 +7,7 @@ use std::task::{Poll, ready};
 use rivven_core_types::RecordBatch;
 
 use super::cache::{Cache, Demand};
-use super::part::Part;
+use super::part::{Part, Passing};
 use super::{Hole, Miss, Reader, outside};
 use crate::object::{Header, Span};
 use crate::{
@@ -80,7 +80,12 @@ impl<'a> Search<'a> {
         }
         let mut start = lost.start;
         if self.from < lost.start {
-            start = match ready!(cache.get(object, Part::Predecessor, demand)) {
+            let passing = if may_be_intact {
+                Passing::AlsoRefused
+            } else {
+                Passing::Lost
+            };
+            start = match ready!(cache.get(object, Part::Predecessor(passing), demand)) {
                 Ok((header, _)) if header.own.last.end > self.from => {
                     return Poll::Ready(Ok(header));
                 }

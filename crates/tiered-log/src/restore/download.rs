@@ -10,6 +10,9 @@ use crate::{
     UnixMillis, object, split_stored_batches,
 };
 
+const GIVEN_UP: &str =
+    "they were given up, and are too few for the markers of the open transactions";
+
 /// What follows the end of a log that is being restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Piece {
@@ -38,9 +41,7 @@ pub(crate) async fn next_piece(
     let mut batches = Vec::new();
     match chain_at(chains, from) {
         Some(chain) if chain.is_hollow() => {
-            let reason =
-                "they were given up, and are too few for the markers of the open transactions";
-            return Ok(Piece::GivenUp(hole(chain.end, reason)));
+            return Ok(Piece::GivenUp(hole(chain.end, GIVEN_UP)));
         }
         None if from >= end => {}
         _ => match reader.chunk(chains, from).await {
@@ -48,6 +49,15 @@ pub(crate) async fn next_piece(
             Err(Miss::Lost(hole)) => return Ok(Piece::Damaged(hole)),
             Err(Miss::Failed(error)) => return Err(error.into()),
         },
+    }
+    // An earlier restore has skipped such offsets.
+    match batches.iter().position(|batch| batch.header().is_lost()) {
+        Some(0) => {
+            let to = batches[0].header().end_offset().unwrap_or(end);
+            return Ok(Piece::GivenUp(hole(to, GIVEN_UP)));
+        }
+        Some(index) => batches.truncate(index),
+        None => {}
     }
     if let Some(first) = batches.first_mut()
         && let Some(rest) = first.gap_from(log_end)
@@ -113,36 +123,58 @@ pub(crate) async fn is_aborted(
     producer: Producer,
     first: Offset,
 ) -> Result<bool, BlobError> {
-    let aborted = reader.read(chains, first, 1).await?.aborted;
+    // A deletion may have ended within the first batch.
+    let offset = chains.first().map_or(first, |chain| chain.start.max(first));
+    let aborted = reader.read(chains, offset, 1).await?.aborted;
     Ok(aborted
         .iter()
-        .any(|it| it.producer_id == producer.id && it.first_offset <= first))
+        .any(|it| it.producer_id == producer.id && it.first_offset <= offset))
+}
+
+/// The transactions that are open at a hole, which may have had their markers.
+#[derive(Debug)]
+pub(crate) struct OpenAtHole {
+    /// Those that began in the downloaded records.
+    pub(crate) producers: Vec<Producer>,
+    /// How those end.
+    pub(crate) outcome: Outcome,
+    /// Whether others may have begun in a history that is read in place.
+    pub(crate) has_history: bool,
 }
 
 /// The batches that stand for a hole in a log that ends at `log_end`, and has to reach `end`.
 ///
-/// They end the `open` transactions with `outcome`, because the hole may have had their markers. If that takes more offsets
-/// than the hole has, they reach beyond it.
+/// They end the open transactions. Those of the history are unknown, so the gap then tells mirrors and later restores
+/// that markers may be lost. If all this takes more offsets than the hole has, the batches reach beyond it.
 pub(crate) fn fill_hole(
     hole: &Hole,
-    open: &[Producer],
-    outcome: Outcome,
+    open: &OpenAtHole,
     log_end: Offset,
     end: Offset,
     now: UnixMillis,
 ) -> Vec<RecordBatch> {
+    let least_gap = u64::from(open.has_history);
     let mut batches = Vec::new();
     let mut next = log_end;
-    for producer in open {
-        let marker = Marker::new(*producer, TransactionNumber::new(0), outcome);
-        if next < end
+    for producer in &open.producers {
+        let marker = Marker::new(*producer, TransactionNumber::new(0), open.outcome);
+        if end.since(next) > least_gap
             && let Ok(batch) = marker.to_batch(now)
         {
             batches.push(batch.restamped(next, LeaderEpoch::default()));
             next = next.checked_add(1).unwrap_or(end);
         }
     }
-    while let Some(gap) = RecordBatch::gap(next, hole.offsets.end) {
+    let gap_end = next
+        .checked_add(least_gap)
+        .unwrap_or(end)
+        .max(hole.offsets.end);
+    let new_gap = if open.has_history {
+        RecordBatch::lost
+    } else {
+        RecordBatch::gap
+    };
+    while let Some(gap) = new_gap(next, gap_end) {
         next = gap.header().end_offset().unwrap_or(end);
         batches.push(gap);
     }

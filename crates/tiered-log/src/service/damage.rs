@@ -12,13 +12,15 @@ use crate::{BlobError, ClusterId, MonoTime, Offset, checking};
 pub(super) async fn note(bucket: Bucket<'_>, mut found: Vec<Damage>) -> Result<()> {
     let state = bucket.node.metadata();
     let before = bucket.service().read(&*state)?;
-    found.retain(|damage| !before.knows(damage));
+    // Damage in an unrelated cluster's backup must not take the room of this one's.
+    let may_use = |cluster| cluster == bucket.cluster || before.lenders.contains(&cluster);
+    found.retain(|damage| may_use(damage.chain.cluster) && !before.knows(damage));
     if found.is_empty() {
         return Ok(());
     }
     let mut ids = bucket.folder().manifests().await?;
     ids.retain(|id| before.keeps(*id));
-    let found_in = found.iter().filter_map(Damage::backup).min();
+
     for id in ids.into_iter().rev() {
         let Ok(manifest) = bucket.folder().served_manifest(bucket.cluster, id).await? else {
             continue;
@@ -29,10 +31,14 @@ pub(super) async fn note(bucket: Bucket<'_>, mut found: Vec<Damage>) -> Result<(
             is_shared = true;
         }
         // A backup takes objects only from the one before it, and from the history.
-        if !is_shared && found_in.is_none_or(|first| id < first) {
+        if !is_shared && found.iter().all(|damage| damage.backup() > Some(id)) {
             break;
         }
     }
+    found.retain(|damage| {
+        let is_read = state.chains().any(|chain| damage.is_in(chain));
+        is_read || damage.backup().is_some() || damage.chain.cluster == bucket.cluster
+    });
     bucket
         .service()
         .apply(|ledger, now| {

@@ -171,16 +171,6 @@ pub trait Logs: Send + Sync {
     fn trim(&self, id: PartitionId, epoch: LeaderEpoch, start: Offset) -> Call<'_, ()>;
 }
 
-/// What a restore needs.
-#[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
-pub struct Needs {
-    /// The room for all replicas.
-    pub disk_bytes: u64,
-    /// Whether a partition will read its history where that is.
-    pub reads_in_place: bool,
-}
-
 /// All that a backup holds besides records, in [`Manifest::state`].
 pub trait Contents: Send + Sync {
     /// Refuses if another node has another [`super::BackupKey`]. Returns whether all have answered.
@@ -201,13 +191,13 @@ pub trait Contents: Send + Sync {
     fn verify<'a>(&'a self, _manifest: &'a Manifest) -> Call<'a, ()> {
         Box::pin(async { Ok(()) })
     }
-    /// Checks that the manifest's topics fit this cluster, and completes the plan.
+    /// Checks that the manifest's topics fit this cluster, and completes the plan. Returns the size of all replicas.
     fn plan<'a>(
         &'a self,
         restore: &'a Restore,
         manifest: &'a Manifest,
         plan: &'a mut RestorePlan,
-    ) -> Call<'a, Needs>;
+    ) -> Call<'a, u64>;
     /// Stores the state, and creates the manifest's topics with [`crate::backup::SavedLog::restored`]. It may be
     /// repeated. Returns the schedule that the cluster is to inherit.
     fn restore<'a>(

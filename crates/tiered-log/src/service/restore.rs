@@ -132,15 +132,21 @@ async fn complete(bucket: Bucket<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Keeps other clusters from deleting the backup's objects.
-async fn borrow(bucket: Bucket<'_>, restore: &Restore, manifest: &Manifest) -> Result<()> {
-    let folder = bucket.folder();
+/// The chains of a backup that are in the folders of other clusters.
+fn loans(bucket: Bucket<'_>, manifest: &Manifest) -> Loans {
     let mut loans = Loans::new();
     for chain in manifest.chains() {
         if chain.cluster != bucket.cluster && !chain.is_hollow() {
             loans.entry(chain.cluster).or_default().insert(*chain);
         }
     }
+    loans
+}
+
+/// Keeps other clusters from deleting the backup's objects.
+async fn borrow(bucket: Bucket<'_>, restore: &Restore, manifest: &Manifest) -> Result<()> {
+    let folder = bucket.folder();
+    let loans = loans(bucket, manifest);
     bucket
         .service()
         .apply(|ledger, _| ledger.lenders.extend(loans.keys()))
@@ -148,7 +154,11 @@ async fn borrow(bucket: Bucket<'_>, restore: &Restore, manifest: &Manifest) -> R
     let read = BTreeSet::from_iter(bucket.node.metadata().chains().copied());
     for (lender, chains) in &loans {
         if !chains.is_subset(&read) {
-            folder.borrow(*lender, chains, bucket.entropy()).await?;
+            let borrowed = folder.borrow(*lender, chains, bucket.entropy()).await;
+            // A download fails if it meets a deleted object, so it may go on while the sweeper tries the loan again.
+            if restore.options.reads_in_place(manifest) {
+                borrowed?;
+            }
         }
     }
     // If the manifest is still there, it has kept the objects until now.

@@ -116,6 +116,9 @@ fn evidence(state: &dyn Metadata) -> Evidence {
         let epoch = state.leadership(id).map(|(_, epoch)| epoch);
         evidence.add_partition(id, record.remote.start, epoch);
         record.chains().for_each(|chain| evidence.add_chain(chain));
+        for chain in &record.remote.chains {
+            evidence.add_history(id.topic, chain);
+        }
     }
     evidence
 }
@@ -194,7 +197,11 @@ impl Rounds<'_> {
                 }
             }
         }
-        let chains = state.chains().copied().collect();
+        let chains = state
+            .chains()
+            .chain(self.sweeper.borrowed())
+            .copied()
+            .collect();
         self.collector
             .pin(folder, &listings, chains, &ledger, &mut pins)
             .await?;
@@ -215,7 +222,12 @@ impl Rounds<'_> {
         }
         let settled = self
             .collector
-            .replace_loans(folder, &listings, bucket.entropy())
+            .replace_loans(
+                folder,
+                &listings,
+                self.sweeper.knows_borrowed(),
+                bucket.entropy(),
+            )
             .await?;
         self.lacks_loan = false;
         for lender in settled {

@@ -7,7 +7,7 @@ mod node;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -22,12 +22,17 @@ use crate::{BlobError, BlobStore, Bytes, TopicName};
 struct Store {
     objects: MemoryStore,
     refused: Mutex<BTreeSet<String>>,
+    /// A folder that takes no new object.
+    read_only: OnceLock<String>,
 }
 
 type Done<'a, T> = BoxFuture<'a, std::result::Result<T, BlobError>>;
 
 impl BlobStore for Store {
     fn create<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> Done<'a, ()> {
+        if self.read_only.get().is_some_and(|it| name.starts_with(it)) {
+            return Box::pin(async { Err(BlobError::Unavailable("403".to_owned())) });
+        }
         self.objects.create(name, parts)
     }
 
@@ -44,6 +49,10 @@ impl BlobStore for Store {
         visit: &'a mut (dyn FnMut(&str) + Send),
     ) -> Done<'a, ()> {
         self.objects.list(folder, visit)
+    }
+
+    fn folders(&self) -> Done<'_, Vec<String>> {
+        self.objects.folders()
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Done<'a, ()> {
@@ -65,6 +74,7 @@ impl Store {
         Arc::new(Self {
             objects: MemoryStore::new(1),
             refused: Mutex::default(),
+            read_only: OnceLock::new(),
         })
     }
 

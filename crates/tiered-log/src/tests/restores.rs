@@ -6,10 +6,20 @@ use rivven_core_types::{ProducerEpoch, ProducerId};
 use super::*;
 use crate::folder::Folder;
 use crate::ledger::{Extent, Ledger};
-use crate::restore::{Candidate, Origin, Piece, choose, fill_hole, next_piece};
+use crate::restore::{
+    Candidate, OpenAtHole, Origin, Piece, choose, fill_hole, is_aborted, next_piece,
+};
 use crate::schedule::Stopwatch;
 
 const PRODUCER: Producer = Producer::new(ProducerId::new(1), ProducerEpoch::new(0));
+
+fn one_open(has_history: bool) -> OpenAtHole {
+    OpenAtHole {
+        producers: vec![PRODUCER],
+        outcome: Outcome::Abort,
+        has_history,
+    }
+}
 
 #[test]
 fn only_a_cluster_without_topics_is_passed_over() {
@@ -82,7 +92,7 @@ async fn a_download_stops_at_damage_and_its_hole_aborts_the_open_transactions() 
         {
             Piece::Batches(batches) => batches,
             Piece::Damaged(hole) | Piece::GivenUp(hole) => {
-                fill_hole(&hole, &[PRODUCER], Outcome::Abort, end, at(12), NOW)
+                fill_hole(&hole, &one_open(false), end, at(12), NOW)
             }
         };
         for header in batches.iter().map(|batch| batch.header()) {
@@ -151,4 +161,42 @@ async fn a_twins_backup_is_not_restored_by_default_and_replaces_no_other() {
         .check_choice(&Default::default(), own, CLUSTER)
         .await
         .unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hole_behind_a_history_tells_the_next_restore_that_markers_may_be_lost() {
+    let bucket = Bucket::with([]).await;
+    let hole = Hole {
+        offsets: at(0)..at(1),
+        error: BlobError::NotFound(String::new()),
+    };
+    let batches = fill_hole(&hole, &one_open(true), at(0), at(9), NOW);
+    let stamped = batches
+        .iter()
+        .map(|it| it.restamped(it.header().base().unwrap(), LeaderEpoch::new(0)));
+    let bytes = stamped.flat_map(|it| it.bytes().clone()).collect();
+    let mut writer = Writer::new(CLUSTER, PARTITION, at(0), &bucket.entropy);
+    writer.push(bytes, Vec::new()).unwrap();
+    let chains = [bucket.upload(&mut writer, &[0]).await.unwrap()];
+
+    let reader = bucket.reader();
+    let marker = next_piece(&reader, &chains, at(0), at(3)).await.unwrap();
+    assert!(matches!(marker, Piece::Batches(all) if all.len() == 1));
+    let gap = next_piece(&reader, &chains, at(1), at(3)).await.unwrap();
+    assert!(matches!(gap, Piece::GivenUp(hole) if hole.offsets == (at(1)..at(2))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outcome_of_a_transaction_is_found_although_its_first_records_are_deleted() {
+    let bucket = Bucket::with([]).await;
+    let mut writer = Writer::new(CLUSTER, PARTITION, at(0), &bucket.entropy);
+    let bytes = [batch(at(0), 0), batch(at(1), 0)].concat().into();
+    let aborted = vec![AbortedTransaction::new(PRODUCER.id, at(0), at(5))];
+    writer.push(bytes, aborted).unwrap();
+    let chain = bucket.upload(&mut writer, &[]).await.unwrap();
+    let chains = [chain.from(at(1)).unwrap()];
+    assert_eq!(
+        is_aborted(&bucket.reader(), &chains, PRODUCER, at(0)).await,
+        Ok(true)
+    );
 }

@@ -3,7 +3,7 @@
 use rivven_consumer_groups::GroupId;
 use rivven_metadata::ClusterState;
 use rivven_tiered_log::backup::{Manifest, SavedLog};
-use rivven_tiered_log::service::ports::{Needs, Restore};
+use rivven_tiered_log::service::ports::Restore;
 
 use super::selection::{Planned, select};
 use crate::ClusterCoordinator;
@@ -58,12 +58,13 @@ fn check_size_limits(
     Ok(())
 }
 
+/// Returns the size of all replicas.
 pub(in crate::bucket) async fn check(
     node: &ClusterCoordinator,
     restore: &Restore,
     manifest: &Manifest,
     plan: &mut RestorePlan,
-) -> Result<Needs> {
+) -> Result<u64> {
     let state = node.cluster_state();
     let mut saved = SavedState::decode(&manifest.state)?;
     check_size_limits(manifest, &saved, &restore.options)?;
@@ -74,15 +75,13 @@ pub(in crate::bucket) async fn check(
         .extend(check_groups(node, &saved, &restore.options)?);
     plan.notes
         .extend(differences(node, &state, manifest, &saved, &topics).await?);
-    let mut needs = Needs::default();
+    let mut disk_bytes = 0;
     for topic in &topics {
         let replicas = u64::from(topic.new.replication_factor.unwrap_or(1));
         plan.download_bytes += topic.download_bytes();
-        needs.disk_bytes += topic.download_bytes() * replicas;
-        let mut partitions = topic.partitions.iter();
-        needs.reads_in_place |= partitions.any(|it| !it.remote.chains.is_empty());
+        disk_bytes += topic.download_bytes() * replicas;
     }
-    Ok(needs)
+    Ok(disk_bytes)
 }
 
 /// Offsets are stored only for a group without members.

@@ -8,7 +8,7 @@ use rivven_core_types::transaction::Outcome;
 
 use crate::ledger::Damage;
 use crate::obstacle::{lasting, passing};
-use crate::restore::{Piece, fill_hole, is_aborted, next_piece};
+use crate::restore::{OpenAtHole, Piece, fill_hole, is_aborted, next_piece};
 use crate::service::ports::{Download, Metadata, RecordBatch, RemoteChange};
 use crate::service::{Bucket, PARTITIONS_PER_CALL, ProblemKind, RETRY_PAUSE, Result, damage};
 use crate::{BlobError, BoxFuture, Hole, LeaderEpoch, Obstacle, Offset, PartitionId};
@@ -174,7 +174,12 @@ async fn skip(
     } else {
         Outcome::Commit
     };
-    let batches = fill_hole(hole, &open, outcome, end, download.end, bucket.wall());
+    let open = OpenAtHole {
+        producers: open,
+        outcome,
+        has_history: !bucket.node.metadata().remote(id).chains.is_empty(),
+    };
+    let batches = fill_hole(hole, &open, end, download.end, bucket.wall());
     let filled_to = batches.last().and_then(|last| last.header().end_offset());
     lost.end = lost.end.max(filled_to.unwrap_or_default());
     if has_records || lost.end > hole.offsets.end {

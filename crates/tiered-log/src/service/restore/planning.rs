@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::backup::Manifest;
 use crate::ledger::Restore;
 use crate::obstacle::{lasting, passing};
-use crate::service::ports::Needs;
 use crate::service::{
     BackupSummary, Bucket, RestoreOptions, RestorePlan, Result, damage, ownership,
 };
@@ -34,9 +33,10 @@ impl Bucket<'_> {
             );
             plan.notes.push(note);
         }
-        let needs = self.node.plan(&restore, &manifest, &mut plan).await?;
-        check_room(self, needs).await?;
-        plan.notes.extend(check_writable(self, needs).await?);
+        let disk_bytes = self.node.plan(&restore, &manifest, &mut plan).await?;
+        check_room(self, disk_bytes).await?;
+        plan.notes
+            .extend(check_writable(self, &manifest, options).await?);
         plan.notes
             .extend(check_objects(self, &manifest, options).await?);
         plan.backup.damage = self
@@ -84,28 +84,39 @@ async fn choose(bucket: Bucket<'_>, options: RestoreOptions) -> Result<Restore> 
     Ok(Restore::new(bucket.random() >> 11, cluster, id, options))
 }
 
-async fn check_room(bucket: Bucket<'_>, needs: Needs) -> Result<()> {
+async fn check_room(bucket: Bucket<'_>, disk_bytes: u64) -> Result<()> {
     let reports = bucket.service().reports().await;
     let free: Option<u64> = reports.iter().map(|report| report.free_bytes).sum();
     match free {
-        Some(free) if free < needs.disk_bytes => Err(lasting(format!(
+        Some(free) if free < disk_bytes => Err(lasting(format!(
             "the replicas need {} MiB, and the nodes have {} MiB free",
-            needs.disk_bytes >> 20,
+            disk_bytes >> 20,
             free >> 20
         ))),
         _ => Ok(()),
     }
 }
 
-/// Only a cluster that can write a loan may read history in place.
-async fn check_writable(bucket: Bucket<'_>, needs: Needs) -> Result<Option<String>> {
-    if bucket.service().ledger()?.is_marked {
-        return Ok(None);
+async fn try_writing(bucket: Bucket<'_>, manifest: &Manifest) -> Result<()> {
+    if !bucket.service().ledger()?.is_marked {
+        ownership::mark(bucket).await?;
     }
-    let Err(error) = ownership::mark(bucket).await else {
+    for lender in super::loans(bucket, manifest).into_keys() {
+        bucket.folder().probe(lender).await?;
+    }
+    Ok(())
+}
+
+/// Only a cluster that can write a loan may read history in place.
+async fn check_writable(
+    bucket: Bucket<'_>,
+    manifest: &Manifest,
+    options: &RestoreOptions,
+) -> Result<Option<String>> {
+    let Err(error) = try_writing(bucket, manifest).await else {
         return Ok(None);
     };
-    if needs.reads_in_place {
+    if options.reads_in_place(manifest) {
         return Err(passing(format!(
             "this cluster cannot write to the bucket ({error}); if that is read-only, add `--set remote.storage.enable=false`"
         )));

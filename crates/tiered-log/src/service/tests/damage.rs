@@ -171,3 +171,36 @@ async fn a_refused_object_hides_no_other() {
             .await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_run_of_refused_objects_hides_no_earlier_one() {
+    let store = Store::new();
+    let mut cluster = Cluster::start(&store, 1).await;
+    let ids = three_backups(&cluster, true).await;
+    for name in &store.names("/topics/")[1..] {
+        store.harm(name, Harm::Refuse);
+    }
+    cluster.restart().await;
+    let problems = cluster.verify(ids[2]).await;
+    assert!(
+        problems[0].starts_with("orders-0, offsets 1 to"),
+        "{problems:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_that_a_restore_finds_counts_against_that_backup_and_no_other() {
+    let store = Store::new();
+    let cluster = Cluster::start(&store, 1).await;
+    let ids = three_backups(&cluster, false).await;
+    store.harm(&store.names("/topics/")[2], Harm::Lose);
+    let after = cluster.bucket().request_backup(true).await.unwrap();
+    cluster.outcome(after).await.unwrap();
+    let other = Cluster::start(&store, 2).await;
+    other.restore(Some(ids[2])).await.unwrap_err();
+    assert_eq!(other.node.service().ledger().unwrap().damages(), []);
+
+    cluster.restore(Some(ids[2])).await.unwrap_err();
+    pass(60).await;
+    assert_eq!(cluster.bucket().prune(2).await.unwrap(), ids[..1]);
+}

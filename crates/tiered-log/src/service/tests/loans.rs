@@ -33,7 +33,7 @@ async fn a_lender_keeps_the_history_of_a_stopped_borrower_whose_loan_is_lost() {
             assert_eq!(borrower.node.offsets("copy").await, [0, 1]);
 
             borrower.node.delete("copy").await;
-            pass(600).await;
+            pass(4_200).await;
             assert!(store.names("/loan").is_empty(), "{harm:?} in {folder}");
             assert!(store.names("/topics/").is_empty(), "{harm:?} in {folder}");
         }
@@ -51,5 +51,79 @@ async fn a_running_borrower_writes_a_lost_loan_again() {
         }
         pass(70).await;
         assert_eq!(store.names("/loan").len(), 2, "{folder}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_topic_has_a_grace_period_in_either_cluster_and_across_a_restart() {
+    for (is_own, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let store = Store::new();
+        let (mut lender, mut borrower) = pair(&store).await;
+        if is_own {
+            borrower.node.delete("copy").await;
+            lender.restore(None).await.unwrap();
+            lender.restored().await;
+        }
+        lender.node.delete("orders").await;
+        lender.bucket().prune(0).await.unwrap();
+        pass(4_200).await;
+
+        let reader = if is_own { &mut lender } else { &mut borrower };
+        reader.node.delete("copy").await;
+        if restarts {
+            reader.restart().await;
+        }
+        pass(3_500).await;
+        assert_eq!(store.names("/topics/").len(), 1, "{is_own} {restarts}");
+        pass(500).await;
+        assert_eq!(store.names("/topics/").len(), 0, "{is_own} {restarts}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_that_has_lost_its_marker_is_not_removed() {
+    let store = Store::new();
+    let running = Cluster::start(&store, 1).await;
+    store.harm(&store.names("clusters/")[0], Harm::Lose);
+    let other = Cluster::start(&store, 2).await;
+    let removal = other
+        .bucket()
+        .remove_cluster(running.bucket().cluster)
+        .await;
+    assert!(
+        removal
+            .unwrap_err()
+            .reason
+            .contains("cannot show whether it runs")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_history_that_is_read_in_place_needs_a_loan() {
+    for is_tiered in [false, true] {
+        let store = Store::new();
+        let lender = Cluster::start(&store, 1).await;
+        lender.node.create("orders", is_tiered);
+        lender.node.write("orders");
+        lender.back_up().await;
+        store
+            .read_only
+            .set(lender.bucket().cluster.to_string())
+            .unwrap();
+        let borrower = Cluster::start(&store, 2).await;
+        let plan = borrower.restore(None).await;
+        if is_tiered {
+            assert!(
+                plan.unwrap_err()
+                    .reason
+                    .contains("remote.storage.enable=false")
+            );
+            continue;
+        }
+        assert!(plan.unwrap().notes.concat().contains("must not be pruned"));
+        assert_eq!(borrower.restored().await, [0]);
+        borrower
+            .until(|it| it.problems.is_empty() && it.lenders.is_empty())
+            .await;
     }
 }

@@ -436,8 +436,8 @@ impl Contents for TestNode {
         _: &'a Restore,
         _: &'a Manifest,
         _: &'a mut RestorePlan,
-    ) -> Call<'a, Needs> {
-        done(Needs::default())
+    ) -> Call<'a, u64> {
+        done(0)
     }
 
     fn restore<'a>(
