@@ -45,9 +45,10 @@ pub(super) fn misses_tombstones(
     })
 }
 
-/// Whether a batch of a read from `from` certainly has a record at or after that offset.
+/// Whether a batch of a read from `from` certainly has a record at or after that offset. Lost offsets count too,
+/// because a mirror must see them.
 fn has_record(header: &BatchHeader, from: Offset) -> bool {
-    header.is_dense() || header.record_count > 0 && header.base() >= Some(from)
+    header.is_dense() || header.is_lost() || header.record_count > 0 && header.base() >= Some(from)
 }
 
 /// Whether a read from `from` returned batches, but perhaps no record at or after that offset.

@@ -180,7 +180,9 @@ impl PartitionReplica {
         let has_lost = headers
             .take_while(|header| header.is_gap())
             .any(BatchHeader::is_lost);
-        if has_lost && self.producers.transactions().open_count() > 0 {
+        // A restore knows the outcomes.
+        let is_restore = self.mirror == MirrorPhase::Restoring;
+        if has_lost && !is_restore && self.producers.transactions().open_count() > 0 {
             return Err(ReplicationError::InvalidRequest(
                 "the source has skipped the next offsets, which may have ended a transaction; the copy goes on \
                  once `topic delete-records` has removed them and all earlier records at the source",

@@ -178,6 +178,9 @@ impl PartitionCopy {
             }
         }
         let mut batches = batches::split(fetched.batches, wanted)?;
+        // The sink judges lost offsets by the transactions that are open before the append.
+        let later_loss = (1..batches.len()).find(|at| batches[*at].batch.header().is_lost());
+        batches.truncate(later_loss.unwrap_or(usize::MAX));
         let hole_end = self.hole_end.take().filter(|end| *end <= fetched.end);
         if batches.is_empty()
             && let Some(end) = hole_end
