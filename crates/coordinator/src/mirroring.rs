@@ -11,6 +11,7 @@ mod following_up;
 mod messages;
 mod peers;
 mod planning;
+mod reopening;
 mod rewinding;
 mod running;
 mod settings;
@@ -311,7 +312,7 @@ fn serve(node: ClusterCoordinator, request: Request) -> messages::Serving {
                     what,
                     is_dry_run,
                     to,
-                } => response(to, adoption::reopen(node, &name, what, is_dry_run).await),
+                } => response(to, reopening::reopen(node, &name, what, is_dry_run).await),
                 CoordinatorRequest::Cut(to) => response(to, cuts::take(node).await),
                 CoordinatorRequest::Resync {
                     name,

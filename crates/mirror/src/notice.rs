@@ -176,7 +176,7 @@ pub enum Notice {
         change: &'static str,
         name: String,
     },
-    /// Like `RuleKept`, but a mirror topic needs the change.
+    /// Like `RuleKept`, but a topic or a group that has not moved needs the change.
     #[error(
         "{key} is not {change} here, because it also covers {name}, which has moved; make that change yourself, or stop copying ACLs"
     )]
@@ -233,6 +233,14 @@ pub enum Notice {
     /// A preview of a reversed link has found a right that the sink lacks.
     #[error("{key} will be created here; delete it at the source first if it was revoked")]
     RuleReturns { key: String },
+    /// A preview of a reversed link has found offsets that the sink lacks.
+    #[error(
+        "the group {group} will get offsets that it lacks here; delete them at the source first if they were deleted on purpose"
+    )]
+    OffsetsReturn { group: String },
+    /// The source is unreachable, and the sink lacks a topic that the link was copying.
+    #[error("{topic} has no copy here, so a failover gives up all its records")]
+    NoCopy { topic: TopicName },
 }
 
 impl Notice {
@@ -260,6 +268,7 @@ impl Notice {
             | Self::OffsetsDeleted { .. }
             | Self::TopicDeleted { .. }
             | Self::RuleReturns { .. }
+            | Self::OffsetsReturn { .. }
             | Self::RuleDiffers { .. }
             | Self::RuleRefused { .. }
             | Self::RuleKept { .. }
@@ -296,6 +305,7 @@ impl Notice {
             | Self::Unchecked { topic, .. }
             | Self::Stuck { topic, .. }
             | Self::TopicBusy { topic }
+            | Self::NoCopy { topic }
             | Self::VendorTopic { topic }
             | Self::ShortTombstones { topic, .. } => Some(topic),
             _ => None,

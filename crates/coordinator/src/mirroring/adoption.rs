@@ -3,19 +3,15 @@
 use std::collections::BTreeMap;
 
 use rivven_core_types::{LogIndex, Offset, PartitionId, TopicName, UnixMillis};
-use rivven_metadata::{AdoptedTopic, ClusterState, LinkAction, TopicRecord};
+use rivven_metadata::{AdoptedTopic, ClusterState, TopicRecord};
 use rivven_mirror::{
-    LinkConfig, MirrorError, Notice, Shortfall, Topic, has_stray_records, recopied_checkpoint,
-    reversed_checkpoint,
+    MirrorError, Shortfall, Topic, has_stray_records, recopied_checkpoint, reversed_checkpoint,
 };
 
 use super::cuts::{Ends, ends_of_cluster};
-use super::messages::Reopening;
-use super::settings::LinkSettings;
-use super::shared::{Result, Shared, act, is_upgraded, name_of, named, selected};
+use super::shared::{Result, is_upgraded, name_of, named};
 use super::sink;
 use super::source::{LinkSource, Origin};
-use super::status::{LinkPlan, PlannedTopic};
 use crate::node::ClusterCoordinator;
 
 /// A local topic that a link takes over.
@@ -178,150 +174,22 @@ pub(super) async fn adoptions(
 }
 
 /// A note on the local topics that a reversal leaves as they are.
-pub(super) fn left_out(state: &ClusterState, config: &LinkConfig) -> Option<String> {
+pub(super) fn left_out(
+    state: &ClusterState,
+    adopted: &BTreeMap<TopicName, Adoption>,
+) -> Option<String> {
     const MAX_NAMES: usize = 100;
     let writable = state
         .topics()
         .filter(|it| !state.mirrors().is_read_only(it.id));
     let names = writable
-        .map(|it| it.name.as_str())
-        .filter(|name| !config.selects(name));
+        .filter(|it| !adopted.contains_key(&it.name))
+        .map(|it| it.name.as_str());
     let names = Vec::from_iter(names.take(MAX_NAMES)).join(", ");
     (!names.is_empty()).then(|| format!(
-"these topics stay as they are: {names}; an application that uses one of them and a reversed topic skips or \
-             repeats input, so reverse all its topics together"
+"these topics stay as they are, with their offsets: {names}; an application that uses one of them and a reversed topic skips or \
+             repeats input, so reverse all its topics together, or reset its group"
 ))
-}
-
-/// Calls off the promotion of a link's topics that match the patterns.
-pub(super) async fn reopen(
-    node: &ClusterCoordinator,
-    name: &str,
-    Reopening {
-        topics: patterns,
-        groups,
-    }: Reopening,
-    is_dry_run: bool,
-) -> Result<LinkPlan> {
-    let link = named(node, name).await?;
-    let settings = LinkSettings::of(&link)?;
-    let source = Shared::of(node).source(&settings)?;
-    let mut catalog = source.catalog().await?;
-    if catalog.cluster_id != link.source_cluster {
-        return Err(MirrorError::new(Notice::OtherCluster {
-            expected: link.source_cluster,
-            found: catalog.cluster_id,
-        }));
-    }
-    let mut meant = LinkConfig::default();
-    meant.topics = patterns;
-    let state = node.cluster_state();
-    let own = selected(&state, link.id, &settings);
-    let is_deleted = |topic: &&Topic| {
-        let was_promoted = state
-            .mirrors()
-            .recall(link.id, sink::facts::topic_key(topic.id));
-        was_promoted.is_some()
-            && state.mirrors().local_id(link.id, topic.id).is_none()
-            && meant.selects(topic.name.as_str())
-    };
-    let deleted = Vec::from_iter(catalog.topics.iter().filter(is_deleted).cloned());
-    catalog.topics.retain(|topic| {
-        meant.selects(topic.name.as_str()) && own.iter().any(|(_, copy)| copy.id == topic.id)
-    });
-    let adopted = adoptions(node, &*source, &catalog.topics, Purpose::Reopen).await?;
-    if adopted.is_empty() {
-        return Err(MirrorError::new(
-            "the link has no such promoted topic that its source still has",
-        ));
-    }
-    let mut plan = LinkPlan {
-        source_cluster: catalog.cluster_id,
-        ..LinkPlan::default()
-    };
-    for (name, adoption) in &adopted {
-        plan.topics.push(PlannedTopic {
-            name: name.to_string(),
-            partitions: state.topic(name).map_or(0, |topic| topic.partitions),
-            bytes: None,
-            stray_records: Some(adoption.stray_records),
-        });
-        plan.notes.extend(adoption.deletions.clone());
-    }
-    for Topic { name, .. } in &deleted {
-        plan.notes.push(format!(
-            "{name} was promoted and then deleted here, and is copied again"
-        ));
-    }
-    let is_meant = |(local, _): &&(&TopicRecord, Topic)| {
-        adopted.contains_key(&local.name) || state.mirrors().is_read_only(local.id)
-    };
-    let mut mirrors = Vec::from_iter(own.iter().filter(is_meant).map(|(local, _)| local.id));
-    let mut moved = sink::marks::moved(node, &mirrors).await?;
-    moved.retain(|name, _| settings.config().selects_group(name));
-    // An application may read its input through another link from the same source. Its group goes back only by name.
-    for other in state.mirrors().links() {
-        if other.id != link.id && other.source_cluster == link.source_cluster {
-            let topics = state.mirrors().topics_of(other.id).map(|(id, _)| id);
-            mirrors.extend(topics.filter(|id| state.mirrors().is_read_only(*id)));
-        }
-    }
-    let mut elsewhere = sink::marks::moved(node, &mirrors).await?;
-    elsewhere.retain(|name, _| groups.as_ref().is_some_and(|named| named.contains(name)));
-    moved.append(&mut elsewhere);
-    plan.groups = groups_that_go_back(moved, groups)?;
-    let shortened = adopted.iter().filter(|(_, it)| it.stray_records > 0);
-    let shortened = shortened.filter_map(|(name, _)| Some(state.topic(name)?.id));
-    sink::marks::check_unread(node, &Vec::from_iter(shortened)).await?;
-    if !is_dry_run {
-        // The groups come first, so that a repeated call still finds the topics promoted.
-        for name in &plan.groups {
-            sink::marks::give_back(node, name, &mirrors).await?;
-        }
-        let forgotten = deleted
-            .iter()
-            .map(|it| (sink::facts::topic_key(it.id), None));
-        sink::facts::store(node, link.id, forgotten.collect()).await?;
-        let topics = adopted.into_values().map(|adoption| adoption.topic);
-        act(node, link.id, LinkAction::Reopen(topics.collect())).await?;
-        abort_transactions(node, link.id).await?;
-    }
-    Ok(plan)
-}
-
-/// Nothing tells which application wrote the topics. One that keeps its offsets here would skip the input whose output
-/// is set aside, so the operator must choose.
-fn groups_that_go_back(
-    moved: BTreeMap<String, bool>,
-    patterns: Option<Vec<String>>,
-) -> Result<Vec<String>> {
-    if patterns.is_none() && !moved.is_empty() {
-        return Err(MirrorError::new(format!(
-            "these groups have run here: {}; name those that have gone back to the source with --groups, or give --groups ''",
-            Vec::from_iter(moved.into_keys()).join(", ")
-        )));
-    }
-    let mut meant = LinkConfig::default();
-    let patterns = patterns.unwrap_or_default();
-    for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
-        meant.topics = vec![pattern.clone()];
-        if !moved.keys().any(|name| meant.selects(name)) {
-            return Err(MirrorError::new(format!(
-                "no group {pattern} has run here on the link's topics; correct the name, or leave it out"
-            )));
-        }
-    }
-    meant.topics = patterns;
-    let mut names = Vec::new();
-    for (name, has_members) in moved.into_iter().filter(|(name, _)| meant.selects(name)) {
-        if has_members {
-            return Err(MirrorError::new(format!(
-                "the group {name} has members here; stop them"
-            )));
-        }
-        names.push(name);
-    }
-    Ok(names)
 }
 
 /// Aborts this cluster's transactions that were open in a topic when it became a mirror. Their records there are set

@@ -160,8 +160,7 @@ pub(super) async fn add(
         ..describe(node, preview, inventory, &adopted)
     };
     if !adopted.is_empty() {
-        plan.notes
-            .extend(left_out(&node.cluster_state(), &settings.config()));
+        plan.notes.extend(left_out(&node.cluster_state(), &adopted));
     }
     check_room(node, &mut plan).await;
     if is_dry_run || existing.is_some() || !plan.obstacles.is_empty() {

@@ -8,7 +8,7 @@ use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId};
 use super::config::LinkConfig;
 use super::view::View;
 use crate::ports::cut::{Cut, CutPoint, CutState};
-use crate::ports::values::{Group, GroupKind};
+use crate::ports::values::Group;
 use crate::ports::{MirrorError, Offsets};
 
 /// The shortest time between two cuts. Each holds back the source's markers for a moment.
@@ -154,10 +154,10 @@ pub(super) fn confine(mut cut: Cut, config: &LinkConfig, view: &View) -> Cut {
 /// Adds the copied offsets that the source no longer shows, so that going back to the cut does not delete them. They
 /// are older than the cut, so their groups repeat records and skip none.
 pub(super) fn keep_hidden(cut: &mut Cut, only_here: &[Group]) {
-    for here in only_here.iter().filter(|here| !here.has_moved) {
+    for here in only_here {
         let mut kept = Group::new(&here.name, here.kind, here.offsets.clone());
         kept.metadata.clone_from(&here.metadata);
-        kept.retain(|id| !here.left_over.contains(&id));
+        kept.retain(|id| !here.left_over.contains(&id) && !here.owns(&id));
         match cut.groups.iter_mut().find(|group| group.name == here.name) {
             Some(group) => {
                 kept.retain(|id| !group.offsets.contains_key(&id));
@@ -176,16 +176,15 @@ pub(super) struct Rewinds {
     pub(super) deletions: Vec<Group>,
 }
 
-/// A group that has moved keeps its offsets. Its output stays, so the input that it has read here must stay too.
+/// A group keeps the offsets that it has committed here. That output stays, so its input must stay too.
 pub(super) fn rewinds(
     cut: &Cut,
     config: &LinkConfig,
     local: &[Group],
 ) -> Result<Rewinds, MirrorError> {
     let end = |id: &PartitionId| cut.logs.get(id).map(|point: &CutPoint| point.end);
-    let is_own = |here: &Group, id: &PartitionId| {
-        here.has_moved && !here.left_over.contains(id) || !config.selects_group(&here.name)
-    };
+    let is_own =
+        |here: &Group, id: &PartitionId| here.owns(id) || !config.selects_group(&here.name);
     let mut rewinds = Rewinds::default();
     for mut group in cut.groups.iter().cloned() {
         let here = local.iter().find(|here| here.name == group.name);
@@ -204,10 +203,8 @@ pub(super) fn rewinds(
         let mut lowered = Offsets::new();
         let mut deleted = Offsets::new();
         for (id, offset) in &here.offsets {
-            let has_read = here.has_moved
-                && (here.kind == GroupKind::Share || here.committed_here.contains(id));
             match end(id) {
-                Some(end) if has_read && end < *offset => {
+                Some(end) if here.owns(id) && end < *offset => {
                     return Err(MirrorError::new(format!(
                         "the group {} has read beyond the cut in the target cluster, and what it has written would \
                          stay; fail over without whole transactions, or delete the group first",

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use rivven_core_types::{Gather as _, Offset, PartitionId};
+use rivven_core_types::{Gather as _, Offset};
 
 use super::groups::by_name;
 use crate::notice::Notice;
 use crate::ports::fact::{Fact, Facts};
 use crate::ports::sink::{Mirrors, Sink};
 use crate::ports::source::Catalog;
-use crate::ports::values::{Group, GroupKind, Rule, RuleKind, Topic};
+use crate::ports::values::{Group, Rule, RuleKind, Topic};
 
 /// What to leave out of a round, and what to remember for later ones.
 pub(super) struct Deletions<'a> {
@@ -89,10 +89,8 @@ impl<'a> Deletions<'a> {
             };
             for (id, offset) in &group.offsets {
                 if here.offsets.contains_key(id) {
-                    let is_own = here.has_moved
-                        && (here.kind == GroupKind::Share || here.committed_here.contains(id));
                     let fact = Fact::Offset(group.name.clone(), *id);
-                    self.set(fact, is_own.then_some(value_of(*offset)));
+                    self.set(fact, here.owns(id).then_some(value_of(*offset)));
                 }
             }
         }
@@ -103,14 +101,19 @@ impl<'a> Deletions<'a> {
         let local = by_name(local);
         for group in source {
             let here = local.get(group.name.as_str());
-            let is_deleted = |(id, offset): &(&PartitionId, &Offset)| {
-                let fact = Fact::Offset(group.name.clone(), **id);
-                here.is_none_or(|here| !here.offsets.contains_key(id))
-                    && self.sink.recall(&fact) == Some(value_of(**offset))
-            };
-            let deleted = group.offsets.iter().filter(is_deleted);
-            let deleted: BTreeSet<_> = deleted.map(|(id, _)| *id).gather();
-            if !deleted.is_empty() {
+            let mut deleted = BTreeSet::new();
+            let mut has_run = false;
+            for (id, offset) in &group.offsets {
+                let fact = Fact::Offset(group.name.clone(), *id);
+                if here.is_none_or(|here| !here.offsets.contains_key(id))
+                    && let Some(then) = self.sink.recall(&fact)
+                {
+                    deleted.insert(*id);
+                    has_run |= then != value_of(*offset);
+                }
+            }
+            // A group that runs again needs the offsets of its idle partitions too.
+            if !deleted.is_empty() && !has_run {
                 group.retain(|id| !deleted.contains(&id));
                 let group = group.name.clone();
                 self.notices.push(Notice::OffsetsDeleted { group });

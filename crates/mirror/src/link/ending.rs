@@ -114,7 +114,10 @@ impl Link {
         };
         let matters = |(subject, notice): &&(Subject, Notice)| {
             let is_in_scope = match subject {
-                Subject::Link => true,
+                Subject::Link => match notice {
+                    Notice::Unmatched { pattern } => is_meant(patterns, pattern),
+                    _ => true,
+                },
                 Subject::Topic(name) => is_meant(patterns, name.as_str()),
                 Subject::Commits => patterns.is_none(),
                 Subject::Promoted => false,

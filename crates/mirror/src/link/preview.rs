@@ -67,6 +67,16 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
         .map_err(Notice::failed("list the local groups"))?;
     groups::Memory::default().commits(groups.clone(), &local, false, &mut notices);
 
+    if config.is_reverse {
+        let here = groups::by_name(&local);
+        let new = groups
+            .iter()
+            .filter(|it| !here.contains_key(it.name.as_str()));
+        notices.extend(new.map(|it| Notice::OffsetsReturn {
+            group: it.name.clone(),
+        }));
+    }
+
     let mut rules = Vec::new();
     if config.copies_rules {
         let failed = || Notice::failed("list the ACLs and quotas");

@@ -109,7 +109,7 @@ pub(super) fn names<'a>(
         .moved_topics
         .extend(moved.filter(|name| !names.mirror_topics.contains(name)));
     for group in local {
-        if group.has_moved {
+        if group.has_moved || group.has_moved_elsewhere {
             names.moved_groups.push(&group.name);
         } else if !group.offsets.is_empty() {
             names.mirror_groups.push(&group.name);
@@ -218,7 +218,8 @@ impl Link {
         promoted.retain(|topic| {
             let has_end = |id| mirrors.promoted_ends.contains_key(&id);
             let mut moved = mirrors.promoted.iter();
-            moved.any(|moved| moved.id == topic.id && moved.partition_ids().all(has_end))
+            // All records of a topic that the source has created again are left behind.
+            moved.any(|moved| moved.name == topic.name && moved.partition_ids().all(has_end))
         });
         watch(&self.ports, &promoted, &mirrors.promoted_ends, round).await;
 
@@ -274,6 +275,15 @@ impl Link {
         let mut notices = self.stuck_notices(&View::new(&topics, Answers::new()));
         let local = self.ports.sink.groups().await.unwrap_or_default();
         notices.extend(groups::not_replaced(&self.config, &local, false));
+        for Topic { id, name, .. } in &self.report.topics {
+            let was_promoted = self.ports.sink.recall(&Fact::PromotedTopic(*id)).is_some();
+            let mut copies = topics.iter().chain(&mirrors.promoted);
+            if !was_promoted && copies.all(|copy| copy.id != *id) {
+                notices.push(Notice::NoCopy {
+                    topic: name.clone(),
+                });
+            }
+        }
         notices.extend(recall_defects(&self.ports, &topics).await);
         notices
     }

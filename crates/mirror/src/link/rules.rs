@@ -64,10 +64,14 @@ impl Names<'_> {
         }
         let name = first_covered(rule.groups.as_ref(), &self.moved_groups)?.to_owned();
         let is_shared = first_covered(rule.groups.as_ref(), &self.mirror_groups).is_some();
-        (!is_shared && !change.may_grant_access()).then_some(Notice::RuleKept {
-            key,
-            change: verb,
-            name,
+        if change.may_grant_access() {
+            return None;
+        }
+        let change = verb;
+        Some(if is_shared {
+            Notice::RuleShared { key, change, name }
+        } else {
+            Notice::RuleKept { key, change, name }
         })
     }
 }

@@ -96,6 +96,8 @@ pub struct Group {
     /// In a sink: whether an application has run there as this group. The link then neither lowers nor
     /// deletes its offsets.
     pub has_moved: bool,
+    /// In a sink: whether it has moved with the topics of another link. That protects its rights, and no offset.
+    pub has_moved_elsewhere: bool,
     /// In a sink: the offsets that a client has committed, and not the link. The link raises one of
     /// those only if the group runs at the source again.
     pub committed_here: BTreeSet<PartitionId>,
@@ -105,6 +107,11 @@ pub struct Group {
 }
 
 impl Group {
+    /// In a sink: whether an application has made this progress there.
+    pub(crate) fn owns(&self, id: &PartitionId) -> bool {
+        self.has_moved && (self.kind == GroupKind::Share || self.committed_here.contains(id))
+    }
+
     /// Creates a group without members.
     pub fn new(name: impl Into<String>, kind: GroupKind, offsets: Offsets) -> Self {
         Self {
@@ -118,6 +125,7 @@ impl Group {
             error: None,
             caveat: None,
             has_moved: false,
+            has_moved_elsewhere: false,
             committed_here: BTreeSet::new(),
             left_over: BTreeSet::new(),
         }

@@ -243,3 +243,22 @@ fn a_paused_link_names_what_the_sink_knows_and_says_that_the_rest_is_unknown() {
     assert!(!report.has_reached_source);
     assert_eq!(report.completeness, Completeness::Incomplete);
 }
+
+#[test]
+fn a_deleted_group_that_runs_at_the_source_again_also_gets_its_idle_offsets() {
+    let w = World::new();
+    let both = |mut group: Group| {
+        group.offsets.insert(OUTPUT, at(0));
+        group.committed_here.insert(OUTPUT);
+        group
+    };
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(both(group("job", INPUT, 10)));
+    w.sink.put_group(both(moved("job", INPUT, 90)));
+    w.start().settle();
+    w.sink
+        .put_group(Group::new("job", GroupKind::Consumer, Offsets::new()));
+    w.source.put_group(both(group("job", INPUT, 20)));
+    assert_eq!(w.start().settle(), []);
+    assert_eq!(w.sink.committed("job", OUTPUT), Some(at(0)));
+}

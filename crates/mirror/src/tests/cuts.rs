@@ -178,3 +178,14 @@ fn no_cut_from_before_the_promotion_of_a_topic_stays() {
     link.settle();
     run(link.link.fail_over_at_cut()).unwrap();
 }
+
+#[test]
+fn a_group_that_has_committed_here_in_one_partition_goes_back_in_the_others() {
+    let (w, mut link) = running();
+    let mut job = moving::moved("job", TABLE, 1);
+    job.offsets.insert(INPUT, at(20));
+    w.sink.put_group(job);
+    run(link.link.fail_over_at_cut()).unwrap();
+    let offsets = [INPUT, TABLE].map(|id| w.sink.committed("job", id));
+    assert_eq!(offsets, [Some(at(10)), Some(at(1))]);
+}

@@ -355,3 +355,45 @@ fn the_promotion_of_an_input_waits_for_the_output_of_its_readers() {
     promote(&mut link, "input").unwrap();
     assert_eq!(w.sink.committed("job", INPUT), Some(at(100)));
 }
+
+#[test]
+fn a_moved_group_keeps_a_right_that_it_shares_or_that_another_link_has_copied() {
+    let elsewhere = Group {
+        has_moved_elsewhere: true,
+        ..group("billing-app", INPUT, 0)
+    };
+    for app in [moved("billing-app", INPUT, 0), elsewhere] {
+        let w = World::new();
+        let right = Rule {
+            groups: Some("billing-*".to_owned()),
+            ..Rule::new(RuleKind::Allow, "read", "")
+        };
+        w.source.set_rules(vec![right]);
+        w.source.put_group(group("billing-old", INPUT, 0));
+        let config = LinkConfig {
+            copies_rules: true,
+            ..LinkConfig::default()
+        };
+        let mut link = w.start_with(config, CopierConfig::default());
+        link.settle();
+        w.sink.put_group(app);
+        w.source.set_rules(Vec::new());
+        assert!(matches!(link.settle()[0], Notice::RuleShared { .. }));
+        assert_eq!(run(w.sink.rules()).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn a_named_topic_that_the_source_has_deleted_holds_up_no_other() {
+    let w = World::new();
+    let config = LinkConfig {
+        topics: vec!["input".into(), "output".into()],
+        ..LinkConfig::default()
+    };
+    let mut link = w.start_with(config, CopierConfig::default());
+    link.settle();
+    w.source.delete_topic(&name("output"));
+    link.settle();
+    promote(&mut link, "output").unwrap_err();
+    promote(&mut link, "input").unwrap();
+}

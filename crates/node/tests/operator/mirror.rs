@@ -225,3 +225,48 @@ async fn calling_a_move_off_names_what_comes_back_and_what_a_failover_would_skip
     ok("mirror change old --exclude-groups job");
     ok(failover);
 }
+
+#[tokio::test]
+async fn a_move_is_not_called_off_for_half_of_an_application() {
+    let (old, new) = tokio::join!(standalone_with(""), standalone_with(""));
+    let ok = |cluster: &ProcessCluster, line: &str| success(on(cluster, line, ""));
+    create_topic(&old).await;
+    ok(&old, "topic create invoices");
+    success(on(&old, "topic produce orders", "a\nb\n"));
+    ok(
+        &old,
+        "group reset job --topic orders --to-offset 1 --execute",
+    );
+    ok(
+        &new,
+        &format!("mirror add old --from {}", old.bootstrap()[0]),
+    );
+    ok(&new, "mirror promote old --timeout 60s");
+    ok(
+        &new,
+        "group reset job --topic orders --to-offset 2 --execute",
+    );
+    let reopen = |rest: &str| on(&new, &format!("mirror reopen old {rest} --yes"), "");
+    assert_fails(&reopen("--topics invoices"), 1, "have run here: job");
+    assert_fails(
+        &reopen("--topics invoices --groups job"),
+        1,
+        "stays promoted",
+    );
+
+    ok(&old, "topic delete invoices --yes");
+    ok(&old, "topic create invoices");
+    success(on(&old, "topic produce invoices", "anew\n"));
+    assert_fails(&reopen("--groups job"), 1, "has created invoices again");
+    ok(&new, "topic delete invoices --yes");
+    success(reopen("--groups job"));
+    ok(&new, "mirror promote old --timeout 60s");
+    assert_eq!(
+        ok(&new, "topic consume invoices --from-beginning --until-end"),
+        "anew\n"
+    );
+    assert_eq!(
+        ok(&new, "topic consume orders --group job --count 1"),
+        "b\n"
+    );
+}

@@ -87,6 +87,7 @@ pub(super) fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: boo
                 }
             }
         }
+        group.has_moved_elsewhere = has_run_here;
         // What it has done in the topics of another link does not protect this link's copies.
         group.has_moved =
             !group.committed_here.is_empty() || has_run_here && group.offsets.is_empty();

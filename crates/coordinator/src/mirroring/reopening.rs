@@ -1,0 +1,207 @@
+//! Calls off the promotion of a link's topics.
+
+use std::collections::BTreeMap;
+
+use rivven_core_types::{TopicId, TopicName};
+use rivven_metadata::{ClusterState, LinkAction, MirrorLink};
+use rivven_mirror::{LinkConfig, MirrorError, Notice, Topic};
+
+use super::adoption::{Adoption, Purpose, abort_transactions, adoptions};
+use super::messages::Reopening;
+use super::settings::LinkSettings;
+use super::shared::{Result, Shared, act, named, selected};
+use super::sink::{facts, marks};
+use super::status::{LinkPlan, PlannedTopic};
+use crate::node::ClusterCoordinator;
+
+/// The source's topics that an operator means.
+#[derive(Default)]
+struct Meant {
+    promoted: Vec<Topic>,
+    /// Those that were promoted, and then deleted here.
+    deleted: Vec<Topic>,
+    notes: Vec<String>,
+}
+
+fn meant(
+    state: &ClusterState,
+    link: &MirrorLink,
+    patterns: Vec<String>,
+    source: &[Topic],
+) -> Result<Meant> {
+    let mirrors = state.mirrors();
+    let mut config = LinkConfig::default();
+    config.topics = patterns;
+    let mut meant = Meant::default();
+    for (local, copy) in selected(state, link.id, &LinkSettings::of(link)?) {
+        let name = &local.name;
+        if mirrors.is_read_only(local.id) || !config.selects(name.as_str()) {
+            continue;
+        }
+        match source.iter().find(|topic| topic.name == *name) {
+            Some(topic) if topic.id == copy.id => meant.promoted.push(topic.clone()),
+            Some(_) => {
+                return Err(MirrorError::new(format!(
+                    "the source has created {name} again, so the two share no records; delete it here if nothing needs \
+                     its records, and the link copies the new one"
+                )));
+            }
+            None => meant.notes.push(format!(
+                "{name} stays promoted, because the source no longer lists it"
+            )),
+        }
+    }
+    for topic in source.iter().filter(|it| config.selects(it.name.as_str())) {
+        let was_promoted = mirrors
+            .recall(link.id, facts::topic_key(topic.id))
+            .is_some();
+        if was_promoted && mirrors.local_id(link.id, topic.id).is_none() {
+            let name = &topic.name;
+            meant.notes.push(format!(
+                "{name} was promoted and then deleted here, and is copied again"
+            ));
+            meant.deleted.push(topic.clone());
+        }
+    }
+    Ok(meant)
+}
+
+pub(super) async fn reopen(
+    node: &ClusterCoordinator,
+    name: &str,
+    what: Reopening,
+    is_dry_run: bool,
+) -> Result<LinkPlan> {
+    let link = named(node, name).await?;
+    let source = Shared::of(node).source(&LinkSettings::of(&link)?)?;
+    let catalog = source.catalog().await?;
+    if catalog.cluster_id != link.source_cluster {
+        return Err(MirrorError::new(Notice::OtherCluster {
+            expected: link.source_cluster,
+            found: catalog.cluster_id,
+        }));
+    }
+    let state = node.cluster_state();
+    let meant = meant(&state, &link, what.topics, &catalog.topics)?;
+    let adopted = adoptions(node, &*source, &meant.promoted, Purpose::Reopen).await?;
+    if adopted.is_empty() && (meant.deleted.is_empty() || link.promoted_at.is_some()) {
+        return Err(MirrorError::new(
+            "the link has no such promoted topic that its source still has; for one that was deleted here, add another link",
+        ));
+    }
+    let mut plan = LinkPlan {
+        source_cluster: catalog.cluster_id,
+        notes: meant.notes,
+        ..LinkPlan::default()
+    };
+    for (name, adoption) in &adopted {
+        plan.topics.push(PlannedTopic {
+            name: name.to_string(),
+            partitions: state.topic(name).map_or(0, |topic| topic.partitions),
+            bytes: None,
+            stray_records: Some(adoption.stray_records),
+        });
+        plan.notes.extend(adoption.deletions.clone());
+    }
+    let (groups, mirrors) = returning(node, &link, &adopted, what.groups).await?;
+    plan.groups = groups;
+    let shortened = adopted.iter().filter(|(_, it)| it.stray_records > 0);
+    let shortened = shortened.filter_map(|(name, _)| Some(state.topic(name)?.id));
+    marks::check_unread(node, &Vec::from_iter(shortened)).await?;
+    if is_dry_run {
+        return Ok(plan);
+    }
+    // The groups come first, so that a repeated call still finds the topics promoted.
+    for name in &plan.groups {
+        marks::give_back(node, name, &mirrors).await?;
+    }
+    let forgotten = meant
+        .deleted
+        .iter()
+        .map(|it| (facts::topic_key(it.id), None));
+    facts::store(node, link.id, forgotten.collect()).await?;
+    if !adopted.is_empty() {
+        let topics = adopted.into_values().map(|adoption| adoption.topic);
+        act(node, link.id, LinkAction::Reopen(topics.collect())).await?;
+        abort_transactions(node, link.id).await?;
+    }
+    Ok(plan)
+}
+
+/// The groups that go back, and the topics in which they get the source's offsets.
+async fn returning(
+    node: &ClusterCoordinator,
+    link: &MirrorLink,
+    adopted: &BTreeMap<TopicName, Adoption>,
+    patterns: Option<Vec<String>>,
+) -> Result<(Vec<String>, Vec<TopicId>)> {
+    let state = node.cluster_state();
+    let settings = LinkSettings::of(link)?;
+    let own = selected(&state, link.id, &settings);
+    let mut topics = Vec::from_iter(own.iter().map(|(local, _)| local.id));
+    let mut moved = marks::moved(node, &topics).await?;
+    moved.retain(|name, _| settings.config().selects_group(name));
+    // An application may read its input through another link from the same source. Its group goes back only by name.
+    for other in state.mirrors().links() {
+        if other.id != link.id && other.source_cluster == link.source_cluster {
+            topics.extend(state.mirrors().topics_of(other.id).map(|(id, _)| id));
+        }
+    }
+    let mut elsewhere = marks::moved(node, &topics).await?;
+    elsewhere.retain(|name, _| patterns.as_ref().is_some_and(|named| named.contains(name)));
+    moved.append(&mut elsewhere);
+    let groups = groups_that_go_back(moved, patterns)?;
+
+    let mut mirrors = Vec::new();
+    let mut staying = Vec::new();
+    for topic in topics.iter().filter_map(|id| state.topic_by_id(id)) {
+        if adopted.contains_key(&topic.name) || state.mirrors().is_read_only(topic.id) {
+            mirrors.push(topic.id);
+        } else {
+            staying.push(topic.id);
+        }
+    }
+    let readers = marks::moved(node, &staying).await?;
+    if let Some(name) = groups.iter().find(|name| readers.contains_key(*name)) {
+        return Err(MirrorError::new(format!(
+            "the group {name} has read a topic that stays promoted, and would skip that input; reopen that topic too, \
+             or leave the group out of --groups and reset its offsets yourself"
+        )));
+    }
+    Ok((groups, mirrors))
+}
+
+/// Nothing tells which application wrote the topics. One that keeps its offsets here would skip the input whose output
+/// is set aside, so the operator must choose.
+fn groups_that_go_back(
+    moved: BTreeMap<String, bool>,
+    patterns: Option<Vec<String>>,
+) -> Result<Vec<String>> {
+    if patterns.is_none() && !moved.is_empty() {
+        return Err(MirrorError::new(format!(
+            "these groups have run here: {}; name those that have gone back to the source with --groups, or give --groups ''",
+            Vec::from_iter(moved.into_keys()).join(", ")
+        )));
+    }
+    let mut meant = LinkConfig::default();
+    let patterns = patterns.unwrap_or_default();
+    for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
+        meant.topics = vec![pattern.clone()];
+        if !moved.keys().any(|name| meant.selects(name)) {
+            return Err(MirrorError::new(format!(
+                "no group {pattern} has run here on the link's topics; correct the name, or leave it out"
+            )));
+        }
+    }
+    meant.topics = patterns;
+    let mut names = Vec::new();
+    for (name, has_members) in moved.into_iter().filter(|(name, _)| meant.selects(name)) {
+        if has_members {
+            return Err(MirrorError::new(format!(
+                "the group {name} has members here; stop them"
+            )));
+        }
+        names.push(name);
+    }
+    Ok(names)
+}
