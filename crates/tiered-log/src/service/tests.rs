@@ -103,6 +103,7 @@ impl Store {
 }
 
 async fn pass(seconds: u64) {
+    // sleep-ok: the clock is paused, and the tests check what the tasks do within a given time.
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
