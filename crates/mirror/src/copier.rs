@@ -85,6 +85,8 @@ struct Writing {
     copy: PartitionCopy,
     step: Step,
     source_end: Offset,
+    /// Whether the fetch has only repeated the last copied batch, although more follow.
+    only_confirms: bool,
 }
 
 /// Copies the records of some partitions. A partition must have only one copier at a time.
@@ -305,10 +307,14 @@ impl Copier {
                 // Only the first partition with records is sure to get a whole batch.
                 first_served = first_served.or_else(|| (bytes > 0).then_some(id));
                 let source_end = fetched.end;
+                let has_batches = !fetched.batches.is_empty();
                 let step = copy.take(fetched, timing, slot.tombstone_retention)?;
+                let only_confirms =
+                    has_batches && step.append.is_none() && copy.wanted() < source_end;
                 writes.insert(
                     id,
                     Writing {
+                        only_confirms,
                         copy,
                         step,
                         source_end,
@@ -356,7 +362,10 @@ impl Copier {
         for (
             id,
             Writing {
-                copy, source_end, ..
+                copy,
+                source_end,
+                only_confirms,
+                ..
             },
         ) in writes
         {
@@ -364,6 +373,11 @@ impl Copier {
             if copy.is_halted() {
                 slot.progress.complete_as_of = None;
                 self.fail(id, halted());
+                continue;
+            }
+            if only_confirms {
+                // The next append may fail like the last one, so the error and the pause stay.
+                slot.copy = Some(copy);
                 continue;
             }
             slot.progress = Progress {

@@ -233,6 +233,14 @@ impl Sink for MemorySink {
                 _ => None,
             };
             let log = &mut state.mirror(id)?.log;
+            let is_lost = append
+                .batches
+                .first()
+                .is_some_and(|it| it.header().is_lost());
+            require(
+                !is_lost || log.open_transactions().is_empty(),
+                "the lost offsets may have ended a transaction",
+            )?;
             for batch in append.batches {
                 require(
                     base_of(&batch) == log.end,

@@ -292,3 +292,20 @@ fn appends_that_fail_halfway_do_not_raise_the_wait() {
     }
     w.assert_equal(INPUT);
 }
+
+#[test]
+fn a_copy_that_stops_at_lost_offsets_says_so_after_every_round() {
+    let w = World::new();
+    w.write(OUTPUT, transactional("aborted"));
+    let lost = RecordBatch::lost(at(1), at(2)).unwrap();
+    w.source.produce(OUTPUT, &lost).unwrap();
+    w.commit_transaction(OUTPUT);
+    let mut link = w.start();
+    link.settle();
+    for _ in 0..20 {
+        link.clock.advance(SECOND);
+        run(link.copier.round());
+        assert!(link.progress(OUTPUT).error.is_some());
+    }
+    assert_eq!(w.log(OUTPUT).end, at(1));
+}
