@@ -91,6 +91,12 @@ impl<'a> Folder<'a> {
         self.list(&self.layout().owners()).await
     }
 
+    /// Whether a token is there. This costs less than a listing.
+    pub(crate) async fn has_token(self, token: u64) -> Result<bool, BlobError> {
+        let path = format!("{}/{}", self.layout().owners(), ownership::name(token));
+        Ok(intact(self.store().read(&path, None).await)?.is_some())
+    }
+
     /// Leaves a token.
     pub(crate) async fn create_token(self, token: u64) -> Result<(), BlobError> {
         let name = ownership::name(token);

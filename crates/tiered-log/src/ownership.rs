@@ -17,7 +17,7 @@ use crate::obstacle::lasting;
 const MAX_TOKENS: usize = 16;
 /// The periods, in intervals: between two looks, of the wait for an answer, and of a token's life. Release 0.1.7
 /// looks every 12 intervals.
-const LOOK: u32 = 6;
+pub(crate) const LOOK: u32 = 6;
 pub(crate) const PROBATION: u32 = 30;
 const RENEWAL: u32 = 120;
 

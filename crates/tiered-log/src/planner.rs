@@ -37,7 +37,9 @@ pub(crate) fn missing(chain: &Chain, objects: &[StoredObject]) -> Vec<Range<Offs
         .take_while(|object| **object == StoredObject::of(chain, object.id));
     let mut holes = Vec::new();
     let mut reached = chain.start;
-    for offsets in own.filter_map(|object| object.offsets_in(chain)) {
+    // No reader takes a rival in the place of the head.
+    let usable = own.filter(|it| it.id == chain.head || it.id.end <= chain.head.start);
+    for offsets in usable.filter_map(|object| object.offsets_in(chain)) {
         holes.push(reached..offsets.start);
         reached = reached.max(offsets.end);
     }

@@ -13,6 +13,8 @@ use crate::{Obstacle, UnixMillis};
 const MAX_DISCARDED: usize = 1024;
 /// The number of backups whose loss is noticed.
 const MAX_REMEMBERED: usize = 400;
+/// No clock gives a larger id, and every JSON parser keeps this one.
+const MAX_ID: u64 = 1 << 52;
 const MAX_REASON_CHARS: usize = 1_000;
 
 /// How much a backup uploads.
@@ -176,6 +178,24 @@ impl Ledger {
             resumes: self.added.has_cut,
             base: base.filter(|_| extent == Extent::Incremental),
         })
+    }
+
+    /// Gives the attempt that has just begun an id above the `stored` manifests, which may be those of a twin with
+    /// another clock. An id that is ahead of the clock gets a random part, because a twin would count to the same one.
+    pub(crate) fn renumber(
+        &mut self,
+        attempt: &mut Attempt,
+        stored: &[u64],
+        now: Time,
+        random: u64,
+    ) {
+        const SPREAD: u64 = 1_000;
+        let usable = stored.iter().filter(|id| **id < MAX_ID);
+        attempt.id = usable.fold(attempt.id, |id, other| id.max(other + 1));
+        if attempt.id.cast_signed() > now.wall.0 {
+            attempt.id += random % SPREAD;
+        }
+        self.last_attempt = attempt.id;
     }
 
     fn check_running(&self, id: u64) -> Result<(), Obstacle> {

@@ -303,7 +303,7 @@ impl Cache {
                     self.unreadable.insert(object, (part, error.clone()));
                 }
             }
-            (Some(_), Part::Predecessor(_)) => {}
+            (Some(_), Part::Predecessor(..)) => {}
             (Some(error), _) => {
                 if self.damaged.len() < MAX_FAULTS {
                     self.damaged.insert(object, error.clone());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::document::read_checked;
 use crate::object::Header;
-use crate::{BlobError, BlobStore, Bytes, Layout, ObjectId, StoredObject};
+use crate::{BlobError, BlobStore, Bytes, Layout, LeaderEpoch, ObjectId, StoredObject};
 
 /// Each part counts as at least this much memory, which bounds their number.
 const MIN_BYTES: usize = 32 << 10;
@@ -21,7 +21,9 @@ pub(super) enum Part {
         bytes: u32,
     },
     /// The header of the nearest intact object before this one, which is lost. It is found by a listing.
-    Predecessor(Passing),
+    ///
+    /// No object of the chain has a later epoch than this.
+    Predecessor(Passing, LeaderEpoch),
     Chunk(Arc<Header>, usize),
     /// The whole object, of which only the header is kept.
     Whole,
@@ -60,7 +62,7 @@ impl Part {
     pub(super) const fn slot(&self) -> Slot {
         match self {
             Self::Header { .. } | Self::Whole => Slot::Header,
-            Self::Predecessor(passing) => Slot::Predecessor(*passing),
+            Self::Predecessor(passing, _) => Slot::Predecessor(*passing),
             Self::Chunk(_, index) => Slot::Chunk(*index),
         }
     }
@@ -69,7 +71,7 @@ impl Part {
         MIN_BYTES.max(match self {
             Self::Header { bytes } => *bytes as usize * HEADER_FACTOR,
             Self::Chunk(header, index) => header.chunks[*index].bytes,
-            Self::Predecessor(_) | Self::Whole => 0,
+            Self::Predecessor(..) | Self::Whole => 0,
         })
     }
 
@@ -77,7 +79,9 @@ impl Part {
         let name = object.name();
         let header = match self {
             Self::Header { bytes } => header(store, object, *bytes).await?,
-            Self::Predecessor(passing) => predecessor(store, object, *passing).await?,
+            Self::Predecessor(passing, epoch) => {
+                predecessor(store, object, *passing, *epoch).await?
+            }
             Self::Whole => {
                 read_checked(store, &name, None, |bytes| Header::verify(&object, bytes)).await?
             }
@@ -136,6 +140,7 @@ async fn predecessor(
     store: &dyn BlobStore,
     lost: StoredObject,
     passing: Passing,
+    last_epoch: LeaderEpoch,
 ) -> Result<Header, BlobError> {
     let mut earlier = Layout::siblings(store, lost).await?;
     earlier.retain(|id| id.end <= lost.id.start);
@@ -157,6 +162,7 @@ async fn predecessor(
                 header => headers.extend(header?),
             }
         }
+        headers.retain(|header| header.own.last_epoch <= last_epoch);
         if let Some(header) = choose(headers, lost)? {
             return Ok(header);
         }
@@ -164,23 +170,25 @@ async fn predecessor(
     Err(BlobError::NotFound(lost.name()))
 }
 
-/// Chooses among uploads that end at one offset. The one with the latest epoch has survived any unclean election.
-/// Those of one epoch have the same records, unless a twin of the cluster has written one.
+/// Chooses among uploads that end at one offset. They differ only if a twin of the cluster has written one, or
+/// a leader before an unclean election. Nothing then tells which is the chain's.
 fn choose(mut rivals: Vec<Header>, lost: StoredObject) -> Result<Option<Header>, BlobError> {
-    let latest = rivals.iter().map(|header| header.own.last_epoch).max();
-    rivals.retain(|header| Some(header.own.last_epoch) == latest);
     let Some(chosen) = rivals.pop() else {
         return Ok(None);
     };
-    if rivals
-        .iter()
-        .any(|rival| rival.own.written_bytes != chosen.own.written_bytes)
-    {
+    if rivals.iter().any(|rival| differ(rival, &chosen)) {
         let reason = format!(
-            "{} is lost, and the objects before it disagree",
+            "{} is lost, and the objects before it disagree; put it back, or remove the uploads of the other copy of the cluster",
             lost.name()
         );
         return Err(BlobError::Unavailable(reason));
     }
     Ok(Some(chosen))
+}
+
+/// Whether two uploads that end at one offset have other records.
+fn differ(a: &Header, b: &Header) -> bool {
+    let totals = |it: &Header| (it.own.last_epoch, it.own.written_bytes);
+    let last_chunks = a.chunks.last().zip(b.chunks.last());
+    totals(a) != totals(b) || last_chunks.is_some_and(|(a, b)| a.bytes == b.bytes && a.crc != b.crc)
 }

@@ -85,7 +85,11 @@ impl<'a> Search<'a> {
             } else {
                 Passing::Lost
             };
-            start = match ready!(cache.get(object, Part::Predecessor(passing), demand)) {
+            start = match ready!(cache.get(
+                object,
+                Part::Predecessor(passing, self.chain.last_epoch),
+                demand
+            )) {
                 Ok((header, _)) if header.own.last.end > self.from => {
                     return Poll::Ready(Ok(header));
                 }

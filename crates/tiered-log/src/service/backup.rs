@@ -11,8 +11,8 @@ use rivven_core_types::Unpoisoned as _;
 
 use super::ports::{Metadata, Term};
 use super::{
-    BackupProgress, BackupSchedule, Bucket, OnEnd, RETRY_PAUSE, Result, Service, damage, ownership,
-    watching,
+    BackupProgress, BackupSchedule, Bucket, DEADLINE, OnEnd, RETRY_PAUSE, Result, Service, damage,
+    ownership, watching,
 };
 use crate::backup::{Base, Draft, Manifest};
 use crate::ledger::{Attempt, Damage, Extent};
@@ -105,10 +105,18 @@ pub(super) async fn run(bucket: Bucket<'_>) {
 
 /// Begins a backup, or goes on with one that an earlier coordinator has left, and records its end.
 async fn attempt(bucket: Bucket<'_>, term: Term, may_schedule: bool) -> Result<()> {
+    // A bucket that is down must let the attempt begin, so that it fails.
+    let listed = tokio::time::timeout(DEADLINE, bucket.folder().manifests()).await;
+    let stored = listed.ok().and_then(|it| it.ok()).unwrap_or_default();
     let mut begun = None;
     bucket
         .service()
-        .apply(|ledger, now| begun = ledger.begin_backup(now, may_schedule))
+        .apply(|ledger, now| {
+            begun = ledger.begin_backup(now, may_schedule);
+            if let Some(attempt) = &mut begun {
+                ledger.renumber(attempt, &stored, now, bucket.random());
+            }
+        })
         .await?;
     let Some(attempt) = begun else {
         return Ok(());

@@ -3,8 +3,9 @@
 //! The *marker* is created once. A node that does not see it has another bucket than its peers.
 
 use super::{Bucket, DEADLINE, ProblemKind, Result};
+use crate::ledger::Ledger;
 use crate::obstacle::{lasting, passing};
-use crate::ownership::Ownership;
+use crate::ownership::{LOOK, Ownership};
 use crate::{BlobError, ClusterId};
 
 pub(super) async fn mark(bucket: Bucket<'_>) -> Result<()> {
@@ -126,15 +127,46 @@ pub(super) async fn look(bucket: Bucket<'_>, ownership: &mut Ownership) -> Resul
     let recoveries = bucket.node.recoveries();
     folder.delete_old_tokens(&ledger, &found).await?;
     if ownership.renews(&found, &ledger, recoveries, began) {
-        let token = bucket.random();
-        ledger = bucket
-            .service()
-            .apply(|ledger, _| ledger.add_token(token, recoveries))
-            .await?;
-        folder.create_token(token).await?;
+        ledger = draw_token(bucket, recoveries).await?;
         folder.delete_old_tokens(&ledger, &found).await?;
     }
     ownership.looked(&found, &ledger, began, bucket.node.now());
     bucket.notes().twins = ownership.twins().to_vec();
     Ok(())
+}
+
+/// Replaces a token that stays missing. A twin or a removal waits for that answer, and the coordinator may be the
+/// one node that cannot reach the bucket.
+pub(super) async fn stand_in(bucket: Bucket<'_>) {
+    let mut was_missing = false;
+    loop {
+        tokio::time::sleep(bucket.intervals(LOOK)).await;
+        let is_missing = lacks_token(bucket).await == Ok(true);
+        // A single look may fall into the coordinator's own renewal.
+        if was_missing && is_missing {
+            let _the_next_look_tries_again = draw_token(bucket, bucket.node.recoveries()).await;
+        }
+        was_missing = is_missing;
+    }
+}
+
+async fn lacks_token(bucket: Bucket<'_>) -> Result<bool> {
+    let ledger = bucket.service().ledger()?;
+    match ledger.tokens.last() {
+        // A node with another bucket must leave nothing there.
+        Some(token) if !bucket.folder().has_token(*token).await? => {
+            read_marker(bucket).await.map(|()| true)
+        }
+        _ => Ok(false),
+    }
+}
+
+async fn draw_token(bucket: Bucket<'_>, recoveries: u64) -> Result<Ledger> {
+    let token = bucket.random();
+    let ledger = bucket
+        .service()
+        .apply(|ledger, _| ledger.add_token(token, recoveries))
+        .await?;
+    bucket.folder().create_token(token).await?;
+    Ok(ledger)
 }

@@ -127,15 +127,22 @@ impl Cluster {
         node.service().set_up().await.unwrap();
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { reader.run().await });
-        for task in Task::OF_EACH_NODE.iter().chain(Task::OF_THE_COORDINATOR) {
-            let node = node.clone();
-            tasks.spawn(async move { (task.run)(node.bucket()).await });
-        }
-        pass(1).await;
-        Self {
+        let mut cluster = Self {
             node,
             store: store.clone(),
             tasks,
+        };
+        cluster.run(Task::OF_EACH_NODE);
+        cluster.run(Task::OF_THE_COORDINATOR);
+        pass(1).await;
+        cluster
+    }
+
+    fn run(&mut self, tasks: &'static [Task]) {
+        for task in tasks {
+            let node = self.node.clone();
+            self.tasks
+                .spawn(async move { (task.run)(node.bucket()).await });
         }
     }
 

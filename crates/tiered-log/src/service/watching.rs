@@ -5,7 +5,7 @@ pub(super) mod backups;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 
 use super::ports::{BucketPartition, Metadata};
 use super::restore::history;
@@ -41,7 +41,7 @@ pub(super) async fn run(bucket: Bucket<'_>) {
             tokio::time::sleep(bucket.intervals(2)).await;
         }
     };
-    join(disk, objects).await;
+    join3(disk, objects, ownership::stand_in(bucket)).await;
 }
 
 /// Tiered records whose object is missing or damaged.

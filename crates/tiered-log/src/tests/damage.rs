@@ -125,3 +125,35 @@ async fn bytes_that_were_garbled_on_the_way_are_no_damage_and_a_refusal_is_repor
     bucket.store.set_faults(Faults::default());
     assert_eq!(reader.retry_unreadable(|_| true).await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_twins_uploads_never_stand_in_for_a_lost_object() {
+    for (twins_epoch, is_served) in [(0, false), (1, true)] {
+        let bucket = Bucket::with(0..4).await;
+        let reader = bucket.reader();
+        let mut own = reader.resume(&bucket.log.chains[0]).await.unwrap();
+        let mut twin = reader.resume(&bucket.log.chains[0]).await.unwrap();
+        let mut chain = bucket.log.chains[0];
+        for offset in [4, 5] {
+            chain = bucket.upload(&mut own, &[offset]).await.unwrap();
+            let other = BatchBuilder::new(offset).record(offset, None, Some(&[8; 32]));
+            let other = other
+                .build()
+                .unwrap()
+                .restamped(at(offset), LeaderEpoch::new(twins_epoch));
+            twin.push(other.bytes().clone(), Vec::new()).unwrap();
+            bucket.upload(&mut twin, &[]).await.unwrap();
+        }
+        bucket
+            .store
+            .tamper(&StoredObject::of(&chain, chain.head).name(), None);
+
+        let read = bucket.reader().read(&[chain], at(4), 1).await;
+        assert_eq!(
+            read.ok().map(|it| it.bytes),
+            is_served.then(|| batch(at(4), 4))
+        );
+        let missing = planner::missing(&chain, &bucket.objects().await);
+        assert_eq!(missing.first(), Some(&(at(5)..at(6))));
+    }
+}

@@ -127,3 +127,32 @@ async fn only_history_that_is_read_in_place_needs_a_loan() {
             .await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_is_not_removed_while_any_node_reaches_the_bucket() {
+    let store = Store::new();
+    let mut running = Cluster::start(&store, 1).await;
+    running.tasks.shutdown().await;
+    running.run(Task::OF_EACH_NODE);
+    let other = Cluster::start(&store, 2).await;
+    let id = running.bucket().cluster;
+    assert_eq!(other.bucket().remove_cluster(id).await, Ok(false));
+    pass(150).await;
+    let refusal = other.bucket().remove_cluster(id).await.unwrap_err();
+    assert_eq!(refusal.reason, "that cluster is running");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_backup_replaces_that_of_a_twin_whose_clock_was_ahead() {
+    let store = Store::new();
+    let cluster = Cluster::start(&store, 1).await;
+    let first = cluster.back_up().await;
+    let layout = cluster.bucket().layout();
+    let twins = first + 86_400_000;
+    store.put(
+        &layout.backup(twins),
+        store.objects.objects().remove(&layout.backup(first)),
+    );
+    assert!(cluster.back_up().await > twins);
+    assert_eq!(cluster.bucket().prune(1).await.unwrap(), [first, twins]);
+}
