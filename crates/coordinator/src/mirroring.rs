@@ -9,6 +9,7 @@ mod copying;
 mod cuts;
 mod following_up;
 mod messages;
+mod moves;
 mod peers;
 mod planning;
 mod reopening;
@@ -32,8 +33,8 @@ pub use rivven_mirror::MirrorError;
 
 pub use self::cuts::parse_cut;
 use self::messages::{CoordinatorRequest, Request};
+pub(crate) use self::moves::Moves;
 use self::peers::ask_coordinator;
-pub(crate) use self::settings::is_reversed;
 pub use self::settings::{LinkSettings, SourceLocation};
 use self::shared::{Result, Shared, act, named};
 pub use self::sink::rules::{acl_rule, quota_rule};

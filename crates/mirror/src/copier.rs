@@ -211,7 +211,8 @@ impl Copier {
         let retention = self.slots.get(&id).and_then(|slot| slot.retention);
         match (standing.checkpoint.halt, standing.halt()) {
             (Some(Halt::Reversed(cut_over)), _) => {
-                reversal::settle(&self.ports, id, standing, cut_over)
+                let is_compacted = self.slots.get(&id).is_some_and(|slot| slot.is_compacted);
+                reversal::settle(&self.ports, id, standing, cut_over, is_compacted)
                     .await
                     .map(Some)
             }

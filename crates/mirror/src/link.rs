@@ -1,4 +1,4 @@
-//! Syncs all that is not a record, and ends a link. Only `ending`, `preview`, `resync` and `round` call the ports.
+//! Syncs all that is not a record, and ends a link. Only `ending`, `preview`, `resync`, `round` and `thinning` call the ports.
 
 mod config;
 mod cuts;
@@ -11,6 +11,7 @@ mod rest;
 mod resync;
 mod round;
 mod rules;
+mod thinning;
 mod topics;
 mod view;
 

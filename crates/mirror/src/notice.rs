@@ -241,6 +241,11 @@ pub enum Notice {
     /// The source is unreachable, and the sink lacks a topic that the link was copying.
     #[error("{topic} has no copy here, so a failover gives up all its records")]
     NoCopy { topic: TopicName },
+    /// The sink has compacted a copy, and the source keeps all records.
+    #[error(
+        "the copy of {topic} was compacted here, but the source no longer compacts it and may have more records; delete the copy, so that it is copied again"
+    )]
+    Thinned { topic: TopicName },
 }
 
 impl Notice {
@@ -306,6 +311,7 @@ impl Notice {
             | Self::Stuck { topic, .. }
             | Self::TopicBusy { topic }
             | Self::NoCopy { topic }
+            | Self::Thinned { topic }
             | Self::VendorTopic { topic }
             | Self::ShortTombstones { topic, .. } => Some(topic),
             _ => None,

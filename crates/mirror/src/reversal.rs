@@ -48,12 +48,14 @@ pub fn is_all_at_source(checkpoint: &[u8]) -> bool {
 }
 
 /// Compares the last batch below the cut-over, because either side may have lost records since.
-/// Returns the checkpoint with which to go on. Unless the batches are equal, the whole log is copied again.
+/// Returns the checkpoint with which to go on. Unless the batches are equal, a compacted log is copied again,
+/// and any other stops.
 pub(crate) async fn settle(
     ports: &Ports,
     partition: PartitionId,
     standing: &Standing,
     cut_over: Offset,
+    is_compacted: bool,
 ) -> Result<Checkpoint, MirrorError> {
     let Standing { log, source, .. } = standing;
     let mut shared = cut_over.min(log.end).min(source.end);
@@ -81,7 +83,9 @@ pub(crate) async fn settle(
         let (theirs, ours) = (first(theirs.batches)?, first(ours.batches)?);
         if ours.is_same(&theirs) && ours.end == shared && ours.batch.record_count() > 0 {
             checkpoint.note_epoch(theirs.epoch, theirs.base..theirs.end);
-        } else if ours.batch.header().is_dense() && theirs.contradicts(ours.batch.header()) {
+        } else if !is_compacted
+            || ours.batch.header().is_dense() && theirs.contradicts(ours.batch.header())
+        {
             // The operator has agreed only to give up the records from the cut-over on.
             checkpoint.halt = Some(Halt::Diverged(Offset::ZERO));
             return Ok(checkpoint);

@@ -134,6 +134,7 @@ async fn prepare(node: &ClusterCoordinator, record: &MirrorLink, link: &mut Link
         }));
     });
     adoption::abort_transactions(node, record.id).await?;
+    sink::marks::forget_returns(node, record.id).await?;
     sink::marks::claim(node, record.id).await
 }
 

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::num::NonZeroU64;
 
-use rivven_core_types::{Bytes, TopicId, wire};
-use rivven_metadata::{ClusterState, MirrorLink};
+use rivven_core_types::{Bytes, wire};
+use rivven_metadata::MirrorLink;
 use rivven_mirror::{LinkConfig, MirrorError};
 use serde::{Deserialize, Serialize};
 
@@ -111,13 +111,6 @@ impl LinkSettings {
     pub(super) fn of(link: &MirrorLink) -> Result<Self, MirrorError> {
         wire::decode(VERSION, &link.settings, MAX_BYTES).map_err(MirrorError::new)
     }
-}
-
-/// Whether a topic belongs to a reversed link.
-pub(crate) fn is_reversed(state: &ClusterState, topic: TopicId) -> bool {
-    let mirrors = state.mirrors();
-    let link = mirrors.topic(topic).and_then(|it| mirrors.link(it.link));
-    link.is_some_and(|link| LinkSettings::of(link).is_ok_and(|settings| settings.is_reverse))
 }
 
 #[cfg(test)]

@@ -222,6 +222,10 @@ impl Sink for NodeSink {
         })
     }
 
+    fn has_cleaned(&self, topic: TopicId) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(topics::has_cleaned(self, topic))
+    }
+
     fn check_config(&self, key: &str, value: &str) -> Result<()> {
         topics::normalized(
             &self.node.cluster_state(),

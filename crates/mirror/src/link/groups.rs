@@ -195,7 +195,7 @@ pub fn check_failover(
     let has_replaced = sink.recall(&Fact::OffsetsReplaced).is_some();
     let would_skip = |here: &&Group| {
         let is_old = |id| must_replace(here, id) || here.left_over.contains(id) && !has_replaced;
-        config.selects_group(&here.name) && here.offsets.keys().any(is_old)
+        config.selects_group(&here.name) && (here.awaits_offsets || here.offsets.keys().any(is_old))
     };
     let mut names = Vec::from_iter(local.iter().filter(would_skip).map(|it| it.name.as_str()));
     if names.is_empty() {
@@ -206,7 +206,7 @@ pub fn check_failover(
         names.push("and others");
     }
     Err(MirrorError::new(format!(
-        "these groups still have their offsets from before their topics became mirrors, and would skip the input whose \
+        "these groups have not got the source's offsets since their topics became mirrors, and would skip the input whose \
          output was set aside: {}; delete them so that they start anew, or exclude them from the link to keep their \
          offsets and reset those yourself",
         names.join(", ")

@@ -71,7 +71,10 @@ impl Round {
             matches!(subject, Subject::Link | Subject::Commits)
                 || matches!(
                     notice,
-                    Notice::NameTaken { .. } | Notice::TopicGone { .. } | Notice::LeftBehind { .. }
+                    Notice::NameTaken { .. }
+                        | Notice::TopicGone { .. }
+                        | Notice::Thinned { .. }
+                        | Notice::LeftBehind { .. }
                 )
         };
         let notices = self.notices.iter().filter(lasts);
@@ -201,6 +204,12 @@ impl Link {
         }
         round.note(&Subject::Link, notices);
         round.note_for_topics(undescribed(&catalog));
+        let thinned =
+            super::thinning::check(&*self.ports.sink, &plan.copied, &mirrors.topics).await;
+        round.note(
+            &Subject::Link,
+            thinned.map_err(Notice::failed("note the compacted topics"))?,
+        );
         self.put_topics(&catalog.cluster_id, plan, round).await;
         self.survey_and_resync(round).await;
 

@@ -14,6 +14,8 @@ pub enum Fact {
     Offset(String, PartitionId),
     /// A reversed link has given all groups the offsets of its source. The value is 0.
     OffsetsReplaced,
+    /// A copy that was compacted when its source stopped that. The value is 0.
+    WasCompacted(TopicId),
 }
 
 /// New values of facts. `None` removes one.

@@ -116,6 +116,11 @@ pub trait Sink: Send + Sync {
         unsupported("remove rules")
     }
 
+    /// Whether the sink's own compaction has worked on the present records of a mirror topic.
+    fn has_cleaned(&self, _topic: TopicId) -> BoxFuture<'_, Result<bool, MirrorError>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Stores facts for as long as the link exists. Without them, whatever is deleted in the sink is copied again.
     fn remember(&self, _facts: Facts) -> BoxFuture<'_, Result<(), MirrorError>> {
         Box::pin(async { Ok(()) })

@@ -270,3 +270,25 @@ async fn a_move_is_not_called_off_for_half_of_an_application() {
         "b\n"
     );
 }
+
+#[tokio::test]
+async fn a_backup_of_a_standby_keeps_the_offsets_of_an_excluded_group() {
+    let folder = tempfile::tempdir().unwrap();
+    let setting = format!("bucket: {{directory: {}}}", folder.path().display());
+    let (source, standby) = tokio::join!(standalone_with(""), standalone_with(&setting));
+    let ok = |line: &str| success(on(&standby, line, ""));
+    create_topic(&source).await;
+    success(on(&source, "topic produce orders", "a\nb\n"));
+    success(on(
+        &source,
+        "group reset job --topic orders --to-offset 1 --execute",
+        "",
+    ));
+    ok(&format!("mirror add old --from {}", source.bootstrap()[0]));
+    ok("mirror status old --wait");
+    ok("mirror change old --exclude-groups job");
+    ok("mirror status old --wait");
+    ok("bucket backup");
+    ok("bucket restore --topic orders --as saved --offsets");
+    assert_eq!(ok("topic consume saved --group job --count 1"), "b\n");
+}

@@ -1,22 +1,16 @@
 //! Mirror topics in a backup. No pause holds back their markers, so their link's cut says where their transactions
 //! are whole. That cut must also have all that the applications of this cluster have read.
 
-use rivven_core_types::{PartitionId, TopicId};
+use rivven_core_types::PartitionId;
 use rivven_metadata::{ClusterState, LinkCut};
-use rivven_share_groups::ShareGroup;
 
 use super::cut::{Moment, collect};
 use crate::ClusterCoordinator;
 use crate::bucket::shared::{Result, current, failed, memory, named, wait_until};
-use crate::mirroring::is_reversed;
+use crate::mirroring::Moves;
 
 /// How long one attempt waits for a later cut, in intervals.
 const PATIENCE: u32 = 3;
-
-/// Whether a share group's progress in a mirror topic is its own, and not a copy.
-pub(super) fn has_moved(state: &ClusterState, group: &ShareGroup, topic: TopicId) -> bool {
-    group.epoch() > 0 && !is_reversed(state, topic)
-}
 
 /// A group that has run here, and has read beyond the link's cut in `state`.
 fn reader_ahead<'a>(moment: &'a Moment, state: &ClusterState) -> Option<(&'a str, PartitionId)> {
@@ -30,9 +24,10 @@ fn reader_ahead<'a>(moment: &'a Moment, state: &ClusterState) -> Option<(&'a str
             return Some((group.id().as_str(), *id));
         }
     }
+    let moves = Moves::of(state);
     for (name, group) in moment.shares.groups() {
         for (id, progress) in group.partitions() {
-            if is_ahead(id, progress.end()) && has_moved(state, group, id.topic) {
+            if is_ahead(id, progress.end()) && moves.has_moved(name, group, id.topic) {
                 return Some((name, id));
             }
         }

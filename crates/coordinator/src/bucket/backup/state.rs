@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::cut::Moment;
 use super::keys::key;
-use super::mirrors::has_moved;
 use crate::ClusterCoordinator;
 use crate::bucket::ports::Ports;
 use crate::bucket::shared::{Result, failed, refused};
 use crate::bucket::{BackupSchedule, BackupSummary};
 use crate::environment::blocking;
+use crate::mirroring::Moves;
 
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 1 << 31;
@@ -87,9 +87,10 @@ impl SavedState {
     }
 
     /// Gives the groups the offsets of the links' cuts, at which the backup has the mirror topics. A group that
-    /// runs in this cluster keeps its own, as far as the backup has their records.
+    /// runs in this cluster, or that its link excludes, keeps its own, as far as the backup has their records.
     fn go_back_in_mirrors(&mut self, moment: &Moment) {
         let mirrors = &moment.mirrors;
+        let moves = Moves::of(&moment.state);
         for group in moment.groups.groups() {
             let saved = self
                 .groups
@@ -101,12 +102,20 @@ impl SavedState {
                 };
                 *offset = whole.end.get().min(*offset);
                 group.offset(id).is_some_and(|it| !it.is_marked())
+                    || !moves.copies(group.id().as_str(), id.topic)
             });
         }
         for (name, group) in moment.shares.groups() {
             let saved = self.queues.entry(name.to_owned()).or_default();
-            saved.retain(|(id, _)| {
-                mirrors.cut_log(*id).is_none() || has_moved(&moment.state, group, id.topic)
+            saved.retain_mut(|(id, progress)| {
+                let Some(whole) = mirrors.cut_log(*id) else {
+                    return true;
+                };
+                if moves.has_moved(name, group, id.topic) {
+                    return true;
+                }
+                *progress = Progress::at(progress.start().min(whole.end.get()));
+                !moves.copies(name, id.topic)
             });
         }
         for id in moment.state.partitions().map(|partition| partition.id) {

@@ -23,6 +23,7 @@ fn key(fact: &Fact) -> Option<u64> {
     match fact {
         Fact::Right(key) => Some(wire::hash(0, key)),
         Fact::PromotedTopic(id) => Some(topic_key(*id)),
+        Fact::WasCompacted(id) => Some(wire::hash(5, id)),
         Fact::OffsetsReplaced => Some(wire::hash(3, &())),
         Fact::Offset(group, id) => Some(offset_key(group, *id)),
         _ => None,

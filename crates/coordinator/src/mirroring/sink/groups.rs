@@ -11,6 +11,7 @@ use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
 use super::{NodeSink, User};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
+use crate::mirroring::moves;
 use crate::mirroring::shared::{DEADLINE, Result, is_upgraded};
 use crate::node::ClusterCoordinator;
 
@@ -95,13 +96,15 @@ pub(super) fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: boo
     }
     for (name, local) in shares.groups() {
         let mut group = new(name, GroupKind::Share, local.members().len());
-        // Only its members raise a share group's epoch. On a former source, they may be from before the failover.
-        group.has_moved = local.epoch() > 0 && !is_reverse;
+        let has_run = moves::has_run(&state, sink.link, name, local);
+        // On a former source, its members may be from before the failover.
+        group.has_moved = has_run && !is_reverse;
         group.offsets = local
             .partitions()
             .filter_map(|(id, progress)| located(id, progress.start()))
             .gather();
-        if local.epoch() > 0 && is_reverse {
+        group.awaits_offsets = local.epoch() > 0 && !has_run && group.offsets.is_empty();
+        if has_run && is_reverse {
             group.left_over.extend(group.offsets.keys());
         }
         groups.push(group);

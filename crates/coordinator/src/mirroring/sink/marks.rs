@@ -1,17 +1,19 @@
 //! Marks the offsets that are no longer a client's own, when their topics become mirrors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_consumer_groups::{
     CommittedOffset, Group as ConsumerGroup, GroupId, OffsetToCommit, SubscribedTopics,
 };
-use rivven_core_types::{LogIndex, PartitionId, TopicId};
-use rivven_metadata::LinkAction;
+use rivven_core_types::{Gather as _, LogIndex, PartitionId, TopicId};
+use rivven_metadata::{ClusterState, LinkAction};
 use rivven_mirror::MirrorError;
+use rivven_share_groups::ShareGroup;
 
 use super::facts;
 use super::groups::forget_queues;
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
+use crate::mirroring::moves;
 use crate::mirroring::settings::LinkSettings;
 use crate::mirroring::shared::{Result, act, is_upgraded};
 use crate::node::ClusterCoordinator;
@@ -75,11 +77,38 @@ async fn mark(
     Ok(())
 }
 
+/// The links of those `topics` that a share group has read.
+fn links_of(state: &ClusterState, group: &ShareGroup, topics: &[TopicId]) -> BTreeSet<LogIndex> {
+    let read = group
+        .partitions()
+        .filter(|(id, _)| topics.contains(&id.topic));
+    read.filter_map(|(id, _)| Some(state.mirrors().topic(id.topic)?.link))
+        .gather()
+}
+
+/// Forgets the return of a share group that has had another epoch since, because a new one of its name could reach the same.
+pub(in crate::mirroring) async fn forget_returns(
+    node: &ClusterCoordinator,
+    link: LogIndex,
+) -> Result<()> {
+    let state = node.cluster_state();
+    let mut outdated = Vec::new();
+    for (name, group) in node.share_groups().applied_state().groups() {
+        let key = moves::return_key(name);
+        let returned_in = state.mirrors().recall(link, key);
+        if returned_in.is_some_and(|epoch| epoch != moves::epoch_of(group)) {
+            outdated.push((key, None));
+        }
+    }
+    facts::store(node, link, outdated).await
+}
+
 /// The groups that have run here on these topics, and whether each has members.
 pub(in crate::mirroring) async fn moved(
     node: &ClusterCoordinator,
     topics: &[TopicId],
 ) -> Result<BTreeMap<String, bool>> {
+    let state = node.cluster_state();
     let mut moved = BTreeMap::new();
     for group in node
         .groups()
@@ -94,7 +123,10 @@ pub(in crate::mirroring) async fn moved(
         }
     }
     for (name, group) in node.share_groups().applied_state().groups() {
-        if group.epoch() > 0 && group.partitions().any(|(id, _)| topics.contains(&id.topic)) {
+        if links_of(&state, group, topics)
+            .iter()
+            .any(|link| moves::has_run(&state, *link, name, group))
+        {
             moved.insert(name.to_owned(), group.members().len() > 0);
         }
     }
@@ -112,8 +144,14 @@ pub(in crate::mirroring) async fn give_back(
         return mark(node, group, topics, CommittedOffset::LEFT_OVER).await;
     }
     // A share group's offsets have no mark. The link copies those that it lacks, unless it takes them for deleted.
-    forget_queues(node, name, topics.to_vec()).await?;
     let state = node.cluster_state();
+    if let Some(group) = node.share_groups().applied_state().group(name) {
+        let returned = (moves::return_key(name), Some(moves::epoch_of(group)));
+        for link in links_of(&state, group, topics) {
+            facts::store(node, link, vec![returned]).await?;
+        }
+    }
+    forget_queues(node, name, topics.to_vec()).await?;
     for (id, topic) in topics
         .iter()
         .filter_map(|id| Some((*id, state.mirrors().topic(*id)?)))

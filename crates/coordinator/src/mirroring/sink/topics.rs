@@ -7,7 +7,8 @@ use rivven_metadata::{
 use rivven_mirror::{MirrorError, Topic};
 
 use super::NodeSink;
-use crate::mirroring::shared::{DEADLINE, Result, act, effective};
+use crate::mirroring::cuts::ends_of_cluster;
+use crate::mirroring::shared::{DEADLINE, Result, act, effective, is_upgraded};
 use crate::topics::NewTopic;
 
 /// These become overrides even if they equal the default, so that no later default deletes records.
@@ -81,4 +82,20 @@ pub(super) async fn put(sink: &NodeSink, topic: Topic) -> Result<()> {
         act(node, sink.link, action).await?;
     }
     Ok(())
+}
+
+/// Below metadata level 15, the leaders cannot be asked.
+pub(super) async fn has_cleaned(sink: &NodeSink, source: TopicId) -> Result<bool> {
+    let state = sink.node.cluster_state();
+    let local = state.mirrors().local_id(sink.link, source);
+    let Some(local) = local.filter(|_| is_upgraded(&state)) else {
+        return Ok(false);
+    };
+    let ids = Vec::from_iter(state.partitions_of_topic(local).map(|it| it.id));
+    let count = ids.len();
+    let logs = ends_of_cluster(&sink.node, &state, ids.into_iter()).await;
+    if logs.len() < count {
+        return Err(MirrorError::new("one of its leaders does not answer"));
+    }
+    Ok(logs.values().any(|log| log.cleaned_to > log.start))
 }
