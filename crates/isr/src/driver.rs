@@ -25,6 +25,7 @@ mod tests;
 
 pub use api::cleaner::CleanerConfig;
 pub use api::defaults::TokioExecutor;
+pub use api::demotions::Demotions;
 pub use api::events::{ReplicaEvent, ReplicaEventStream, ReplicaEvents, TruncationReason};
 pub use api::load::{PartitionTraffic, Waits};
 pub use api::read_budget::ReadBudget;

@@ -40,8 +40,8 @@ pub use core::{
 pub use driver::fuzzing;
 #[cfg(feature = "tokio")]
 pub use driver::{
-    CleanerConfig, CommittedRecord, ControllerError, Fetched, FollowerFetcher, LocalBroker,
-    LocalLimits, LocalLog, MetadataUpdate, OpenTransactions, PartitionController,
+    CleanerConfig, CommittedRecord, ControllerError, Demotions, Fetched, FollowerFetcher,
+    LocalBroker, LocalLimits, LocalLog, MetadataUpdate, OpenTransactions, PartitionController,
     PartitionReplication, PartitionTraffic, Produce, ProduceOptions, Produced, ReadBudget,
     RemoteTier, ReplicaEvent, ReplicaEventStream, ReplicaEvents, ReplicaThrottle,
     ReplicationManager, ReplicationManagerBuilder, ReplicationPorts, SetupError, StaticController,

@@ -121,9 +121,9 @@ impl PartitionReplica {
 
     /// Tells a leader which brokers are slow. A new leader epoch forgets them.
     #[cfg(feature = "tokio")]
-    pub(crate) fn set_slow(&mut self, slow: &[BrokerId]) {
+    pub(crate) fn set_slow(&mut self, is_slow: impl Fn(BrokerId) -> bool) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.remotes.set_slow(slow);
+            leader.remotes.set_slow(is_slow);
         }
     }
 

@@ -144,9 +144,9 @@ impl Remotes {
     }
 
     #[cfg(feature = "tokio")]
-    pub(crate) fn set_slow(&mut self, slow: &[BrokerId]) {
+    pub(crate) fn set_slow(&mut self, is_demoted: impl Fn(BrokerId) -> bool) {
         for (broker, is_slow, _) in &mut self.0 {
-            *is_slow = slow.contains(broker);
+            *is_slow = is_demoted(*broker);
         }
     }
 

@@ -17,6 +17,7 @@ use crate::core::{Acks, MirrorRole, UncleanElections};
 
 pub(super) mod cleaner;
 pub(super) mod defaults;
+pub(crate) mod demotions;
 pub(super) mod events;
 pub(super) mod load;
 pub(super) mod read_budget;

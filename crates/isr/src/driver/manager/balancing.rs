@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rivven_core_types::{BrokerId, PartitionId, Unpoisoned};
 
 use super::ReplicationManager;
+use crate::driver::api::demotions::Demotions;
 use crate::driver::api::load::{PartitionTraffic, Waits};
 use crate::driver::api::throttle::ReplicaThrottle;
 use crate::driver::fetch::throttle::List;
@@ -43,13 +44,11 @@ impl ReplicationManager {
     /// such a broker only for an ISR that is below its minimum size, and no write waits for it
     /// outside the ISR. Taking it out of an ISR is the controller's job.
     pub fn set_slow_brokers(&self, slow: &[BrokerId]) {
-        let slow: Option<Arc<[BrokerId]>> = (!slow.is_empty()).then(|| slow.into());
-        for mailbox in &self.inner.mailboxes {
-            let mut known = mailbox.slow.lock().unpoisoned();
-            if *known != slow {
-                known.clone_from(&slow);
-            }
+        let mut demotions = Demotions::default();
+        for broker in slow {
+            demotions.add(*broker, BTreeSet::new());
         }
+        demotions.apply_to(self);
     }
 
     /// Controls the replicas that this node copies for reassignments. Those in `held` fetch nothing,
@@ -63,6 +62,19 @@ impl ReplicationManager {
         drop(known);
         if is_throttled_anew || is_held_anew {
             self.restart_fetches();
+        }
+    }
+}
+
+impl Demotions {
+    /// Replaces the manager's slow brokers, as [`ReplicationManager::set_slow_brokers`] does.
+    pub fn apply_to(self, manager: &ReplicationManager) {
+        let slow = Arc::new(self);
+        for mailbox in &manager.inner.mailboxes {
+            let mut known = mailbox.slow.lock().unpoisoned();
+            if *known != slow {
+                known.clone_from(&slow);
+            }
         }
     }
 }

@@ -14,6 +14,7 @@ use super::published::StatusTable;
 use crate::config::ReplicationConfig;
 use crate::driver::api::PartitionController;
 use crate::driver::api::cleaner::Cleanup;
+use crate::driver::api::demotions::Demotions;
 use crate::driver::api::events::EventQueue;
 use crate::driver::api::load::Meter;
 use crate::driver::command::{Command, Question, shard_of};
@@ -40,8 +41,8 @@ pub(crate) struct Mailbox {
     pub(crate) reads: ReadPermits,
     /// Whether the manager is connected to a transaction coordinator.
     pub(crate) has_authority: AtomicBool,
-    /// The brokers that the controller has demoted as slow, if there are any.
-    pub(crate) slow: Mutex<Option<Arc<[BrokerId]>>>,
+    /// The brokers that the controller has demoted as slow.
+    pub(crate) slow: Mutex<Arc<Demotions>>,
     pub(crate) meter: Arc<Meter>,
 }
 

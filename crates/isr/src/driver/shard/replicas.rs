@@ -16,6 +16,7 @@ use super::context::ShardContext;
 use crate::core::transactions::WriteKind;
 use crate::core::{ClusterView, Flushed, Output, PartitionReplica, ProduceIn};
 use crate::driver::api::LocalLog;
+use crate::driver::api::demotions::Demotions;
 use crate::driver::command::{FlushDone, Positions, Wanted};
 use crate::driver::fetch::session::{forget_closed, notify};
 use crate::driver::fetcher::signal;
@@ -59,7 +60,7 @@ pub(crate) struct Replicas {
     context: ShardContext,
     logs: Logs,
     view: Arc<ClusterView>,
-    slow: Option<Arc<[BrokerId]>>,
+    slow: Arc<Demotions>,
     /// A reused buffer for the outputs of the state machines, empty between calls of `drive`.
     outputs: Vec<Output>,
     acks: PendingAcks,
@@ -81,7 +82,7 @@ impl Replicas {
             pacer: Pacer::new(context.config.replica_lag_max_time),
             context,
             view: Arc::default(),
-            slow: None,
+            slow: Arc::default(),
             outputs: Vec::new(),
             acks: PendingAcks::default(),
             tails: Tails::default(),
@@ -152,7 +153,7 @@ impl Replicas {
         let Replica { core, log, .. } = replica;
         let before = catch_up::Offsets::of(core, &**log);
         core.has_authority = self.context.mailbox.has_authority.load(Ordering::Acquire);
-        core.set_slow(self.slow.as_deref().unwrap_or_default());
+        core.set_slow(|broker| self.slow.is_slow(partition, broker));
         let mut outputs = std::mem::take(&mut self.outputs);
         let result = step(core, &mut **log, &self.view, now, &mut outputs);
         if core.has_copied_producers() {
@@ -242,7 +243,7 @@ impl Replicas {
 
     /// Replaces the view of the cluster and the slow brokers, and returns whether either has changed.
     pub(crate) fn set_view(&mut self, view: &Arc<ClusterView>) -> bool {
-        let slow = self.context.mailbox.slow.lock().unpoisoned().clone();
+        let slow = Arc::clone(&self.context.mailbox.slow.lock().unpoisoned());
         let has_other_slow = std::mem::replace(&mut self.slow, slow) != self.slow;
         std::mem::replace(&mut self.view, Arc::clone(view)) != *view || has_other_slow
     }

@@ -345,6 +345,26 @@ async fn a_slow_broker_catches_up_but_joins_only_once_it_is_restored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_broker_joins_only_the_isr_that_needs_it() {
+    let (cluster, in_sync) = one_behind(&config(), FEW).await;
+    let leader = cluster.node(1);
+    let needed_by = |partition| {
+        let mut demotions = crate::Demotions::default();
+        demotions.add(broker(3), [partition].into());
+        demotions
+    };
+    let other = PartitionId::new(cluster.partition.topic, 99);
+    needed_by(other).apply_to(&leader);
+    cluster.apply(broker(1)).await;
+    reconnect(&cluster).await;
+    assert_eq!(leader.status(cluster.partition).unwrap().isr.len(), 2);
+
+    needed_by(cluster.partition).apply_to(&leader);
+    cluster.apply(broker(1)).await;
+    assert!(catch_up(&cluster, in_sync).await.0 < SOON);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_the_traffic_of_clients_is_counted() {
     let cluster = Cluster::start(Durability::Replicated, 2).await;
     let [leader, follower] = [1, 2].map(|id| cluster.node(id));
