@@ -6,7 +6,7 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use rivven_placement::balancer::{Balancer, Cluster, Condition, Node, Partition, Settings};
+//! use rivven_placement::balancer::{Balancer, Cluster, Condition, Node, Partition, Rules, Settings};
 //! use rivven_placement::{BrokerId, PartitionId, TopicId};
 //!
 //! let [a, b, c] = [1, 2, 3].map(BrokerId::new);
@@ -15,7 +15,9 @@
 //! cluster.nodes[1].condition = Condition::Down;
 //! cluster.partitions[0].in_sync = vec![a];
 //!
-//! let (mut balancer, settings) = (Balancer::default(), Settings::default());
+//! let mut settings = Settings::default();
+//! settings.rules = Rules::Second;
+//! let mut balancer = Balancer::default();
 //! assert!(balancer.plan(Duration::ZERO, &cluster, &settings).start.is_empty());
 //! let repair = balancer.plan(settings.repair_delay, &cluster, &settings).start[0];
 //! assert_eq!((repair.from, repair.to), (b, c));
@@ -23,43 +25,54 @@
 //!
 //! # Goals
 //!
+//! This describes [`Rules::Second`]. [`Rules::First`] says how the default differs.
 //! The goals have this order, and none undoes an earlier one.
 //!
-//! 1. **Repair** rebuilds the replicas of lost nodes, those with the fewest copies first.
+//! 1. **Repair** rebuilds the replicas that have stayed out of sync, those with the fewest copies first.
 //! 2. **Relieve** moves replicas off a disk that is above the limit, until it is 10 points below.
 //! 3. **Rack** spreads the replicas that share a rack unnecessarily.
-//! 4. **Fill** gives a node its share of bytes, replicas and leaders. It applies to a node without
-//!    replicas, to one that was repaired and has returned, and to one that lacks a quarter of its bytes.
+//! 4. **Fill** gives a node its share of each topic, of the bytes and of the leaders. It applies to a node
+//!    without replicas, to one that was repaired or relieved, and to one that lacks a quarter of its bytes.
 //! 5. **Traffic** moves leaders off a node that stays 25 % above its share. Replicas move only if
 //!    leaders cannot help, and never if the node would then have to be filled.
 //!
-//! A node's *share* is the cluster's total, divided among the nodes that are up by their weights.
+//! A node's *share* follows its weight, as far as the racks allow. [`rebalance`] pursues the third and the
+//! fourth goal for all nodes at once.
 //!
 //! # Safety rules
 //!
 //! - A copy must fit on its target, together with the other copies to that node and their growth. A
 //!   repair may fill a disk to 90 %, and relief to 5 points below the limit. The other goals stay 15
 //!   points below it.
-//! - Nothing is repaired while more than a third of the nodes is down, or a whole rack of several nodes.
-//! - Only repairs run while a partition lacks its minimum of copies, or a node restarts.
+//! - Only relief runs while more than a third of the nodes is down, or a whole rack of several nodes.
+//! - A partition that lacks its minimum of copies moves only the replicas that are out of sync.
+//! - The last three goals move only partitions that are in sync, between nodes that have stayed up.
+//! - Relief gives one rack most replicas of a partition only to bring a disk back to 90 %.
 //! - Running copies count as done, and a partition of unknown size never moves.
 //! - After a move for balance, a partition rests.
 //! - A pinned partition never moves, and an operator's transfer is never changed.
 //!
 //! [`Triage`] is a separate policy, which finds the nodes that run but are much slower than the others.
 
+mod absences;
+mod compat;
 mod fill;
 mod input;
+mod leaders;
 mod model;
 mod output;
 mod racks;
 mod relieve;
 mod repair;
+mod request;
+mod shares;
+mod spread;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod traffic;
 mod triage;
+mod waits;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -67,9 +80,13 @@ use std::time::Duration;
 pub use rivven_core_types::{Ailment, MoveReason};
 use rivven_core_types::{BrokerId, Gather as _, PartitionId};
 
-pub use self::input::{Cluster, Condition, Disk, Node, Partition, Settings, Transfer};
+use self::absences::Absences;
+pub use self::input::{
+    Absence, Cluster, Condition, Disk, Node, Partition, Rules, Settings, Transfer,
+};
 use self::model::Model;
-pub use self::output::{Cancellation, Obstacle, Proposal, Step};
+pub use self::output::{Cancellation, Hold, Obstacle, Proposal, Step};
+pub use self::request::rebalance;
 use self::timers::Timers;
 pub use self::triage::{Triage, Vitals};
 use crate::plan::waves::Under;
@@ -79,8 +96,11 @@ use crate::{Move, Phase};
 #[derive(Debug, Clone, Default)]
 pub struct Balancer {
     timers: Timers,
+    absences: Absences,
     /// The nodes that are to get their share.
     filling: BTreeSet<BrokerId>,
+    /// Those of them for which the leaders have been evened out since their last copy.
+    levelled: BTreeSet<BrokerId>,
     /// The nodes that have passed the disk limit, and are not yet far enough below it.
     relieving: BTreeSet<BrokerId>,
 }
@@ -110,14 +130,14 @@ impl Balancer {
         self.filling.retain(is_known);
         self.relieving.retain(is_known);
 
-        repair::cancel(&mut model, &self.timers);
-        repair::plan(&mut model, &mut self.timers, &mut self.filling);
-        if cluster
-            .partitions
-            .iter()
-            .all(|p| p.bytes.is_some() || p.in_sync.is_empty())
-        {
-            self.balance(&mut model);
+        match settings.rules {
+            Rules::First => compat::plan(
+                &mut model,
+                &mut self.timers,
+                &mut self.filling,
+                &mut self.relieving,
+            ),
+            Rules::Second => self.pursue_goals(&mut model),
         }
         let mut proposal = model.proposal;
         proposal.start = first_wave(&proposal.copies, cluster, settings);
@@ -130,30 +150,40 @@ impl Balancer {
         self.timers.moved(now, partition, from, Some(step.reason));
     }
 
-    fn balance(&mut self, model: &mut Model<'_>) {
-        let repairs = model.proposal.copies.len();
-        model.let_rest(self.timers.resting());
-        relieve::plan(model, &self.timers, &mut self.relieving);
-        let mut hindrance = self.timers.hindrance(model);
-        if hindrance.is_some() || model.proposal.copies.len() == repairs {
-            hindrance = hindrance.or_else(|| {
-                (model.cluster.is_operator_at_work).then_some(Obstacle::OperatorAtWork)
-            });
-            racks::plan(model, &self.timers);
-            fill::plan(
-                model,
-                &mut self.timers,
-                &mut self.filling,
-                hindrance.is_none(),
-            );
-            traffic::plan(model, &mut self.timers, &self.filling);
+    fn pursue_goals(&mut self, model: &mut Model<'_>) {
+        self.timers.judge(model);
+        let lacks = self.absences.observe(model, &self.timers);
+        repair::cancel(model, &self.timers);
+        let grace = repair::guard(model, &mut self.timers);
+        if let Some(grace) = grace {
+            let lost = absences::overdue(model, &lacks, grace);
+            repair::rebuild(model, lost, &mut self.filling);
         }
-        let proposal = &mut model.proposal;
-        let has_steps = proposal.copies.len() > repairs || !proposal.leaders.is_empty();
-        if let Some(hindrance) = hindrance.filter(|_| has_steps) {
-            proposal.copies.truncate(repairs);
-            proposal.leaders.clear();
-            proposal.obstacles.push(hindrance);
+        model.let_rest(self.timers.resting());
+        model.renew_searches();
+        relieve::plan(model, &self.timers, &mut self.relieving);
+        // A relieved node gets its share back once it has space.
+        self.filling.extend(&self.relieving);
+        if grace.is_none() {
+            return;
+        }
+
+        let urgent = model.proposal.copies.len();
+        model.renew_searches();
+        racks::plan(model, &self.timers);
+        model.renew_searches();
+        fill::plan(
+            model,
+            &mut self.timers,
+            &mut self.filling,
+            &mut self.levelled,
+        );
+        traffic::plan(model, &mut self.timers, &self.filling);
+        // Somebody is changing the cluster, so the shares are about to change too.
+        if model.cluster.is_upgrading {
+            model.withhold(urgent, Obstacle::Upgrading);
+        } else if model.cluster.is_operator_at_work {
+            model.withhold(urgent, Obstacle::OperatorAtWork);
         }
     }
 }
@@ -175,7 +205,14 @@ fn first_wave(copies: &[Step], cluster: &Cluster, settings: &Settings) -> Vec<St
     };
     let replicas = cluster.partitions.iter().map(|p| p.replicas.len() as u64);
     let mut under = Under::new(&settings.limits, replicas.sum());
+    let has_first_rules = settings.rules == Rules::First;
+    // A copy without a source uses no bandwidth, and may never end.
+    let without_source = cluster.partitions.iter().filter(|p| p.in_sync.is_empty());
+    let idle: BTreeSet<PartitionId> = without_source.map(|p| p.id).gather();
     for running in &cluster.transfers {
+        if idle.contains(&running.partition) && !has_first_rules {
+            continue;
+        }
         let Transfer {
             partition,
             from,

@@ -21,7 +21,7 @@ pub use ledger::NodeLoad;
 pub use placer::{PartitionPlacer, PlacedTopic, Reassignment, Rebalance, Replicas};
 pub use plan::{
     Assignment, ClusterView, Goals, LeaderMove, Limiting, Limits, Move, NodeState, NodeSummary,
-    Phase, PlacedPartition, Plan, Shortage, Stats, ViewNode, plan,
+    Phase, PlacedPartition, Plan, Risk, Shortage, Stats, ViewNode, plan,
 };
 pub use rivven_core_types::{
     Address, BrokerId, InvalidId, NodeInfo, NodeName, PartitionId, PartitionIndex, RackId, TopicId,

@@ -18,7 +18,7 @@
 mod balance;
 pub(crate) mod leaders;
 mod model;
-mod shares;
+pub(crate) mod shares;
 mod stats;
 mod types;
 pub(crate) mod waves;
@@ -37,7 +37,7 @@ pub use types::{
     Assignment, ClusterView, Goals, LeaderMove, Limiting, Move, NodeState, Phase, PlacedPartition,
     Shortage, ViewNode,
 };
-pub use waves::Limits;
+pub use waves::{Limits, Risk};
 
 /// Maximum number of times that the planner runs its replica phases. It repeats them only while
 /// some replica cannot be placed.

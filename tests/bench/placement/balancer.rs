@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use rivven_core_types::Rng;
 use rivven_core_types::test_util::{Figure, Target};
-use rivven_placement::balancer::{Balancer, Cluster, Condition, Disk, Node, Partition, Settings};
+use rivven_placement::balancer::{
+    Balancer, Cluster, Condition, Disk, Node, Partition, Rules, Settings,
+};
 use rivven_placement::{Goals, plan};
 
 use super::{median_time, settled, timed, view};
@@ -55,6 +57,11 @@ fn fill(cluster: &mut Cluster, count: usize) {
 }
 
 pub(crate) fn run() {
+    measure(Rules::First, "");
+    measure(Rules::Second, ", second rules");
+}
+
+fn measure(rules: Rules, suffix: &str) {
     let (current, mut rng) = (settled(NODES, PARTITIONS), Rng::new(1));
     let by_counts = median_time(|| timed(|| plan(&current, &view(NODES), &Goals::default())).0);
     let partitions = current.partitions.iter().map(|placed| {
@@ -65,7 +72,8 @@ pub(crate) fn run() {
     });
     let nodes = view(NODES).nodes.into_iter();
     let healthy = Cluster::new(nodes.map(|known| node(known, CAPACITY / 3)), partitions);
-    let settings = Settings::default();
+    let mut settings = Settings::default();
+    settings.rules = rules;
     for (name, happen) in EVENTS {
         let (mut cluster, mut waiting, mut moves) = (healthy.clone(), Balancer::default(), 0);
         happen(&mut cluster);
@@ -76,7 +84,7 @@ pub(crate) fn run() {
             moves = proposal.copies.len() + proposal.leaders.len();
             time
         });
-        let case = &format!("{NODES} nodes x {PARTITIONS}, {name}");
+        let case = &format!("{NODES} nodes x {PARTITIONS}, {name}{suffix}");
         Figure {
             case,
             metric: "balancer: plan",

@@ -16,10 +16,37 @@ pub struct Cluster {
     pub partitions: Vec<Partition>,
     /// The running copies, whoever has started them.
     pub transfers: Vec<Transfer>,
-    /// Whether the nodes run different versions. Only repairs run then.
+    /// Whether the nodes run different versions. Only repairs run then, and with [`Rules::Second`] relief.
     pub is_upgrading: bool,
     /// Whether an operator's drain or rebalance is in progress. Only repairs and relief run then.
     pub is_operator_at_work: bool,
+    /// Whether the balancer's copies are held on purpose, so that they do not count as stalled.
+    pub is_paused: bool,
+    /// What you have stored of [`super::Proposal::absences`], with the times as of now.
+    pub absences: Vec<Absence>,
+}
+
+/// A replica that is out of sync.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Absence {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The replica's node.
+    pub node: BrokerId,
+    /// How long it has been out of sync.
+    pub time: Duration,
+}
+
+impl Absence {
+    /// Describes such a replica.
+    pub const fn new(partition: PartitionId, node: BrokerId, time: Duration) -> Self {
+        Self {
+            partition,
+            node,
+            time,
+        }
+    }
 }
 
 impl Cluster {
@@ -50,6 +77,9 @@ pub struct Node {
     pub condition: Condition,
     /// The node's disk. `None` means that space is no concern.
     pub disk: Option<Disk>,
+    /// Whether the node is kept out of sync on purpose, because it is slow. While it runs, its replicas
+    /// are not repaired.
+    pub is_demoted: bool,
 }
 
 impl Node {
@@ -61,6 +91,7 @@ impl Node {
             weight: 100,
             condition: Condition::Up,
             disk: None,
+            is_demoted: false,
         }
     }
 }
@@ -182,14 +213,29 @@ impl Transfer {
     }
 }
 
+/// A version of the policy. Each keeps its results.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Rules {
+    /// Repairs only the nodes that stay down. Nothing else runs while any partition lacks its minimum of
+    /// copies, or any node restarts. Shares ignore racks and topics.
+    First,
+    /// Judges each move by its partition and its nodes, and explains each goal that is not met.
+    /// Recommended.
+    Second,
+}
+
 /// When and how far the balancer acts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
-    /// How long a node must be down before its replicas are rebuilt. Default: 15 minutes.
+    /// The version of the policy. Default: [`Rules::First`].
+    pub rules: Rules,
+    /// How long a replica must be out of sync before it is rebuilt. With [`Rules::First`], its node must
+    /// be down for that long. Default: 15 minutes.
     pub repair_delay: Duration,
-    /// How long a node must be up and short of its share before it is filled. Racks are restored once
-    /// all nodes have been up as long. Default: 5 minutes.
+    /// How long a node must be up and short of its share before it is filled. Racks are restored on
+    /// nodes that have been up as long. Default: 5 minutes.
     pub fill_delay: Duration,
     /// The fewest bytes that a node with replicas must lack to be filled. Default: 64 MiB.
     pub fill_min_bytes: u64,
@@ -222,6 +268,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            rules: Rules::First,
             repair_delay: Duration::from_secs(15 * 60),
             fill_delay: Duration::from_secs(5 * 60),
             fill_min_bytes: 64 << 20,

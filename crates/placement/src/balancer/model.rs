@@ -1,13 +1,13 @@
 //! The cluster as it will be after the running copies and the steps planned so far. Nodes and
 //! partitions are indexes here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, MoveReason, PartitionId, RackId};
 use smallvec::SmallVec;
 
-use super::{Cluster, Condition, Disk, Node, Obstacle, Partition, Proposal, Settings, Step};
+use super::{Cluster, Condition, Disk, Node, Partition, Proposal, Rules, Settings, Step};
 use crate::RackMode;
 
 pub(super) const HARD_LIMIT_PERCENT: u64 = Disk::HARD_LIMIT_PERCENT;
@@ -20,13 +20,22 @@ pub(super) const RELIEF_POINTS: u64 = 10;
 const BALANCE_POINTS: u64 = 15;
 
 /// Maximum number of searches for a target in one plan, which bounds its time.
-const MAX_SEARCHES: usize = 10_000;
+const fn max_searches(rules: Rules) -> usize {
+    match rules {
+        Rules::First => 10_000,
+        // These compare topics too, which takes longer.
+        Rules::Second => 4_000,
+    }
+}
+
+/// The searches that a goal gets even if the earlier goals have used up all.
+const MIN_SEARCHES: usize = 1_000;
 
 /// What a node holds and serves.
 #[derive(Debug)]
 pub(super) struct Load<'a> {
     pub(super) node: &'a Node,
-    rack: usize,
+    pub(super) rack: usize,
     /// The partitions that it held before this plan.
     pub(super) held: Vec<usize>,
     pub(super) bytes: u64,
@@ -41,6 +50,16 @@ pub(super) struct Load<'a> {
     pub(super) is_receiving: bool,
     /// The use of its disk up to which any further copy may fill it, in percent.
     pub(super) ceiling: u64,
+    /// Whether it has been up for long enough to take part in moves for balance.
+    pub(super) is_settled: bool,
+    /// Whether it has not stayed up for a while. It may be in a crash loop, so it takes no copy.
+    pub(super) is_unsteady: bool,
+    /// Whether it has failed to catch up lately. It is then the last choice for a copy.
+    pub(super) is_doubtful: bool,
+    /// Whether it is expected back soon, so that its share is kept for it.
+    pub(super) is_awaited: bool,
+    /// Its share of the bytes, once the goal of filling has run.
+    pub(super) byte_share: u64,
 }
 
 impl Load<'_> {
@@ -50,7 +69,7 @@ impl Load<'_> {
     }
 
     /// The bytes that it lacks to take `more` and stay within `percent` of its disk.
-    fn missing(&self, more: u64, percent: u64) -> u64 {
+    pub(super) fn missing(&self, more: u64, percent: u64) -> u64 {
         let (more, percent) = (
             self.incoming.saturating_add(more),
             percent.min(self.ceiling),
@@ -63,7 +82,11 @@ impl Load<'_> {
 pub(super) enum Freedom {
     Free,
     Resting,
-    /// It lacks a copy, or it moves or will move.
+    /// It is in sync, and this plan moves it.
+    Planned,
+    /// It lacks a copy, and does not move.
+    Lacking,
+    /// It moves or will move, or its size is unknown.
     Busy,
     /// It is pinned, has an unknown node, or is moved by an operator.
     Fixed,
@@ -78,11 +101,13 @@ pub(super) struct Model<'a> {
     pub(super) nodes: Vec<Load<'a>>,
     pub(super) replicas: Vec<SmallVec<[usize; 4]>>,
     pub(super) freedom: Vec<Freedom>,
-    /// The number of racks with a node that takes replicas.
-    pub(super) racks: usize,
     /// The weight of the nodes that take replicas.
     weight: u64,
-    mean_bytes: u64,
+    pub(super) mean_bytes: u64,
+    /// Whether an operator has asked for this plan. It then covers all nodes, and all moves to the end.
+    pub(super) is_requested: bool,
+    /// The goals and nodes for which the proposal names a cause.
+    pub(super) explained: BTreeSet<(MoveReason, usize)>,
     searches: usize,
     pub(super) proposal: Proposal,
 }
@@ -115,6 +140,11 @@ impl<'a> Model<'a> {
                 outgoing: 0,
                 is_receiving: false,
                 ceiling: 100,
+                is_settled: true,
+                is_unsteady: false,
+                is_doubtful: false,
+                is_awaited: false,
+                byte_share: 0,
             }
         };
         let mut nodes: Vec<Load<'a>> = cluster.nodes.iter().map(load).collect();
@@ -124,12 +154,13 @@ impl<'a> Model<'a> {
             cluster,
             settings,
             now,
-            racks: distinct(takers().map(|load| load.rack)),
             weight: takers().map(|load| u64::from(load.node.weight)).sum(),
             nodes,
             replicas: Vec::with_capacity(cluster.partitions.len()),
             freedom: Vec::with_capacity(cluster.partitions.len()),
             mean_bytes: 0,
+            is_requested: false,
+            explained: BTreeSet::new(),
             searches: 0,
             proposal: Proposal::default(),
         };
@@ -153,7 +184,8 @@ impl<'a> Model<'a> {
         self.freedom.push(match partition.bytes {
             _ if partition.is_pinned || replicas.len() < partition.replicas.len() => Freedom::Fixed,
             Some(_) if is_whole => Freedom::Free,
-            _ => Freedom::Busy,
+            Some(_) => Freedom::Lacking,
+            None => Freedom::Busy,
         });
         for (place, node) in replicas.iter().enumerate() {
             self.nodes[*node].held.push(index);
@@ -173,6 +205,8 @@ impl<'a> Model<'a> {
             };
             if running.reason.is_none() {
                 self.freedom[partition] = Freedom::Fixed;
+            } else if self.freedom[partition] == Freedom::Lacking {
+                self.freedom[partition] = Freedom::Busy;
             }
             let (bytes, growth) = (self.bytes_of(partition), self.growth(partition));
             if let Some(to) = self.index_of(running.to) {
@@ -202,6 +236,20 @@ impl<'a> Model<'a> {
             load.leaders = change(load.leaders, 1);
             load.traffic = change(load.traffic, traffic_of(partition));
         }
+    }
+
+    pub(super) fn has_first_rules(&self) -> bool {
+        self.settings.rules == Rules::First
+    }
+
+    /// Whether the node may be given leaderships. On a full disk, they would refuse records.
+    pub(super) fn may_lead(&self, node: usize) -> bool {
+        let load = &self.nodes[node];
+        let is_full = load
+            .node
+            .disk
+            .is_some_and(|disk| disk.excess(0, HARD_LIMIT_PERCENT) > 0);
+        load.takes() && load.is_settled && (!is_full || self.has_first_rules())
     }
 
     pub(super) fn index_of(&self, id: BrokerId) -> Option<usize> {
@@ -276,35 +324,28 @@ impl<'a> Model<'a> {
         (self.bytes_of(partition)).saturating_add(self.growth(partition))
     }
 
-    /// The number of racks of a partition's replicas.
-    pub(super) fn racks_of(&self, partition: usize) -> usize {
-        let replicas = &self.replicas[partition];
-        let is_first = |(place, node): &(usize, &usize)| {
-            let rack = self.nodes[**node].rack;
-            replicas[..*place]
-                .iter()
-                .all(|other| self.nodes[*other].rack != rack)
-        };
-        replicas.iter().enumerate().filter(is_first).count()
+    /// The number of a partition's replicas in the rack of `node`, without the one on `except`.
+    pub(super) fn crowd(&self, partition: usize, except: usize, node: usize) -> usize {
+        let rack = self.nodes[node].rack;
+        let is_inside = |other: &&usize| **other != except && self.nodes[**other].rack == rack;
+        let count = self.replicas[partition].iter().filter(is_inside).count();
+        if self.has_first_rules() {
+            count.min(1)
+        } else {
+            count
+        }
     }
 
-    /// Whether `node` is in the rack of a replica other than the one on `except`.
-    pub(super) fn shares_rack(&self, partition: usize, except: usize, node: usize) -> bool {
-        let mut others = self.replicas[partition]
-            .iter()
-            .filter(|other| **other != except);
-        others.any(|other| self.nodes[*other].rack == self.nodes[node].rack)
-    }
-
-    /// Whether the partition would span fewer racks after the move.
+    /// Whether the partition would be spread less evenly over the racks after the move.
     pub(super) fn narrows(&self, partition: usize, from: usize, to: usize) -> bool {
-        self.shares_rack(partition, from, to) && !self.shares_rack(partition, from, from)
+        self.crowd(partition, from, to) > self.crowd(partition, from, from)
     }
 
     /// Whether `to` may take the replica, whatever its disk.
     pub(super) fn may_take(&self, partition: usize, from: usize, to: usize) -> bool {
         let (load, most) = (&self.nodes[to], self.settings.max_partitions_per_node);
         load.takes()
+            && !load.is_unsteady
             && !self.holds(to, partition)
             && (most == 0 || load.replicas < most.into())
             && !(self.settings.rack_mode == RackMode::Strict && self.narrows(partition, from, to))
@@ -313,6 +354,7 @@ impl<'a> Model<'a> {
     /// Whether a goal after relief may move the replica.
     pub(super) fn may_balance(&self, partition: usize, from: usize, to: usize) -> bool {
         self.freedom[partition] == Freedom::Free
+            && self.nodes[to].is_settled
             && self.may_take(partition, from, to)
             && !self.narrows(partition, from, to)
             && self.missing(partition, to, self.balance_percent()) == 0
@@ -321,11 +363,22 @@ impl<'a> Model<'a> {
     /// Counts a search for a target. Returns false once the plan has used up its searches.
     pub(super) const fn search(&mut self) -> bool {
         self.searches += 1;
-        self.searches <= MAX_SEARCHES
+        self.searches <= max_searches(self.settings.rules)
     }
 
-    /// The best node for a replica, among those that `is_wanted` accepts and on which it fits. Space
-    /// comes first, then racks, and then even bytes and counts.
+    pub(super) const fn has_searches(&self) -> bool {
+        self.searches < max_searches(self.settings.rules)
+    }
+
+    /// Keeps a goal that cannot be met from using up the searches of the next one.
+    pub(super) fn renew_searches(&mut self) {
+        self.searches = self
+            .searches
+            .min(max_searches(self.settings.rules) - MIN_SEARCHES);
+    }
+
+    /// The best node for a replica, among those that `is_wanted` accepts and on which it fits. Health
+    /// comes first, then racks, then space, and then even bytes and counts.
     pub(super) fn best_target(
         &self,
         partition: usize,
@@ -336,7 +389,7 @@ impl<'a> Model<'a> {
         // A large replica goes by the nodes' bytes, and a small one by their counts.
         let size = self.bytes_of(partition) as f64;
         let (unit, needed) = (self.mean_bytes.max(1) as f64, self.needed(partition));
-        let mut best: Option<(bool, bool, f64, usize)> = None;
+        let mut best: Option<(bool, usize, bool, f64, usize)> = None;
         for (to, load) in self
             .nodes
             .iter()
@@ -345,7 +398,7 @@ impl<'a> Model<'a> {
         {
             let by_bytes = (load.bytes as f64 + size / 2.0) * size / (unit * unit);
             let cost = (by_bytes + load.replicas as f64 + 0.5) / f64::from(load.node.weight);
-            let cannot_win = best.is_some_and(|best| (false, false, cost, to) >= best);
+            let cannot_win = best.is_some_and(|best| (false, 0, false, cost, to) >= best);
             if cannot_win
                 || load.missing(needed, percent) > 0
                 || !self.may_take(partition, from, to)
@@ -354,7 +407,14 @@ impl<'a> Model<'a> {
                 continue;
             }
             let is_tight = load.missing(needed, self.settings.disk_limit_percent) > 0;
-            let rank = (is_tight, self.shares_rack(partition, from, to), cost, to);
+            let is_last_choice = load.is_doubtful || is_tight && self.has_first_rules();
+            let rank = (
+                is_last_choice,
+                self.crowd(partition, from, to),
+                is_tight,
+                cost,
+                to,
+            );
             if best.is_none_or(|best| rank < best) {
                 best = Some(rank);
             }
@@ -384,73 +444,10 @@ impl<'a> Model<'a> {
                 .min()
             {
                 Some((missing, to)) => self.wait_for_space(partition, reason, to, missing),
-                None => self.wait_for_node(partition, reason),
+                None => self.wait_for_node(partition, from, reason),
             }
         }
         found
-    }
-
-    pub(super) fn wait_for_space(
-        &mut self,
-        partition: usize,
-        goal: MoveReason,
-        to: usize,
-        lacks: u64,
-    ) {
-        let (id, size) = (
-            self.cluster.partitions[partition].id,
-            self.bytes_of(partition),
-        );
-        let target = self.nodes[to].node.id;
-        for known in &mut self.proposal.obstacles {
-            if let Obstacle::NoSpace {
-                reason,
-                replicas,
-                bytes,
-                example,
-                node,
-                missing,
-            } = known
-                && *reason == goal
-            {
-                (*replicas, *bytes) = (*replicas + 1, bytes.saturating_add(size));
-                if lacks < *missing {
-                    (*example, *node, *missing) = (id, target, lacks);
-                }
-                return;
-            }
-        }
-        self.proposal.obstacles.push(Obstacle::NoSpace {
-            reason: goal,
-            replicas: 1,
-            bytes: size,
-            example: id,
-            node: target,
-            missing: lacks,
-        });
-    }
-
-    fn wait_for_node(&mut self, partition: usize, goal: MoveReason) {
-        for known in &mut self.proposal.obstacles {
-            if let Obstacle::NoNode {
-                reason, replicas, ..
-            } = known
-                && *reason == goal
-            {
-                *replicas += 1;
-                return;
-            }
-        }
-        self.proposal.obstacles.push(Obstacle::NoNode {
-            reason: goal,
-            replicas: 1,
-            example: self.cluster.partitions[partition].id,
-        });
-    }
-
-    pub(super) fn delay(&mut self, reason: MoveReason, node: usize, left: Duration) {
-        let node = self.nodes[node].node.id;
-        (self.proposal.obstacles).push(Obstacle::Delay { reason, node, left });
     }
 
     /// Gives a replica to `to`, in place of `from` if that has one.
@@ -472,7 +469,10 @@ impl<'a> Model<'a> {
         let load = &mut self.nodes[to];
         load.incoming = load.incoming.saturating_add(bytes.saturating_add(growth));
         load.is_receiving = true;
-        self.freedom[partition] = Freedom::Busy;
+        self.freedom[partition] = match self.freedom[partition] {
+            Freedom::Free | Freedom::Planned => Freedom::Planned,
+            _ => Freedom::Busy,
+        };
     }
 
     fn step(&self, partition: usize, from: usize, to: usize, reason: MoveReason) -> Step {
@@ -508,8 +508,4 @@ impl<'a> Model<'a> {
         replicas.swap(0, place.unwrap_or(0));
         self.freedom[partition] = Freedom::Busy;
     }
-}
-
-fn distinct(items: impl Iterator<Item = usize>) -> usize {
-    items.collect::<std::collections::BTreeSet<_>>().len()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rivven_core_types::{BrokerId, MoveReason, PartitionId};
 
-use super::Transfer;
+use super::{Absence, Transfer};
 
 /// The result of [`super::Balancer::plan`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -20,6 +20,9 @@ pub struct Proposal {
     pub cancel: Vec<(Transfer, Cancellation)>,
     /// What keeps the balancer from doing more.
     pub obstacles: Vec<Obstacle>,
+    /// The absences to store, if another balancer may take over. Pass each in
+    /// [`super::Cluster::absences`] until its replica is in sync or gone.
+    pub absences: Vec<Absence>,
 }
 
 /// The move of a replica or of a leadership.
@@ -55,12 +58,14 @@ impl Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cancellation {
-    /// Its target has stayed down.
+    /// Its target has stayed down, or keeps going down.
     TargetDown,
     /// It no longer fits on its target.
     TargetFull,
     /// The replica that it was to replace is in sync again.
     SourceBack,
+    /// It has not gained on its source for the repair delay, and for at least a minute.
+    Stalled,
 }
 
 /// Why a goal is not reached yet.
@@ -71,7 +76,7 @@ pub enum Obstacle {
     Delay {
         /// The goal.
         reason: MoveReason,
-        /// The node to repair, to fill or to relieve of traffic.
+        /// The node to repair, to fill or to relieve.
         node: BrokerId,
         /// The rest of the delay.
         left: Duration,
@@ -127,8 +132,43 @@ pub enum Obstacle {
         /// One such node.
         node: BrokerId,
     },
-    /// Only repairs run, because of [`super::Cluster::is_upgrading`].
+    /// Moves wait because of [`super::Cluster::is_upgrading`].
     Upgrading,
     /// Only repairs and relief run, because of [`super::Cluster::is_operator_at_work`].
     OperatorAtWork,
+    /// A goal is due for a node, but no move for it is possible now.
+    Held {
+        /// The goal.
+        reason: MoveReason,
+        /// The node to repair, to relieve or to fill.
+        node: BrokerId,
+        /// One of the causes.
+        cause: Hold,
+    },
+}
+
+/// What keeps a move from starting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Hold {
+    /// The partition has no complete copy.
+    NoSource(PartitionId),
+    /// The partition's size is unknown.
+    UnknownSize(PartitionId),
+    /// The partition is pinned, or an operator moves it.
+    Pinned(PartitionId),
+    /// The partition lacks its minimum of copies, so it keeps those that it has.
+    UnderMinIsr(PartitionId),
+    /// The partition is moving, or has a replica that is out of sync.
+    Busy(PartitionId),
+    /// The partition has moved lately.
+    Resting(PartitionId),
+    /// The move would give one rack most replicas of the partition.
+    Racks(PartitionId),
+    /// This node is down or unfit, has failed to catch up, or has been up only briefly.
+    Unsettled(BrokerId),
+    /// This node's disk is too full to take a replica for the goal.
+    NoSpace(BrokerId),
+    /// No move would bring the node closer to the goal.
+    NoUsefulMove,
 }

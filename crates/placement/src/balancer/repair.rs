@@ -1,4 +1,4 @@
-//! Rebuilds the replicas of lost nodes, and gives up the copies that cannot end well.
+//! Rebuilds lost replicas, and gives up the copies that cannot end well.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,12 +7,8 @@ use std::time::Duration;
 use rivven_core_types::{Arrange as _, BrokerId, MoveReason, RackId};
 
 use super::model::{Freedom, HARD_LIMIT_PERCENT, Model};
-use super::timers::Timers;
+use super::timers::{Timers, patience};
 use super::{Cancellation, Condition, Obstacle};
-
-/// How long a copy waits for a target that is down, and a repair after an outage, unless the repair
-/// delay is shorter.
-const TARGET_PATIENCE: Duration = Duration::from_secs(60);
 
 /// How far a target may be headed above the hard limit before its copies are cancelled, in points.
 /// It keeps a copy that has just fitted from being cancelled and started again.
@@ -22,10 +18,8 @@ pub(super) fn cancel(model: &mut Model<'_>, timers: &Timers) {
     if model.cluster.transfers.is_empty() {
         return;
     }
-    let (by_id, patience) = (
-        model.partitions_by_id(),
-        TARGET_PATIENCE.min(model.settings.repair_delay),
-    );
+    let by_id = model.partitions_by_id();
+    let patience = patience(model.settings);
     for running in model
         .cluster
         .transfers
@@ -38,9 +32,12 @@ pub(super) fn cancel(model: &mut Model<'_>, timers: &Timers) {
             continue;
         };
         let in_sync = &model.cluster.partitions[partition].in_sync;
+        let is_stalled = timers.is_stalled(model, running);
         let load = &mut model.nodes[to];
+        let keeps_falling = load.node.condition == Condition::Down
+            && timers.unsteady.has_passed(running.to, model.now, patience);
         let percent = HARD_LIMIT_PERCENT + CANCEL_POINTS;
-        let why = if timers.down.has_passed(running.to, model.now, patience) {
+        let why = if keeps_falling || timers.down.has_passed(running.to, model.now, patience) {
             Cancellation::TargetDown
         } else if running.reason == Some(MoveReason::Repair)
             && running.from.is_some_and(|from| in_sync.contains(&from))
@@ -49,6 +46,8 @@ pub(super) fn cancel(model: &mut Model<'_>, timers: &Timers) {
         } else if (load.node.disk).is_some_and(|disk| disk.excess(load.incoming, percent) > 0) {
             load.incoming = load.incoming.saturating_sub(running.bytes_left);
             Cancellation::TargetFull
+        } else if is_stalled {
+            Cancellation::Stalled
         } else {
             continue;
         };
@@ -57,38 +56,37 @@ pub(super) fn cancel(model: &mut Model<'_>, timers: &Timers) {
     }
 }
 
-/// Plans the repairs. A node that loses replicas this way is added to `filling`, since it may return.
-pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &mut BTreeSet<BrokerId>) {
+/// The nodes that are down and have replicas.
+pub(super) fn down(model: &Model<'_>) -> Vec<usize> {
     let is_down = |node: &usize| {
         let load = &model.nodes[*node];
         load.node.condition == Condition::Down && !load.held.is_empty()
     };
-    let down: Vec<usize> = (0..model.nodes.len()).filter(is_down).collect();
+    (0..model.nodes.len()).filter(is_down).collect()
+}
+
+/// The guard against a network partition. Returns `None` during an outage, and otherwise how long
+/// repairs must still wait after the last one.
+pub(super) fn guard(model: &mut Model<'_>, timers: &mut Timers) -> Option<Duration> {
+    let down = down(model);
     if is_outage(model, down.len()) {
         let down = down.iter().map(|node| model.nodes[*node].node.id).collect();
         model.proposal.obstacles.push(Obstacle::Outage { down });
         timers.outage = Some(model.now);
-        return;
+        return None;
     }
     // After an outage the nodes return one by one, and the last one is not lost.
-    let patience = TARGET_PATIENCE.min(model.settings.repair_delay);
-    let grace = (timers.outage).map_or(Duration::ZERO, |at| {
-        (at + patience).saturating_sub(model.now)
-    });
-    let mut lost = Vec::new();
-    for node in down {
-        let load = &model.nodes[node];
-        match timers
-            .down
-            .left(load.node.id, model.now, model.settings.repair_delay)
-            .map(|left| left.max(grace))
-        {
-            Some(Duration::ZERO) => {
-                lost.extend(load.held.iter().map(|partition| (*partition, node)))
-            }
-            left => model.delay(MoveReason::Repair, node, left.unwrap_or_default()),
-        }
-    }
+    let end = timers.outage.map(|at| at + patience(model.settings));
+    Some(end.unwrap_or_default().saturating_sub(model.now))
+}
+
+/// Plans the repairs of the `lost` replicas, which are partitions and nodes. A node that loses replicas
+/// this way is added to `filling`, since it may return.
+pub(super) fn rebuild(
+    model: &mut Model<'_>,
+    mut lost: Vec<(usize, usize)>,
+    filling: &mut BTreeSet<BrokerId>,
+) {
     let partitions = &model.cluster.partitions;
     if let Some((pinned, _)) = lost
         .iter()

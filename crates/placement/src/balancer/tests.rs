@@ -1,10 +1,14 @@
 //! Plays the policy against a cluster that carries out each proposal.
 
 mod goals;
+mod liveness;
 mod properties;
 mod rules;
+mod shares;
 mod triage;
+mod trouble;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::*;
@@ -29,6 +33,8 @@ struct World {
     now: Duration,
     copied: Vec<Step>,
     led: Vec<Step>,
+    /// The bytes of other programs on some disks.
+    foreign: BTreeMap<BrokerId, u64>,
 }
 
 impl World {
@@ -50,6 +56,21 @@ impl World {
             now: Duration::ZERO,
             copied: Vec::new(),
             led: Vec::new(),
+            foreign: BTreeMap::new(),
+        }
+    }
+
+    /// The same with [`Rules::Second`].
+    fn second(nodes: i32, used: i32, sizes: impl IntoIterator<Item = u64>) -> Self {
+        let mut world = Self::new(nodes, used, sizes);
+        world.settings.rules = Rules::Second;
+        world
+    }
+
+    /// Takes the node's replicas out of sync.
+    fn lag(&mut self, n: i32) {
+        for partition in &mut self.cluster.partitions {
+            partition.in_sync.retain(|node| *node != b(n));
         }
     }
 
@@ -103,7 +124,8 @@ impl World {
 
     fn plan(&mut self) -> Proposal {
         for index in 0..self.cluster.nodes.len() {
-            let used = self.bytes(self.cluster.nodes[index].id.get());
+            let id = self.cluster.nodes[index].id;
+            let used = self.bytes(id.get()) + self.foreign.get(&id).unwrap_or(&0);
             (self.cluster.nodes[index].disk.iter_mut()).for_each(|disk| disk.used = used);
         }
         self.balancer.plan(self.now, &self.cluster, &self.settings)
@@ -117,18 +139,10 @@ impl World {
             for step in proposal.start.iter().chain(&proposal.leaders) {
                 let partition = &mut self.cluster.partitions[step.partition.index.get() as usize];
                 partition.replicas = step.apply(&partition.replicas);
-                let down = |n: &BrokerId| {
-                    self.cluster
-                        .nodes
-                        .iter()
-                        .any(|node| node.id == *n && node.condition == Condition::Down)
-                };
-                partition.in_sync = partition
-                    .replicas
-                    .iter()
-                    .copied()
-                    .filter(|n| !down(n))
-                    .collect();
+                partition
+                    .in_sync
+                    .retain(|n| partition.replicas.contains(n) && *n != step.to);
+                partition.in_sync.push(step.to);
                 self.balancer.note_started(self.now, step);
             }
             self.copied.extend(&proposal.start);

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use rivven_core_types::{Arrange as _, BrokerId, MoveReason};
 
-use super::Obstacle;
-use super::fill::is_short_without;
 use super::model::{Freedom, Model, traffic_of};
+use super::shares::is_short_without;
 use super::timers::Timers;
+use super::{Hold, Obstacle};
 
 /// A node is hot if it exceeds its share by that share divided by this.
 const HOT_DIVISOR: u64 = 4;
@@ -19,25 +19,29 @@ const COOL_DIVISOR: u64 = 10;
 /// A move must lower the higher traffic of its two nodes by the share divided by this.
 const GAIN_DIVISOR: u64 = 50;
 
+/// The traffic above which a node is hot, of the `total` on all nodes.
+pub(super) fn hot_above(model: &Model<'_>, node: usize, total: u64) -> u64 {
+    let share = model.share(node, total);
+    share.saturating_add((share / HOT_DIVISOR).max(model.settings.hot_min_rate))
+}
+
 pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &BTreeSet<BrokerId>) {
     let total = model.total(|load| load.traffic);
-    let hot_above = |model: &Model<'_>, node| {
-        let share = model.share(node, total);
-        share.saturating_add((share / HOT_DIVISOR).max(model.settings.hot_min_rate))
-    };
     let is_hot =
-        |model: &Model<'_>, node: usize| model.nodes[node].traffic > hot_above(model, node);
+        |model: &Model<'_>, node: usize| model.nodes[node].traffic > hot_above(model, node, total);
     let mut hot: Vec<usize> = model.takers().filter(|node| is_hot(model, *node)).collect();
     (timers.hot).update(model.now, hot.iter().map(|node| model.nodes[*node].node.id));
     hot.arrange_by_key(|node| Reverse(model.weighted(*node, model.nodes[*node].traffic)));
     for node in hot {
         let id = model.nodes[node].node.id;
-        if !timers
-            .hot
-            .has_passed(id, model.now, model.settings.hot_delay)
-        {
+        let left = timers.hot.left(id, model.now, model.settings.hot_delay);
+        if let Some(left) = left.filter(|left| !left.is_zero()) {
+            if !model.has_first_rules() {
+                model.delay(MoveReason::Traffic, node, left);
+            }
             continue;
         }
+        let traffic = model.nodes[node].traffic;
         let partitions = &model.cluster.partitions;
         let held = model.nodes[node].held.iter().copied();
         let mut led: Vec<usize> = held
@@ -50,9 +54,10 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &BTreeSe
             continue;
         }
         match led.first().map(|busiest| &partitions[*busiest]) {
-            Some(busiest) if traffic_of(busiest) > hot_above(model, node) => {
+            Some(busiest) if traffic_of(busiest) > hot_above(model, node, total) => {
                 let (partition, node) = (busiest.id, id);
                 (model.proposal.obstacles).push(Obstacle::HotPartition { partition, node });
+                continue;
             }
             // A leadership that has just moved may help again after its rest, and costs no copy.
             _ if led
@@ -60,6 +65,17 @@ pub(super) fn plan(model: &mut Model<'_>, timers: &mut Timers, filling: &BTreeSe
                 .any(|partition| model.freedom[*partition] == Freedom::Resting) => {}
             _ if filling.contains(&id) => {}
             _ => shed(model, node, &led, total, move_replica),
+        }
+        if model.nodes[node].traffic == traffic {
+            let mut busy = led
+                .iter()
+                .filter(|partition| traffic_of(&partitions[**partition]) > 0);
+            let cause = busy.find_map(|partition| model.restraint(*partition));
+            model.hold(
+                MoveReason::Traffic,
+                node,
+                cause.unwrap_or(Hold::NoUsefulMove),
+            );
         }
     }
 }
@@ -102,7 +118,7 @@ fn coolest(
 
 fn move_leader(model: &mut Model<'_>, partition: usize, from: usize, gain: u64) {
     let followers = model.replicas[partition][1..].iter().copied();
-    let candidates = followers.filter(|to| model.nodes[*to].takes());
+    let candidates = followers.filter(|to| model.may_lead(*to));
     if let Some(to) = coolest(model, partition, (from, gain), candidates) {
         model.lead(partition, to, MoveReason::Traffic);
     }
@@ -113,8 +129,7 @@ fn move_replica(model: &mut Model<'_>, partition: usize, from: usize, gain: u64)
         return;
     }
     // Filling would bring a replica back.
-    let total = model.total(|load| load.bytes);
-    if is_short_without(model, from, model.bytes_of(partition), total) {
+    if is_short_without(model, from, model.bytes_of(partition)) {
         return;
     }
     let candidates = model

@@ -87,6 +87,40 @@ fn divide(total: Part, takers: &[Taker]) -> Vec<Part> {
     }
 }
 
+/// Divides the `factor` replicas of one partition among `racks`, which have the weights of their nodes.
+/// Each node gets at most one replica, and the racks get equal numbers as far as they have nodes.
+pub(crate) fn of_one_partition(factor: usize, racks: &[Vec<u32>]) -> Vec<Vec<f64>> {
+    let places = |depth: usize| {
+        racks
+            .iter()
+            .map(|rack| rack.len().min(depth))
+            .sum::<usize>()
+    };
+    let depth = (1..factor)
+        .find(|depth| places(*depth) >= factor)
+        .unwrap_or(factor);
+    let rack = |weights: &Vec<u32>| Taker {
+        weight: weights.iter().copied().map(u128::from).sum(),
+        least: weights.len().min(depth.saturating_sub(1)) as u128,
+        most: weights.len().min(depth) as u128,
+    };
+    let node = |weight: &u32| Taker {
+        weight: u128::from(*weight),
+        least: 0,
+        most: 1,
+    };
+    let within = |(weights, part): (&Vec<u32>, Part)| {
+        let nodes = Vec::from_iter(weights.iter().map(node));
+        let parts = divide(part, &nodes).into_iter();
+        parts
+            .map(|part| part.numerator as f64 / part.denominator as f64)
+            .collect()
+    };
+    let takers = Vec::from_iter(racks.iter().map(rack));
+    let parts = divide(Part::whole(factor as u128), &takers);
+    racks.iter().zip(parts).map(within).collect()
+}
+
 /// Computes each node's target replica count. For an active node of weight 0 that is its current
 /// count, and for a draining node it is zero.
 pub(super) fn compute(model: &Model<'_>) -> Vec<Share> {

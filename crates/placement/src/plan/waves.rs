@@ -124,7 +124,66 @@ impl<'a> Under<'a> {
     }
 }
 
+/// What the state of its partition means for a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Risk {
+    /// The partition has its minimum of copies, or the move gives it one more.
+    Safe,
+    /// The partition lacks its minimum of copies, and the move would only replace one that it has.
+    UnderMinIsr,
+    /// The partition has no complete copy, so the move cannot go on.
+    NoSource,
+}
+
+impl Risk {
+    /// Judges the move of the replica on `from`.
+    pub fn of(from: Option<BrokerId>, in_sync: &[BrokerId], min_in_sync: usize) -> Self {
+        if in_sync.is_empty() {
+            Self::NoSource
+        } else if in_sync.len() < min_in_sync && from.is_some_and(|from| in_sync.contains(&from)) {
+            Self::UnderMinIsr
+        } else {
+            Self::Safe
+        }
+    }
+}
+
 impl Plan {
+    /// Like [`Self::next_wave`], but a partition in trouble holds back only its own moves.
+    ///
+    /// A repair starts even without a source, so that the partition has a replica to elect. It may
+    /// never end, so such moves count against the limits only among themselves.
+    pub fn next_safe_wave(
+        &self,
+        in_flight: &[Move],
+        limits: &Limits,
+        risk: impl Fn(&Move) -> Risk,
+    ) -> Vec<Move> {
+        let mut copying = Under::new(limits, self.total_replicas);
+        let mut idle = Under::new(limits, self.total_replicas);
+        for step in in_flight {
+            if risk(step) == Risk::NoSource {
+                idle.add(step);
+            } else {
+                copying.add(step);
+            }
+        }
+        let mut wave = Vec::new();
+        for step in &self.moves {
+            let under = match risk(step) {
+                Risk::Safe => &mut copying,
+                Risk::NoSource if step.phase == Phase::Repair => &mut idle,
+                Risk::NoSource | Risk::UnderMinIsr => continue,
+            };
+            if under.admits(step) {
+                under.add(step);
+                wave.push(*step);
+            }
+        }
+        wave
+    }
+
     /// Returns the moves that may start while `in_flight` are running.
     ///
     /// Set `under_min_isr` while any partition is below its minimum ISR. Only repairs start then,

@@ -39,9 +39,10 @@ fn random(seed: u64) -> World {
     w
 }
 
-fn comes_to_rest(seed: u64) {
+fn comes_to_rest(seed: u64, rules: Rules) {
     println!("seed {seed}");
     let mut w = random(seed);
+    w.settings.rules = rules;
     for _ in 0..400 {
         let before = w.copied.len();
         w.run(Duration::ZERO);
@@ -63,7 +64,25 @@ fn comes_to_rest(seed: u64) {
 #[test]
 fn every_cluster_comes_to_rest_without_filling_a_disk() {
     let count = std::env::var("BALANCER_SEEDS").map_or(200, |count| count.parse().unwrap());
-    let fails = |seed: &u64| std::panic::catch_unwind(|| comes_to_rest(*seed)).is_err();
-    let seeds = ONCE_OSCILLATED.into_iter().chain(0..count);
-    assert_eq!(Vec::from_iter(seeds.filter(fails)), []);
+    // A plan by the second rules takes much longer in a build without optimisation.
+    for (rules, count) in [(Rules::First, count), (Rules::Second, count / 10)] {
+        let fails = |seed: &u64| std::panic::catch_unwind(|| comes_to_rest(*seed, rules)).is_err();
+        let seeds = ONCE_OSCILLATED.into_iter().chain(0..count);
+        assert_eq!(Vec::from_iter(seeds.filter(fails)), [], "{rules:?}");
+    }
+}
+
+/// A program that has not chosen other rules gets the results of release 0.1.7.
+#[test]
+fn the_first_rules_keep_their_results() {
+    let mut digest = 0;
+    for seed in 0..100 {
+        let mut w = random(seed);
+        for _ in 0..10 {
+            let obstacles = w.run(MINUTE).obstacles;
+            let text = format!("{digest} {:?} {:?} {obstacles:?}", w.copied, w.led);
+            digest = rivven_core_types::wire::hash(0, &text);
+        }
+    }
+    assert_eq!(digest, 10_107_472_840_022_855_449);
 }
