@@ -19,10 +19,12 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use rivven_core_types::{NodeName, PartitionId, Reply, RpcError, RpcKind, RpcRequest};
+use rivven_placement::{Goals, Plan};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::status::{BalancerMove, BalancerStatus, BalancerWait, SlowNode};
+use crate::controller::layout::rebalance_plan;
 use crate::error::CoordinatorError;
 use crate::load::messages::{Report, Sizes};
 use crate::node::ClusterCoordinator;
@@ -42,6 +44,15 @@ impl<'a> Balancing<'a> {
     /// The balancer of the cluster of `node`.
     pub const fn of(node: &'a ClusterCoordinator) -> Self {
         Self(node)
+    }
+
+    /// Returns the plan that a rebalance would follow now. Only the controller knows the sizes of the
+    /// logs, so another node goes by the numbers of replicas alone. Planning a large cluster is slow:
+    /// call this on a thread that may block.
+    pub fn rebalance_plan(&self) -> Plan {
+        let state = self.0.cluster_state();
+        let goals = Goals::of(&self.0.config().placement);
+        rebalance_plan(&state, &goals, &self.0.log_sizes().snapshot(&state, 0))
     }
 
     /// Asks the controller what moves and why, which nodes are slow, and what waits. The call changes

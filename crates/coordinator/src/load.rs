@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use rivven_metadata::ClusterState;
 use rivven_placement::Goals;
-use rivven_placement::balancer::Settings;
+use rivven_placement::balancer::{Rules, Settings};
 
 use self::admission::Copies;
 use self::measurements::Measurements;
@@ -31,6 +31,7 @@ pub(crate) struct Shared {
 /// The policy's settings, from the cluster's configs and the node's.
 pub(crate) fn settings(config: &CoordinatorConfig, state: &ClusterState) -> Settings {
     let (options, mut settings) = (state.balancer_options(), Settings::default());
+    settings.rules = Rules::Second;
     settings.repair_delay = options.repair_delay;
     settings.fill_delay = options.fill_delay;
     settings.fill_min_bytes = options.fill_min_bytes;

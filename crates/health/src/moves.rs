@@ -131,6 +131,8 @@ impl Progress {
                 .is_some_and(|reason| reason.is_automatic())
                 && state.balancer_options().is_paused
         };
+        // Without a leader there is nothing to catch up with. The balancer reports that.
+        let own = own.filter(|(id, _)| state.partition(id).is_some_and(|p| p.leader.is_some()));
         let own: BTreeSet<_> = own.map(|(id, _)| *id).filter(|id| !is_paused(id)).gather();
         let behind = own.iter().filter_map(|id| {
             let end = sources.logs.get(id)?.log_end;
@@ -193,10 +195,13 @@ fn why_idle(node: &ClusterCoordinator, state: &ClusterState) -> String {
             _ => shortage.to_string(),
         }
     };
+    let mut drained = state
+        .draining()
+        .flat_map(|broker| state.partitions_of(*broker));
     match plan.shortages.first() {
         Some(shortage) => describe(shortage),
-        None if state.partitions().any(|p| p.is_under_min_isr()) => {
-            "no move starts while a partition is under min ISR".to_owned()
+        None if drained.any(|p| p.is_under_min_isr()) => {
+            "a partition keeps its in-sync replicas while it is under min ISR".to_owned()
         }
         None => "the controller starts no move, as when the other nodes' disks are full".to_owned(),
     }

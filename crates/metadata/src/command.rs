@@ -426,7 +426,7 @@ impl Command {
             Self::Security(request) => MetadataLevel::new(request.command().level()),
             Self::ResignLeader { .. } => MetadataLevel::SIXTH,
             Self::RaiseCounters(counters) => counters.level(),
-            Self::Balance(_) => MetadataLevel::ELEVENTH,
+            Self::Balance(command) => command.level(),
             Self::Mirror(command) => command.level(),
             Self::Bucket(command) => command.level(),
             Self::Place(command) => command.level(),

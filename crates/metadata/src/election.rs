@@ -154,20 +154,29 @@ pub(crate) fn prefer(
     old: &PartitionState,
     is_active: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
-    let first = old.replicas.first().copied()?;
-    if !old.isr.contains(&first) || !is_active(first) {
+    led_by(old, *old.replicas.first()?, is_active)
+}
+
+/// Makes `leader` the leader, if it is in sync and active.
+pub(crate) fn led_by(
+    old: &PartitionState,
+    leader: BrokerId,
+    is_active: impl Fn(BrokerId) -> bool,
+) -> Option<PartitionState> {
+    if !old.isr.contains(&leader) || !is_active(leader) {
         return None;
     }
     let mut new = old.clone();
-    new.leader = Some(first);
+    new.leader = Some(leader);
     bump_epochs(old, new)
 }
 
-/// Takes the leadership from the slow broker `slow`, and takes it out of the ISR if that keeps its
-/// minimum size. Both need an ISR member that is not slow. Returns `None` if nothing changes.
+/// Takes the leadership from the slow broker `slow`, and takes it out of the ISR unless it
+/// `is_needed` there. Both need an ISR member that is not slow. Returns `None` if nothing changes.
 pub(crate) fn without_slow(
     old: &PartitionState,
     slow: BrokerId,
+    is_needed: bool,
     is_slow: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionState> {
     if !old.isr.contains(&slow) {
@@ -178,7 +187,7 @@ pub(crate) fn without_slow(
     if old.leader == Some(slow) {
         new.leader = Some(fast);
     }
-    if old.isr.len() > old.effective_min_isr() {
+    if !is_needed {
         new.isr.retain(|broker| *broker != slow);
         update_elr(old, &mut new);
     }

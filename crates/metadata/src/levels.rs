@@ -75,6 +75,14 @@ impl MetadataLevel {
     /// - A resync removes tiered records too.
     /// - The offsets that a link commits are told apart from those of clients.
     pub const FIFTEENTH: Self = Self(15);
+    /// The sixteenth level, which makes these changes:
+    ///
+    /// - The time since which a replica is out of sync is stored ([`crate::BalancerCommand::NoteAbsent`]).
+    /// - A leader can give way and stay the preferred one ([`crate::BalancerCommand::HandOver`]).
+    /// - An automatic move does not wait for replicas that it does not add.
+    /// - A slow broker stays in an ISR that would otherwise be in one rack.
+    /// - The removal of an empty broker ends its drain.
+    pub const SIXTEENTH: Self = Self(16);
 
     /// Creates a level from its number.
     pub const fn new(level: u16) -> Self {
@@ -113,7 +121,7 @@ impl LevelRange {
     /// The range that this build supports.
     pub const SUPPORTED: Self = Self {
         min: MetadataLevel::FIRST,
-        max: MetadataLevel::FIFTEENTH,
+        max: MetadataLevel::SIXTEENTH,
     };
 
     /// Returns whether the level is in the range.

@@ -404,6 +404,8 @@ fn add_balancer(state: &mut ClusterState, record: BalancerRecord) -> Result<(), 
         BalancerRecord::Reason(id, reason) if state.reassignment(&id).is_some() => {
             state.set_move_reason(id, Some(reason));
         }
+        // A record that is skipped is missing from the hash, so the snapshot is refused at its end.
+        BalancerRecord::Absent(id, broker, since) => state.note_absent(id, broker, since),
         _ => return Err(malformed(format!("{record:?} refers to nothing"))),
     }
     Ok(())

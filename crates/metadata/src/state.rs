@@ -547,6 +547,7 @@ impl ClusterState {
     /// Inserts or replaces a partition's record.
     pub(crate) fn put_partition(&mut self, state: PartitionState, changed: LogIndex) {
         self.record_replicas(&state);
+        self.end_absences(state.id, |broker| !balancer::lacks(&state, broker));
         self.put(Arc::new(state), changed, None);
     }
 
@@ -616,6 +617,7 @@ impl ClusterState {
             self.assignments.replace(id, &entry.state.replicas, &[]);
             self.leaderless.remove_mut(&id);
             self.set_reassignment(id, None);
+            self.end_absences(id, |_| true);
             self.set_partition_history(id, PartitionHistory::default());
             self.changes.note(index, id);
         }

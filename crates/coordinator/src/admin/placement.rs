@@ -19,15 +19,16 @@ pub struct PlacementStatus {
     pub rebalancing: bool,
     /// Number of partitions with a reassignment in progress.
     pub reassigning: usize,
-    /// Number of partitions below their min ISR. While there are any, the controller starts only
-    /// replica moves that replace lost replicas.
+    /// Number of partitions below their min ISR. The controller moves only those of their replicas
+    /// that are out of sync.
     pub under_min_isr: usize,
     /// Number of partitions whose preferred replica is in sync but is not the leader.
     pub not_preferred: usize,
 }
 
 impl ClusterCoordinator {
-    /// Returns the plan that a rebalance would follow now, without executing it. Only the
+    /// Plans for `goals` by the numbers of replicas, without executing the plan. A drain follows such
+    /// a plan, and a rebalance follows [`crate::Balancing::rebalance_plan`]. Only the
     /// controller knows log sizes, so on other nodes the plan has no byte counts. Planning a large
     /// cluster is slow: call this on a thread that may block.
     pub fn placement_plan(&self, goals: &Goals) -> Plan {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rivven_core_types::{Arrange as _, BrokerId, PartitionId, RpcError};
+use rivven_core_types::{Arrange as _, BrokerId, MoveReason, PartitionId, RpcError};
 use rivven_isr::ReplicationManager;
 use rivven_metadata::ClusterState;
 use rivven_placement::balancer::Disk;
@@ -30,13 +30,16 @@ const DEADLINE: Duration = Duration::from_secs(2);
 
 /// The partitions that `own` is to copy, with the use of its disk up to which each may start.
 fn incoming(state: &ClusterState, own: BrokerId) -> impl Iterator<Item = (PartitionId, u64)> {
-    let limit = move |from: Option<BrokerId>| match from.is_some_and(|from| !state.is_active(from))
-    {
-        true => Disk::HARD_LIMIT_PERCENT,
-        false => state.balancer_options().disk_limit_percent,
+    let limit = move |id: PartitionId, from: Option<BrokerId>| {
+        let is_repair = state.move_reason(&id) == Some(MoveReason::Repair);
+        if is_repair || from.is_some_and(|from| !state.is_active(from)) {
+            Disk::HARD_LIMIT_PERCENT
+        } else {
+            state.balancer_options().disk_limit_percent
+        }
     };
     let mine = additions(state).filter(move |(_, _, to)| *to == own);
-    mine.map(move |(id, from, _)| (id, limit(from)))
+    mine.map(move |(id, from, _)| (id, limit(id, from)))
 }
 
 /// Runs until the node stops.

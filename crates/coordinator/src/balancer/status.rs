@@ -87,7 +87,8 @@ pub struct SlowNode {
 #[non_exhaustive]
 pub struct BalancerWait {
     /// `delay`, `outage`, `no_space`, `no_node`, `pinned`, `hot_partition`, `under_min_isr`,
-    /// `restarting`, `upgrading` or `operator`.
+    /// `restarting`, `upgrading`, `operator`, `no_leader`, `unknown_size`, `busy`, `resting`, `racks`,
+    /// `disk_limit` or `no_move`.
     pub code: String,
     /// The nodes that it is about, if any.
     pub nodes: Vec<String>,
@@ -133,6 +134,7 @@ pub(super) fn of(node: &ClusterCoordinator) -> BalancerStatus {
     // The bytes that each node will copy without further action of an operator.
     let mut flowing: BTreeMap<BrokerId, u64> = BTreeMap::new();
     let mut held: BTreeMap<BrokerId, (PartitionId, u64, u64)> = BTreeMap::new();
+    let mut leaderless = None;
     let may_flow = |reason: Option<MoveReason>| {
         options.may_act() || !reason.is_some_and(MoveReason::is_automatic)
     };
@@ -142,7 +144,9 @@ pub(super) fn of(node: &ClusterCoordinator) -> BalancerStatus {
         let left = bytes.map_or(0, |bytes| bytes - copied);
         (status.running_count, status.bytes_left) =
             (status.running_count + 1, status.bytes_left + left);
-        if missing > 0 {
+        if state.partition(&id).is_some_and(|p| p.leader.is_none()) {
+            leaderless.get_or_insert(id);
+        } else if missing > 0 {
             held.entry(to).or_insert((id, missing, 0)).2 += 1;
         } else if may_flow(reason) {
             *flowing.entry(to).or_default() += left;
@@ -217,6 +221,9 @@ pub(super) fn of(node: &ClusterCoordinator) -> BalancerStatus {
     status.waits = held
         .chain(obstacles.map(|obstacle| wording::obstacle(names, obstacle)))
         .collect();
+    status
+        .waits
+        .extend(leaderless.map(|id| wording::no_leader(names, &id)));
     if state.level() < MetadataLevel::ELEVENTH {
         let message = "The balancer is off until all nodes are upgraded.".to_owned();
         (status.waits).push(BalancerWait::new(

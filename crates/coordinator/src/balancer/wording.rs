@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rivven_core_types::{BrokerId, MoveReason, PartitionId};
-use rivven_placement::balancer::Obstacle;
+use rivven_placement::balancer::{Hold, Obstacle};
 
 use super::BalancerWait;
 use crate::controller::names::{Names, purpose};
@@ -48,6 +48,57 @@ pub(super) fn held(
     BalancerWait::new("no_space", vec![name], message, true, Some(missing))
 }
 
+/// A copy that has nothing to copy from.
+pub(super) fn no_leader(names: Names<'_>, example: &PartitionId) -> BalancerWait {
+    let message = format!(
+        "The move of {} has no leader to copy from.",
+        names.partition(example)
+    );
+    BalancerWait::new("no_leader", Vec::new(), message, true, None)
+}
+
+/// A goal for which no move is possible now.
+fn unmet(names: Names<'_>, reason: MoveReason, node: BrokerId, cause: Hold) -> BalancerWait {
+    let name = names.node(node);
+    let goal = match reason {
+        MoveReason::Repair => format!("A replica of {name} is not rebuilt"),
+        MoveReason::Relieve => format!("The disk of {name} is not relieved"),
+        MoveReason::Rack => format!("A replica of {name} stays in a crowded rack"),
+        MoveReason::Traffic => format!("{name} stays hot"),
+        _ => format!("{name} stays below its share"),
+    };
+    let partition = |id, what: &str| format!("{} {what}", names.partition(&id));
+    let other = |id, what: &str| format!("{} {what}", names.node(id));
+    let (code, why) = match cause {
+        Hold::NoSource(id) => ("no_leader", partition(id, "has no leader to copy from")),
+        Hold::UnknownSize(id) => ("unknown_size", partition(id, "has not reported its size")),
+        Hold::Pinned(id) => (
+            "pinned",
+            partition(id, "is pinned, or an operator moves it"),
+        ),
+        Hold::UnderMinIsr(id) => ("under_min_isr", partition(id, "is under min ISR")),
+        Hold::Busy(id) => ("busy", partition(id, "is moving, or is not fully in sync")),
+        Hold::Resting(id) => ("resting", partition(id, "rests after a move")),
+        Hold::Racks(id) => (
+            "racks",
+            partition(id, "would have most replicas in one rack"),
+        ),
+        Hold::Unsettled(id) => (
+            "restarting",
+            other(id, "is down, slow or behind, or was seen up only briefly"),
+        ),
+        Hold::NoSpace(id) => ("disk_limit", other(id, "has too little free space")),
+        _ => ("no_move", "no allowed move would help".to_owned()),
+    };
+    BalancerWait::new(
+        code,
+        vec![name],
+        format!("{goal}, because {why}."),
+        false,
+        None,
+    )
+}
+
 pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
     let wait = |code, node: Option<BrokerId>, is_stuck, message| {
         BalancerWait::new(
@@ -58,15 +109,12 @@ pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
             None,
         )
     };
-    let only_repairs = |code, node, why: &str| {
-        wait(
-            code,
-            node,
-            false,
-            format!("Only repairs run, because {why}."),
-        )
-    };
     match *obstacle {
+        Obstacle::Held {
+            reason,
+            node,
+            cause,
+        } => unmet(names, reason, node, cause),
         Obstacle::Delay { reason, node, left } => {
             let (name, left) = (names.node(node), time(left));
             wait(
@@ -74,6 +122,15 @@ pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
                 Some(node),
                 false,
                 match reason {
+                    MoveReason::Repair if names.0.is_active(node) => format!(
+                        "{name} has replicas out of sync. The first is due to be rebuilt in {left}."
+                    ),
+                    MoveReason::Relieve => format!(
+                        "{name} deletes the replicas that have left. Its disk is judged again in {left}."
+                    ),
+                    MoveReason::Traffic => {
+                        format!("{name} is hot. Leaders are due to move in {left}.")
+                    }
                     MoveReason::Repair => {
                         format!("{name} is down. Its replicas are due to be rebuilt in {left}.")
                     }
@@ -116,7 +173,7 @@ pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
                 "no_space",
                 vec![name],
                 message,
-                reason != MoveReason::Relieve,
+                !matches!(reason, MoveReason::Relieve | MoveReason::Rack),
                 Some(missing),
             )
         }
@@ -148,17 +205,12 @@ pub(super) fn obstacle(names: Names<'_>, obstacle: &Obstacle) -> BalancerWait {
                 format!("{partition} alone makes {name} hot, so no move helps."),
             )
         }
-        Obstacle::UnderMinIsr { example } => only_repairs(
-            "under_min_isr",
+        Obstacle::Upgrading => wait(
+            "upgrading",
             None,
-            &format!("{} is under min ISR", names.partition(&example)),
+            false,
+            "Only repairs and relief run, because the nodes run different versions.".to_owned(),
         ),
-        Obstacle::Restarting { node } => only_repairs(
-            "restarting",
-            Some(node),
-            &format!("{} is down, or was seen up only briefly", names.node(node)),
-        ),
-        Obstacle::Upgrading => only_repairs("upgrading", None, "the nodes run different versions"),
         _ => wait(
             "operator",
             None,

@@ -12,7 +12,7 @@ use rivven_core_types::{
     TopicId,
 };
 use rivven_isr::{
-    ControllerError, LocalBroker, MetadataUpdate, MirrorRole, PartitionController,
+    ControllerError, Demotions, LocalBroker, MetadataUpdate, MirrorRole, PartitionController,
     ReplicationManager, UncleanElections,
 };
 use rivven_metadata::{ClusterState, Command, CommandResult, MetadataLevel, Rejection};
@@ -137,6 +137,20 @@ impl FeedProgress {
 /// new as this process's registration. No update is applied while it is locked.
 pub(super) type FedState = Arc<tokio::sync::Mutex<Option<Arc<ClusterState>>>>;
 
+/// The slow brokers. A leader must admit one to an ISR exactly if the controller would.
+fn demotions(state: &ClusterState) -> Demotions {
+    let mut demotions = Demotions::default();
+    for (broker, _) in state.slow_brokers() {
+        let partitions = state.partitions_of(broker);
+        // A leader knows its min ISR, and may learn of a change of its ISR before this metadata has it.
+        let needy = partitions.filter(|p| {
+            !p.isr.contains(&broker) && !p.is_under_min_isr() && state.needs_slow(p, broker)
+        });
+        demotions.add(broker, needy.map(|p| p.id).gather());
+    }
+    demotions
+}
+
 /// Passes each metadata change to the replication manager, until the metadata channel closes.
 pub(super) async fn feed(
     state: StateWatch,
@@ -175,8 +189,7 @@ pub(super) async fn feed(
             let configs = DynamicConfigs::of(&update, &current, earlier);
             configs.before_update(&replication);
             copies.enforce(&state, &replication);
-            let slow: Vec<BrokerId> = current.slow_brokers().map(|(id, _)| id).collect();
-            replication.set_slow_brokers(&slow);
+            demotions(&current).apply_to(&replication);
             let started = tokio::time::Instant::now();
             let mut fed = fed.lock().await;
             match replication.apply(update).await {

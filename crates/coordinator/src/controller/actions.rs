@@ -36,7 +36,12 @@ struct Event {
 
 impl From<PlacementCommand> for Action {
     fn from(command: PlacementCommand) -> Self {
-        let command = Command::Place(command);
+        Command::Place(command).into()
+    }
+}
+
+impl From<Command> for Action {
+    fn from(command: Command) -> Self {
         Self {
             command,
             event: None,

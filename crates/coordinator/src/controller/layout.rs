@@ -6,6 +6,7 @@ use rivven_core_types::{
     BrokerId, FencedState, Gather as _, NodeName, PartitionId, PartitionState, TopicId, limits,
 };
 use rivven_metadata::{BrokerRecord, ClusterState, TopicRecord};
+use rivven_placement::balancer::{self, Cluster, Condition, Node, Partition, Settings};
 use rivven_placement::{
     Assignment, ClusterView, Goals, Limiting, Move, NodeLoad, NodeState, PartitionPlacer, Phase,
     PlacedPartition, PlacementError, Plan, Shortage, ViewNode, plan,
@@ -80,6 +81,50 @@ pub(crate) fn plan_for(state: &ClusterState, goals: &Goals, sizes: &Sizes) -> Pl
         &view(state, &sizes.low_disks),
         goals,
     );
+    leave_full_out(state, &mut plan);
+    plan
+}
+
+/// Plans a rebalance with the balancer's planner. It comes after the repairs and drains that are due.
+pub(crate) fn rebalance_plan(state: &ClusterState, goals: &Goals, sizes: &Sizes) -> Plan {
+    let forced = Goals {
+        racks: false,
+        balance: false,
+        leaders: false,
+        ..goals.clone()
+    };
+    let view = view(state, &sizes.low_disks);
+    let mut plan = plan(&assignment(state, sizes), &view, &forced);
+    let node = |known: ViewNode| {
+        let mut node = Node::new(known.id);
+        node.rack = known.rack;
+        node.weight = known.weight;
+        if known.state != NodeState::Active {
+            node.condition = Condition::Draining;
+        } else if !state.is_active(known.id) {
+            node.condition = Condition::Down;
+        }
+        node
+    };
+    let partition = |record: &PartitionState| {
+        let mut partition = Partition::new(record.id, state.settled_replicas(record), 0);
+        partition.in_sync.clone_from(&record.isr);
+        partition.bytes = sizes.known.get(&record.id).copied();
+        partition
+    };
+    // The disks are left out, so that a move which does not fit waits and is reported.
+    let cluster = Cluster::new(
+        view.nodes.into_iter().map(node),
+        state.partitions().map(partition),
+    );
+    let mut settings = Settings::default();
+    settings.rack_mode = goals.rack_mode;
+    settings.max_partitions_per_node = goals.max_partitions_per_node;
+    settings.fill_min_bytes = state.balancer_options().fill_min_bytes;
+    balancer::rebalance(&mut plan, &cluster, &settings);
+    for step in &mut plan.moves {
+        step.bytes = sizes.of(&step.partition);
+    }
     leave_full_out(state, &mut plan);
     plan
 }

@@ -1,5 +1,6 @@
 //! Runs the balancer's policy on the controller, and turns its proposals into commands.
 
+mod absences;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use rivven_core_types::{
     BrokerId, FencedState, Gather as _, MonoTime, MoveReason, PartitionId, PartitionState,
+    UnixMillis,
 };
 use rivven_metadata::{
     BalancerCommand, BalancerMode, BalancerOptions, ClusterState, PlacementCommand, ReplicaTarget,
@@ -105,10 +107,13 @@ impl Planner {
     pub(crate) fn round(
         &mut self,
         now: MonoTime,
+        wall: UnixMillis,
         state: &ClusterState,
         sizes: &Sizes,
     ) -> Vec<Action> {
-        let (options, cluster) = (state.balancer_options(), self.view(now, state, sizes));
+        let options = state.balancer_options();
+        let mut cluster = self.view(now, state, sizes);
+        cluster.absences = absences::stored(state, wall);
         self.note_ends(state, &cluster.transfers);
         let balancer = (self.balancer).get_or_insert_with(|| Balancer::resuming(state.filling()));
         let mut proposal =
@@ -128,6 +133,8 @@ impl Planner {
         } else if options.mode == BalancerMode::Off {
             proposal = Proposal::default();
         }
+        let notes = absences::commands(state, &proposal.absences, wall);
+        actions.extend(notes.into_iter().map(Action::silent));
         let partitions = u32::try_from(state.partition_count()).unwrap_or(u32::MAX);
         let pause = (IDLE_PAUSE_PER_PARTITION * partitions).clamp(MIN_IDLE_PAUSE, MAX_IDLE_PAUSE);
         let is_idle = actions.is_empty() && cluster.transfers.is_empty();
@@ -257,6 +264,7 @@ fn cancellations(state: &ClusterState, cluster: &Cluster, proposal: &Proposal) -
         let why = match why {
             Cancellation::TargetDown => "its target is down",
             Cancellation::TargetFull => "its target is running out of space",
+            Cancellation::Stalled => "it has stopped gaining on its leader",
             _ => "the replica that it was to replace is back",
         };
         (running, why)

@@ -13,9 +13,12 @@ use futures_util::{StreamExt as _, stream};
 use rivven_core_types::{
     BrokerId, FencedState, Gather as _, PartitionId, SharedIoExecutor, TopicId, limits,
 };
-use rivven_metadata::{BrokerRecord, ClusterState, PlacementCommand, ReplicaTarget, TopicRecord};
+use rivven_metadata::{
+    BalancerCommand, BrokerRecord, ClusterState, Command, MetadataLevel, PlacementCommand,
+    ReplicaTarget, TopicRecord,
+};
 use rivven_placement::{
-    Goals, LeaderMove, Limits, Move, Phase, PlacementConfig, PlacementStrategy, Plan,
+    Goals, LeaderMove, Limits, Move, Phase, PlacementConfig, PlacementStrategy, Plan, Risk,
 };
 use rivven_raft_store::RaftHandle;
 use std::sync::{Arc, Mutex};
@@ -24,7 +27,8 @@ use super::actions::{self, Action};
 use super::planner::Planner;
 use crate::context::NodeContext;
 use crate::controller::layout::{
-    Sizes, in_flight, led_by_another, paced, plan_for, still_draining, waits_for_absent,
+    Sizes, in_flight, led_by_another, paced, plan_for, rebalance_plan, still_draining,
+    waits_for_absent,
 };
 use crate::controller::log_sizes::{LogSizes, unknown_size};
 use crate::environment::blocking;
@@ -82,18 +86,21 @@ impl Rebalancer {
             self.move_replicas().await;
             let low = self.log_sizes.low_disks(&self.state.current());
             if !low.is_empty() {
+                let low = low.clone();
                 self.carry_out(move |_, state| leave_low_disks(state, &low))
                     .await;
-                // Preferred leaders are not restored until all disks have free space.
-            } else if self.clock.now() >= leaders_due {
+            }
+            if self.clock.now() >= leaders_due {
                 leaders_due = self.clock.now() + LEADER_ROUND;
-                self.carry_out(|this, state| {
-                    let mut changes = even_leaders(state, &this.config);
-                    lock(&this.planner).keep_cool(state, &mut changes);
-                    changes
-                })
-                .await;
-                self.carry_out(|_, state| Vec::from_iter(bring_leaders_back(state)))
+                if low.is_empty() {
+                    self.carry_out(|this, state| {
+                        let mut changes = even_leaders(state, &this.config);
+                        lock(&this.planner).keep_cool(state, &mut changes);
+                        changes
+                    })
+                    .await;
+                }
+                self.carry_out(move |_, state| Vec::from_iter(bring_leaders_back(state, &low)))
                     .await;
             }
             tokio::time::sleep(ROUND).await;
@@ -106,7 +113,7 @@ impl Rebalancer {
         if lock(&self.planner).is_due(self.clock.now(), &self.state.current()) {
             self.carry_out(|this, state| {
                 let sizes = this.log_sizes.snapshot(state, 0);
-                lock(&this.planner).round(this.clock.now(), state, &sizes)
+                lock(&this.planner).round(this.clock.now(), this.clock.wall(), state, &sizes)
             })
             .await;
         }
@@ -166,9 +173,13 @@ fn next_steps(
     sizes: &Sizes,
     fit: impl FnOnce(&mut Vec<Move>),
 ) -> Vec<PlacementCommand> {
-    let mut plan = plan_for(state, goals, sizes);
+    let mut plan = if goals.balance {
+        rebalance_plan(state, goals, sizes)
+    } else {
+        plan_for(state, goals, sizes)
+    };
     let planned = plan.moves.len();
-    // A reassignment in progress is not overridden merely for balance. `next_wave`, which picks the
+    // A reassignment in progress is not overridden merely for balance. The wave, which picks the
     // moves to start, cannot check this: a reassignment that only removes replicas is not among the
     // moves in flight.
     let mut awaited = false;
@@ -179,8 +190,11 @@ fn next_steps(
         free
     });
     awaited |= !plan.moves.is_empty();
+    // A later move for balance relies on the earlier moves of its partition.
+    let mut seen = BTreeSet::new();
+    plan.moves
+        .retain(|step| seen.insert(step.partition) || step.phase <= Phase::Drain);
     fit(&mut plan.moves);
-    let under_min_isr = state.partitions().any(|p| p.is_under_min_isr());
     let in_flight = in_flight(state, sizes);
     crate::metrics::PLACEMENT_MOVES_IN_FLIGHT
         .get()
@@ -188,18 +202,29 @@ fn next_steps(
     crate::metrics::PLACEMENT_MOVES_PLANNED
         .get()
         .set(count(planned));
-    let wave = plan.next_wave(&in_flight, limits, under_min_isr);
+    let wave = plan.next_safe_wave(&in_flight, limits, |step| risk(state, step));
     if !wave.is_empty() {
         let begin = |step: &Move| change(state, step.partition, |now| step.apply(now));
         return wave.iter().filter_map(begin).collect();
     }
     // Leaders are not balanced while a disk is full, because that would move some back to its
     // broker.
-    let idle = in_flight.is_empty() && sizes.low_disks.is_empty();
+    let is_copying = in_flight
+        .iter()
+        .any(|step| risk(state, step) != Risk::NoSource);
+    let idle = !is_copying && sizes.low_disks.is_empty();
     if goals.balance && idle && !awaited {
         return finish(state, &plan);
     }
     Vec::new()
+}
+
+fn risk(state: &ClusterState, step: &Move) -> Risk {
+    state
+        .partition(&step.partition)
+        .map_or(Risk::NoSource, |partition| {
+            Risk::of(step.from, &partition.isr, partition.effective_min_isr())
+        })
 }
 
 /// Builds the command that changes one partition's replicas. Each partition has its own command, so
@@ -232,7 +257,7 @@ fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
         .filter_map(|step| change(state, step.partition, |now| step.apply(now)))
         .collect();
     if commands.is_empty() {
-        commands.extend(bring_leaders_back(state));
+        commands.extend(bring_leaders_back(state, &BTreeSet::new()));
     }
     if commands.is_empty() {
         commands.push(PlacementCommand::SetRebalancing { rebalancing: false });
@@ -240,9 +265,14 @@ fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
     commands
 }
 
-fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
+/// Elects the preferred leaders, except on the brokers whose disks are `low`.
+fn bring_leaders_back(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Option<PlacementCommand> {
     let mut admits = paced();
-    let due = led_by_another(state).filter(|p| p.replicas.first().is_some_and(|b| admits(*b)));
+    let due = led_by_another(state).filter(|p| {
+        p.replicas
+            .first()
+            .is_some_and(|b| !low.contains(b) && admits(*b))
+    });
     let partitions: Vec<PartitionId> = due
         .map(|partition| partition.id)
         .take(limits::MAX_PARTITIONS_PER_REQUEST)
@@ -250,16 +280,18 @@ fn bring_leaders_back(state: &ClusterState) -> Option<PlacementCommand> {
     (!partitions.is_empty()).then_some(PlacementCommand::ElectPreferred { partitions })
 }
 
-/// Moves leaderships from brokers with full disks to in-sync replicas that have free space. Such a
+/// Moves leaderships from brokers with full disks to in-sync replicas that have free space. They
+/// return when there is space again. Below metadata level 16 they do not, because such a
 /// replica is first made the preferred leader, and the next call elects it.
-fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<PlacementCommand> {
+fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<Command> {
     let has_free_space = |b: &BrokerId| {
         state.is_active(*b) && !state.is_draining(*b) && !state.is_slow(*b) && !low.contains(b)
     };
     let (mut commands, mut preferred) = (Vec::new(), Vec::new());
+    let keeps_order = state.level() >= MetadataLevel::SIXTEENTH;
     let stuck = state.partitions().filter(|partition| {
         let is_low = partition.leader.is_some_and(|leader| low.contains(&leader));
-        is_low && state.reassignment(&partition.id).is_none()
+        is_low && (keeps_order || state.reassignment(&partition.id).is_none())
     });
     for partition in stuck {
         let Some(successor) = partition.isr.iter().copied().find(has_free_space) else {
@@ -268,11 +300,18 @@ fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<Placem
         let first = partition.replicas.first();
         if first.is_some_and(|first| has_free_space(first) && partition.isr.contains(first)) {
             preferred.push(partition.id);
+        } else if keeps_order {
+            commands.push(Command::Balance(BalancerCommand::HandOver {
+                partition: partition.id,
+                partition_epoch: partition.partition_epoch,
+                to: successor,
+            }));
         } else {
-            commands.extend(change(state, partition.id, |now| {
+            let reorder = change(state, partition.id, |now| {
                 let others = now.iter().copied().filter(|b| *b != successor);
                 std::iter::once(successor).chain(others).collect()
-            }));
+            });
+            commands.extend(reorder.map(Command::Place));
         }
         if commands.len().max(preferred.len()) >= limits::MAX_PARTITIONS_PER_REQUEST {
             break;
@@ -280,7 +319,9 @@ fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<Placem
     }
     if !preferred.is_empty() {
         let partitions = preferred;
-        commands.push(PlacementCommand::ElectPreferred { partitions });
+        commands.push(Command::Place(PlacementCommand::ElectPreferred {
+            partitions,
+        }));
     }
     commands
 }

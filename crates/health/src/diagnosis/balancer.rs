@@ -51,6 +51,10 @@ fn of_wait(facts: &Facts<'_>, cause: Cause, wait: &BalancerWait) -> Finding {
             "Add a node, enlarge a disk or delete records. The move then starts by itself."
         }
         "no_node" => "Add a node, or bring back one that is down.",
+        "no_leader" => {
+            "Bring back one of its replicas, or give up its records with `rivven-node topic elect-unclean`."
+        }
+        "racks" => "Add a node to that node's rack, enlarge its disk or delete records.",
         "pinned" => {
             "Unset `balancer.pinned` on the topic, or move the partition with `rivven-node reassign`."
         }
@@ -81,7 +85,11 @@ pub(super) fn stuck(facts: &Facts<'_>) -> Vec<Finding> {
 
 pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
     let is_lasting = |wait: &&BalancerWait| {
-        !wait.is_stuck && matches!(wait.code.as_str(), "no_space" | "no_node" | "hot_partition")
+        !wait.is_stuck
+            && matches!(
+                wait.code.as_str(),
+                "no_space" | "no_node" | "hot_partition" | "racks"
+            )
     };
     let lasting = waits(facts).filter(is_lasting);
     let mut notices: Vec<Finding> = lasting

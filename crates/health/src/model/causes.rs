@@ -62,8 +62,7 @@ causes! {
         "Shorten a topic's retention with `rivven-node topic alter TOPIC --set retention.ms=7d`. For all topics \
          without a retention of their own, run `rivven-node defaults set retention.ms=7d`.",
         "Move a partition away with `rivven-node reassign TOPIC N NODE...`. The space returns once the other nodes \
-         have copied it. The partition keeps its leader until the move ends or you cancel it, so run `rivven-node \
-         rebalance` afterwards.",
+         have copied it.",
     ], see "operate/failure-handling.md";
     /// A node has a failed or corrupt log, a disk that makes no progress, or a failed Raft store.
     StorageFailed = "storage_failed", [

@@ -1,11 +1,14 @@
 //! Applies the balancer's commands, and enforces the safety rules that the metadata can check.
 
-use rivven_core_types::{Ailment, BrokerId, FencedState, LogIndex, MoveReason, PartitionState};
+use rivven_core_types::{
+    Ailment, BrokerId, FencedState, LogIndex, MoveReason, PartitionEpoch, PartitionId,
+    PartitionState,
+};
 
 use super::clamp;
-use super::placement::reassign;
+use super::placement::{check_length, complete, reassign};
 use crate::command::balancer::BalancerCommand;
-use crate::election::prefer;
+use crate::election::{led_by, prefer};
 use crate::placement::ReplicaTarget;
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
@@ -50,6 +53,22 @@ pub(super) fn apply(
             state.set_filling(broker, filling);
             0
         }
+        BalancerCommand::NoteAbsent {
+            broker,
+            since,
+            partitions,
+        } => {
+            check_length(partitions.len())?;
+            for id in partitions {
+                state.note_absent(id, broker, since);
+            }
+            0
+        }
+        BalancerCommand::HandOver {
+            partition,
+            partition_epoch,
+            to,
+        } => hand_over(state, index, partition, partition_epoch, to)?,
     };
     Ok(CommandResult::Placed { partitions_changed })
 }
@@ -102,8 +121,31 @@ fn reassign_for(
     let changed = reassign(state, index, vec![change])?;
     if state.reassignment(&id).is_some() {
         state.set_move_reason(id, Some(reason));
+        // The reason decides which replicas the move waits for.
+        complete(state, index, &id);
     }
     Ok(changed)
+}
+
+fn hand_over(
+    state: &mut ClusterState,
+    index: LogIndex,
+    id: PartitionId,
+    epoch: PartitionEpoch,
+    to: BrokerId,
+) -> Result<u32, Rejection> {
+    let unknown = Rejection::UnknownPartition { partition: id };
+    let old = state.partition(&id).ok_or(unknown)?;
+    if old.partition_epoch != epoch {
+        return Err(Rejection::StalePartitionEpoch {
+            found: epoch,
+            current: old.partition_epoch,
+        });
+    }
+    let may_lead = |broker| state.is_active(broker) && !state.is_slow(broker);
+    let new = led_by(old, to, may_lead).ok_or_else(|| refused("the broker cannot take over"))?;
+    state.put_partition(new, index);
+    Ok(1)
 }
 
 fn demote(

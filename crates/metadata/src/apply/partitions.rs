@@ -104,8 +104,10 @@ fn validate(
         let record = state.broker(member.broker);
         record.is_some_and(|b| b.is_active() && b.node_epoch == member.node_epoch)
     });
-    let is_slow_joiner = |m: &IsrMember| state.is_slow(m.broker) && !old.isr.contains(&m.broker);
-    if !eligible || !old.is_under_min_isr() && members.iter().any(is_slow_joiner) {
+    let is_avoided = |m: &IsrMember| {
+        state.is_slow(m.broker) && !old.isr.contains(&m.broker) && !state.needs_slow(old, m.broker)
+    };
+    if !eligible || members.iter().any(is_avoided) {
         return Err(AlterPartitionError::IneligibleReplica);
     }
     Ok(())

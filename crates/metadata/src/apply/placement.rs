@@ -1,12 +1,13 @@
 //! Applies reassignments, preferred leader elections, draining, and the addition of partitions.
 
 use rivven_core_types::{
-    BrokerId, LogIndex, PartitionId, PartitionState, RecoveryState, TopicName, limits,
+    BrokerId, LogIndex, MoveReason, PartitionId, PartitionState, RecoveryState, TopicName, limits,
 };
 
 use super::topic_validation::{free_partitions, validate_replicas};
 use super::{clamp, min_isr, topics};
 use crate::election::{prefer, replace_replicas};
+use crate::levels::MetadataLevel;
 use crate::placement::{PlacementCommand, Reassignment, ReplicaTarget};
 use crate::rejection::Rejection;
 use crate::result::CommandResult;
@@ -48,7 +49,7 @@ pub(super) fn apply(
     Ok(CommandResult::Placed { partitions_changed })
 }
 
-fn check_length(length: usize) -> Result<(), Rejection> {
+pub(super) fn check_length(length: usize) -> Result<(), Rejection> {
     if length > limits::MAX_PARTITIONS_PER_REQUEST {
         return Err(Rejection::TooManyItems {
             found: clamp(length),
@@ -178,7 +179,27 @@ fn check_safety(old: &PartitionState, replicas: &[BrokerId]) -> Result<(), Rejec
     Ok(())
 }
 
-/// Completes a reassignment if all target replicas are in sync (KIP-455). It runs as part of the
+/// Whether the target of a reassignment may take over.
+///
+/// That needs all target replicas in sync (KIP-455). From level 16, an automatic move needs only those
+/// that it adds. Otherwise two full disks with replicas of one partition would wait for each other.
+fn has_arrived(state: &ClusterState, partition: &PartitionState, change: &Reassignment) -> bool {
+    let absent = || change.target.iter().filter(|b| !partition.isr.contains(b));
+    let in_sync = change.target.len() - absent().count();
+    if in_sync == change.target.len() {
+        return true;
+    }
+    let reason = state.move_reason(&partition.id);
+    // Each dropped replica is replaced by one in sync, so no copy is lost. The min ISR holds before and
+    // afterwards, so the ELR is empty and no dropped replica has a committed record alone.
+    state.level() >= MetadataLevel::SIXTEENTH
+        && reason.is_some_and(MoveReason::is_automatic)
+        && change.target.len() == change.original.len()
+        && absent().all(|b| change.original.contains(b))
+        && in_sync >= partition.effective_min_isr().max(1)
+}
+
+/// Completes a reassignment if the replicas that it waits for are in sync. It runs as part of the
 /// ISR proposal or election that added the last one. Returns the partition if it changed.
 ///
 /// A partition that is recovering from an unclean election waits, because its ISR is not meaningful
@@ -190,8 +211,9 @@ pub(super) fn complete(
 ) -> Option<PartitionState> {
     let in_progress = state.reassignment(id)?;
     let partition = state.partition(id)?;
-    let in_sync = in_progress.target.iter().all(|b| partition.isr.contains(b));
-    if !in_sync || partition.recovery == RecoveryState::Recovering {
+    if !has_arrived(state, partition, in_progress)
+        || partition.recovery == RecoveryState::Recovering
+    {
         return None;
     }
     let topic = state.topic_by_id(&id.topic);

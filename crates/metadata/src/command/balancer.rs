@@ -1,8 +1,9 @@
 //! The commands with which the controller repairs and balances the cluster.
 
-use rivven_core_types::{Ailment, BrokerId, MoveReason};
+use rivven_core_types::{Ailment, BrokerId, MoveReason, PartitionEpoch, PartitionId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
+use crate::levels::MetadataLevel;
 use crate::placement::ReplicaTarget;
 
 /// A decision of the balancer. Only the controller proposes it, from metadata level 11.
@@ -27,8 +28,9 @@ pub enum BalancerCommand {
         /// The change.
         change: ReplicaTarget,
     },
-    /// Marks a broker as slow. It hands over its leaderships and leaves the ISRs that keep their
-    /// min ISR without it. Until [`Self::Restore`], it joins only an ISR that is below that size.
+    /// Marks a broker as slow. It hands over its leaderships and leaves the ISRs that can do
+    /// without it. Until [`Self::Restore`], it joins only an ISR that
+    /// [needs it](crate::ClusterState::needs_slow).
     ///
     /// The command is rejected if half of the active brokers would be slow.
     Demote {
@@ -49,4 +51,37 @@ pub enum BalancerCommand {
         /// Whether it is to be filled.
         filling: bool,
     },
+    /// Records since when replicas have been out of sync, so that a new controller does not start the
+    /// repair delay again. A record stays until its replica joins the ISR or is dropped. Needs level 16.
+    NoteAbsent {
+        /// The broker of the replicas.
+        broker: BrokerId,
+        /// The time, by the controller's clock.
+        since: UnixMillis,
+        /// The partitions. One that does not lack the replica, or has a record of it, is skipped.
+        partitions: Vec<PartitionId>,
+    },
+    /// Elects another ISR member, in any mode of the balancer. The order of the replicas stays, so the
+    /// preferred leader can return. Needs level 16.
+    HandOver {
+        /// The partition.
+        partition: PartitionId,
+        /// The epoch that the partition must have.
+        partition_epoch: PartitionEpoch,
+        /// The new leader.
+        to: BrokerId,
+    },
+}
+
+impl BalancerCommand {
+    pub(crate) const fn level(&self) -> MetadataLevel {
+        match self {
+            Self::Move { .. }
+            | Self::Undo { .. }
+            | Self::Demote { .. }
+            | Self::Restore { .. }
+            | Self::SetFilling { .. } => MetadataLevel::ELEVENTH,
+            Self::NoteAbsent { .. } | Self::HandOver { .. } => MetadataLevel::SIXTEENTH,
+        }
+    }
 }

@@ -416,7 +416,7 @@ pub(super) const CLUSTER: &[ConfigKey] = &[
         "balancer.repair.delay.ms",
         Long(1000),
         Some("900000"),
-        "How long a node must be down before its replicas are rebuilt on other nodes.",
+        "How long a replica must be out of sync before it is rebuilt on another node.",
     ),
     effective(
         L11,

@@ -1,6 +1,9 @@
-//! What the balancer stores: the slow brokers, the brokers to fill, and the reasons of moves.
+//! What the balancer stores: the slow brokers, the brokers to fill, the reasons of moves, and since
+//! when replicas are out of sync.
 
-use rivven_core_types::{Ailment, BrokerId, MoveReason, PartitionId, PartitionState, TopicId};
+use rivven_core_types::{
+    Ailment, BrokerId, MoveReason, PartitionId, PartitionState, TopicId, UnixMillis,
+};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +19,7 @@ pub(super) struct BalancerState {
     slow: RedBlackTreeMapSync<BrokerId, Ailment>,
     filling: RedBlackTreeSetSync<BrokerId>,
     reasons: RedBlackTreeMapSync<PartitionId, MoveReason>,
+    absences: RedBlackTreeMapSync<PartitionId, RedBlackTreeMapSync<BrokerId, UnixMillis>>,
 }
 
 /// One fact of the balancer, as it is hashed and stored in a snapshot.
@@ -26,6 +30,12 @@ pub(crate) enum BalancerRecord {
     Slow(BrokerId, Ailment),
     Filling(BrokerId),
     Reason(PartitionId, MoveReason),
+    Absent(PartitionId, BrokerId, UnixMillis),
+}
+
+/// Whether the broker has a replica that is out of sync.
+pub(super) fn lacks(partition: &PartitionState, broker: BrokerId) -> bool {
+    partition.is_replica(broker) && !partition.isr.contains(&broker)
 }
 
 impl ClusterState {
@@ -62,9 +72,72 @@ impl ClusterState {
         self.demotions(broker).next().is_some()
     }
 
+    /// Returns whether the partition's ISR needs `broker`, even if that is slow. It does if the other
+    /// members are fewer than the min ISR. From level 16, it also does if they are all in one rack and
+    /// the broker is in another, because the loss of their rack would leave no replica to elect.
+    pub fn needs_slow(&self, partition: &PartitionState, broker: BrokerId) -> bool {
+        let others = || partition.isr.iter().filter(|other| **other != broker);
+        if others().count() < partition.effective_min_isr() {
+            return true;
+        }
+        if self.level < MetadataLevel::SIXTEENTH {
+            return false;
+        }
+        let rack_of = |id: &BrokerId| self.broker(*id)?.info.rack.as_ref();
+        let rack = others().next().and_then(rack_of);
+        rack.is_some() && rack_of(&broker) != rack && others().all(|other| rack_of(other) == rack)
+    }
+
+    /// Iterates over the records of [`crate::BalancerCommand::NoteAbsent`]: a partition, the broker of
+    /// its replica, and since when that has been out of sync.
+    pub fn absences(&self) -> impl Iterator<Item = (PartitionId, BrokerId, UnixMillis)> {
+        self.balancer
+            .absences
+            .iter()
+            .flat_map(|(id, brokers)| brokers.iter().map(|(broker, since)| (*id, *broker, *since)))
+    }
+
+    pub(crate) fn note_absent(&mut self, id: PartitionId, broker: BrokerId, since: UnixMillis) {
+        let known = self.balancer.absences.get(&id).cloned().unwrap_or_default();
+        let is_absent = self.partition(&id).is_some_and(|p| lacks(p, broker));
+        if is_absent && !known.contains_key(&broker) {
+            self.rehash(
+                Kind::Balancer,
+                None,
+                Some(&BalancerRecord::Absent(id, broker, since)),
+            );
+            self.balancer
+                .absences
+                .insert_mut(id, known.insert(broker, since));
+        }
+    }
+
+    pub(super) fn end_absences(&mut self, id: PartitionId, has_ended: impl Fn(BrokerId) -> bool) {
+        let Some(known) = self.balancer.absences.get(&id).cloned() else {
+            return;
+        };
+        let mut left = known.clone();
+        for (broker, since) in known.iter().filter(|(broker, _)| has_ended(**broker)) {
+            self.rehash(
+                Kind::Balancer,
+                Some(&BalancerRecord::Absent(id, *broker, *since)),
+                None,
+            );
+            left.remove_mut(broker);
+        }
+        if left.is_empty() {
+            self.balancer.absences.remove_mut(&id);
+        } else {
+            self.balancer.absences.insert_mut(id, left);
+        }
+    }
+
     /// The new records of the partitions that can do with less of a slow broker.
     pub(crate) fn demotions(&self, broker: BrokerId) -> impl Iterator<Item = PartitionState> {
-        let demote = move |old| without_slow(old, broker, |other| self.is_slow(other));
+        let demote = move |old| {
+            let is_needed = self.needs_slow(old, broker);
+            without_slow(old, broker, is_needed, |other| self.is_slow(other))
+        };
         self.partitions_of(broker).filter_map(demote)
     }
 
@@ -83,10 +156,12 @@ impl ClusterState {
         let is_auto = self.balancer.is_auto_by_default;
         let slow = self.slow_brokers();
         let reasons = self.balancer.reasons.iter();
+        let absences = self.absences();
         (is_auto.then_some(BalancerRecord::AutoByDefault).into_iter())
             .chain(slow.map(|(broker, ailment)| BalancerRecord::Slow(broker, ailment)))
             .chain(self.filling().map(BalancerRecord::Filling))
             .chain(reasons.map(|(id, reason)| BalancerRecord::Reason(*id, *reason)))
+            .chain(absences.map(|(id, broker, since)| BalancerRecord::Absent(id, broker, since)))
     }
 
     pub(crate) fn set_auto_by_default(&mut self) {

@@ -7,8 +7,8 @@ use super::history::reassign;
 use super::levels::{raise, upgrade};
 use super::support::{Cluster, b, ids};
 use crate::{
-    BalancerCommand, BalancerMode, Command, CommandResult, ConfigResource, PlacementCommand,
-    Rejection, ReplicaTarget,
+    BalancerCommand, BalancerMode, Command, CommandResult, ConfigResource, LevelCommand,
+    PlacementCommand, RackId, Rejection, ReplicaTarget, UnixMillis,
 };
 
 fn change(c: &Cluster, id: PartitionId, target: Option<&[i32]>) -> ReplicaTarget {
@@ -34,10 +34,26 @@ pub(super) fn demote(broker: i32) -> Command {
     Command::Balance(BalancerCommand::Demote { broker, ailment })
 }
 
-/// Five brokers that have reached level 11 through `levels`, and a partition on the first three.
+pub(super) fn note_absent(id: PartitionId, broker: i32, since: i64) -> Command {
+    Command::Balance(BalancerCommand::NoteAbsent {
+        broker: b(broker),
+        since: UnixMillis(since),
+        partitions: vec![id],
+    })
+}
+
+pub(super) fn hand_over(c: &Cluster, id: PartitionId, to: i32) -> Command {
+    Command::Balance(BalancerCommand::HandOver {
+        partition: id,
+        partition_epoch: c.partition(id).partition_epoch,
+        to: b(to),
+    })
+}
+
+/// Five brokers that have gone through `levels`, and a partition on the first three.
 fn cluster(levels: &[u16]) -> (Cluster, PartitionId) {
     let mut c = Cluster::with_brokers(5);
-    (1..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 11))));
+    (1..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 16))));
     for pair in levels.windows(2) {
         c.ok(&raise(pair[0], pair[1]));
     }
@@ -164,4 +180,100 @@ fn only_a_minority_is_demoted() {
     c.ok(&demote(1));
     c.ok(&demote(2));
     assert_forbidden(&mut c, &demote(3));
+}
+
+#[test]
+fn an_absence_outlasts_restarts_and_ends_with_its_replica_or_in_the_isr() {
+    type End = fn(&mut Cluster, PartitionId);
+    let ends: [End; 3] = [
+        |c, id| drop(c.alter(id, &[1, 2, 3])),
+        |c, id| reassign(c, id, &[1, 2]),
+        |c, _| super::history::delete(c, 1),
+    ];
+    for end in ends {
+        let (mut c, id) = cluster(&[1, 16]);
+        c.ok(&note_absent(id, 3, 1));
+        c.fence(3);
+        c.ok(&note_absent(id, 3, 2));
+        c.ok(&upgrade(3, 1, 1, 16));
+        c.unfence(3);
+        c.ok(&note_absent(id, 3, 3));
+        assert!(c.state().absences().eq([(id, b(3), UnixMillis(2))]));
+        end(&mut c, id);
+        assert_eq!(c.state().absences().count(), 0);
+        let image = c.image();
+        c.machine.restore(&mut image.as_slice()).unwrap();
+    }
+}
+
+#[test]
+fn a_leader_gives_way_only_to_an_isr_member_and_stays_preferred() {
+    let (mut c, id) = cluster(&[1, 16]);
+    c.alter(id, &[1, 2]);
+    let behind = hand_over(&c, id, 3);
+    assert_forbidden(&mut c, &behind);
+    c.ok(&hand_over(&c, id, 2));
+    assert_eq!(c.partition(id).leader, Some(b(2)));
+    assert_eq!(c.partition(id).replicas, ids(&[1, 2, 3]));
+}
+
+#[test]
+fn an_automatic_move_waits_only_for_its_own_replica_and_the_min_isr() {
+    for (level, target, is_done) in [
+        (16, [1, 4, 3], true),
+        (16, [4, 2, 3], false),
+        (15, [1, 4, 3], false),
+    ] {
+        let (mut c, id) = cluster(&[1, level]);
+        c.alter(id, &[1]);
+        c.ok(&repair(&c, id, &target));
+        assert!(c.state().reassignment(&id).is_some());
+        c.alter(id, &[1, 4]);
+        assert_eq!(c.state().reassignment(&id).is_none(), is_done);
+        assert_eq!(c.partition(id).isr, ids(&[1, 4]));
+    }
+}
+
+#[test]
+fn a_demotion_leaves_two_racks_in_sync() {
+    for level in [15, 16] {
+        let (mut c, _) = cluster(&[1, level]);
+        for (broker, rack) in (1..).zip(["a", "a", "b", "c", "c"]) {
+            let mut command = upgrade(broker, 1, 1, 16);
+            if let Command::Level(LevelCommand::Register(registration)) = &mut command {
+                registration.info.rack = Some(RackId::new(rack).unwrap());
+            }
+            c.ok(&command);
+            c.unfence(broker);
+        }
+        let two_racks = c.topic(2, &[3, 1, 2], 2);
+        let three_racks = c.topic(3, &[3, 1, 4], 2);
+        c.ok(&demote(3));
+        assert_eq!(c.partition(three_racks).isr, ids(&[1, 4]));
+        assert_eq!(c.partition(two_racks).leader, Some(b(1)));
+        assert_eq!(c.partition(two_racks).isr.contains(&b(3)), level == 16);
+        if level == 16 {
+            c.alter(two_racks, &[1, 2]);
+            assert_eq!(c.alter(two_racks, &[3, 1, 2]).isr.len(), 3);
+        }
+    }
+}
+
+#[test]
+fn the_removal_of_an_empty_broker_ends_its_drain() {
+    for (level, n, is_draining) in [(16, 5, false), (16, 3, true), (15, 5, true)] {
+        let (mut c, _) = cluster(&[1, level]);
+        let broker = b(n);
+        c.ok(&Command::Place(PlacementCommand::SetDraining {
+            broker,
+            draining: true,
+        }));
+        c.fence(n);
+        c.ok(&Command::RemoveBroker {
+            broker,
+            node_epoch: c.epoch(n),
+            accept_loss: false,
+        });
+        assert_eq!(c.state().is_draining(broker), is_draining);
+    }
 }

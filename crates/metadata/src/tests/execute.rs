@@ -43,7 +43,7 @@ fn executing_commands_equals_applying_them_as_entries() {
         assert_eq!(direct.hash(), replica.hash());
     }
     assert_eq!(published.lock().unwrap().len(), 5);
-    assert_eq!(direct.state().next_level(), Some(MetadataLevel::FIFTEENTH));
+    assert_eq!(direct.state().next_level(), Some(MetadataLevel::SIXTEENTH));
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::Balance(BalancerCommand::Demote { .. }) => "Balance.Demote",
         Command::Balance(BalancerCommand::Restore { .. }) => "Balance.Restore",
         Command::Balance(BalancerCommand::SetFilling { .. }) => "Balance.SetFilling",
+        Command::Balance(BalancerCommand::NoteAbsent { .. }) => "Balance.NoteAbsent",
+        Command::Balance(BalancerCommand::HandOver { .. }) => "Balance.HandOver",
         Command::Mirror(_) => "Mirror",
         Command::Bucket(_) => "Bucket",
         Command::RemoveBroker { .. } => "RemoveBroker",
@@ -86,11 +88,11 @@ pub(super) const fn name(command: &Command) -> &'static str {
     }
 }
 
-pub(super) const COMMANDS: usize = 44;
+pub(super) const COMMANDS: usize = 46;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
-    let mut c = unformed(1, 15);
+    let mut c = unformed(1, 16);
     c.ok(&Command::FormCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
     });
@@ -369,12 +371,23 @@ fn cutting(c: &mut Cluster) {
     super::mirror::run_later_steps(c, 0..4);
 }
 
+/// A replica that is out of sync, and a leader that has given way.
+fn healing(c: &mut Cluster) {
+    (2..=5).for_each(|broker| drop(c.ok(&upgrade(broker, 1, 1, 16))));
+    c.ok(&raise(15, 16));
+    (2..=5).for_each(|broker| c.unfence(broker));
+    let id = c.topic(161, &[2, 3, 4], 2);
+    c.alter(id, &[2, 3]);
+    c.ok(&super::balancer::note_absent(id, 4, 1_000));
+    c.ok(&super::balancer::hand_over(c, id, 3));
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 24] = [
+    let more: [fn(&mut Cluster); 25] = [
         |_| (),
         later,
         raised,
@@ -399,6 +412,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         |c| super::bucket::run_later_steps(c, 5..super::bucket::LATER_STEPS),
         cutting,
         |c| super::mirror::run_later_steps(c, 4..super::mirror::LATER_STEPS),
+        healing,
     ];
     for more in more {
         more(&mut c);
@@ -441,7 +455,8 @@ fn each_command_keeps_its_proposers() {
     });
     assert_eq!(
         controller,
-        "Balance.Demote Balance.Move Balance.Restore Balance.SetFilling Balance.Undo \
+        "Balance.Demote Balance.HandOver Balance.Move Balance.NoteAbsent \
+         Balance.Restore Balance.SetFilling Balance.Undo \
          BeginControlledShutdown FenceBroker FormCluster Level.Raise Level.SettleConfigs \
          RecoverPartition UnfenceBroker"
     );
@@ -460,7 +475,7 @@ fn each_command_keeps_its_proposers() {
 /// Decoding is stable too: applying and restoring the golden bytes gives the golden state.
 #[test]
 fn golden_bytes_are_understood() {
-    let mut c = unformed(1, 15);
+    let mut c = unformed(1, 16);
     let mut restored = None;
     for line in GOLDEN.lines() {
         let words: Vec<&str> = line.split(' ').collect();

@@ -94,7 +94,7 @@ impl Draw<'_> {
         let Some(factor) = known.map(|p| self.cluster.state().settled_replicas(p).len()) else {
             return Command::Balance(BalancerCommand::Restore { broker });
         };
-        match self.rng.below(6) {
+        match self.rng.below(9) {
             0 => super::balancer::demote(broker.get()),
             1 => Command::Balance(BalancerCommand::Restore { broker }),
             2 => {
@@ -102,6 +102,11 @@ impl Draw<'_> {
                 Command::Balance(BalancerCommand::SetFilling { broker, filling })
             }
             3 => super::balancer::undo(self.cluster, id),
+            4 => super::balancer::note_absent(id, broker.get(), 1_000),
+            5 => {
+                let last = known.and_then(|p| p.isr.last()).unwrap_or(&broker);
+                super::balancer::hand_over(self.cluster, id, last.get())
+            }
             _ => {
                 let mut target: Vec<i32> = (1..=5).collect();
                 self.rng.shuffle(&mut target);
@@ -320,7 +325,7 @@ fn resignation(cluster: &Cluster) -> Option<Command> {
 /// Runs random commands, and returns which were accepted. [`Cluster::run`] checks the invariants
 /// after each.
 fn play(draws: &[u64]) -> BTreeSet<&'static str> {
-    let mut cluster = super::levels::formed(1, 15);
+    let mut cluster = super::levels::formed(1, 16);
     for broker in 1..=4 {
         cluster.register(broker, 1, &[]);
         cluster.unfence(broker);
@@ -352,11 +357,11 @@ fn play(draws: &[u64]) -> BTreeSet<&'static str> {
             let brokers: Vec<_> = cluster.state().brokers().cloned().collect();
             for broker in brokers {
                 let incarnation_no = broker.incarnation.as_bytes()[0];
-                cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 15));
+                cluster.run(&upgrade(broker.id.get(), incarnation_no, 1, 16));
                 let (broker, node_epoch) = (broker.id, cluster.epoch(broker.id.get()));
                 cluster.run(&Command::UnfenceBroker { broker, node_epoch });
             }
-            cluster.run(&raise(cluster.state().level().get(), 15));
+            cluster.run(&raise(cluster.state().level().get(), 16));
             cluster.run(&set(ConfigResource::Cluster, "balancer.mode", "auto"));
         }
         let settlement = cluster.state().settlement_due(2);

@@ -104,7 +104,7 @@ fn text(placement: &Placement, coordinator: &ClusterCoordinator) -> String {
     ]);
     if placement.under_min_isr > 0 {
         lines.push(format!(
-            "{} partitions are under min ISR: only lost replicas are replaced",
+            "{} partitions are under min ISR: their in-sync replicas do not move",
             placement.under_min_isr
         ));
     }

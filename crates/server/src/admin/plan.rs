@@ -4,7 +4,8 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::IntoResponse as _;
 use comfy_table::CellAlignment;
-use rivven_cluster::placement::{Goals, Limits, Plan, Stats};
+use rivven_cluster::coordinator::Balancing;
+use rivven_cluster::placement::{Limits, Plan, Stats};
 use serde::Serialize;
 
 use super::Admin;
@@ -20,7 +21,7 @@ pub(super) async fn show(State(admin): State<Admin>, uri: Uri) -> Reply {
     let is_json = Parameters::lenient(&uri)?.get("format") == Some("json");
     render(move || {
         let (coordinator, config) = (&admin.coordinator, admin.coordinator.config());
-        let plan = coordinator.placement_plan(&Goals::of(&config.placement));
+        let plan = Balancing::of(coordinator).rebalance_plan();
         let names = Names::of(coordinator);
         if is_json {
             json(&NamedPlan::of(&plan, &names))

@@ -74,7 +74,11 @@ pub(super) fn cluster(
         .gather::<BTreeSet<_>>()
         .len()
         > 1;
-    cluster.is_operator_at_work = state.is_rebalancing() || !still_draining(state).is_empty();
+    // A drain that has only partitions without a leader left may never end.
+    let can_drain = |broker| state.partitions_of(broker).any(|p| p.leader.is_some());
+    cluster.is_operator_at_work =
+        state.is_rebalancing() || still_draining(state).into_iter().any(can_drain);
+    cluster.is_paused = state.balancer_options().is_paused;
     cluster
 }
 
@@ -97,6 +101,7 @@ fn node(
     } else {
         Condition::Up
     };
+    node.is_demoted = state.is_slow(broker.id);
     node.disk = report.and_then(|report| {
         let (used, capacity) = report.disk?;
         let unreported = stored.saturating_sub(report.log_bytes);

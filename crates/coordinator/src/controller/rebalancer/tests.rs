@@ -7,7 +7,7 @@ use rivven_core_types::{
     AlterPartitionProposal, BrokerId, ClusterId, CommittedEntry, Durability, IsrMember, LogConfig,
     LogIndex, StateMachine, Term, TopicId, TopicName,
 };
-use rivven_metadata::{Command, CommandResult, MetadataStateMachine, Rejection};
+use rivven_metadata::{CommandResult, MetadataStateMachine, Rejection};
 
 use super::*;
 use crate::tests::builds::{creation, registration};
@@ -67,7 +67,24 @@ impl World {
     }
 
     fn place(&mut self, command: PlacementCommand) {
-        let result = self.apply(&Command::Place(command));
+        self.commit(&Command::Place(command));
+    }
+
+    /// Restarts each broker with metadata level 16, and raises the level.
+    fn upgrade(&mut self) {
+        for n in 1..=u8::try_from(self.state().broker_count()).unwrap() {
+            self.apply(&registration(n, 1, 16).into_command());
+            self.unfence(i32::from(n));
+            self.catch_up();
+        }
+        self.apply(&Command::Level(rivven_metadata::LevelCommand::Raise {
+            from: MetadataLevel::FIRST,
+            to: MetadataLevel::SIXTEENTH,
+        }));
+    }
+
+    fn commit(&mut self, command: &Command) {
+        let result = self.apply(command);
         assert!(matches!(result, CommandResult::Placed { .. }), "{result:?}");
     }
 

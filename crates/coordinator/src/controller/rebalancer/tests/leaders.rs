@@ -23,7 +23,7 @@ impl World {
         let even = even_leaders(self.state(), &PlacementConfig::default());
         let changed = !even.is_empty();
         even.into_iter().for_each(|command| self.place(command));
-        if let Some(command) = bring_leaders_back(self.state()) {
+        if let Some(command) = bring_leaders_back(self.state(), &BTreeSet::new()) {
             self.place(command);
         }
         changed
@@ -139,7 +139,7 @@ fn a_broker_with_a_full_disk_gives_up_its_leaderships() {
         assert!(!commands.is_empty());
         commands
             .into_iter()
-            .for_each(|command| world.place(command));
+            .for_each(|command| world.commit(&command));
     }
     assert_eq!(leaders(&world), [b(3)].into());
     assert!(world.state().partitions().all(|p| p.isr.len() == 3));
@@ -160,7 +160,7 @@ fn a_rebalancing_gives_a_full_disk_neither_leaders_nor_replicas() {
         let commands = leave_low_disks(world.state(), &world.sizes.low_disks);
         commands
             .into_iter()
-            .for_each(|command| world.place(command));
+            .for_each(|command| world.commit(&command));
         world.catch_up();
     }
     let loads = world.loads();
@@ -178,4 +178,19 @@ fn a_rebalancing_gives_a_full_disk_neither_leaders_nor_replicas() {
         !world.state().is_rebalancing() && loads.iter().all(|l| *l == (9, 3)),
         "{loads:?}"
     );
+}
+
+#[test]
+fn leaders_return_to_a_disk_that_has_space_again() {
+    let mut world = World::new(3);
+    world.upgrade();
+    world.leader_round();
+    let low = BTreeSet::from([b(1)]);
+    for command in leave_low_disks(world.state(), &low) {
+        world.commit(&command);
+    }
+    assert_eq!(world.loads()[0], (12, 0));
+    assert_eq!(bring_leaders_back(world.state(), &low), None);
+    world.place(bring_leaders_back(world.state(), &[b(3)].into()).unwrap());
+    assert_eq!(world.loads()[0], (12, 12));
 }

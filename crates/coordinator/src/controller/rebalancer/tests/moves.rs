@@ -360,3 +360,23 @@ fn bytes_in_flight_stay_within_their_limits() {
     assert!(rounds >= 6, "two of twelve at a time: {rounds}");
     assert_eq!(world.loads()[0], (0, 0));
 }
+
+/// Only one move may run in so small a cluster, and that of the lost partition never ends.
+#[test]
+fn a_lost_partition_does_not_hold_up_a_drain() {
+    let mut world = World::new(5);
+    world.apply(&creation(
+        "scratch",
+        TopicId::from_bytes([1; 16]),
+        vec![vec![b(5)]],
+        1,
+    ));
+    world.fence(5);
+    world.set_draining(b(5), true);
+    world.set_draining(b(1), true);
+    while world.round(&Limits::default()) {
+        world.catch_up();
+    }
+    assert_eq!(world.loads()[0], (0, 0));
+    assert_eq!(world.state().reassignments().count(), 1);
+}

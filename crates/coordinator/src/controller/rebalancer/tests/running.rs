@@ -2,7 +2,6 @@
 
 use rivven_core_types::test_util::ManualClock;
 use rivven_core_types::{BoxFuture, IoExecutor};
-use rivven_metadata::Command;
 use tokio::sync::mpsc;
 
 use super::super::*;
