@@ -13,7 +13,7 @@ mod nodes;
 mod outages;
 mod progress;
 mod queues;
-pub(super) mod racks;
+mod racks;
 mod settings;
 #[cfg(test)]
 mod tests;

@@ -19,7 +19,10 @@ pub(super) struct History {
     /// When the current sample began.
     started: Duration,
     records: BTreeMap<TopicId, u64>,
-    bytes: (u64, u64),
+    /// Each node's bytes in and out in the current sample.
+    bytes: BTreeMap<String, (u64, u64)>,
+    /// The same per second, in the latest sample.
+    traffic: BTreeMap<String, (u64, u64)>,
     /// Each node's latest totals of bytes in and out.
     totals: BTreeMap<String, (u64, u64)>,
     topic_rates: BTreeMap<TopicId, f64>,
@@ -38,8 +41,9 @@ impl History {
         let before = self.totals.insert(node.to_owned(), totals);
         let before = before.unwrap_or(totals);
         let add = |sum: u64, now: u64, before| sum.saturating_add(now.saturating_sub(before));
-        self.bytes.0 = add(self.bytes.0, totals.0, before.0);
-        self.bytes.1 = add(self.bytes.1, totals.1, before.1);
+        let bytes = self.bytes.entry(node.to_owned()).or_default();
+        bytes.0 = add(bytes.0, totals.0, before.0);
+        bytes.1 = add(bytes.1, totals.1, before.1);
     }
 
     /// Completes the current sample if it is long enough. Returns whether a topic's rate changed.
@@ -51,7 +55,14 @@ impl History {
         self.started = now;
         let rate = |count: u64| (count as f64 / elapsed.as_secs_f64() * 100.0).round() / 100.0;
         let records = std::mem::take(&mut self.records);
-        let (bytes_in, bytes_out) = std::mem::take(&mut self.bytes);
+        self.traffic = std::mem::take(&mut self.bytes);
+        let bytes_in = super::tables::sum(self.traffic.values().map(|bytes| bytes.0));
+        let bytes_out = super::tables::sum(self.traffic.values().map(|bytes| bytes.1));
+        let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        for bytes in self.traffic.values_mut() {
+            bytes.0 = bytes.0.saturating_mul(1_000) / millis;
+            bytes.1 = bytes.1.saturating_mul(1_000) / millis;
+        }
         let rates = Rates {
             records_per_second: rate(super::tables::sum(records.values().copied())),
             bytes_in_per_second: rate(bytes_in),
@@ -66,6 +77,11 @@ impl History {
         self.samples.push_back((now, sample));
         let topic_rates = records.into_iter().map(|(id, n)| (id, rate(n))).gather();
         std::mem::replace(&mut self.topic_rates, topic_rates) != self.topic_rates
+    }
+
+    /// A node's bytes in and out per second, if it has reported in the latest sample.
+    pub(super) fn traffic(&self, node: &str) -> Option<(u64, u64)> {
+        self.traffic.get(node).copied()
     }
 
     pub(super) fn samples(&self) -> Vec<Sample> {
@@ -98,6 +114,7 @@ mod tests {
             bytes_out_per_second: 10.0,
         };
         assert_eq!(history.samples()[0].rates, rates);
+        assert_eq!(history.traffic("node-1"), Some((300, 10)));
         for second in (4..2_000).step_by(2) {
             let has_changed = history.sample(Duration::from_secs(second), second, 0);
             assert_eq!(has_changed, second == 4);

@@ -13,6 +13,7 @@ mod jobs;
 mod lag;
 mod lasting;
 mod listeners;
+mod losses;
 mod markers;
 pub mod model;
 mod moves;

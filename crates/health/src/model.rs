@@ -293,6 +293,27 @@ pub struct Node {
     pub disk_free_bytes: Option<u64>,
     pub disk_total_bytes: Option<u64>,
     pub certificate_expires_ms: Option<u64>,
+    /// The size of its in-sync replicas, as their leaders report it.
+    pub stored_bytes: Option<u64>,
+    /// What its Kafka port has lately received.
+    pub bytes_in_per_second: Option<u64>,
+    /// What its Kafka port has lately sent.
+    pub bytes_out_per_second: Option<u64>,
+    /// What the loss of this node would stop. `None` in a stale view.
+    pub if_lost: Option<Loss>,
+    /// The same for its whole rack, if it has one.
+    pub if_rack_lost: Option<Loss>,
+}
+
+/// What would stop if some nodes were lost now, by the present votes and ISRs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Loss {
+    /// Whether the other voters that respond would be no majority. All writes with `acks=all` then stop.
+    pub ends_quorum: bool,
+    /// The number of partitions that take such writes now, and would fall below their min ISR.
+    pub partitions: usize,
 }
 
 /// The running replica moves.

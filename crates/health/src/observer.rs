@@ -11,7 +11,7 @@ use rivven_cluster::coordinator::reports::{ClusterReport, FaultReport};
 use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::{Member, RaftStatus};
 use rivven_cluster::swim::MemberState;
-use rivven_cluster::types::{Arrange as _, FencedState, Gather as _, NodeName};
+use rivven_cluster::types::{Arrange as _, BrokerId, FencedState, Gather as _, NodeName};
 
 use super::budgets;
 use super::contact::{Contact, Peer};
@@ -20,6 +20,7 @@ use super::history::History;
 use super::incidents::fault;
 use super::lag::LagTrend;
 use super::lasting::Lasting;
+use super::losses::Losses;
 use super::model::{
     BalancerStatus, BucketStatus, Cause, Group, LinkStatus, MAX_NUMBER, Node, Overview,
     QueueCounts, Severity, Staleness, Topic, Totals,
@@ -41,7 +42,8 @@ pub(super) struct Observer {
     origin: Instant,
     sources: Sources,
     troubled: Vec<TroubledPartition>,
-    dependent_partitions: BTreeMap<String, usize>,
+    losses: Losses,
+    stored: BTreeMap<BrokerId, u64>,
     topics: Arc<[Topic]>,
     groups: Arc<[Group]>,
     trends: BTreeMap<String, LagTrend>,
@@ -62,7 +64,8 @@ impl Observer {
             origin: Instant::now(),
             sources: Sources::default(),
             troubled: Vec::new(),
-            dependent_partitions: BTreeMap::new(),
+            losses: Losses::default(),
+            stored: BTreeMap::new(),
             topics: Arc::default(),
             groups: Arc::default(),
             trends: BTreeMap::new(),
@@ -117,7 +120,12 @@ impl Observer {
             stuck.retain(|stuck| !matches!(stuck, Stuck::Drain { .. }));
             copying = None;
         }
-        let rows: Vec<_> = nodes.iter().map(|node| self.row(node, &raft)).collect();
+        let voters = Vec::from_iter(nodes.iter().filter(|node| node.is_voter));
+        let voters = stale.is_none().then_some(&voters[..]);
+        let rows: Vec<_> = nodes
+            .iter()
+            .map(|node| self.row(node, &raft, voters))
+            .collect();
         let has_swim = self.coordinator.membership().is_some() && stale.is_none();
         let gossip = gossip_fault(&mut self.unseen, now, if has_swim { &rows } else { &[] });
         let mut transactions = transactions::rows(state, &report.transactions, time_ms);
@@ -134,7 +142,7 @@ impl Observer {
             standing,
             nodes: &nodes,
             partitions: &self.troubled,
-            dependent_partitions: &self.dependent_partitions,
+            dependent_partitions: &self.losses.dependent_partitions,
             groups: &self.groups,
             strays: &self.strays,
             stuck: &stuck,
@@ -195,7 +203,10 @@ impl Observer {
         let has_new_logs = has_new_state || !Arc::ptr_eq(&before.logs, &sources.logs);
         if has_new_state {
             self.troubled = tables::troubled(&sources.state);
-            self.dependent_partitions = diagnosis::racks::dependent_partitions(&sources.state);
+            self.losses = Losses::of(&sources.state);
+        }
+        if has_new_logs {
+            self.stored = tables::stored(sources);
         }
         let has_new_groups = has_new_logs || !Arc::ptr_eq(&before.groups, &sources.groups);
         if has_new_groups {
@@ -307,7 +318,8 @@ impl Observer {
         }
     }
 
-    fn row(&self, node: &NodeFacts, raft: &RaftStatus) -> Node {
+    /// `voters` is `None` in a stale view.
+    fn row(&self, node: &NodeFacts, raft: &RaftStatus, voters: Option<&[&NodeFacts]>) -> Node {
         let state = &self.sources.state;
         let name = NodeName::new(&node.name).ok();
         let broker = name.as_ref().and_then(|name| state.broker_by_name(name));
@@ -328,6 +340,8 @@ impl Observer {
         let report = node.contact.report();
         let disk = report.and_then(|report| report.disk);
         let expires = report.and_then(|report| report.certificate_expires);
+        let traffic = report.and_then(|_| self.history.traffic(&node.name));
+        let id = broker.map(|b| b.id);
         Node {
             name: node.name.clone(),
             broker: broker.and_then(|b| u32::try_from(b.id.get()).ok()),
@@ -344,6 +358,15 @@ impl Observer {
             disk_free_bytes: disk.map(|(free, _)| free.min(MAX_NUMBER)),
             disk_total_bytes: disk.map(|(_, total)| total.min(MAX_NUMBER)),
             certificate_expires_ms: expires.map(|at| at.saturating_mul(1_000).min(MAX_NUMBER)),
+            stored_bytes: report
+                .and(id)
+                .map(|id| self.stored.get(&id).copied().unwrap_or(0)),
+            bytes_in_per_second: traffic.map(|(bytes_in, _)| bytes_in.min(MAX_NUMBER)),
+            bytes_out_per_second: traffic.map(|(_, bytes_out)| bytes_out.min(MAX_NUMBER)),
+            if_lost: voters.map(|voters| self.losses.of_node(voters, &node.name, id)),
+            if_rack_lost: voters
+                .zip(node.rack.as_ref())
+                .map(|(voters, rack)| self.losses.of_rack(voters, rack)),
         }
     }
 }

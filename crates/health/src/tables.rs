@@ -92,6 +92,22 @@ pub(super) fn troubled(state: &ClusterState) -> Vec<TroubledPartition> {
     troubled
 }
 
+/// The size of each broker's in-sync replicas.
+pub(super) fn stored(sources: &Sources) -> BTreeMap<BrokerId, u64> {
+    let mut stored = BTreeMap::new();
+    for partition in sources.state.partitions() {
+        let size = sources
+            .logs
+            .get(&partition.id)
+            .map_or(0, |log| log.size_bytes);
+        for broker in &partition.isr {
+            let bytes = stored.entry(*broker).or_default();
+            *bytes = sum([*bytes, size]);
+        }
+    }
+    stored
+}
+
 /// All topics, sorted by name. `rates` has the records per second.
 pub(super) fn topics(sources: &Sources, rates: &BTreeMap<TopicId, f64>) -> Vec<Topic> {
     let state = &sources.state;

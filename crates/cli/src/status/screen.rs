@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use rivven_cluster::types::Arrange as _;
 use rivven_cluster::types::text::quoted;
-use rivven_health::model::{BalancerWait, Finding, Node, Overview, Severity, Verdict};
+use rivven_health::model::{BalancerWait, Finding, Loss, Node, Overview, Severity, Verdict};
 
 use super::{OlderStatus, Probe};
 use crate::console::table;
@@ -216,10 +216,51 @@ fn nodes(nodes: &[Node]) -> String {
         "DISK FREE",
         "VERSION",
     ];
-    match nodes.len() - shown.len() {
-        0 => table(&header, rows),
-        hidden => table(&header, rows) + &format!("and {hidden} more; see --json\n"),
+    let mut text = table(&header, rows);
+    // An older node reports none of this, and a stale view cannot tell.
+    if shown.iter().any(|node| node.if_lost.is_some()) {
+        text += "\n";
+        text += &loads(&shown);
     }
+    match nodes.len() - shown.len() {
+        0 => text,
+        hidden => text + &format!("and {hidden} more; see --json\n"),
+    }
+}
+
+/// The table of what each node carries, and of what would stop without it.
+fn loads(nodes: &[&Node]) -> String {
+    let dash = || "-".to_owned();
+    let bytes = |count: Option<u64>| count.map_or_else(dash, |n| ByteSize(n).to_string());
+    let stops = |loss: Option<Loss>| match loss {
+        None => dash(),
+        Some(loss) if loss.ends_quorum => "cluster stops".to_owned(),
+        Some(loss) if loss.partitions > 0 => counted(loss.partitions, "partition"),
+        Some(_) => "ok".to_owned(),
+    };
+    let rows = nodes.iter().map(|node| {
+        vec![
+            node.name.clone(),
+            node.rack.clone().unwrap_or_else(dash),
+            bytes(node.stored_bytes),
+            bytes(node.bytes_in_per_second),
+            bytes(node.bytes_out_per_second),
+            stops(node.if_lost),
+            stops(node.if_rack_lost),
+        ]
+    });
+    table(
+        &[
+            "NODE",
+            "RACK",
+            "STORED",
+            "IN/S",
+            "OUT/S",
+            "IF LOST",
+            "IF RACK LOST",
+        ],
+        rows,
+    )
 }
 
 fn counted(count: usize, noun: &str) -> String {
@@ -309,6 +350,20 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn a_node_shows_its_rack_its_load_and_what_its_loss_would_stop() {
+        let node = json!({
+            "name": "node-1", "rack": "a", "stored_bytes": 7, "bytes_in_per_second": 5,
+            "if_lost": {"partitions": 2}, "if_rack_lost": {"ends_quorum": true},
+        });
+        let text = nodes(&[from_value(node).unwrap()]);
+        let words = Vec::from_iter(text.split_whitespace()).join(" ");
+        assert!(
+            words.ends_with("node-1 a 7 B 5 B - 2 partitions cluster stops"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn a_large_outage_fits_a_narrow_terminal_and_keeps_the_failed_nodes() {

@@ -1,44 +1,9 @@
 //! What the loss of one rack would stop.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use rivven_cluster::metadata::ClusterState;
-use rivven_cluster::types::{BrokerId, PartitionState, RackId};
+use std::collections::BTreeSet;
 
 use super::{Facts, NodeFacts, Standing, finding};
 use crate::model::{Cause, Finding, Severity};
-
-/// For each rack, the number of partitions that would refuse writes without it, although they can do without any
-/// one node.
-pub(crate) fn dependent_partitions(state: &ClusterState) -> BTreeMap<String, usize> {
-    let rack_of = |id: &BrokerId| state.broker(*id)?.info.rack.as_ref();
-    let mut counts: BTreeMap<&RackId, usize> = BTreeMap::new();
-    if state.brokers().any(|broker| broker.info.rack.is_some()) {
-        for partition in state.partitions() {
-            for rack in needed_racks(partition, rack_of) {
-                *counts.entry(rack).or_default() += 1;
-            }
-        }
-    }
-    let named = counts.into_iter();
-    named
-        .map(|(rack, count)| (rack.to_string(), count))
-        .collect()
-}
-
-fn needed_racks<'a>(
-    partition: &PartitionState,
-    rack_of: impl Fn(&BrokerId) -> Option<&'a RackId>,
-) -> BTreeSet<&'a RackId> {
-    let spare = partition
-        .isr
-        .len()
-        .saturating_sub(partition.effective_min_isr());
-    let racks = || partition.isr.iter().filter_map(&rack_of);
-    let is_needed =
-        |rack: &&RackId| spare > 0 && racks().filter(|other| other == rack).count() > spare;
-    racks().filter(is_needed).collect()
-}
 
 /// The racks that the cluster has. There are none while a node is missing, which is a finding already.
 fn racks<'a>(facts: &Facts<'a>) -> BTreeSet<&'a str> {

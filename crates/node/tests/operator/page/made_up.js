@@ -38,6 +38,9 @@ globalThis.madeUp = {
       leaders: 3333,
       disk_free_bytes: 2 ** 30,
       disk_total_bytes: 2 ** 32,
+      stored_bytes: 2 ** 31,
+      bytes_in_per_second: 2 ** 20,
+      bytes_out_per_second: null,
     })),
     moves: {
       rebalancing: true,

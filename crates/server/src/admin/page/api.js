@@ -44,6 +44,9 @@
  * @property {number} leaders
  * @property {number | null} disk_free_bytes
  * @property {number | null} disk_total_bytes
+ * @property {number | null} stored_bytes
+ * @property {number | null} bytes_in_per_second
+ * @property {number | null} bytes_out_per_second
  */
 
 /**

@@ -74,6 +74,9 @@ const nodesLayout = (overview) => ({
     { title: "Version", cell: (n) => n.version ?? UNKNOWN },
     { title: "Leaders", isNumber: true, cell: (n) => count(n.leaders) },
     { title: "Replicas", isNumber: true, cell: (n) => count(n.replicas) },
+    { title: "Stored", isNumber: true, cell: (n) => bytes(n.stored_bytes) },
+    { title: "In/s", isNumber: true, cell: (n) => bytes(n.bytes_in_per_second) },
+    { title: "Out/s", isNumber: true, cell: (n) => bytes(n.bytes_out_per_second) },
     { title: "Disk free", isNumber: true, cell: disk },
   ],
 });
