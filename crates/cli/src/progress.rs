@@ -20,6 +20,8 @@ const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 const PLAN_PAUSE_FACTOR: u32 = 10;
 /// The time without progress after which the reason is shown.
 const STALL: Duration = Duration::from_secs(5);
+/// The time without progress after which no election is expected any more.
+const ELECTION_TIME: Duration = Duration::from_secs(20);
 /// Maximum number of moves that are named as a reason.
 const MAX_MOVES_NAMED: usize = 3;
 const TEMPLATE: &str = "{prefix} [{bar:30}] {pos}/{len} moves, {elapsed}{msg}";
@@ -137,6 +139,13 @@ impl Work {
         })
     }
 
+    /// A partition without a leader, if a drain has only such moves running.
+    fn lost_partition<'a>(&'a self, now: &'a Placement) -> Option<&'a str> {
+        let is_stuck = matches!(self, Self::Drain(_)) && self.moves(now).all(|m| m.offline);
+        let first = self.moves(now).next()?;
+        is_stuck.then_some(&first.partition)
+    }
+
     /// Says what the work waits for.
     fn obstacles(&self, now: &Placement, plan: &Plan) -> Vec<String> {
         if let Some(stale) = &now.stale {
@@ -157,7 +166,7 @@ impl Work {
         if !matches!(self, Self::Reassign(_) | Self::Replicas(_)) {
             if now.under_min_isr > 0 {
                 reasons.push(format!(
-                    "{} partitions are under min ISR, so only lost replicas are replaced",
+                    "{} partitions are under min ISR, so their in-sync replicas do not move",
                     now.under_min_isr
                 ));
             }
@@ -243,6 +252,17 @@ fn poll(
             let reasons = plan.shortages.join("; ");
             return Err(unfinished(format!(
                 "{} cannot finish: {reasons}",
+                step.work
+            )));
+        }
+        if progressed.elapsed() > ELECTION_TIME
+            && plan.lacks_space.is_empty()
+            && let Some(partition) = work.lost_partition(&now)
+            && is_whole(client, &now).map_err(lost)?
+        {
+            return Err(unfinished(format!(
+                "{} cannot finish: {partition} has no leader to copy from. Start the node that has its \
+                 records, or give them up with `rivven-node topic elect-unclean`",
                 step.work
             )));
         }
@@ -395,6 +415,10 @@ mod tests {
         now.moves.as_mut().unwrap()[0].offline = true;
         let reasons = Work::All.obstacles(&now, &Plan::default());
         assert_eq!(reasons[0], "t-0 has no leader to copy from");
+        let drain = Work::Drain("a".into());
+        assert_eq!(drain.lost_partition(&now), None);
+        now.moves.as_mut().unwrap().pop();
+        assert_eq!(drain.lost_partition(&now), Some("t-0"));
     }
 
     #[test]

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use rivven_cluster::types::NodeName;
+use rivven_cluster::metadata::MetadataLevel;
+use rivven_cluster::types::{Arrange as _, NodeName};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -23,8 +24,8 @@ const PAGE: usize = 1_000;
 /// Move all replicas off nodes, and then remove the nodes permanently
 ///
 /// It changes nothing unless the remaining nodes are active, and enough for every replication
-/// factor. Leave the nodes running until it ends, so that voters can hand over their votes, and give
-/// --admin the port of a node that remains. If it is interrupted, the nodes keep draining: run it
+/// factor. Leave the nodes running until it ends, so that voters can hand over their votes.
+/// It may talk to a node that leaves. If it is interrupted, the nodes keep draining: run it
 /// again to finish, or run `rivven-node drain NODE --stop` to keep a node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -68,6 +69,10 @@ impl Node {
 #[derive(Debug)]
 struct Cluster {
     nodes: Vec<Node>,
+    /// The node that the command talks to.
+    asked: String,
+    /// Whether the removal of a node also ends its drain.
+    ends_drains: bool,
     draining: Vec<String>,
     /// The topic with the highest replication factor.
     widest: Option<Topic>,
@@ -84,6 +89,11 @@ impl Cluster {
         #[derive(Deserialize)]
         struct Members {
             nodes: Vec<Node>,
+            metadata_level: Option<MetadataLevel>,
+        }
+        #[derive(Deserialize)]
+        struct Status {
+            node: String,
         }
         #[derive(Deserialize)]
         struct Placement {
@@ -114,8 +124,11 @@ impl Cluster {
                 break;
             }
         }
+        let members: Members = client.get_json("/cluster")?;
         Ok(Self {
-            nodes: client.get_json::<Members>("/cluster")?.nodes,
+            nodes: members.nodes,
+            asked: client.get_json::<Status>("/status")?.node,
+            ends_drains: members.metadata_level >= Some(MetadataLevel::SIXTEENTH),
             draining: placement.draining.into_iter().map(|d| d.node).collect(),
             widest: topics.into_iter().max_by_key(|t| t.replication_factor),
         })
@@ -178,7 +191,19 @@ fn retire(args: &RetireArgs, names: &[&str], console: Console) -> Result<Vec<Str
         )));
     }
     let is_named = |node: &&Node| names.contains(&node.name.as_str());
-    let leaving: Vec<&Node> = cluster.nodes.iter().filter(is_named).collect();
+    let mut leaving: Vec<&Node> = cluster.nodes.iter().filter(is_named).collect();
+    // A removed node stops, so its removal must be the last request to it.
+    leaving.arrange_by_key(|node| node.name == cluster.asked);
+    if names.contains(&cluster.asked.as_str())
+        && !cluster.ends_drains
+        && client.addresses().len() == 1
+    {
+        return Err(Failure::Failed(format!(
+            "nothing was changed: {} cannot retire itself until all nodes are upgraded; \
+             give --admin the port of a node that remains",
+            cluster.asked
+        )));
+    }
     let drained: Vec<&Node> = leaving
         .iter()
         .copied()
@@ -201,14 +226,16 @@ fn retire(args: &RetireArgs, names: &[&str], console: Console) -> Result<Vec<Str
     }
     let started = Instant::now();
     for node in &drained {
-        let left = args.timeout.map(|t| t.saturating_sub(started.elapsed()));
+        let spent = Duration::from_secs(started.elapsed().as_secs());
+        let left = args.timeout.map(|t| t.saturating_sub(spent));
         progress::follow(&client, &Work::Drain(node.name.clone()), left, console)?;
     }
     for Node { name, state, .. } in &leaving {
         let removed = repeat(|| client.post(&format!("/cluster/remove-node?node={name}")))?;
         console.note(removed.trim_end());
         // A later node of this name would inherit the drain.
-        if state != "unregistered" {
+        let has_stopped = *name == cluster.asked && cluster.ends_drains;
+        if state != "unregistered" && !has_stopped {
             set_draining(name, false)?;
         }
     }
@@ -248,6 +275,8 @@ mod tests {
                 .zip(states)
                 .map(node)
                 .collect(),
+            asked: "a".to_owned(),
+            ends_drains: true,
             draining: Vec::new(),
             widest: (replication_factor > 0).then_some(Topic {
                 name,

@@ -96,3 +96,45 @@ async fn a_lost_node_is_repaired_only_with_consent_and_filled_when_it_returns() 
     load.check(&cluster).await;
     cluster.check_no_panic().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_retired_through_its_own_admin_port() {
+    let options = ClusterOptions {
+        nodes: 4,
+        ..ClusterOptions::with_long_timeouts()
+    };
+    let cluster = ProcessCluster::start(options, LIMIT).await.unwrap();
+    let client = KafkaClient::new(cluster.bootstrap());
+    pass(&cluster, client.create_topic("more", 2, 3, 2, LIMIT).await);
+    let said = say(&cluster, "retire node-1 --yes").await;
+    assert!(said.contains("Retired node-1"), "{said}");
+}
+
+/// Waits until the balancer announces a repair in at most `most` seconds, and returns that time.
+async fn until_repair_within(cluster: &mut ProcessCluster, most: u64) -> u64 {
+    let announced = cluster.until("a repair is announced", LIMIT, async |cluster| {
+        let text = say(cluster, "balancer").await;
+        let rest = text.split_once("rebuilt in ").map(|(_, rest)| rest);
+        let seconds = rest.and_then(|rest| rest.split_once(" s.")?.0.parse::<u64>().ok());
+        seconds
+            .filter(|left| *left <= most)
+            .ok_or_else(|| Failure::new(text))
+    });
+    announced.await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "runs in cargo xtask soak end-to-end"]
+async fn a_new_controller_continues_the_repair_delay() {
+    let cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
+    let mut cluster = cluster.unwrap();
+    let client = KafkaClient::new(cluster.bootstrap());
+    pass(&cluster, client.create_topic("more", 1, 3, 2, LIMIT).await);
+    say(&cluster, "defaults set balancer.repair.delay.ms=45s").await;
+    cluster.kill(2).unwrap();
+    let before = until_repair_within(&mut cluster, 38).await;
+    let successor = 1 - cluster.controller(LIMIT).await.unwrap();
+    let transfer = format!("cluster transfer {}", cluster.node(successor).name);
+    until_says(&mut cluster, &transfer, "is the controller").await;
+    assert!(until_repair_within(&mut cluster, 45).await <= before);
+}

@@ -1,5 +1,6 @@
 //! `/cluster`: shows and changes the members of the cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -150,9 +151,31 @@ pub(super) async fn remove_node(State(admin): State<Admin>, uri: Uri) -> Reply {
     let accept_loss = parameters.optional("accept_loss")?.unwrap_or(false);
     let coordinator = &admin.coordinator;
     let removed = coordinator.remove_node(name.clone(), accept_loss, REMOVE_DEADLINE);
-    removed.await.map_err(|e| failed(&admin, &e))?;
+    let is_own = name == coordinator.config().node.name;
+    tokio::select! {
+        biased;
+        () = own_removal(coordinator), if is_own => {}
+        outcome = removed => outcome.map_err(|e| failed(&admin, &e))?,
+    }
     let message = format!("{name} is removed");
     done(is_json, with_ids(coordinator, &message, &[name]))
+}
+
+/// Returns when this node learns that it was removed. It stops soon afterwards, so it cannot wait for
+/// the controller's response. The removal is committed by then, and any controller completes it.
+async fn own_removal(coordinator: &ClusterCoordinator) {
+    let mut states = coordinator.watch_cluster_state();
+    loop {
+        let state = Arc::clone(&states.borrow_and_update());
+        let own = state.broker_by_name(&coordinator.config().node.name);
+        let own = own.filter(|record| record.incarnation == coordinator.incarnation());
+        if own.is_some_and(|record| record.state == FencedState::Removed) {
+            return;
+        }
+        if states.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 /// `POST /cluster/transfer?node=NAME`. It responds once the node is the controller.
