@@ -109,7 +109,8 @@ impl Pins {
         self.uploading.insert(partition, remote_end);
     }
 
-    /// Keeps all that a backup between two others may need. A partition's start and end only rise.
+    /// Keeps all that a backup between two others may need. That includes offsets below their starts, because a
+    /// restored topic may have read those.
     pub(crate) fn keep_between(&mut self, earlier: Cuts, later: Cuts) {
         self.unknown.push([earlier, later]);
     }
@@ -142,8 +143,8 @@ impl Pins {
         }
         let lies_between = |[earlier, later]: &[Cuts; 2]| {
             let id = &object.partition;
-            earlier.get(id).is_none_or(|cut| cut.start < object.id.end)
-                && later.get(id).is_none_or(|cut| object.id.start < cut.end)
+            let reaches = |cut: &Cut| object.id.start < cut.end;
+            earlier.get(id).is_some_and(reaches) || later.get(id).is_none_or(reaches)
         };
         if self.unknown.iter().any(lies_between) {
             return Verdict::Keep;

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
+
 use super::{Bucket, Result, ownership, watching};
 use crate::backup::Manifest;
 use crate::ledger::Damage;
 use crate::{BlobError, ClusterId, MonoTime, Offset, checking};
+
+const CONCURRENT_MANIFESTS: usize = 8;
 
 /// Stores damage, and which backups share it.
 pub(super) async fn note(bucket: Bucket<'_>, mut found: Vec<Damage>) -> Result<()> {
@@ -21,18 +25,21 @@ pub(super) async fn note(bucket: Bucket<'_>, mut found: Vec<Damage>) -> Result<(
     let mut ids = bucket.folder().manifests().await?;
     ids.retain(|id| before.keeps(*id));
 
-    for id in ids.into_iter().rev() {
-        let Ok(manifest) = bucket.folder().served_manifest(bucket.cluster, id).await? else {
+    // Any backup may share it, because a restore brings old objects back into use.
+    let load = |id| async move {
+        (
+            id,
+            bucket.folder().served_manifest(bucket.cluster, id).await,
+        )
+    };
+    let mut manifests = stream::iter(ids).map(load).buffered(CONCURRENT_MANIFESTS);
+    while let Some((id, loaded)) = manifests.next().await {
+        let Ok(manifest) = loaded? else {
+            note_manifest(bucket, id).await?;
             continue;
         };
-        let mut is_shared = false;
         for damage in found.iter_mut().filter(|it| it.is_in_backup(&manifest)) {
             damage.add_backup(id);
-            is_shared = true;
-        }
-        // A backup takes objects only from the one before it, and from the history.
-        if !is_shared && found.iter().all(|damage| damage.backup() > Some(id)) {
-            break;
         }
     }
     found.retain(|damage| {
@@ -122,11 +129,17 @@ impl Rechecks {
             recent.is_none()
         };
         for (id, age) in ledger.damaged_manifests(time) {
-            if is_due((id, None), age) && bucket.folder().manifest(bucket.cluster, id).await.is_ok()
+            if is_due((id, None), age)
+                && let Ok(manifest) = bucket.folder().manifest(bucket.cluster, id).await
             {
                 bucket
                     .service()
-                    .apply(|ledger, _| ledger.forget_damaged_manifest(id))
+                    .apply(|ledger, _| {
+                        ledger.forget_damaged_manifest(id);
+                        if ledger.keeps(id) {
+                            ledger.note_shared_damage(id, &manifest);
+                        }
+                    })
                     .await?;
             }
         }

@@ -55,7 +55,7 @@ fn a_topic_is_listed_after_each_change_and_a_large_one_at_most_hourly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_manifest_keeps_only_what_lies_between_its_neighbours() {
+async fn a_damaged_manifest_keeps_all_below_the_end_of_the_next_backup() {
     let bucket = Bucket::with(0..40).await;
     let reader = bucket.reader();
     let folder = Folder::new(&reader, CLUSTER);
@@ -98,7 +98,8 @@ async fn a_damaged_manifest_keeps_only_what_lies_between_its_neighbours() {
         .await
         .into_iter()
         .map(|object| object.id.start.get());
-    assert_eq!(Vec::from_iter(left), [8, 12, 16, 20, 24]);
+    // A restored topic in that backup may have read the offsets below those of the backup before it.
+    assert_eq!(Vec::from_iter(left), [0, 4, 8, 12, 16, 20, 24]);
     assert_eq!(collector.damaged_backups(), [2]);
 }
 

@@ -28,7 +28,7 @@ impl Bucket<'_> {
         };
         if options.backup.is_none() && restore.cluster != self.cluster {
             let note = format!(
-                "this is the newest backup of the cluster {}",
+                "this is the newest backup that the bucket has of the cluster {}",
                 restore.cluster
             );
             plan.notes.push(note);

@@ -204,3 +204,21 @@ async fn damage_that_a_restore_finds_counts_against_that_backup_and_no_other() {
     pass(60).await;
     assert_eq!(cluster.bucket().prune(2).await.unwrap(), ids[..1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn damage_counts_against_a_backup_from_before_its_objects_were_restored() {
+    let store = Store::new();
+    let cluster = Cluster::start(&store, 1).await;
+    let intact = cluster.back_up().await;
+    three_backups(&cluster, true).await;
+    cluster.node.delete("orders").await;
+    cluster.back_up().await;
+    cluster.restore(None).await.unwrap();
+    cluster.restored().await;
+    let id = cluster.back_up().await;
+    store.harm(&store.names("/topics/")[0], Harm::Flip);
+    assert_eq!(cluster.verify(id).await.len(), 1);
+    cluster.node.delete("copy").await;
+    cluster.back_up().await;
+    assert!(!cluster.bucket().prune(3).await.unwrap().contains(&intact));
+}
