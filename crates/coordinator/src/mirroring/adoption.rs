@@ -173,7 +173,7 @@ pub(super) async fn adoptions(
     Ok(adopted)
 }
 
-/// A note on the local topics that a reversal leaves as they are.
+/// A note on the local topics that a reversal or a reopening leaves as they are.
 pub(super) fn left_out(
     state: &ClusterState,
     adopted: &BTreeMap<TopicName, Adoption>,
@@ -187,8 +187,8 @@ pub(super) fn left_out(
         .map(|it| it.name.as_str());
     let names = Vec::from_iter(names.take(MAX_NAMES)).join(", ");
     (!names.is_empty()).then(|| format!(
-"these topics stay as they are, with their offsets: {names}; an application that uses one of them and a reversed topic skips or \
-             repeats input, so reverse all its topics together, or reset its group"
+"these topics stay as they are, with their offsets: {names}; an application that uses one of them and a new mirror skips or \
+             repeats input, so take all its topics back together, or reset its group"
 ))
 }
 

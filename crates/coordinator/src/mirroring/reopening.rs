@@ -6,7 +6,7 @@ use rivven_core_types::{TopicId, TopicName};
 use rivven_metadata::{ClusterState, LinkAction, MirrorLink};
 use rivven_mirror::{LinkConfig, MirrorError, Notice, Topic};
 
-use super::adoption::{Adoption, Purpose, abort_transactions, adoptions};
+use super::adoption::{Adoption, Purpose, abort_transactions, adoptions, left_out};
 use super::messages::Reopening;
 use super::settings::LinkSettings;
 use super::shared::{Result, Shared, act, named, selected};
@@ -105,6 +105,7 @@ pub(super) async fn reopen(
     }
     let (groups, mirrors) = returning(node, &link, &adopted, what.groups).await?;
     plan.groups = groups;
+    plan.notes.extend(left_out(&state, &adopted));
     let shortened = adopted.iter().filter(|(_, it)| it.stray_records > 0);
     let shortened = shortened.filter_map(|(name, _)| Some(state.topic(name)?.id));
     marks::check_unread(node, &Vec::from_iter(shortened)).await?;
@@ -137,8 +138,8 @@ async fn returning(
 ) -> Result<(Vec<String>, Vec<TopicId>)> {
     let state = node.cluster_state();
     let settings = LinkSettings::of(link)?;
-    let own = selected(&state, link.id, &settings);
-    let mut topics = Vec::from_iter(own.iter().map(|(local, _)| local.id));
+    // A group may have read a topic that the link no longer selects.
+    let mut topics = Vec::from_iter(state.mirrors().topics_of(link.id).map(|(id, _)| id));
     let mut moved = marks::moved(node, &topics).await?;
     moved.retain(|name, _| settings.config().selects_group(name));
     // An application may read its input through another link from the same source. Its group goes back only by name.
