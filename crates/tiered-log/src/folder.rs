@@ -88,7 +88,9 @@ impl<'a> Folder<'a> {
 
     /// The names of the tokens of all copies of the cluster.
     pub(crate) async fn tokens(self) -> Result<Vec<String>, BlobError> {
-        self.list(&self.layout().owners()).await
+        let mut names = self.list(&self.layout().owners()).await?;
+        names.retain(|name| u64::from_str_radix(name, 16).is_ok());
+        Ok(names)
     }
 
     /// Whether a token is there. This costs less than a listing.

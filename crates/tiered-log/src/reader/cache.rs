@@ -336,6 +336,14 @@ impl Cache {
         self.note(StoredObject::of(chain, id), Part::Whole, Some(&error));
     }
 
+    pub(super) fn forget_failures(&mut self, chains: &[Chain]) {
+        self.entries.retain(|(object, slot), entry| {
+            let loaded = entry.loaded.as_ref();
+            let is_outdated = loaded.is_some_and(|it| it.is_err() || slot.is_listing());
+            !is_outdated || !chains.iter().any(|chain| object.is_within(chain))
+        });
+    }
+
     fn count_failure(&mut self, object: StoredObject, error: Option<&BlobError>) {
         let before = self.failures.remove(&object).unwrap_or(0);
         if let Some(BlobError::Unavailable(_)) = error {

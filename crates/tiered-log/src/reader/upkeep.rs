@@ -67,6 +67,11 @@ impl Reader {
         Ok(parts)
     }
 
+    /// Lets the next read of these chains repeat the downloads that have failed, and the listings in their place.
+    pub(crate) fn forget_failures(&self, chains: &[Chain]) {
+        self.cache().forget_failures(chains);
+    }
+
     /// The objects of a chain whose headers the store keeps refusing.
     pub(crate) fn refused(&self, chain: &Chain) -> Vec<ObjectId> {
         self.cache().refused_in(chain).collect()

@@ -10,7 +10,9 @@ use crate::ledger::Damage;
 use crate::obstacle::{lasting, passing};
 use crate::restore::{OpenAtHole, Piece, fill_hole, is_aborted, next_piece};
 use crate::service::ports::{Download, Metadata, RecordBatch, RemoteChange};
-use crate::service::{Bucket, PARTITIONS_PER_CALL, ProblemKind, RETRY_PAUSE, Result, damage};
+use crate::service::{
+    Bucket, PARTITIONS_PER_CALL, ProblemKind, RETRY_PAUSE, Result, damage, ownership,
+};
 use crate::{BlobError, BoxFuture, Hole, LeaderEpoch, Obstacle, Offset, PartitionId};
 
 const CONCURRENT_PARTITIONS: usize = 16;
@@ -192,7 +194,37 @@ async fn skip(
                 "{hole}; put the object back, or go on without it by `bucket restore --accept-loss`"
             )));
         }
+        if has_records {
+            confirm(bucket, download, end, hole).await?;
+        }
         super::history::note_loss(bucket, id, lost).await?;
     }
     Ok(batches)
+}
+
+/// Fails unless a new download finds the same hole, in the right bucket. The operator may just have put an object
+/// back, and all objects are missing from a directory that has lost its mount.
+async fn confirm(bucket: Bucket<'_>, download: &Download, end: Offset, hole: &Hole) -> Result<()> {
+    let reader = &bucket.local.reader;
+    check_bucket(bucket).await?;
+    reader.forget_failures(&download.chains);
+    match next_piece(reader, &download.chains, end, download.end).await? {
+        Piece::Damaged(again) if again.offsets == hole.offsets => check_bucket(bucket).await,
+        _ => Err(passing(
+            "its damaged objects have changed, and are read again",
+        )),
+    }
+}
+
+async fn check_bucket(bucket: Bucket<'_>) -> Result<()> {
+    if bucket.service().ledger()?.is_marked {
+        return ownership::read_marker(bucket).await;
+    }
+    // A cluster has no marker in a bucket that it can only read.
+    if bucket.folder().all_manifests().await?.is_empty() {
+        return Err(passing(
+            "the bucket has no backup any more; check its settings",
+        ));
+    }
+    Ok(())
 }

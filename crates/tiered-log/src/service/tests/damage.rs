@@ -222,3 +222,37 @@ async fn damage_counts_against_a_backup_from_before_its_objects_were_restored() 
     cluster.back_up().await;
     assert!(!cluster.bucket().prune(3).await.unwrap().contains(&intact));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_accepted_loss_skips_nothing_that_was_put_back_or_only_out_of_reach() {
+    for loses_mount in [false, true] {
+        let store = Store::new();
+        let cluster = Cluster::start(&store, 1).await;
+        three_backups(&cluster, false).await;
+        let all = store.objects.objects();
+        store.harm(&store.names("/topics/")[1], Harm::Flip);
+        cluster.restore(None).await.unwrap();
+        cluster
+            .until(|it| problem(it, ProblemKind::Download).is_some())
+            .await;
+        cluster.node.service().accept_loss().await.unwrap();
+        if loses_mount {
+            all.keys().for_each(|name| store.put(name, None));
+            pass(100).await;
+        }
+        for (name, bytes) in all {
+            store.put(&name, Some(bytes));
+        }
+        assert_eq!(cluster.restored().await, [0, 1, 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stray_file_is_no_twin() {
+    let store = Store::new();
+    let cluster = Cluster::start(&store, 1).await;
+    let ids = three_backups(&cluster, false).await;
+    let folder = cluster.bucket().layout().owners();
+    store.put(&format!("{folder}/.DS_Store"), Some(Bytes::new()));
+    assert_eq!(cluster.bucket().prune(1).await.unwrap(), ids[..2]);
+}
