@@ -29,7 +29,7 @@ pub use ports::cut::{Cut, CutPoint, CutState};
 pub use ports::fact::{Fact, Facts};
 pub use ports::sink::{Append, LocalLog, Mirrors, Sink};
 pub use ports::source::{Bounds, Catalog, EpochQuery, Fetch, Fetched, Source};
-pub use ports::values::{Group, GroupKind, Rule, RuleKind, Topic};
+pub use ports::values::{Group, GroupConfigs, GroupKind, Rule, RuleKind, Topic};
 pub use ports::{Answers, MirrorError, Offsets, Ports};
 pub use reversal::{has_stray_records, is_all_at_source, recopied_checkpoint, reversed_checkpoint};
 pub use rivven_core_types::transaction::{Marker, Outcome, Producer, TransactionNumber};

@@ -1,9 +1,11 @@
-//! Syncs all that is not a record, and ends a link. Only `ending`, `preview`, `resync`, `round` and `thinning` call the ports.
+//! Syncs all that is not a record, and ends a link. Only `ending`, `preview`, `resync`, `round`, `thinning` and `watching`
+//! call the ports.
 
 mod config;
 mod cuts;
 mod deletions;
 mod ending;
+mod group_configs;
 mod groups;
 mod offsets;
 mod preview;
@@ -14,6 +16,7 @@ mod rules;
 mod thinning;
 mod topics;
 mod view;
+mod watching;
 
 use std::collections::BTreeSet;
 

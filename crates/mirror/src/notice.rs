@@ -246,6 +246,13 @@ pub enum Notice {
         "the copy of {topic} was compacted here, but the source no longer compacts it and may have more records; delete the copy, so that it is copied again"
     )]
     Thinned { topic: TopicName },
+    /// The link does not change a group's config, because the group runs in the sink, or the config may be the sink's own.
+    #[error("the config {key} of the group {group} is {} at the source, and stays different here; change it here if the group needs that", .at_source.as_deref().unwrap_or("not set"))]
+    GroupConfigKept {
+        group: String,
+        key: String,
+        at_source: Option<String>,
+    },
 }
 
 impl Notice {
@@ -280,6 +287,7 @@ impl Notice {
             | Self::RuleRevoked { .. }
             | Self::RuleNotAtSource { .. }
             | Self::GroupConfigRefused { .. }
+            | Self::GroupConfigKept { .. }
             | Self::GroupCaveat { .. }
             | Self::Stuck { .. }
             | Self::VendorTopic { .. }

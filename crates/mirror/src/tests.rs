@@ -5,6 +5,7 @@ mod comparison;
 mod completeness;
 mod cut_over;
 mod cuts;
+mod group_configs;
 mod model;
 mod moving;
 mod offsets;

@@ -2,6 +2,7 @@
 
 mod cut;
 pub(super) mod facts;
+mod group_configs;
 pub(super) mod groups;
 pub(super) mod logs;
 pub(super) mod marks;
@@ -18,8 +19,8 @@ use rivven_core_types::{
 };
 use rivven_metadata::{ClusterState, LinkAction, MirrorLink};
 use rivven_mirror::{
-    Answers, Append, CutState, Fact, Facts, Fetched, Group, LocalLog, MirrorError, Mirrors,
-    Offsets, Ports, Rule, Sink, Topic,
+    Answers, Append, CutState, Fact, Facts, Fetched, Group, GroupConfigs, LocalLog, MirrorError,
+    Mirrors, Offsets, Ports, Rule, Sink, Topic,
 };
 
 use super::settings::LinkSettings;
@@ -96,15 +97,20 @@ async fn take_over(node: &ClusterCoordinator, link: LogIndex, promotion: LinkAct
     let promoted = topics.filter(|topic| topic.promoted_at.is_some());
     let noted = Vec::from_iter(promoted.map(|it| (facts::topic_key(it.source), Some(0))));
     let _that_round_tries_again = facts::store(node, link, noted).await;
-    let have_reported = |state: &ClusterState| {
-        let mirrors = state.mirrors();
-        let mut partitions = mirrors
-            .topics_of(link)
-            .flat_map(|(id, _)| mirrors.partitions_of(id));
-        partitions.all(|(_, record)| record.cut_over.is_some() || record.promoted_in.is_none())
-    };
+    let have_reported = |state: &ClusterState| unsettled(state, link).next().is_none();
     wait_for(node, TAKE_OVER_WAIT, &have_reported).await;
     Ok(())
+}
+
+/// The promoted partitions whose leaders have yet to report their cut-over offsets.
+fn unsettled(state: &ClusterState, link: LogIndex) -> impl Iterator<Item = PartitionId> {
+    let mirrors = state.mirrors();
+    let partitions = mirrors
+        .topics_of(link)
+        .flat_map(|(id, _)| mirrors.partitions_of(id));
+    partitions
+        .filter(|(_, record)| record.promoted_in.is_some() && record.cut_over.is_none())
+        .map(|(id, _)| id)
 }
 
 impl NodeSink {
@@ -213,6 +219,9 @@ impl Sink for NodeSink {
                 .filter(|t| is_other(t.id))
                 .map(|t| t.name.clone())
                 .gather();
+            mirrors.unsettled = unsettled(&state, self.link)
+                .filter_map(|id| self.source_id(&state, id))
+                .gather();
             if has_ended {
                 mirrors.cut_over = Some(self.cut_over(&state));
             } else {
@@ -242,8 +251,16 @@ impl Sink for NodeSink {
         groups::check(group)
     }
 
-    fn check_group_config(&self, key: &str, value: &str) -> Result<()> {
-        groups::check_config(&self.node, key, value)
+    fn stored_group_config(&self, key: &str, value: &str) -> Result<String> {
+        group_configs::normalized(&self.node, key, value)
+    }
+
+    fn group_configs(&self) -> BoxFuture<'_, Result<GroupConfigs>> {
+        Box::pin(async move { Ok(group_configs::list(&self.node.cluster_state())) })
+    }
+
+    fn remove_group_configs(&self, group: String, keys: Vec<String>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(group_configs::remove(self, group, keys))
     }
 
     fn put_topic(&self, _cluster_id: String, topic: Topic) -> BoxFuture<'_, Result<()>> {

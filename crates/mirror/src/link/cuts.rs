@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId};
+use rivven_core_types::{Gather as _, MonoTime, Offset, PartitionId, wire};
 
 use super::config::LinkConfig;
 use super::view::View;
@@ -174,6 +174,33 @@ pub(super) fn keep_hidden(cut: &mut Cut, only_here: &[Group]) {
 pub(super) struct Rewinds {
     pub(super) commits: Vec<Group>,
     pub(super) deletions: Vec<Group>,
+}
+
+impl Rewinds {
+    /// A group that a cut lacks had not committed yet, unless the link excluded it then.
+    pub(super) fn check_deletions(
+        &self,
+        config: &LinkConfig,
+        exclusions_at_cut: Option<u64>,
+    ) -> Result<(), MirrorError> {
+        let harmless = [exclusions(config), exclusions(&LinkConfig::default())];
+        if self.deletions.is_empty()
+            || exclusions_at_cut.is_none_or(|then| harmless.contains(&then))
+        {
+            return Ok(());
+        }
+        let names = Vec::from_iter(self.deletions.iter().map(|group| group.name.as_str()));
+        Err(MirrorError::new(format!(
+            "the cut lacks offsets of these groups, perhaps because the link excluded them then: {}; exclude them to keep \
+             their offsets, or delete them so that they start anew",
+            names.join(", ")
+        )))
+    }
+}
+
+/// The value of [`crate::Fact::CutExclusions`].
+pub(super) fn exclusions(config: &LinkConfig) -> u64 {
+    wire::hash(0, &config.excluded_groups)
 }
 
 /// A group keeps the offsets that it has committed here. That output stays, so its input must stay too.

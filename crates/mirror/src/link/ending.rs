@@ -119,6 +119,7 @@ impl Link {
                     _ => true,
                 },
                 Subject::Topic(name) => is_meant(patterns, name.as_str()),
+                Subject::Reader(read) => patterns.is_none() || !read.is_disjoint(topics),
                 Subject::Commits => patterns.is_none(),
                 Subject::Promoted => false,
             };
@@ -204,6 +205,7 @@ impl Link {
         let cut = cuts::stored(sink.cut().await?)?;
         // The offsets come first: one that is too low repeats records, but never skips any.
         let rewinds = cuts::rewinds(&cut, &self.config, &sink.groups().await?)?;
+        rewinds.check_deletions(&self.config, sink.recall(&Fact::CutExclusions))?;
         if !rewinds.commits.is_empty() {
             sink.commit(rewinds.commits).await?;
         }

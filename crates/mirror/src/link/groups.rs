@@ -69,14 +69,11 @@ impl Memory {
                         group.offsets.keys().copied().filter(differs).gather();
                     group.retain(|id| changed.contains(&id));
                 }
-                group
-                    .configs
-                    .retain(|key, value| !here.has_moved && here.configs.get(key) != Some(value));
             }
-            if !group.offsets.is_empty() || !group.configs.is_empty() {
+            if !group.offsets.is_empty() {
                 commits.push(Group {
                     metadata: group.metadata,
-                    configs: group.configs,
+
                     ..Group::new(group.name, group.kind, group.offsets)
                 });
             }
@@ -172,7 +169,7 @@ pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: boo
     let stays = |here: &&Group| {
         let is_left_over = here.offsets.keys().any(|id| must_replace(here, id));
         if config.selects_group(&here.name) {
-            is_left_over && !has_source
+            here.awaits_offsets || is_left_over && !has_source
         } else {
             is_left_over || config.is_reverse && !here.offsets.is_empty()
         }
@@ -213,33 +210,22 @@ pub fn check_failover(
     )))
 }
 
-/// Reports what keeps a group from being copied, and leaves out what the sink does not take.
-pub(super) fn check(groups: &mut Vec<Group>, sink: &dyn Sink, notices: &mut Vec<Notice>) {
-    groups.retain_mut(|group| {
-        let name = group.name.clone();
-        if let Some(error) = group.error.clone() {
-            notices.push(Notice::failed(format!("read the group {name}"))(error));
-            group.retain(|_| false);
-            return true;
-        }
-        if let Err(error) = sink.check_group(group) {
-            notices.push(Notice::GroupRefused { group: name, error });
-            return false;
-        }
-        notices.extend(group.caveat.clone().map(|caveat| Notice::GroupCaveat {
-            group: name.clone(),
-            caveat,
-        }));
-        group.configs.retain(|key, value| {
-            let refused = |error| {
-                notices.push(Notice::GroupConfigRefused {
-                    group: name.clone(),
-                    key: key.clone(),
-                    error,
-                })
-            };
-            sink.check_group_config(key, value).map_err(refused).is_ok()
-        });
-        true
-    });
+/// Reports what keeps a group from being copied. Returns whether the sink takes it.
+pub(super) fn check(group: &mut Group, sink: &dyn Sink, notices: &mut Vec<Notice>) -> bool {
+    let name = group.name.clone();
+    if let Some(error) = group.error.clone() {
+        notices.push(Notice::failed(format!("read the group {name}"))(error));
+        group.retain(|_| false);
+        return true;
+    }
+    if let Err(error) = sink.check_group(group) {
+        notices.push(Notice::GroupRefused { group: name, error });
+        return false;
+    }
+    notices.extend(group.caveat.clone().map(|caveat| Notice::GroupCaveat {
+        group: name.clone(),
+        caveat,
+    }));
+
+    true
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_core_types::{Arrange as _, Gather as _, PartitionId};
 
 use super::config::LinkConfig;
-use super::{groups, round, rules, topics};
+use super::{group_configs, groups, round, rules, topics};
 use crate::notice::Notice;
 use crate::partition::batches;
 use crate::ports::source::{Bounds, Catalog, Fetch};
@@ -59,12 +59,23 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
         .groups()
         .await
         .map_err(Notice::failed("list the source's groups"))?;
-    groups.retain(|group| config.selects_group(&group.name) && group.reads(|id| ids.contains(&id)));
-    groups::check(&mut groups, &**sink, &mut notices);
+
     let local = sink
         .groups()
         .await
         .map_err(Notice::failed("list the local groups"))?;
+    let local_configs = sink
+        .group_configs()
+        .await
+        .map_err(Notice::failed("list the local group configs"))?;
+    let sides = group_configs::Sides {
+        source: &groups,
+        local: &local,
+        local_configs: &local_configs,
+    };
+    notices.extend(group_configs::plan(config, &**sink, &sides, |id| ids.contains(&id)).notices);
+    groups.retain(|group| config.selects_group(&group.name) && group.reads(|id| ids.contains(&id)));
+    groups.retain_mut(|group| groups::check(group, &**sink, &mut notices));
     groups::Memory::default().commits(groups.clone(), &local, false, &mut notices);
 
     if config.is_reverse {

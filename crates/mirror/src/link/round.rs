@@ -1,18 +1,19 @@
 //! One round of a link: it reads both sides, and makes the changes that the other modules decide on.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rivven_core_types::{PartitionId, TopicName, UnixMillis};
+use rivven_core_types::{PartitionId, TopicId, TopicName, UnixMillis};
 
 use super::cuts::{self, Next};
 use super::deletions::Deletions;
 use super::offsets::Snapshot;
 use super::rules::{self, Change, Names};
 use super::view::View;
-use super::{Link, groups, topics};
-use crate::completeness::{Completeness, defect};
+use super::watching::{left_behind, recall_defects};
+use super::{Link, group_configs, groups, topics};
+use crate::completeness::Completeness;
 use crate::notice::Notice;
-use crate::partition::checkpoint::Checkpoint;
 use crate::ports::cut::CutState;
 use crate::ports::fact::Fact;
 use crate::ports::sink::Mirrors;
@@ -29,6 +30,8 @@ const RENEWAL: Duration = Duration::from_secs(10 * 60);
 pub(super) enum Subject {
     Link,
     Topic(TopicName),
+    /// A group that reads these topics.
+    Reader(BTreeSet<TopicId>),
     /// The commits of a round. A promotion makes its own.
     Commits,
     /// Topics that take writes already.
@@ -68,14 +71,16 @@ impl Round {
     /// The notices that only the source can end.
     fn findings(&self) -> Vec<Notice> {
         let lasts = |(subject, notice): &&(Subject, Notice)| {
-            matches!(subject, Subject::Link | Subject::Commits)
-                || matches!(
-                    notice,
-                    Notice::NameTaken { .. }
-                        | Notice::TopicGone { .. }
-                        | Notice::Thinned { .. }
-                        | Notice::LeftBehind { .. }
-                )
+            matches!(
+                subject,
+                Subject::Link | Subject::Commits | Subject::Reader(_)
+            ) || matches!(
+                notice,
+                Notice::NameTaken { .. }
+                    | Notice::TopicGone { .. }
+                    | Notice::Thinned { .. }
+                    | Notice::LeftBehind { .. }
+            )
         };
         let notices = self.notices.iter().filter(lasts);
         notices.map(|(_, notice)| notice.clone()).collect()
@@ -174,7 +179,15 @@ impl Link {
             topics.retain(|topic| !is_deleted(topic.id));
             // Another link may copy those.
             topics.retain(|topic| !mirrors.other_topics.contains(&topic.name));
-            watch(&self.ports, &topics, cut_over, round).await;
+            topics.retain(|topic| {
+                !topic
+                    .partition_ids()
+                    .any(|id| mirrors.unsettled.contains(&id))
+            });
+            round.note(
+                &Subject::Promoted,
+                left_behind(&self.ports, &topics, cut_over).await,
+            );
             return Ok(());
         }
         // The cut and the groups come first, so that the catalog has every topic in which they have left output.
@@ -230,9 +243,22 @@ impl Link {
             // All records of a topic that the source has created again are left behind.
             moved.any(|moved| moved.name == topic.name && moved.partition_ids().all(has_end))
         });
-        watch(&self.ports, &promoted, &mirrors.promoted_ends, round).await;
+        round.note(
+            &Subject::Promoted,
+            left_behind(&self.ports, &promoted, &mirrors.promoted_ends).await,
+        );
 
         let groups = groups.map_err(Notice::failed("list the source's groups"))?;
+        let configured = match local {
+            Ok(local) => self.sync_group_configs(&groups, &local, round).await,
+            Err(error) => Err(error),
+        };
+        round.note(
+            &Subject::Link,
+            configured
+                .err()
+                .map(Notice::failed("copy the groups' configs")),
+        );
         let synced = self.sync_offsets(at, groups, round).await;
         round.note(
             &Subject::Commits,
@@ -368,6 +394,40 @@ impl Link {
         Ok(())
     }
 
+    async fn sync_group_configs(
+        &self,
+        source: &[Group],
+        local: &[Group],
+        round: &mut Round,
+    ) -> Result<(), MirrorError> {
+        let sink = &*self.ports.sink;
+        let local_configs = &sink.group_configs().await?;
+        let sides = group_configs::Sides {
+            source,
+            local,
+            local_configs,
+        };
+        let plan = group_configs::plan(&self.config, sink, &sides, |id| {
+            round.view.names.contains_key(&id)
+        });
+        round.note(&Subject::Link, plan.notices);
+        if !plan.facts.is_empty() {
+            sink.remember(plan.facts).await?;
+        }
+        for change in plan.changes {
+            let name = change.group.name.clone();
+            if let Err(error) = configure(&self.ports, change).await {
+                let topics = source
+                    .iter()
+                    .filter(|it| it.name == name)
+                    .flat_map(Group::topics);
+                let notice = Notice::failed(format!("copy the configs of the group {name}"))(error);
+                round.note(&Subject::Reader(topics.collect()), [notice]);
+            }
+        }
+        Ok(())
+    }
+
     async fn sync_offsets(
         &mut self,
         at: UnixMillis,
@@ -378,7 +438,17 @@ impl Link {
         let mut notices = Vec::new();
         groups.retain(|group| self.config.selects_group(&group.name));
         round.view.confine(&mut groups, &mut notices);
-        groups::check(&mut groups, &*self.ports.sink, &mut notices);
+        groups.retain_mut(|group| {
+            let mut found = Vec::new();
+            let is_taken = groups::check(group, &*self.ports.sink, &mut found);
+            // A group that cannot be read may use any topic.
+            let subject = match group.error {
+                Some(_) => Subject::Link,
+                None => Subject::Reader(group.topics().collect()),
+            };
+            round.note(&subject, found);
+            is_taken
+        });
         round.has_changed = self.rest.observe(&round.view, &groups, now);
         if round.has_changed {
             self.cuts.note_change();
@@ -452,7 +522,13 @@ impl Link {
                 Deletions::new(&**sink).sift_offsets(&mut cut.groups, &sink.groups().await?);
                 let mut cut = cuts::confine(cut, &self.config, view);
                 cut.groups.retain(|group| sink.check_group(group).is_ok());
+                let exclusions = Some(cuts::exclusions(&self.config));
+                let is_changed = sink.recall(&Fact::CutExclusions) != exclusions;
                 if sink.save_cut(CutState::Stored(cut)).await? {
+                    if is_changed {
+                        sink.remember(vec![(Fact::CutExclusions, exclusions)])
+                            .await?;
+                    }
                     self.cuts.stored();
                 }
             }
@@ -480,57 +556,22 @@ async fn remember(
     Ok(())
 }
 
-/// What the sink alone knows to be wrong, for an operator who must decide on a failover.
-async fn recall_defects(ports: &Ports, topics: &[Topic]) -> Vec<Notice> {
-    let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
-    let mut logs = ports.sink.logs(partitions).await;
-    let mut notices = Vec::new();
-    for topic in topics {
-        for id in topic.partition_ids() {
-            let partition = id.index.get();
-            let stored = answer(&mut logs, id).and_then(|log| Checkpoint::of(&log));
-            notices.extend(match stored {
-                Ok(stored) => defect(topic.name.clone(), partition, &stored, stored.halt),
-                Err(error) => Some(Notice::failed(format!("read {}-{partition}", topic.name))(
-                    error,
-                )),
-            });
-        }
+async fn configure(ports: &Ports, change: group_configs::Change) -> Result<(), MirrorError> {
+    let name = &change.group.name;
+    if !change.removed.is_empty() {
+        let forgotten = change
+            .removed
+            .iter()
+            .map(|key| (Fact::GroupConfig(name.clone(), key.clone()), None));
+        let forgotten = forgotten.collect();
+        ports
+            .sink
+            .remove_group_configs(name.clone(), change.removed)
+            .await?;
+        ports.sink.remember(forgotten).await?;
     }
-    notices
-}
-
-/// Reports the records that the source has in promoted topics, and the sink lacks.
-async fn watch(ports: &Ports, topics: &[Topic], cut_over: &Offsets, round: &mut Round) {
-    let partitions: Vec<PartitionId> = topics.iter().flat_map(Topic::partition_ids).collect();
-    if partitions.is_empty() {
-        return;
+    if !change.group.configs.is_empty() {
+        ports.sink.commit(vec![change.group]).await?;
     }
-    let copied = partitions.iter().filter(|id| cut_over.contains_key(id));
-    let copies = View::new(
-        topics,
-        survey(ports, copied.copied().collect(), cut_over).await,
-    );
-    round.note(
-        &Subject::Promoted,
-        copies.defects().map(|(_, notice)| notice),
-    );
-    let mut bounds = ports.source.bounds(partitions).await;
-    for topic in topics {
-        for id in topic.partition_ids() {
-            let partition = id.index.get();
-            let topic = topic.name.clone();
-            let copied = cut_over.get(&id).copied().unwrap_or_default();
-            let notice = match answer(&mut bounds, id).map(|source| source.end.since(copied)) {
-                Ok(0) => continue,
-                Ok(offsets) => Notice::LeftBehind {
-                    topic,
-                    partition,
-                    offsets,
-                },
-                Err(error) => Notice::failed(format!("watch {topic}-{partition}"))(error),
-            };
-            round.note(&Subject::Promoted, [notice]);
-        }
-    }
+    Ok(())
 }

@@ -16,6 +16,10 @@ pub enum Fact {
     OffsetsReplaced,
     /// A copy that was compacted when its source stopped that. The value is 0.
     WasCompacted(TopicId),
+    /// A group, and the key of a config that it has from the source. The value is a digest of the config's value.
+    GroupConfig(String, String),
+    /// The value is a digest of the [`crate::LinkConfig::excluded_groups`] with which the cut was stored.
+    CutExclusions,
 }
 
 /// New values of facts. `None` removes one.

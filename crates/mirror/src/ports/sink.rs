@@ -7,7 +7,7 @@ use rivven_core_types::{BoxFuture, Bytes, Offset, PartitionId, RecordBatch, Topi
 use super::cut::CutState;
 use super::fact::{Fact, Facts};
 use super::source::Fetched;
-use super::values::{Group, Rule, Topic};
+use super::values::{Group, GroupConfigs, Rule, Topic};
 use super::{Answers, MirrorError, Offsets};
 
 /// Stores everything of one link. Topics and partitions are named by their ids at the source.
@@ -41,6 +41,12 @@ pub trait Sink: Send + Sync {
     /// Like [`Sink::check_config`], for a group's config.
     fn check_group_config(&self, _key: &str, _value: &str) -> Result<(), MirrorError> {
         Ok(())
+    }
+
+    /// Checks a group's config, and returns its value as [`Sink::group_configs`] would spell it.
+    fn stored_group_config(&self, key: &str, value: &str) -> Result<String, MirrorError> {
+        self.check_group_config(key, value)?;
+        Ok(value.to_owned())
     }
 
     /// Creates a mirror topic, or gives it these partitions and configs. It also stores the source's
@@ -88,6 +94,23 @@ pub trait Sink: Send + Sync {
     /// [`Group::left_over`] stays there, and any other leaves those sets.
     fn commit(&self, _groups: Vec<Group>) -> BoxFuture<'_, Result<(), MirrorError>> {
         unsupported("store offsets")
+    }
+
+    /// Lists the configs of all groups, also of those that have nothing else. By default they come from [`Sink::groups`].
+    fn group_configs(&self) -> BoxFuture<'_, Result<GroupConfigs, MirrorError>> {
+        Box::pin(async {
+            let groups = self.groups().await?.into_iter();
+            Ok(groups.map(|group| (group.name, group.configs)).collect())
+        })
+    }
+
+    /// Removes these configs of a group. Only a sink that implements [`Sink::remember`] is asked for that.
+    fn remove_group_configs(
+        &self,
+        _group: String,
+        _keys: Vec<String>,
+    ) -> BoxFuture<'_, Result<(), MirrorError>> {
+        unsupported("remove group configs")
     }
 
     /// Deletes these offsets, and keeps the groups' others.
@@ -184,6 +207,8 @@ pub struct Mirrors {
     pub promoted: Vec<Topic>,
     /// Their cut-over offsets, as far as they are known.
     pub promoted_ends: Offsets,
+    /// The promoted partitions whose cut-over offsets are not known yet.
+    pub unsettled: BTreeSet<PartitionId>,
     /// The names of the topics that any link has promoted. No link changes a right on them.
     pub moved_topics: BTreeSet<TopicName>,
 }

@@ -33,7 +33,8 @@ pub trait Source: Send + Sync {
     fn fetch(&self, fetches: Vec<Fetch>, max_bytes: usize) -> BoxFuture<'_, Answers<Fetched>>;
 
     /// Lists all groups with their stable offsets (KIP-447). It must fail if it cannot list them all.
-    /// A group that it cannot read gets a [`Group::error`]. By default there are none.
+    /// A group that it cannot read gets a [`Group::error`]. One that has only configs so far is listed without offsets.
+    /// By default there are none.
     fn groups(&self) -> BoxFuture<'_, Result<Vec<Group>, MirrorError>> {
         Box::pin(async { Ok(Vec::new()) })
     }

@@ -70,6 +70,9 @@ pub enum GroupKind {
     Share,
 }
 
+/// The config overrides of each group that has any.
+pub type GroupConfigs = BTreeMap<String, BTreeMap<String, String>>;
+
 /// A group with its offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -140,11 +143,15 @@ impl Group {
         self.metadata.retain(|id, _| keeps(*id));
     }
 
+    /// The topics that it is known to read. They may repeat.
+    pub(crate) fn topics(&self) -> impl Iterator<Item = TopicId> {
+        let committed = self.offsets.keys().map(|id| id.topic);
+        committed.chain(self.subscribed.iter().copied())
+    }
+
     /// Whether it reads one of these topics, or may.
     pub(crate) fn reads(&self, is_meant: impl Fn(TopicId) -> bool) -> bool {
-        let committed = self.offsets.keys().map(|id| id.topic);
-        let mut topics = committed.chain(self.subscribed.iter().copied());
-        self.error.is_some() || topics.any(is_meant)
+        self.error.is_some() || self.topics().any(is_meant)
     }
 }
 

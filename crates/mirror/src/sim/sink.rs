@@ -35,6 +35,8 @@ struct State {
     revoked: Vec<String>,
     cut: CutState,
     facts: BTreeMap<Fact, u64>,
+    cleaned: Vec<TopicId>,
+    refused_groups: Vec<String>,
 }
 
 impl State {
@@ -142,6 +144,16 @@ impl MemorySink {
             .promoted_ends
             .retain(|id, _| id.topic != topic);
         state.partitions.retain(|id, _| id.topic != topic);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn note_cleaning(&self, topic: TopicId) {
+        self.0.state().cleaned.push(topic);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn refuse_group(&self, name: &str) {
+        self.0.state().refused_groups.push(name.to_owned());
     }
 
     /// Returns a group's offset.
@@ -342,6 +354,30 @@ impl Sink for MemorySink {
             }
             Ok(())
         })
+    }
+
+    fn remove_group_configs(
+        &self,
+        group: String,
+        keys: Vec<String>,
+    ) -> BoxFuture<'_, Result<(), MirrorError>> {
+        self.0.call(move |state| {
+            if let Some(here) = state.linked()?.groups.get_mut(&group) {
+                here.configs.retain(|key, _| !keys.contains(key));
+            }
+            Ok(())
+        })
+    }
+
+    fn has_cleaned(&self, topic: TopicId) -> BoxFuture<'_, Result<bool, MirrorError>> {
+        self.0.call(move |state| Ok(state.cleaned.contains(&topic)))
+    }
+
+    fn check_group(&self, group: &Group) -> Result<(), MirrorError> {
+        require(
+            !self.0.state().refused_groups.contains(&group.name),
+            "the group is refused",
+        )
     }
 
     fn remember(&self, facts: Facts) -> BoxFuture<'_, Result<(), MirrorError>> {

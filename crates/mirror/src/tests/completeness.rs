@@ -171,3 +171,24 @@ fn an_empty_fetch_skips_nothing_in_a_log_that_is_not_compacted() {
     );
     assert_eq!(w.log(INPUT).end, at(0));
 }
+
+#[test]
+fn a_copy_that_was_compacted_after_its_source_stopped_that_is_never_complete() {
+    let w = World::new();
+    w.start().settle();
+    w.sink.note_cleaning(TABLE.topic);
+    assert_eq!(w.start().settle(), []);
+    w.source
+        .put_topic(Topic::new(TABLE.topic, name("table"), 1));
+    for _restart in 0..2 {
+        let mut link = w.start();
+        link.settle();
+        let reasons = run(link.link.promote()).unwrap_err().reasons;
+        assert_eq!(
+            reasons,
+            [Notice::Thinned {
+                topic: name("table")
+            }]
+        );
+    }
+}

@@ -189,3 +189,31 @@ fn a_group_that_has_committed_here_in_one_partition_goes_back_in_the_others() {
     let offsets = [INPUT, TABLE].map(|id| w.sink.committed("job", id));
     assert_eq!(offsets, [Some(at(10)), Some(at(1))]);
 }
+
+#[test]
+fn a_group_that_was_excluded_at_the_cut_does_not_lose_its_offsets() {
+    let (w, _) = running();
+    let config = LinkConfig {
+        excluded_groups: vec!["job".into()],
+        ..LinkConfig::default()
+    };
+    let mut excluding = w.start_with(config, CopierConfig::default());
+    excluding.settle();
+    let refusal = run(w.start().link.fail_over_at_cut()).unwrap_err();
+    assert!(refusal.to_string().contains(": job; exclude"), "{refusal}");
+    run(excluding.link.fail_over_at_cut()).unwrap();
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(10)));
+}
+
+#[test]
+fn a_copy_that_loses_its_beginning_while_the_source_is_gone_is_named() {
+    let (w, mut link) = running();
+    let named = Notice::LacksStart {
+        topic: name("input"),
+        partition: 0,
+    };
+    w.source.fail(100, 0);
+    assert!(!link.sync().notices.contains(&named));
+    w.sink.delete_records(INPUT, at(50)).unwrap();
+    assert!(link.sync().notices.contains(&named));
+}

@@ -76,3 +76,15 @@ fn a_group_with_local_members_is_left_alone() {
     let offsets = ["busy", "job", "test-1"].map(|name| w.sink.committed(name, INPUT));
     assert_eq!(offsets, [Some(at(7)), Some(at(50)), None]);
 }
+
+#[test]
+fn a_refused_group_holds_up_only_the_topics_that_it_reads() {
+    let w = World::new();
+    w.source.put_group(group("job", INPUT, 0));
+    w.sink.refuse_group("job");
+    let mut link = w.start();
+    let notices = link.settle();
+    assert!(matches!(notices[..], [Notice::GroupRefused { .. }]));
+    assert_eq!(moving::promote(&mut link, "input"), Err(notices));
+    moving::promote(&mut link, "table").unwrap();
+}

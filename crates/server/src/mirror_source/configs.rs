@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use kafka_protocol::messages::{DescribeConfigsRequest, GroupId, ListConfigResourcesRequest};
+use kafka_protocol::protocol::Request as _;
 use rivven_cluster::coordinator::mirroring::{Origin, parse_cut};
 use rivven_cluster::metadata::{ConfigKey, Configs, MirrorState};
 use rivven_cluster::mirror::{Catalog, Cut, LinkConfig, MirrorError, Topic};
@@ -217,6 +218,27 @@ fn matters(entry: &DescribeConfigsResourceResult) -> bool {
                 || ConfigKey::TOPIC.iter().any(|key| key.name() == name)
         }
     }
+}
+
+/// The groups that have configs. Kafka lists them from 4.1 on.
+pub(super) async fn configured_groups(cluster: &Cluster) -> Result<Vec<GroupId>> {
+    let to = &cluster.known().await?.from;
+    if !cluster
+        .connections
+        .offers(to, ListConfigResourcesRequest::KEY, 1)
+        .await?
+    {
+        return Ok(Vec::new());
+    }
+    let request =
+        ListConfigResourcesRequest::default().with_resource_types(vec![Kind::Group as i8]);
+    let response = cluster.connections.call(to, 1..=1, request).await?;
+    // The request for a cut needs the same right, and reports its denial.
+    if !is_denial(response.error_code) {
+        check(response.error_code, "DescribeConfigs on the cluster")?;
+    }
+    let resources = response.config_resources.into_iter();
+    Ok(resources.map(|it| GroupId(it.resource_name)).collect())
 }
 
 pub(super) async fn of_groups(

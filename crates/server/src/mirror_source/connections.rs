@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::Request;
 use rivven_cluster::coordinator::mirroring::{MirrorError, SourceLocation};
 use rivven_cluster::types::{Address, BoxFuture, Unpoisoned};
@@ -82,6 +83,14 @@ impl Connections {
         let (connection, version) = self.take(to, key, versions).await?;
         self.put_back(to, connection);
         Ok(version)
+    }
+
+    /// Whether the broker takes this version of the request with this key.
+    pub(super) async fn offers(&self, to: &Address, key: i16, version: i16) -> Result<bool> {
+        let (connection, _) = self.take(to, ApiKey::Metadata as i16, 0..=i16::MAX).await?;
+        let is_offered = connection.version(key, version..=version).is_ok();
+        self.put_back(to, connection);
+        Ok(is_offered)
     }
 
     fn take<'a>(

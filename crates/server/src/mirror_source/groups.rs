@@ -52,7 +52,31 @@ pub(super) async fn list(cluster: &Cluster, config: LinkConfig) -> Result<Vec<Gr
         .read(&config)
     };
     let lists = try_join_all(routes.brokers.values().map(of_broker)).await?;
-    let by_name: BTreeMap<_, _> = lists.into_iter().flatten().gather();
+    let mut by_name: BTreeMap<_, _> = lists.into_iter().flatten().gather();
+
+    // A queue is configured before its first worker starts, and no coordinator knows it until then.
+    let configured = configs::configured_groups(cluster).await?;
+    let is_unread = |id: &&GroupId| {
+        config.selects_group(id)
+            && by_name
+                .get(*id)
+                .is_none_or(|group| group.configs.is_empty())
+    };
+    let unread = configured
+        .iter()
+        .filter(is_unread)
+        .map(|id| id.as_str())
+        .collect();
+    for (name, configs) in configs::of_groups(cluster, unread).await? {
+        let new = || Group::new(&name, GroupKind::Share, Offsets::new());
+        let group = by_name
+            .entry(GroupId(name.clone().into()))
+            .or_insert_with(new);
+        match configs {
+            Ok(configs) => group.configs = configs,
+            Err(error) => group.error = Some(error),
+        }
+    }
     Ok(by_name.into_values().collect())
 }
 

@@ -48,7 +48,8 @@ pub(in crate::bucket) struct Rules {
 
 impl SavedState {
     pub(super) async fn of(node: &ClusterCoordinator, moment: &Moment) -> Result<Self> {
-        let (state, rules) = (&moment.state, Rules::of(node, &moment.state).await?);
+        let state = &moment.state;
+        let rules = Rules::of(node, state).await?;
         let topics = state.topics().map(|topic| {
             let factor = state.replication_factor(topic);
             let min_isr = node.config().replication.min_isr.min(factor);
@@ -153,7 +154,8 @@ impl SavedState {
 
 impl Rules {
     async fn of(node: &ClusterCoordinator, state: &ClusterState) -> Result<Self> {
-        let (security, mut rules) = (state.security(), Self::default());
+        let security = state.security();
+        let mut rules = Self::default();
         rules.user_count = security.user_count();
         if let Some(key) = key(node, rules.user_count)? {
             let users: Users = security
@@ -188,9 +190,10 @@ impl Rules {
     }
 
     pub(in crate::bucket) async fn users(&self, node: &ClusterCoordinator) -> Result<Users> {
-        let (Some(key), sealed) = (key(node, self.user_count)?, self.sealed_users.clone()) else {
+        let Some(key) = key(node, self.user_count)? else {
             return Ok(Users::new());
         };
+        let sealed = self.sealed_users.clone();
         let plain =
             blocking::run(&node.ports().io, "rivven-backup", move || key.open(sealed)).await?;
         let plain = plain.ok_or_else(|| refused("the backup's users were encrypted with another key than that in bucket.backup_key_file"))?;

@@ -26,6 +26,8 @@ fn key(fact: &Fact) -> Option<u64> {
         Fact::WasCompacted(id) => Some(wire::hash(5, id)),
         Fact::OffsetsReplaced => Some(wire::hash(3, &())),
         Fact::Offset(group, id) => Some(offset_key(group, *id)),
+        Fact::GroupConfig(group, key) => Some(wire::hash(6, &(group, key))),
+        Fact::CutExclusions => Some(wire::hash(7, &())),
         _ => None,
     }
 }

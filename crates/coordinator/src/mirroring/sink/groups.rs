@@ -1,4 +1,4 @@
-//! The offsets and configs of consumer groups and share groups. Only the group coordinator has them.
+//! The offsets of consumer groups and share groups. Only the group coordinator has them.
 
 use futures_util::{StreamExt as _, stream};
 use rivven_consumer_groups::{
@@ -9,7 +9,7 @@ use rivven_core_types::{Gather as _, Offset, PartitionId, TopicId};
 use rivven_metadata::{ConfigChange, ConfigResource};
 use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
-use super::{NodeSink, User};
+use super::{NodeSink, User, group_configs};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
 use crate::mirroring::moves;
 use crate::mirroring::shared::{DEADLINE, Result, is_upgraded};
@@ -32,13 +32,6 @@ pub(super) fn check(group: &Group) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-pub(super) fn check_config(node: &ClusterCoordinator, key: &str, value: &str) -> Result<()> {
-    let change = ConfigChange::setting([(key.to_owned(), value.to_owned())].into());
-    node.check_configs(&ConfigResource::Group("-".into()), &change)
-        .map(drop)
-        .map_err(MirrorError::new)
 }
 
 pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
@@ -129,20 +122,15 @@ pub(super) async fn commit(sink: &NodeSink, groups: Vec<Group>) -> Result<()> {
 }
 
 async fn store(sink: &NodeSink, group: &Group) -> Result<()> {
-    let (node, state) = (&sink.node, sink.node.cluster_state());
-    let (resource, change) = (
-        ConfigResource::Group(group.name.as_str().into()),
-        ConfigChange::setting(group.configs.clone()),
-    );
-    if !group.configs.is_empty()
-        && node
-            .check_configs(&resource, &change)
-            .map_err(MirrorError::new)?
-            != *state.configs().get(&resource)
-    {
-        node.alter_configs(resource, change, DEADLINE)
-            .await
-            .map_err(MirrorError::new)?;
+    let node = &sink.node;
+    let state = node.cluster_state();
+    if !group.configs.is_empty() {
+        group_configs::alter(
+            node,
+            &group.name,
+            ConfigChange::setting(group.configs.clone()),
+        )
+        .await?;
     }
     let leader_epoch = if is_upgraded(&state) {
         CommittedOffset::COPIED
