@@ -14,3 +14,4 @@ pub(crate) mod rates;
 pub(crate) mod sequences;
 pub(crate) mod sessions;
 pub(crate) mod share_sessions;
+pub(crate) mod wake_ups;

@@ -20,6 +20,7 @@ use crate::resources::observer::Observer;
 use crate::resources::rates::RateTrackers;
 use crate::resources::sessions::Sessions;
 use crate::resources::share_sessions::ShareSessions;
+use crate::resources::wake_ups::WakeUps;
 
 /// Why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +76,7 @@ pub(crate) struct Admission {
     pub(crate) fetch_sessions: FetchSessions,
     pub(crate) share_sessions: ShareSessions,
     pub(crate) endings: Endings,
+    pub(crate) wake_ups: WakeUps,
     pub(crate) linger: Linger,
     pub(crate) rates: RateTrackers,
     /// The connections that have not authenticated. `open` does not count them.
@@ -106,6 +108,7 @@ impl Admission {
             sessions: Arc::default(),
             share_sessions: ShareSessions::default(),
             endings: Endings::default(),
+            wake_ups: WakeUps::default(),
             linger: Linger::default(),
             rates: RateTrackers::default(),
             too_small: LogGate::default(),

@@ -43,6 +43,9 @@ pub(crate) struct Client {
     sample_at: AtomicU64,
     redirect: Notify,
     restart: Notify,
+    wake_up: Notify,
+    /// Whether it has sent a request that only consumers send.
+    is_consumer: AtomicBool,
     /// Whether the client's last fetch returned only a few bytes.
     is_caught_up: AtomicBool,
     /// Whether the connection can send records straight from their files.
@@ -75,6 +78,8 @@ impl Client {
             sample_at: AtomicU64::new(0),
             redirect: Notify::new(),
             restart: Notify::new(),
+            wake_up: Notify::new(),
+            is_consumer: AtomicBool::new(false),
             is_caught_up: AtomicBool::new(false),
             takes_regions: AtomicBool::new(false),
         })
@@ -150,6 +155,22 @@ impl Client {
     /// Waits for [`Self::restart`].
     pub(crate) async fn restarted(&self) {
         self.restart.notified().await;
+    }
+
+    /// Closes the connection of a producer after responding to the requests in flight. See [`super::wake_ups`].
+    pub(crate) fn wake(&self) {
+        if !self.is_consumer.load(Ordering::Relaxed) {
+            self.wake_up.notify_one();
+        }
+    }
+
+    /// Waits for [`Self::wake`].
+    pub(crate) async fn woken(&self) {
+        self.wake_up.notified().await;
+    }
+
+    pub(crate) fn note_consumer(&self) {
+        self.is_consumer.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn takes_regions(&self) -> bool {

@@ -37,6 +37,8 @@ pub(crate) enum Close {
     Isolated,
     #[error("a batch was refused under load; the client must send the later ones again in order")]
     Overloaded,
+    #[error("the client may be waiting for a former coordinator")]
+    WakeUp,
     #[error("cannot write: {0}")]
     Write(std::io::Error),
     #[error("cannot encode the {api} response: {error}")]
@@ -135,6 +137,7 @@ impl Close {
             | Self::LoginFailed
             | Self::Write(_)
             | Self::Shutdown
+            | Self::WakeUp
             | Self::Drained => None,
         }
     }

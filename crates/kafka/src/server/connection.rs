@@ -243,7 +243,7 @@ pub(crate) async fn run(
     if close.drains() && timeout(config.shutdown_grace, writer).await.is_err() {
         tracing::debug!("abandoned the requests in flight");
     }
-    if matches!(close, Close::Overloaded) {
+    if matches!(close, Close::Overloaded | Close::WakeUp) {
         // Closing with unread requests resets the connection. The client could then miss its last
         // acknowledgements, and would store those batches twice.
         let mut nowhere = tokio::io::sink();
@@ -273,6 +273,7 @@ async fn read(
     let mut stopped = pin!(stopped(&mut stop));
     let mut redirected = pin!(context.client.redirected());
     let mut restarted = pin!(context.client.restarted());
+    let mut woken = pin!(context.client.woken());
     loop {
         let next = async {
             // Each request in flight holds at least one permit. The socket is not read while all
@@ -299,6 +300,7 @@ async fn read(
             () = &mut stopped => return Close::Shutdown,
             () = &mut redirected => return Close::Isolated,
             () = &mut restarted => return Close::Overloaded,
+            () = &mut woken => return Close::WakeUp,
             next = next => next,
         };
         match started {
@@ -375,6 +377,12 @@ pub(super) async fn dispatch(
         version,
         correlation,
     };
+    if matches!(
+        api,
+        ApiKey::Fetch | ApiKey::ListOffsets | ApiKey::ShareFetch
+    ) {
+        context.client.note_consumer();
+    }
     let malformed = Close::malformed(api);
     let mut reader = call.open(rest).map_err(malformed)?;
     if let Some(sasl) = sasl.filter(|_| Sasl::handles(api)) {

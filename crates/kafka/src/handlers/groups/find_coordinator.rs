@@ -1,3 +1,5 @@
+use std::sync::{Arc, Weak};
+
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FindCoordinatorResponse;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
@@ -7,13 +9,19 @@ use rivven_core_types::BrokerId;
 
 use super::text;
 use crate::access::{Denied, Resource, Rights};
+use crate::broker::Broker;
 use crate::handlers::{Context, Handled, Outcome, Reply, transactions};
 use crate::protocol::api::Call;
 use crate::protocol::requests::FindCoordinatorRequest;
+use crate::resources::wake_ups::{self, Cause};
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
+/// The version that librdkafka sends.
+const LIBRDKAFKA: i16 = 2;
+/// How often its answer is checked again. That covers the election of a coordinator.
+const RECHECKS: u32 = 4;
 const NO_BROKER: BrokerId = BrokerId::new(-1);
 
 pub(in crate::handlers) async fn start(
@@ -32,6 +40,17 @@ pub(in crate::handlers) async fn start(
         None if allowed.iter().any(Result::is_ok) => context.broker.groups().coordinator().await,
         _ => None,
     };
+    if let Some(named) = found
+        && request.key_type == GROUP
+        && call.version == LIBRDKAFKA
+    {
+        let is_due = Box::pin(is_replaced_soon(Arc::downgrade(&context.broker), named));
+        context.admission.wake_ups.schedule(
+            Cause::Lookup(context.client.serial),
+            &context.client,
+            is_due,
+        );
+    }
     let cluster = context.broker.cluster();
     let broker = found.and_then(|id| context.addresses().of(&cluster, id));
     let nowhere = Coordinator::default()
@@ -73,6 +92,24 @@ pub(in crate::handlers) async fn start(
             .with_error_message(only.error_message),
     };
     Reply::encode(call, &response, outcome)
+}
+
+async fn is_replaced_soon(broker: Weak<dyn Broker>, named: BrokerId) -> bool {
+    for _ in 0..RECHECKS {
+        tokio::time::sleep(wake_ups::DELAY).await;
+        let Some(broker) = broker.upgrade() else {
+            break;
+        };
+        if broker
+            .groups()
+            .coordinator()
+            .await
+            .is_some_and(|now| now != named)
+        {
+            return true;
+        }
+    }
+    false
 }
 
 fn authorize(rights: &Rights, key_type: i8, key: &str) -> Result<(), Denied> {

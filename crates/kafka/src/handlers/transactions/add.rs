@@ -17,6 +17,7 @@ use crate::handlers::{Context, DEFAULT_TIMEOUT, Handled, Outcome, Reply};
 use crate::protocol::api::Call;
 use crate::protocol::requests::{AddOffsetsRequest, AddPartitionsRequest};
 use crate::protocol::writer::Writer;
+use crate::resources::wake_ups::{self, Cause};
 
 pub(in crate::handlers) async fn partitions(
     context: Context,
@@ -168,6 +169,18 @@ pub(in crate::handlers) async fn offsets(
         asked.await
     };
     let result = added.await;
+    // librdkafka knows only version 0, and sends its offsets right after this response.
+    if result.is_ok() && call.version == 0 {
+        let is_late = Box::pin(async {
+            tokio::time::sleep(wake_ups::DELAY).await;
+            true
+        });
+        context.admission.wake_ups.schedule(
+            Cause::Offsets(id.to_string()),
+            &context.client,
+            is_late,
+        );
+    }
     let mut out = Writer::new(call);
     out.not_throttled().i16(code_of(&result));
     Ok(Reply::write(out.finish()?, outcome(&context, &id, &result)))

@@ -11,6 +11,7 @@ use crate::handlers::{Context, Handled, Outcome, Reply, Service};
 use crate::protocol::api::Call;
 use crate::protocol::requests::TxnOffsetCommitRequest;
 use crate::protocol::writer::Writer;
+use crate::resources::wake_ups::Cause;
 
 const LOADING: i16 = Kafka::CoordinatorLoadInProgress.code();
 const NOT_AVAILABLE: i16 = Kafka::CoordinatorNotAvailable.code();
@@ -23,6 +24,12 @@ pub(in crate::handlers) async fn commit(
     let (rights, group) = (context.rights(call), &request.commit.group);
     let allowed = require_write(&rights, &request.id)
         .and_then(|()| rights.require(Operation::Read, Resource::Group(group)));
+    if allowed.is_ok() {
+        context
+            .admission
+            .wake_ups
+            .cancel(&Cause::Offsets(request.id.to_string()));
+    }
     let (offsets, checked) = check_commit(&context, &rights, allowed, &request.commit);
     let mut outcome = Outcome::Ok;
     let staged = stage(&context, call, &request, offsets, &mut outcome).await;

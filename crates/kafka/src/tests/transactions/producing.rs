@@ -160,3 +160,15 @@ async fn a_batched_request_adds_or_only_verifies() {
     }
     node.node.shutdown().await;
 }
+
+#[tokio::test]
+async fn only_a_producer_whose_announced_offsets_do_not_come_is_woken() {
+    let node = Node::start().await;
+    let producer = node.init(ID).await;
+    node.ok(0, add_group(producer)).await;
+    node.ok(3, stage(producer, 1)).await;
+    let woken = |limit| tokio::time::timeout(limit, node.context.client.woken());
+    assert!(woken(crate::resources::wake_ups::DELAY).await.is_err());
+    node.ok(0, add_group(producer)).await;
+    woken(DEADLINE).await.unwrap();
+}
