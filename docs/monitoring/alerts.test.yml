@@ -73,6 +73,8 @@ tests:
         values: 1x70
       - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="balancer_advice",node="c"}'
         values: 1x70
+      - series: 'rivven_health_notice{job="rivven",instance="a:9094",cause="node_in_maintenance",node="c"}'
+        values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="bucket_failing",node="c"}'
         values: 1x70
       - series: 'rivven_health_finding{job="rivven",instance="a:9094",cause="bucket_damaged",node="c"}'
@@ -171,6 +173,7 @@ tests:
           - { labels: '{alertname="RivvenGossipFailing", cause="gossip_failing", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenNodeSlow", cause="node_slow", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenBalancerAdvice", cause="balancer_advice", node="c"}', value: 1 }
+          - { labels: '{alertname="RivvenLongMaintenance", cause="node_in_maintenance", node="c"}', value: 1 }
           - { labels: '{alertname="RivvenBucketFailing", cause="bucket_failing"}', value: 1 }
           - { labels: '{alertname="RivvenBucketDamaged", cause="bucket_damaged"}', value: 1 }
           - { labels: '{alertname="RivvenBucketShared", cause="bucket_shared"}', value: 1 }

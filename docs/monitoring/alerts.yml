@@ -561,6 +561,16 @@ groups:
           explain: rivven-node explain balancer_advice
           runbook: docs/reference/findings.md#balancer_advice
 
+      - alert: RivvenLongMaintenance
+        expr: max by (job, cause, node) (rivven_health_notice{cause="node_in_maintenance"})
+        for: 1h
+        labels: { severity: info }
+        annotations:
+          summary: "Node {{ $labels.node }} is still in maintenance"
+          description: "Its replicas are not repaired meanwhile."
+          explain: rivven-node explain node_in_maintenance
+          runbook: docs/reference/findings.md#node_in_maintenance
+
       - alert: RivvenMirrorBehind
         expr: max by (job, cause, link) (rivven_health_notice{cause="mirror_behind"})
         for: 15m

@@ -38,7 +38,7 @@ mod world;
 pub use checks::isolation::CommittedRead;
 pub use faults::conditions::fault_names;
 pub use faults::operational::timestamps::Timestamps;
-pub use healing::run_healing;
+pub use healing::{run_healing, run_zones};
 pub use restores::run_restores;
 pub use shrink::{Shrunk, shrink};
 pub use state::context::Violation;

@@ -1,5 +1,6 @@
 //! `rivven-node backup`: copies, checks and restores the data directory of a stopped node.
 
+mod coverage;
 mod create;
 mod files;
 mod manifest;

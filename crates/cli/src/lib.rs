@@ -25,6 +25,7 @@ mod group;
 mod kafka_client;
 mod kubernetes_zone;
 pub mod logs;
+mod maintenance;
 mod mirror;
 mod nodes;
 mod placement;
@@ -92,6 +93,7 @@ Move replicas and leaders:
   plan             Show what a rebalance would move, and how even the cluster is
   placement        Show or follow what is in progress
   rebalance        Balance replicas and leaders in waves
+  maintenance      Prepare a node for a restart or other planned work
   drain            Move everything off a node, or replace it if it is dead
   retire           Drain nodes, and then remove them permanently
   reassign         Move one partition to the given nodes

@@ -60,6 +60,7 @@ pub(super) enum Command {
     Placement(placement::PlacementArgs),
     SetReplicas(set_replicas::SetReplicasArgs),
     Retire(crate::retire::RetireArgs),
+    Maintenance(crate::maintenance::MaintenanceArgs),
     KubernetesZone(crate::kubernetes_zone::ZoneArgs),
     Certs(certs::CertsArgs),
     #[command(arg_required_else_help = false)]
@@ -111,6 +112,7 @@ impl Cli {
             Command::Placement(args) => placement::execute(args, console),
             Command::SetReplicas(args) => set_replicas::run(&args, console),
             Command::Retire(args) => crate::retire::run(&args, console),
+            Command::Maintenance(args) => crate::maintenance::run(&args, console),
             Command::KubernetesZone(args) => crate::kubernetes_zone::run(&args, console),
             Command::Certs(args) => certs::execute(args, console),
             Command::Log(args) => logs::execute(args, console),

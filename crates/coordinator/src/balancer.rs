@@ -6,9 +6,13 @@
 //! | `vitals`, `reporter` | every node | Measure the node, and report to the controller |
 //! | `copies` | every node | Lets a new replica fetch only if it fits on the disk |
 //! | `triage` | the controller | Demotes slow nodes |
+//! | `feeding` | every node | Finds out that a leader cannot feed its followers |
+//! | `maintenance` | any node | Begins and ends planned work on a node |
 //! | `status`, `wording` | the controller | Explain what moves and what waits |
 
 pub(crate) mod copies;
+pub(crate) mod feeding;
+mod maintenance;
 pub(crate) mod reporter;
 mod status;
 pub(crate) mod triage;
@@ -18,7 +22,9 @@ mod wording;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use rivven_core_types::{NodeName, PartitionId, Reply, RpcError, RpcKind, RpcRequest};
+use rivven_core_types::{
+    BrokerId, LeaderEpoch, LogIndex, NodeName, PartitionId, Reply, RpcError, RpcKind, RpcRequest,
+};
 use rivven_placement::{Goals, Plan};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -87,6 +93,14 @@ enum Request {
     Status(Returns<BalancerStatus>),
     /// To the leader of these partitions.
     Sizes(Vec<PartitionId>, Returns<Sizes>),
+    /// To the controller. This and the following ones need metadata level 16.
+    Maintenance(BrokerId, Option<Duration>, Returns<LogIndex>),
+    /// From a leader to a follower that lags in this partition.
+    FollowsWell(PartitionId, LeaderEpoch, Returns<bool>),
+    /// From a leader that cannot feed its followers to the controller.
+    Starves(Returns<()>),
+    /// To any node, for a large response.
+    Sample(Returns<Vec<u8>>),
 }
 
 const fn method<A: Serialize + DeserializeOwned>(_: Returns<A>) -> Method<Request, A> {
@@ -115,9 +129,27 @@ pub(crate) fn handle(
     let is_controller = node.context().rafts.metadata().is_leader();
     match crate::peers::decode(&request.meta)? {
         Request::Sizes(ids, returns) => Ok(method(returns).reply(&copies::sizes(node, &ids))),
+        Request::Sample(returns) => Ok(method(returns).reply(&feeding::sample())),
+        Request::FollowsWell(partition, epoch, returns) => {
+            let node = node.clone();
+            let leader = sender.clone();
+            Ok(method(returns).reply_later(async move {
+                Ok(feeding::follows_well(&node, &leader, partition, epoch).await)
+            }))
+        }
         _ if !is_controller => Err(RpcError::Refused("not the controller".to_owned())),
         Request::Status(_) if !is_in_charge(node) => Err(RpcError::Refused("no quorum".to_owned())),
         Request::Status(returns) => Ok(method(returns).reply(&status::of(node))),
+        Request::Maintenance(broker, limit, returns) => {
+            let node = node.clone();
+            let deadline = request.deadline;
+            Ok(method(returns)
+                .reply_later(async move { maintenance::set(&node, broker, limit, deadline).await }))
+        }
+        Request::Starves(returns) => {
+            feeding::note(node, sender);
+            Ok(method(returns).reply(&()))
+        }
         Request::Report(report, returns) => {
             let state = node.cluster_state();
             lock(&node.inner.balancer.loads).record(node.now(), sender, *report, &state);

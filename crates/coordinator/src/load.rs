@@ -6,6 +6,7 @@ mod backoff;
 pub(crate) mod measurements;
 pub(crate) mod messages;
 pub(crate) mod reports;
+pub(crate) mod starvation;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use rivven_placement::balancer::{Rules, Settings};
 use self::admission::Copies;
 use self::measurements::Measurements;
 use self::reports::Loads;
+use self::starvation::Starvation;
 use crate::config::CoordinatorConfig;
 
 /// What the balancer's tasks on one node share.
@@ -24,6 +26,7 @@ use crate::config::CoordinatorConfig;
 pub(crate) struct Shared {
     pub(crate) measurements: Mutex<Measurements>,
     pub(crate) copies: Arc<Copies>,
+    pub(crate) starvation: Starvation,
     /// Empty unless this node is the controller.
     pub(crate) loads: Mutex<Loads>,
 }

@@ -413,9 +413,15 @@ impl ClusterCoordinator {
         );
         let local = registration::register(inner, &session, &inventory, &logs).await?;
         let authority = Arc::new(inner.transactions.clone());
-        let copies = Arc::clone(&inner.balancer.copies);
-        let (replication, feed) =
-            (inner.replicas).start(context, &session, local.id, logs, authority, copies);
+
+        let (replication, feed) = (inner.replicas).start(
+            context,
+            &session,
+            local.id,
+            logs,
+            authority,
+            &inner.balancer,
+        );
         let data = Runner::data(self);
         data.start_vital("the metadata feed", feed);
         let deleting = replication.clone();
@@ -436,6 +442,10 @@ impl ClusterCoordinator {
             let admit = move |node| balancer::copies::run(node, logs.clone());
             data.start(Job::new("the admission of new replicas"), admit);
             control.start(Job::new("the load report"), balancer::reporter::run);
+            control.start(
+                Job::new("the check of lagging followers"),
+                balancer::feeding::run,
+            );
             let leads = Scope::Leader(context.rafts.metadata().clone());
             control.start(
                 Job::new("the demotion of slow nodes").during(leads),

@@ -82,6 +82,7 @@ impl MetadataLevel {
     /// - An automatic move does not wait for replicas that it does not add.
     /// - A slow broker stays in an ISR that would otherwise be in one rack.
     /// - The removal of an empty broker ends its drain.
+    /// - Brokers can be in maintenance, and one that cannot feed its followers is demoted.
     pub const SIXTEENTH: Self = Self(16);
 
     /// Creates a level from its number.

@@ -401,6 +401,9 @@ fn add_balancer(state: &mut ClusterState, record: BalancerRecord) -> Result<(), 
         BalancerRecord::Filling(broker) if state.broker(broker).is_some() => {
             state.set_filling(broker, true);
         }
+        BalancerRecord::Maintenance(broker, until) if state.broker(broker).is_some() => {
+            state.set_maintenance(broker, Some(until));
+        }
         BalancerRecord::Reason(id, reason) if state.reassignment(&id).is_some() => {
             state.set_move_reason(id, Some(reason));
         }

@@ -14,6 +14,7 @@ mod guard;
 mod hosts;
 mod in_sync;
 mod listing;
+mod maintenance;
 mod mirrors;
 mod names;
 mod page;

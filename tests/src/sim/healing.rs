@@ -5,7 +5,7 @@
 //! |:--|:--|
 //! | `run` | the cluster, its topics and its producers |
 //! | `watch` | the moves and demotions so far, and the invariants that always hold |
-//! | `losses`, `loads`, `ailments` | the scenarios |
+//! | `losses`, `loads`, `ailments`, `zones` | the scenarios |
 //! | `ending` | the checks after every scenario |
 
 mod ailments;
@@ -14,6 +14,7 @@ mod loads;
 mod losses;
 mod run;
 mod watch;
+mod zones;
 
 use std::sync::Arc;
 
@@ -41,6 +42,9 @@ enum Scenario {
     OneSidedLink,
     FrozenNode,
     Mixture,
+    LostRacks,
+    Maintenance,
+    StarvedFollowers,
 }
 
 /// The seeds take turns.
@@ -61,22 +65,42 @@ const SCENARIOS: [Scenario; 14] = [
     Scenario::Mixture,
 ];
 
+const ZONE_SCENARIOS: [Scenario; 3] = [
+    Scenario::LostRacks,
+    Scenario::Maintenance,
+    Scenario::StarvedFollowers,
+];
+
 /// Runs `seed` on a paused clock in this thread. With `story`, the report has the event log.
 ///
 /// # Errors
 /// If the runtime cannot be built.
 pub fn run_healing(seed: u64, story: bool) -> std::io::Result<SwarmReport> {
+    run_one_of(&SCENARIOS, seed, story)
+}
+
+/// Like [`run_healing`], with six nodes in three racks.
+///
+/// # Errors
+/// If the runtime cannot be built.
+pub fn run_zones(seed: u64, story: bool) -> std::io::Result<SwarmReport> {
+    run_one_of(&ZONE_SCENARIOS, seed, story)
+}
+
+fn run_one_of(scenarios: &[Scenario], seed: u64, story: bool) -> std::io::Result<SwarmReport> {
+    let turn = usize::try_from(seed % scenarios.len() as u64).unwrap_or(0);
     let runtime = paused_runtime()?;
     let panics = Collector::start();
-    let mut report = runtime.block_on(play(seed, story));
+    let mut report = runtime.block_on(play(scenarios[turn], seed, story));
     add_panics(&mut report, &panics);
     Ok(report)
 }
 
-async fn play(seed: u64, story: bool) -> SwarmReport {
-    let turn = usize::try_from(seed % SCENARIOS.len() as u64).unwrap_or(0);
-    let scenario = SCENARIOS[turn];
+async fn play(scenario: Scenario, seed: u64, story: bool) -> SwarmReport {
     let run = Run::new(seed, story, scenario == Scenario::FullRack);
+    if ZONE_SCENARIOS.contains(&scenario) {
+        zones::assign_racks(&run);
+    }
     run.ctx.log(format!("{scenario:?}"));
     run.ctx.count(&format!("fault: {scenario:?}"));
     let mut watchers = JoinSet::new();
@@ -114,6 +138,9 @@ async fn exercise(run: &Arc<Run>, scenario: Scenario) -> Option<u64> {
         Scenario::OneSidedLink => ailments::one_sided_link(run, rng).await,
         Scenario::FrozenNode => ailments::frozen_node(run, rng).await,
         Scenario::Mixture => ailments::mixture(run, rng).await,
+        Scenario::LostRacks => zones::lost_racks(run, rng).await,
+        Scenario::Maintenance => zones::maintenance(run, rng).await,
+        Scenario::StarvedFollowers => zones::starved_followers(run, rng).await,
     }?;
     ending::check(run).await
 }

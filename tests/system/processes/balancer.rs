@@ -7,6 +7,7 @@ use rivven_tests::kafka::KafkaClient;
 use rivven_tests::process::{ClusterOptions, ProcessCluster, node_binary};
 
 use super::membership::Load;
+use super::released_data::offline;
 use super::{LIMIT, pass};
 
 /// Runs a command against the first node, and returns its output even if it fails.
@@ -108,6 +109,47 @@ async fn a_node_is_retired_through_its_own_admin_port() {
     pass(&cluster, client.create_topic("more", 2, 3, 2, LIMIT).await);
     let said = say(&cluster, "retire node-1 --yes").await;
     assert!(said.contains("Retired node-1"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_backup_uses_maintenance_and_is_refused_if_a_partition_has_escaped_it() {
+    let cluster = ProcessCluster::start(ClusterOptions::with_long_timeouts(), LIMIT).await;
+    let mut cluster = cluster.unwrap();
+    let client = KafkaClient::new(cluster.bootstrap());
+    pass(&cluster, client.create_topic("more", 3, 3, 2, LIMIT).await);
+    pass(
+        &cluster,
+        client.create_topic("single", 1, 1, 1, LIMIT).await,
+    );
+    until_says(&mut cluster, "reassign single 0 node-2 --wait", "done").await;
+
+    until_says(&mut cluster, "maintenance node-3", "may be stopped").await;
+    until_says(&mut cluster, "status", "maintenance node-3 --stop").await;
+    let second = say(&cluster, "maintenance node-2 --timeout 1s").await;
+    assert!(second.contains("would keep 1 of 2"), "{second}");
+    until_says(&mut cluster, "maintenance node-2 --stop", "out of").await;
+    let create = "backup create backup --config node.yaml";
+    cluster.stop(2, LIMIT).await.unwrap();
+    offline(create, cluster.node(2).dir()).await;
+    cluster.spawn(2).unwrap();
+    cluster.wait_in_sync(LIMIT).await.unwrap();
+    until_says(&mut cluster, "maintenance node-3 --stop", "out of").await;
+
+    until_says(&mut cluster, "reassign single 0 node-3 --wait", "done").await;
+    for node in [1, 0] {
+        cluster.stop(node, LIMIT).await.unwrap();
+        offline(create, cluster.node(node).dir()).await;
+    }
+    let backups = cluster.nodes().iter().map(|node| node.dir().join("backup"));
+    let mut verify = Command::new(node_binary().await.unwrap());
+    let output = verify
+        .args(["backup", "verify"])
+        .args(backups)
+        .output()
+        .unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.contains("no backup has single-0,"), "{text}");
+    assert_eq!(output.status.code(), Some(3));
 }
 
 /// Waits until the balancer announces a repair in at most `most` seconds, and returns that time.

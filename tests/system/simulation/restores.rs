@@ -255,3 +255,46 @@ async fn a_deleted_topic_does_not_hide_an_older_log_directory() {
         "{found:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn partitions_that_have_moved_between_the_backups_keep_their_records() {
+    for (replicas, order) in [
+        (1, [0, 1, 2, 3, 4]),
+        (2, [4, 3, 2, 1, 0]),
+        (2, [2, 4, 0, 3, 1]),
+    ] {
+        let mut fixture = Fixture::new(5, replicas, 1).await;
+        let mut backups: Vec<MemVfs> = (0..4).map(|n| fixture.back_up(n)).collect();
+        let node = any(&fixture.cluster).clone();
+        let state = node.cluster_state();
+        let last = NodeName::new("node-5").unwrap();
+        let last = state.broker_by_name(&last).unwrap().id;
+        for partition in state.partitions().filter(|p| !p.is_replica(last)) {
+            let free = state
+                .brokers()
+                .filter(|b| b.id != last && !partition.is_replica(b.id));
+            let target: Vec<_> = free
+                .take(partition.replicas.len())
+                .map(|b| b.info.name.clone())
+                .collect();
+            node.reassign(
+                &"kept".parse().unwrap(),
+                partition.id.index.get(),
+                Some(&target),
+                LIMIT,
+            )
+            .await
+            .unwrap();
+        }
+        fixture.pass(10).await;
+        assert!(!node.cluster_state().changed_since(&state).is_empty());
+        assert_eq!(node.cluster_state().reassignments().count(), 0);
+        drop(node);
+        backups.push(fixture.back_up(4));
+        kill_all(&mut fixture);
+        for n in order {
+            fixture.restore(n, marked(backups[n].clone())).await;
+        }
+        fixture.assert_nothing_lost().await;
+    }
+}

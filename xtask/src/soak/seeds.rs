@@ -91,7 +91,12 @@ pub(super) fn healing(options: Options) -> Result<Report, Failure> {
     let block = block(options);
     Budget::start(options.minutes).repeat(200 / block, |round, report| {
         let seeds = (options.seed + round * block, block);
-        play(&sim, seeds, "--healing", report)
+        let mode = if round % 4 == 3 {
+            "--healing --zones"
+        } else {
+            "--healing"
+        };
+        play(&sim, seeds, mode, report)
     })
 }
 

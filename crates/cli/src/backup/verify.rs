@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rivven_cluster::coordinator::segment_log;
+use rivven_cluster::coordinator::{lost_quorum, segment_log};
+use rivven_cluster::metadata::ClusterState;
 use rivven_cluster::raft::{Identity, RaftStoreError, offline};
 use rivven_cluster::types::{Gather as _, OsVfs, RaftGroupId, Vfs};
 use serde::Serialize;
 
-use super::files;
 use super::manifest::{DATA, Manifest, Summary};
+use super::{coverage, files};
 use crate::console::Console;
 use crate::failure::Failure;
 
@@ -35,6 +36,8 @@ struct BackupReport {
     problems: Vec<String>,
     #[serde(skip)]
     membership: Membership,
+    #[serde(skip)]
+    metadata: Arc<ClusterState>,
 }
 
 /// The nodes of the cluster according to one backup.
@@ -84,6 +87,13 @@ fn check(backup: &Path, manifest: Result<Manifest, String>) -> Result<BackupRepo
             report.problems.push(error.to_string());
         }
         report.problems.extend(check_logs(&data));
+    }
+    if report.problems.is_empty() && report.membership.as_of.is_some() {
+        let vfs: Arc<dyn Vfs> = Arc::new(OsVfs);
+        match lost_quorum::read_metadata(&vfs, &data) {
+            Ok(metadata) => report.metadata = metadata,
+            Err(error) => report.problems.push(error.to_string()),
+        }
     }
     Ok(report)
 }
@@ -151,7 +161,7 @@ fn check_logs(data: &Path) -> Vec<String> {
     }
 }
 
-/// Checks that several backups come from one cluster and cover each of its nodes once.
+/// Checks that several backups come from one cluster and cover each of its nodes once and all its partitions.
 fn combine(backups: Vec<BackupReport>) -> Report {
     let intact = || backups.iter().filter(|b| b.problems.is_empty());
     // A restored cluster continues from the most up-to-date metadata.
@@ -173,6 +183,11 @@ fn combine(backups: Vec<BackupReport>) -> Report {
     if backups.len() > 1 {
         let lacks = |node| format!("there is no intact backup of {node}");
         problems.extend(missing.iter().map(lacks));
+    }
+    if problems.is_empty() && missing.is_empty() {
+        let nodes =
+            intact().filter_map(|b| Some((b.summary.as_ref()?.node_id.as_str(), &*b.metadata)));
+        problems.extend(coverage::problem(&Vec::from_iter(nodes)));
     }
     Report {
         ok: problems.is_empty() && intact().count() == backups.len(),

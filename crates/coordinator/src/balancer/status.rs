@@ -7,7 +7,7 @@ use rivven_core_types::{Ailment, Arrange as _, BrokerId, MonoTime, MoveReason, P
 use rivven_metadata::{ClusterState, MetadataLevel};
 use serde::{Deserialize, Serialize};
 
-use super::wording;
+use super::{maintenance, wording};
 use crate::controller::names::Names;
 use crate::load::admission::additions;
 use crate::load::messages::Report;
@@ -88,7 +88,7 @@ pub struct SlowNode {
 pub struct BalancerWait {
     /// `delay`, `outage`, `no_space`, `no_node`, `pinned`, `hot_partition`, `under_min_isr`,
     /// `restarting`, `upgrading`, `operator`, `no_leader`, `unknown_size`, `busy`, `resting`, `racks`,
-    /// `disk_limit` or `no_move`.
+    /// `disk_limit`, `maintenance` or `no_move`.
     pub code: String,
     /// The nodes that it is about, if any.
     pub nodes: Vec<String>,
@@ -218,7 +218,11 @@ pub(super) fn of(node: &ClusterCoordinator) -> BalancerStatus {
     let held = (held.into_iter())
         .map(|(to, (id, missing, count))| wording::held(names, to, &id, count, missing));
     let obstacles = outlooks.iter().flat_map(|outlook| &outlook.obstacles);
+    let in_maintenance = maintenance::times_left(node, &state)
+        .into_iter()
+        .map(|(broker, left)| wording::maintenance(names, broker, left));
     status.waits = held
+        .chain(in_maintenance)
         .chain(obstacles.map(|obstacle| wording::obstacle(names, obstacle)))
         .collect();
     status
@@ -302,6 +306,10 @@ pub(super) fn symptom(
                 Names(state).node(peer)
             ),
             report.and_then(|report| longest(report, Some(peer))),
+        ),
+        Ailment::Replication => (
+            "its followers get no records from it, although they are well".to_owned(),
+            None,
         ),
         _ => ("it keeps losing its session".to_owned(), None),
     };

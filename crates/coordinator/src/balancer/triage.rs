@@ -1,5 +1,5 @@
-//! Demotes the nodes that are much slower than the others, and lets them return. A demoted node also
-//! hands over the Raft groups that it leads.
+//! Demotes the nodes that are much slower than the others, and lets them return. Ends each maintenance
+//! in time. A node that is demoted or in maintenance hands over the Raft groups that it leads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use rivven_core_types::{Ailment, BrokerId, FencedState};
 use rivven_metadata::{BalancerCommand, BalancerMode, BrokerRecord, ClusterState};
 use rivven_placement::balancer::{Triage, Vitals};
 
-use super::status;
+use super::{maintenance, status};
 use crate::controller::actions::{self, Action};
 use crate::jobs::OnEnd;
 use crate::load::reports::Loads;
@@ -43,11 +43,12 @@ pub(crate) async fn run(node: ClusterCoordinator) {
 }
 
 async fn round(node: &ClusterCoordinator, state: &ClusterState, triage: &mut Triage) {
-    let (actions, own) = {
+    let (mut actions, own) = {
         let (now, mut loads) = (node.now(), lock(&node.inner.balancer.loads));
         let describe = |broker: &BrokerRecord| {
             let mut vitals = Vitals::new(broker.id);
             (vitals.is_up, vitals.process) = (broker.is_active(), broker.node_epoch.get());
+            vitals.starves_followers = loads.starving.contains(&broker.id);
             if let Some(report) = loads.of_node(now, broker) {
                 (vitals.sync, vitals.cpu_wait) = (report.sync, report.cpu_wait);
                 vitals.round_trips.clone_from(&report.round_trips);
@@ -58,9 +59,12 @@ async fn round(node: &ClusterCoordinator, state: &ClusterState, triage: &mut Tri
             .brokers()
             .filter(|broker| broker.state != FencedState::Removed);
         let vitals: Vec<Vitals> = members.map(describe).collect();
+        loads.starving.clear();
         loads.slow = triage.judge(now.since_origin(), &vitals, &settings(node.config(), state));
         if state.balancer_options().mode == BalancerMode::Off {
-            loads.slow.clear();
+            loads
+                .slow
+                .retain(|_, ailment| *ailment == Ailment::Replication);
         }
         let symptom = |broker, ailment| status::symptom(state, &loads, now, broker, ailment);
         let own = node.session().local.map(|local| local.id);
@@ -68,6 +72,11 @@ async fn round(node: &ClusterCoordinator, state: &ClusterState, triage: &mut Tri
             own.filter(|own| loads.slow.contains_key(own) && state.balancer_options().may_act());
         (due(state, &loads.slow, symptom), own)
     };
+    for (broker, left) in maintenance::times_left(node, state) {
+        if left.is_zero() {
+            actions.push(Action::ending_maintenance(state, broker));
+        }
+    }
     let (raft, watch) = (node.context().rafts.metadata(), &node.context().state);
     let commits = actions
         .into_iter()
@@ -88,7 +97,11 @@ fn due(
     symptom: impl Fn(BrokerId, Ailment) -> String,
 ) -> Vec<Action> {
     let options = state.balancer_options();
-    let may_return = |id: &BrokerId| options.mode != BalancerMode::Auto || !slow.contains_key(id);
+    // A leader that starves its followers stops all writes, so it gives way in any mode.
+    let is_urgent = |id: &BrokerId| slow.get(id) == Some(&Ailment::Replication);
+    let may_return = |id: &BrokerId| {
+        !is_urgent(id) && (options.mode != BalancerMode::Auto || !slow.contains_key(id))
+    };
     let restored = state
         .slow_brokers()
         .map(|(broker, _)| broker)
@@ -102,10 +115,13 @@ fn due(
         .filter(|(broker, _)| state.is_active(**broker))
         .collect();
     // Other nodes may have gone down since, and the metadata would then refuse every command.
-    if !options.may_act() || 2 * slow.len() >= active {
+    if 2 * slow.len() >= active {
         return actions;
     }
     for (&broker, &ailment) in slow {
+        if !options.may_act() && !is_urgent(&broker) {
+            continue;
+        }
         if !state.is_slow(broker) {
             actions.push(Action::demoting(
                 state,
@@ -120,7 +136,7 @@ fn due(
     actions
 }
 
-/// While this node is demoted, hands over each Raft group that it leads. Runs until the node stops.
+/// While this node is demoted or in maintenance, hands over each Raft group that it leads. Runs until the node stops.
 pub(crate) async fn shun_leadership(node: ClusterCoordinator) {
     let mut states = node.watch_cluster_state();
     loop {
@@ -128,7 +144,11 @@ pub(crate) async fn shun_leadership(node: ClusterCoordinator) {
             .borrow_and_update()
             .broker_by_name(node.context().name())
             .map(|own| own.id);
-        if let Some(own) = own.filter(|own| node.cluster_state().is_slow(*own)) {
+        let must_shun = |own: &BrokerId| {
+            let state = node.cluster_state();
+            state.is_slow(*own) || state.is_in_maintenance(*own)
+        };
+        if let Some(own) = own.filter(must_shun) {
             hand_over(&node, own).await;
             tokio::time::sleep(INTERVAL).await;
         } else if states.changed().await.is_err() {
@@ -143,7 +163,7 @@ async fn hand_over(node: &ClusterCoordinator, own: BrokerId) {
         let Ok(members) = raft.membership() else {
             continue;
         };
-        let is_fit = |b: &BrokerRecord| b.is_active() && b.id != own && !state.is_slow(b.id);
+        let is_fit = |b: &BrokerRecord| b.id != own && state.may_lead(b.id);
         let fit = (members.voters.iter())
             .filter(|voter| state.broker_by_name(&voter.name).is_some_and(is_fit));
         // The voter that has responded last is not the one behind a bad link.
@@ -156,7 +176,7 @@ async fn hand_over(node: &ClusterCoordinator, own: BrokerId) {
         if let Some(successor) = successor
             && let Err(error) = raft.transfer_leadership(&successor.name).await
         {
-            tracing::debug!(group = %raft.group(), %error, "this slow node cannot hand over its leadership");
+            tracing::debug!(group = %raft.group(), %error, "this node cannot hand over its leadership");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use rivven_core_types::{BrokerId, RpcKind};
+use rivven_core_types::{Ailment, BrokerId, RpcKind};
 use rivven_metadata::{BrokerRecord, ClusterState, MetadataLevel};
 
 use crate::node::ClusterCoordinator;
@@ -97,7 +97,15 @@ pub(crate) const PEER_PING: Method<(), ()> =
 async fn ping(node: &ClusterCoordinator, peer: &BrokerRecord, deadline: Duration) -> Duration {
     let sent = node.now();
     let rpc = node.context().rpc();
-    let response = PEER_PING.call(&*rpc, &peer.info.name, &(), deadline).await;
+    let has_starved = node
+        .cluster_state()
+        .slow_brokers()
+        .any(|slow| slow == (peer.id, Ailment::Replication));
+    let response = if has_starved {
+        super::feeding::fetch_sample(node, &peer.info.name, deadline).await
+    } else {
+        PEER_PING.call(&*rpc, &peer.info.name, &(), deadline).await
+    };
     if response.is_err() {
         // Without this wait, a node that has just died would look slow before it is fenced.
         tokio::time::sleep(deadline.saturating_sub(node.now().since(sent))).await;

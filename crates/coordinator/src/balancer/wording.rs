@@ -48,6 +48,15 @@ pub(super) fn held(
     BalancerWait::new("no_space", vec![name], message, true, Some(missing))
 }
 
+pub(super) fn maintenance(names: Names<'_>, node: BrokerId, left: Duration) -> BalancerWait {
+    let name = names.node(node);
+    let message = format!(
+        "{name} is in maintenance for another {}, and is not repaired until then.",
+        time(left)
+    );
+    BalancerWait::new("maintenance", vec![name], message, false, None)
+}
+
 /// A copy that has nothing to copy from.
 pub(super) fn no_leader(names: Names<'_>, example: &PartitionId) -> BalancerWait {
     let message = format!(
@@ -85,7 +94,10 @@ fn unmet(names: Names<'_>, reason: MoveReason, node: BrokerId, cause: Hold) -> B
         ),
         Hold::Unsettled(id) => (
             "restarting",
-            other(id, "is down, slow or behind, or was seen up only briefly"),
+            other(
+                id,
+                "is down, slow, behind or in maintenance, or was seen up only briefly",
+            ),
         ),
         Hold::NoSpace(id) => ("disk_limit", other(id, "has too little free space")),
         _ => ("no_move", "no allowed move would help".to_owned()),

@@ -22,6 +22,7 @@ use super::partition_events::Topic;
 use crate::error::CoordinatorError;
 use crate::incidents::{Incident, IncidentLog};
 use crate::load::admission::Copies;
+use crate::load::{Shared, starvation};
 use crate::raft::proposals::MetadataProposer;
 use crate::raft::state_watch::StateWatch;
 
@@ -42,6 +43,7 @@ pub(crate) struct AlterPartitions {
     pub(super) segments: rivven_segment_log::SegmentLogStore,
     pub(super) clock: Arc<dyn rivven_core_types::Clock>,
     pub(crate) proposer: MetadataProposer,
+    pub(super) load: Arc<Shared>,
     pub(crate) state: StateWatch,
     pub(crate) local: watch::Receiver<Option<LocalBroker>>,
 }
@@ -81,10 +83,14 @@ impl PartitionController for AlterPartitions {
         proposals: Vec<AlterPartitionProposal>,
     ) -> BoxFuture<'static, Result<Vec<AlterPartitionOutcome>, ControllerError>> {
         let proposer = self.proposer.clone();
+        let load = Arc::clone(&self.load);
+        let starved = starvation::starved(&self.state.current(), &proposals);
         let local = *self.local.borrow();
         Box::pin(async move {
             let unavailable = |reason: String| ControllerError { reason };
             let local = local.ok_or_else(|| unavailable("not registered yet".to_owned()))?;
+            // If this leader gives way meanwhile, the controller refuses its proposals.
+            load.starvation.hold(starved).await;
             let partitions: Vec<_> = proposals.iter().map(|p| p.partition).collect();
             let (broker, node_epoch) = (local.id, local.node_epoch);
             let command = Command::AlterPartitions {

@@ -6,10 +6,15 @@
 //! metadata does not know. It also deletes old copies of truncated records, and corrupt logs that
 //! have been replaced.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rivven_core_types::{BrokerId, Clock, LeaderEpoch, LogError, PartitionId, SharedIoExecutor};
+use futures_util::future::join_all;
+use rivven_core_types::{
+    BrokerId, Bytes, Clock, Gather as _, LeaderEpoch, LogError, NodeEpoch, Offset, PartitionId,
+    PeerRpc, SharedIoExecutor,
+};
 use rivven_isr::ReplicationManager;
 use rivven_metadata::ClusterState;
 use rivven_segment_log::{KeptLog, KeptReason};
@@ -20,6 +25,7 @@ use super::metadata_feed::FedState;
 use super::partition_events::Topic;
 use crate::environment::blocking;
 use crate::error::CoordinatorError;
+use crate::messages::{ClaimsRequest, LOG_CLAIMS};
 use crate::sync::lock;
 
 /// The pause between two passes, as a multiple of the time that listing the logs took, and its
@@ -31,6 +37,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 const START_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of logs that are handled while metadata updates wait. Each costs a few syncs.
 const LOGS_PER_STEP: usize = 4;
+/// Timeout of the question whether a leader runs.
+const ASK_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a copy of truncated records is kept, unless the disk is full.
 const TRUNCATED_RETENTION_MS: i64 = 7 * 24 * 60 * 60 * 1_000;
 
@@ -40,6 +48,23 @@ pub(crate) struct Leftovers {
     pub(crate) kept: Vec<KeptLog>,
     /// Why the pass could not finish its work.
     pub(crate) failure: Option<String>,
+    /// The ends of the logs of moved replicas that stay until their partitions have a leader. `None` before the first pass.
+    pub(crate) former_logs: Option<Arc<LogEnds>>,
+}
+
+type LogEnds = BTreeMap<PartitionId, Offset>;
+
+/// The registrations of the leaders whose processes have responded.
+type Running = BTreeSet<(BrokerId, NodeEpoch)>;
+
+/// Whether a moved replica's log may be the last one. After a restore, the metadata names leaders from the time of the
+/// backups, which may turn out to have no log.
+fn may_be_needed(id: PartitionId, me: BrokerId, state: &ClusterState, running: &Running) -> bool {
+    state.partition(&id).is_some_and(|partition| {
+        let leader = partition.leader.and_then(|leader| state.broker(leader));
+        !partition.is_replica(me)
+            && leader.is_none_or(|it| !running.contains(&(it.id, it.node_epoch)))
+    })
 }
 
 /// What to do with a log on disk.
@@ -109,6 +134,7 @@ pub(super) struct Reconciler {
     pub(super) logs: NodeLogs,
     pub(super) replication: ReplicationManager,
     pub(super) fed: FedState,
+    pub(super) rpc: Arc<dyn PeerRpc>,
     pub(super) io: SharedIoExecutor,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) leftovers: Arc<Mutex<Leftovers>>,
@@ -124,15 +150,10 @@ impl Reconciler {
             let began = Instant::now();
             let found = self.blocking(Self::unassigned).await;
             let pause = (began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
-            let mut outcome = Ok(());
-            match found {
-                Ok(found) => {
-                    for some in found.chunks(LOGS_PER_STEP) {
-                        outcome = outcome.and(self.step(some.to_vec()).await);
-                    }
-                }
-                Err(error) => outcome = Err(error),
-            }
+            let outcome = match found {
+                Ok(found) => self.pass(found).await,
+                Err(error) => Err(error),
+            };
             let kept = self.expire_kept().await;
             let noted = kept.map(|kept| lock(&self.leftovers).kept = kept);
             let outcome = outcome.and(noted);
@@ -166,25 +187,82 @@ impl Reconciler {
         Ok(found)
     }
 
-    /// Reconciles these logs. Metadata updates wait meanwhile, so that replication opens none of
-    /// them.
-    async fn step(&self, partitions: Vec<PartitionId>) -> Result<(), CoordinatorError> {
+    /// Goes on after a failure, and returns the first error.
+    async fn pass(&self, found: Vec<PartitionId>) -> Result<(), CoordinatorError> {
+        let running = Arc::new(self.running_leaders(&found).await);
+        let mut outcome = Ok(());
+        let mut former_logs = LogEnds::new();
+        for some in found.chunks(LOGS_PER_STEP) {
+            for result in self.step(some.to_vec(), Arc::clone(&running)).await? {
+                let noted = result.map(|former| former_logs.extend(former));
+                outcome = outcome.and(noted);
+            }
+        }
+        lock(&self.leftovers).former_logs = Some(Arc::new(former_logs));
+        Ok(outcome?)
+    }
+
+    async fn running_leaders(&self, partitions: &[PartitionId]) -> Running {
+        let state = self.fed.lock().await.clone().unwrap_or_default();
+        let moved = partitions
+            .iter()
+            .filter_map(|id| state.partition(id))
+            .filter(|it| !it.is_replica(self.replication.node_id()));
+        let leaders: BTreeSet<BrokerId> = moved.filter_map(|it| it.leader).gather();
+        let request = (
+            ClaimsRequest {
+                partitions: Vec::new(),
+            },
+            Bytes::new(),
+        );
+        let ask = async |leader| {
+            let name = &state.broker(leader)?.info.name;
+            let reply = LOG_CLAIMS.call(&*self.rpc, name, &request, ASK_DEADLINE);
+            Some((leader, reply.await.ok()?.node_epoch))
+        };
+        join_all(leaders.into_iter().map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .gather()
+    }
+
+    /// Reconciles these logs, and returns the end of each that [may be needed](may_be_needed). Metadata updates wait
+    /// meanwhile, so that replication opens none of them.
+    async fn step(
+        &self,
+        partitions: Vec<PartitionId>,
+        running: Arc<Running>,
+    ) -> Result<Vec<Result<Option<(PartitionId, Offset)>, LogError>>, CoordinatorError> {
         let fed = Arc::clone(&self.fed).lock_owned().await;
         self.blocking(move |this| {
             let Some(state) = &*fed else {
-                return Ok(());
+                return Ok(Vec::new());
             };
             let closed = partitions.into_iter();
             let closed = closed.filter(|id| this.replication.status(*id).is_none());
-            // Continue with the other logs after a failure, and return the first error.
-            let mut outcome = Ok(());
-            for id in closed {
-                let next = this.reconcile(id, state);
-                outcome = outcome.and(next);
-            }
-            outcome
+            let one = |id| {
+                if may_be_needed(id, this.replication.node_id(), state, &running) {
+                    return Ok(Some((id, this.end_of(id)?)));
+                }
+                this.reconcile(id, state).map(|()| None)
+            };
+            Ok(closed.map(one).collect())
         })
         .await
+    }
+
+    /// A closed log does not change, so it is read only once.
+    fn end_of(&self, id: PartitionId) -> Result<Offset, LogError> {
+        let known = lock(&self.leftovers).former_logs.clone();
+        if let Some(end) = known.unwrap_or_default().get(&id) {
+            return Ok(*end);
+        }
+        match self.logs.store().open(id) {
+            Ok(opened) => Ok(opened.log.log_end()),
+            Err(LogError::Corrupt { .. }) => Ok(Offset::ZERO),
+            Err(error) => Err(error),
+        }
     }
 
     fn reconcile(&self, id: PartitionId, state: &ClusterState) -> Result<(), LogError> {

@@ -19,7 +19,7 @@ use super::reconciler::{Leftovers, Reconciler};
 use super::remote_tier::{Attachment, NodeTier};
 use super::session::BrokerSession;
 use crate::context::NodeContext;
-use crate::load::admission::Copies;
+use crate::load::Shared;
 use crate::sync::lock;
 
 /// The replicas on this node. They are served once the broker has registered.
@@ -67,7 +67,7 @@ impl Replicas {
         broker: BrokerId,
         logs: NodeLogs,
         authority: Arc<dyn TransactionAuthority>,
-        copies: Arc<Copies>,
+        load: &Arc<Shared>,
     ) -> (ReplicationManager, impl Future<Output = ()> + use<>) {
         // The manager's fetchers, timers and shards (the tasks that serve partitions) run on the
         // data runtime, like its callers.
@@ -84,6 +84,7 @@ impl Replicas {
             rpc: context.rpc(),
             controller: Arc::new(AlterPartitions {
                 segments: logs.segments(),
+                load: Arc::clone(load),
                 clock: Arc::clone(&self.clock),
                 proposer: context.proposer.clone(),
                 state: context.state.clone(),
@@ -113,6 +114,7 @@ impl Replicas {
             logs,
             replication: manager.clone(),
             fed: FedState::default(),
+            rpc: context.rpc(),
             io: Arc::clone(io),
             clock: Arc::clone(&self.clock),
             leftovers: Arc::clone(&self.leftovers),
@@ -124,7 +126,7 @@ impl Replicas {
             Arc::clone(&reconciler.fed),
             self.feed_progress.clone(),
             context.incidents.clone(),
-            copies,
+            Arc::clone(&load.copies),
         );
         (manager, join(feed, reconciler.run()).map(drop))
     }

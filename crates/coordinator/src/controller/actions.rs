@@ -145,6 +145,22 @@ impl Action {
         Self::audited(BalancerCommand::Restore { broker }, event)
     }
 
+    pub(crate) fn ending_maintenance(state: &ClusterState, broker: BrokerId) -> Self {
+        let event = Event {
+            operation: "end_maintenance",
+            cause: "",
+            resource: format!("Node:{}", Names(state).node(broker)),
+            detail: "its time is up".to_owned(),
+        };
+        Self::audited(
+            BalancerCommand::SetMaintenance {
+                broker,
+                until: None,
+            },
+            event,
+        )
+    }
+
     const fn audited(command: BalancerCommand, event: Event) -> Self {
         let command = Command::Balance(command);
         Self {

@@ -13,12 +13,11 @@ use rivven_placement::{
 };
 
 /// The brokers as placement nodes. A fenced broker keeps its replicas, since it may return, but
-/// receives no new ones. The same holds for a broker that is slow or has a full disk. A broker that is both fenced
-/// and draining cannot hand over its replicas, so they count as lost.
+/// receives no new ones. The same holds for a broker that is slow, is in maintenance or has a full disk. A broker that is
+/// both fenced and draining cannot hand over its replicas, so they count as lost.
 fn view(state: &ClusterState, low_disks: &BTreeSet<BrokerId>) -> ClusterView {
     let node = |broker: &BrokerRecord| {
-        let takes_replicas =
-            broker.is_active() && !low_disks.contains(&broker.id) && !state.is_slow(broker.id);
+        let takes_replicas = state.may_lead(broker.id) && !low_disks.contains(&broker.id);
         ViewNode {
             id: broker.id,
             rack: broker.info.rack.clone(),
@@ -285,9 +284,8 @@ pub(crate) fn led_by_another(state: &ClusterState) -> impl Iterator<Item = &Part
         partition.replicas.first().is_some_and(|first| {
             partition.leader.is_some_and(|leader| leader != *first)
                 && partition.isr.contains(first)
-                && state.is_active(*first)
+                && state.may_lead(*first)
                 && !state.is_draining(*first)
-                && !state.is_slow(*first)
         })
     })
 }

@@ -32,15 +32,20 @@ const MAX_IDLE_PAUSE: Duration = Duration::from_secs(60);
 
 /// What a plan was made for. A change needs a new plan at once.
 #[derive(Debug, PartialEq, Eq)]
-struct Occasion(Vec<BrokerId>, BalancerOptions);
+struct Occasion {
+    active: Vec<BrokerId>,
+    in_maintenance: Vec<BrokerId>,
+    options: BalancerOptions,
+}
 
 impl Occasion {
     fn of(state: &ClusterState) -> Self {
         let active = state.brokers().filter(|broker| broker.is_active());
-        Self(
-            active.map(|broker| broker.id).collect(),
-            state.balancer_options(),
-        )
+        Self {
+            active: active.map(|broker| broker.id).collect(),
+            in_maintenance: state.maintenance().map(|(broker, _)| broker).collect(),
+            options: state.balancer_options(),
+        }
     }
 }
 

@@ -84,15 +84,16 @@ impl Rebalancer {
         lock(&self.planner).reset();
         loop {
             self.move_replicas().await;
-            let low = self.log_sizes.low_disks(&self.state.current());
-            if !low.is_empty() {
-                let low = low.clone();
-                self.carry_out(move |_, state| leave_low_disks(state, &low))
+            let mut avoided = self.log_sizes.low_disks(&self.state.current());
+            avoided.extend(self.state.current().maintenance().map(|(broker, _)| broker));
+            if !avoided.is_empty() {
+                let avoided = avoided.clone();
+                self.carry_out(move |_, state| hand_over(state, &avoided))
                     .await;
             }
             if self.clock.now() >= leaders_due {
                 leaders_due = self.clock.now() + LEADER_ROUND;
-                if low.is_empty() {
+                if avoided.is_empty() {
                     self.carry_out(|this, state| {
                         let mut changes = even_leaders(state, &this.config);
                         lock(&this.planner).keep_cool(state, &mut changes);
@@ -100,7 +101,7 @@ impl Rebalancer {
                     })
                     .await;
                 }
-                self.carry_out(move |_, state| Vec::from_iter(bring_leaders_back(state, &low)))
+                self.carry_out(move |_, state| Vec::from_iter(bring_leaders_back(state, &avoided)))
                     .await;
             }
             tokio::time::sleep(ROUND).await;
@@ -265,13 +266,16 @@ fn finish(state: &ClusterState, plan: &Plan) -> Vec<PlacementCommand> {
     commands
 }
 
-/// Elects the preferred leaders, except on the brokers whose disks are `low`.
-fn bring_leaders_back(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Option<PlacementCommand> {
+/// Elects the preferred leaders, except on the brokers that are `avoided`.
+fn bring_leaders_back(
+    state: &ClusterState,
+    avoided: &BTreeSet<BrokerId>,
+) -> Option<PlacementCommand> {
     let mut admits = paced();
     let due = led_by_another(state).filter(|p| {
         p.replicas
             .first()
-            .is_some_and(|b| !low.contains(b) && admits(*b))
+            .is_some_and(|b| !avoided.contains(b) && admits(*b))
     });
     let partitions: Vec<PartitionId> = due
         .map(|partition| partition.id)
@@ -280,25 +284,26 @@ fn bring_leaders_back(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Option<
     (!partitions.is_empty()).then_some(PlacementCommand::ElectPreferred { partitions })
 }
 
-/// Moves leaderships from brokers with full disks to in-sync replicas that have free space. They
-/// return when there is space again. Below metadata level 16 they do not, because such a
+/// Moves leaderships from the `avoided` brokers, which have full disks or are in maintenance, to other in-sync
+/// replicas. They return afterwards. Below metadata level 16 they do not, because such a
 /// replica is first made the preferred leader, and the next call elects it.
-fn leave_low_disks(state: &ClusterState, low: &BTreeSet<BrokerId>) -> Vec<Command> {
-    let has_free_space = |b: &BrokerId| {
-        state.is_active(*b) && !state.is_draining(*b) && !state.is_slow(*b) && !low.contains(b)
-    };
+fn hand_over(state: &ClusterState, avoided: &BTreeSet<BrokerId>) -> Vec<Command> {
+    let may_take_over =
+        |b: &BrokerId| state.may_lead(*b) && !state.is_draining(*b) && !avoided.contains(b);
     let (mut commands, mut preferred) = (Vec::new(), Vec::new());
     let keeps_order = state.level() >= MetadataLevel::SIXTEENTH;
     let stuck = state.partitions().filter(|partition| {
-        let is_low = partition.leader.is_some_and(|leader| low.contains(&leader));
-        is_low && (keeps_order || state.reassignment(&partition.id).is_none())
+        let is_avoided = partition
+            .leader
+            .is_some_and(|leader| avoided.contains(&leader));
+        is_avoided && (keeps_order || state.reassignment(&partition.id).is_none())
     });
     for partition in stuck {
-        let Some(successor) = partition.isr.iter().copied().find(has_free_space) else {
+        let Some(successor) = partition.isr.iter().copied().find(may_take_over) else {
             continue;
         };
         let first = partition.replicas.first();
-        if first.is_some_and(|first| has_free_space(first) && partition.isr.contains(first)) {
+        if first.is_some_and(|first| may_take_over(first) && partition.isr.contains(first)) {
             preferred.push(partition.id);
         } else if keeps_order {
             commands.push(Command::Balance(BalancerCommand::HandOver {

@@ -1,6 +1,6 @@
 //! What the controller knows beyond the metadata: the nodes' reports, and its latest conclusions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rivven_core_types::{
@@ -46,6 +46,8 @@ pub(crate) struct Loads {
     pub(crate) requested: Outlook,
     /// The slow nodes, whether or not they are demoted.
     pub(crate) slow: BTreeMap<BrokerId, Ailment>,
+    /// The leaders that have asked to give way since the last triage.
+    pub(crate) starving: BTreeSet<BrokerId>,
 }
 
 /// Moves `old` towards `new`, by the share that `elapsed` has of `elapsed` and `period` together.

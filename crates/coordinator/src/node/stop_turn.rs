@@ -153,7 +153,21 @@ impl<'a> StopTurn<'a> {
         };
         let remaining: BTreeSet<BrokerId> = replies.iter().filter_map(remains).gather();
         check_partitions(&state, own, &remaining)?;
-        self.check_voters(&remaining)
+        self.check_voters(self.0.context().name(), &remaining)
+    }
+
+    /// Says why the cluster cannot spare `broker`, if all brokers in maintenance stop too.
+    pub(crate) fn check_maintenance(
+        &self,
+        state: &ClusterState,
+        broker: &BrokerRecord,
+    ) -> Result<(), String> {
+        let staying = state
+            .brokers()
+            .filter(|it| it.is_active() && !state.is_in_maintenance(it.id));
+        let remaining = staying.map(|it| it.id).gather();
+        check_partitions(state, broker.id, &remaining)?;
+        self.check_voters(&broker.info.name, &remaining)
     }
 
     async fn ask(&self, peer: &BrokerRecord) -> Option<IntentReply> {
@@ -172,8 +186,7 @@ impl<'a> StopTurn<'a> {
         }
     }
 
-    fn check_voters(&self, remaining: &BTreeSet<BrokerId>) -> Result<(), String> {
-        let own: &NodeName = self.0.context().name();
+    fn check_voters(&self, own: &NodeName, remaining: &BTreeSet<BrokerId>) -> Result<(), String> {
         let mut voters = self.0.nodes().map_err(|error| error.to_string())?;
         voters.retain(|node| matches!(node.role, MemberRole::Leader | MemberRole::Voter));
         if voters.iter().all(|voter| voter.name != *own) {

@@ -17,6 +17,7 @@
 //! epochs. In that case the controller waits for every replica and elects the longest log of all.
 
 mod automatic;
+mod former;
 mod logging;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -165,7 +166,9 @@ impl UncleanRecovery {
                     };
                     Some((p, claims))
                 });
-                let due: Vec<_> = due.collect();
+                let due = self
+                    .readmit_former_replicas(due.collect(), &marked, &state)
+                    .await;
                 stream::iter(due)
                     .take_while(|_| future::ready(is_controller()))
                     .for_each_concurrent(MAX_PROPOSALS, |(p, claims)| {

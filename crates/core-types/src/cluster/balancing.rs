@@ -59,6 +59,8 @@ pub enum Ailment {
     Link(BrokerId),
     /// It keeps losing its session, although its process does not restart.
     Flapping,
+    /// Its followers get no records from it, although they are well.
+    Replication,
 }
 
 impl Ailment {
@@ -70,6 +72,7 @@ impl Ailment {
             Self::Network => "network",
             Self::Link(_) => "link",
             Self::Flapping => "flapping",
+            Self::Replication => "replication",
         }
     }
 }

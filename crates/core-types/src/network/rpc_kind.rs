@@ -106,6 +106,8 @@ rpc_kinds! {
     MIRROR = 0x0311, "mirror";
     /// A node asks for a part of a backup or for the state of uploads, or passes on an operator's request.
     BUCKET = 0x0312, "bucket";
+    /// After a restore, the controller asks a former replica for the ends of the logs that it still has.
+    FORMER_LOGS = 0x0313, "former_logs";
     /// A node that does not replicate Raft group 1 (consumer groups and offsets) asks for that
     /// group's leader.
     GROUP_LEADER = 0x0401, "group_leader";

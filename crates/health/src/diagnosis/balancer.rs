@@ -12,6 +12,7 @@ pub(super) fn slow_nodes<'a>(facts: &Facts<'a>) -> impl Iterator<Item = Root<'a>
         let part = match slow.ailment.as_str() {
             "disk" => "disk",
             "cpu" => "CPU load and limits",
+            "replication" => "MTU, the outgoing network and the disk reads",
             _ => "network and the CPU load",
         };
         let (effect, advice) = match slow.is_demoted {
@@ -95,6 +96,19 @@ pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
     let mut notices: Vec<Finding> = lasting
         .map(|wait| of_wait(facts, Cause::BalancerAdvice, wait))
         .collect();
+    for wait in waits(facts).filter(|wait| wait.code == "maintenance") {
+        let action = format!(
+            "When the work is done, run `rivven-node maintenance {} --stop`.",
+            wait.nodes.concat()
+        );
+        notices.push(finding(
+            Cause::NodeInMaintenance,
+            Severity::Warning,
+            &wait.nodes,
+            wait.message.clone(),
+            action,
+        ));
+    }
     let Some(status) = facts.balancer else {
         return notices;
     };

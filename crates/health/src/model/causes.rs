@@ -487,4 +487,8 @@ causes! {
         "For partitions, run `rivven-node rebalance`. If that moves nothing, give the other racks more space or more nodes.",
         "With two racks, add a node with `weight: 0` in a third one.",
     ], see "operate/zones.md";
+    /// A notice: an operator has announced work on a node, so its replicas are not repaired for now.
+    NodeInMaintenance = "node_in_maintenance", [
+        "When the work is done, run `rivven-node maintenance NODE --stop`. Otherwise it ends when its time is up.",
+    ], see "operate/operations.md";
 }

@@ -23,12 +23,13 @@ pub(super) fn apply(
         BalancerCommand::Move { change, reason } => {
             if reason.is_automatic() {
                 check_automatic(state, &change)?;
+                check_maintenance(state, &change, reason)?;
             }
             let id = change.partition;
             let changed = reassign_for(state, index, change, reason)?;
             // The partition epoch has increased already if the order has changed.
             if changed > 0 && state.reassignment(&id).is_none() {
-                let may_lead = |broker| state.is_active(broker) && !state.is_slow(broker);
+                let may_lead = |broker| state.may_lead(broker);
                 let old = state.partition(&id);
                 let elected = old.and_then(|old| Some((prefer(old, may_lead)?, old)));
                 if let Some((mut new, old)) = elected {
@@ -69,6 +70,11 @@ pub(super) fn apply(
             partition_epoch,
             to,
         } => hand_over(state, index, partition, partition_epoch, to)?,
+        BalancerCommand::SetMaintenance { broker, until } => {
+            check_member(state, broker)?;
+            state.set_maintenance(broker, until);
+            0
+        }
     };
     Ok(CommandResult::Placed { partitions_changed })
 }
@@ -111,6 +117,23 @@ fn check_automatic(state: &ClusterState, change: &ReplicaTarget) -> Result<(), R
     Ok(())
 }
 
+/// A repair may have been planned just before the maintenance began.
+fn check_maintenance(
+    state: &ClusterState,
+    change: &ReplicaTarget,
+    reason: MoveReason,
+) -> Result<(), Rejection> {
+    let before = state
+        .partition(&change.partition)
+        .map_or(&[][..], |p| state.settled_replicas(p));
+    let after = change.target.as_deref().unwrap_or_default();
+    let mut dropped = before.iter().filter(|broker| !after.contains(broker));
+    if reason == MoveReason::Repair && dropped.any(|broker| state.is_in_maintenance(*broker)) {
+        return Err(refused("the broker is in maintenance"));
+    }
+    Ok(())
+}
+
 fn reassign_for(
     state: &mut ClusterState,
     index: LogIndex,
@@ -142,7 +165,7 @@ fn hand_over(
             current: old.partition_epoch,
         });
     }
-    let may_lead = |broker| state.is_active(broker) && !state.is_slow(broker);
+    let may_lead = |broker| state.may_lead(broker);
     let new = led_by(old, to, may_lead).ok_or_else(|| refused("the broker cannot take over"))?;
     state.put_partition(new, index);
     Ok(1)
@@ -155,7 +178,9 @@ fn demote(
     ailment: Ailment,
 ) -> Result<u32, Rejection> {
     check_member(state, broker)?;
-    check_may_act(state)?;
+    if ailment != Ailment::Replication {
+        check_may_act(state)?;
+    }
     let active = state.brokers().filter(|record| record.is_active());
     let (slow, fast): (Vec<BrokerId>, Vec<BrokerId>) = active
         .map(|record| record.id)

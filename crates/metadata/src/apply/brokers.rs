@@ -217,6 +217,7 @@ pub(super) fn remove(
     state.set_min_isr_report(broker, None);
     state.set_slow(broker, None);
     state.set_filling(broker, false);
+    state.set_maintenance(broker, None);
     // A later node of this name would inherit the drain.
     if replicas == 0 && state.level() >= MetadataLevel::SIXTEENTH {
         state.set_draining(broker, false);

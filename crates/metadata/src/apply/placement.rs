@@ -237,7 +237,7 @@ fn elect_preferred(
     check_length(partitions.len())?;
     let mut count = 0u32;
     for id in partitions {
-        let may_lead = |broker| state.is_active(broker) && !state.is_slow(broker);
+        let may_lead = |broker| state.may_lead(broker);
         if let Some(new) = state.partition(id).and_then(|old| prefer(old, may_lead)) {
             state.put_partition(new, index);
             count = count.saturating_add(1);

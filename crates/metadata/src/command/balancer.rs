@@ -32,7 +32,8 @@ pub enum BalancerCommand {
     /// without it. Until [`Self::Restore`], it joins only an ISR that
     /// [needs it](crate::ClusterState::needs_slow).
     ///
-    /// The command is rejected if half of the active brokers would be slow.
+    /// The command is rejected if half of the active brokers would be slow. With [`Ailment::Replication`]
+    /// it works in any mode, and needs level 16.
     Demote {
         /// The broker.
         broker: BrokerId,
@@ -71,17 +72,31 @@ pub enum BalancerCommand {
         /// The new leader.
         to: BrokerId,
     },
+    /// Begins, extends or ends a broker's maintenance, in any mode of the balancer. Meanwhile it is not
+    /// [chosen to lead](crate::ClusterState::may_lead), and its replicas are not repaired. Needs level 16.
+    SetMaintenance {
+        /// The broker.
+        broker: BrokerId,
+        /// When the controller is to end it, by its clock. `None` ends it.
+        until: Option<UnixMillis>,
+    },
 }
 
 impl BalancerCommand {
     pub(crate) const fn level(&self) -> MetadataLevel {
         match self {
+            Self::Demote {
+                ailment: Ailment::Replication,
+                ..
+            } => MetadataLevel::SIXTEENTH,
             Self::Move { .. }
             | Self::Undo { .. }
             | Self::Demote { .. }
             | Self::Restore { .. }
             | Self::SetFilling { .. } => MetadataLevel::ELEVENTH,
-            Self::NoteAbsent { .. } | Self::HandOver { .. } => MetadataLevel::SIXTEENTH,
+            Self::NoteAbsent { .. } | Self::HandOver { .. } | Self::SetMaintenance { .. } => {
+                MetadataLevel::SIXTEENTH
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What the balancer stores: the slow brokers, the brokers to fill, the reasons of moves, and since
-//! when replicas are out of sync.
+//! What the balancer stores: the slow brokers, the brokers to fill or in maintenance, the reasons of
+//! moves, and since when replicas are out of sync.
 
 use rivven_core_types::{
     Ailment, BrokerId, MoveReason, PartitionId, PartitionState, TopicId, UnixMillis,
@@ -18,6 +18,7 @@ pub(super) struct BalancerState {
     is_auto_by_default: bool,
     slow: RedBlackTreeMapSync<BrokerId, Ailment>,
     filling: RedBlackTreeSetSync<BrokerId>,
+    maintenance: RedBlackTreeMapSync<BrokerId, UnixMillis>,
     reasons: RedBlackTreeMapSync<PartitionId, MoveReason>,
     absences: RedBlackTreeMapSync<PartitionId, RedBlackTreeMapSync<BrokerId, UnixMillis>>,
 }
@@ -31,6 +32,7 @@ pub(crate) enum BalancerRecord {
     Filling(BrokerId),
     Reason(PartitionId, MoveReason),
     Absent(PartitionId, BrokerId, UnixMillis),
+    Maintenance(BrokerId, UnixMillis),
 }
 
 /// Whether the broker has a replica that is out of sync.
@@ -64,6 +66,22 @@ impl ClusterState {
     /// Returns whether the broker is demoted because it is slow.
     pub fn is_slow(&self, broker: BrokerId) -> bool {
         self.balancer.slow.contains_key(&broker)
+    }
+
+    /// Iterates over the brokers in maintenance, each with the time at which that is to end.
+    pub fn maintenance(&self) -> impl Iterator<Item = (BrokerId, UnixMillis)> {
+        let all = self.balancer.maintenance.iter();
+        all.map(|(broker, until)| (*broker, *until))
+    }
+
+    /// Returns whether the broker is in maintenance.
+    pub fn is_in_maintenance(&self, broker: BrokerId) -> bool {
+        self.balancer.maintenance.contains_key(&broker)
+    }
+
+    /// Returns whether the broker may take over from a working leader: it is active, and neither slow nor in maintenance.
+    pub fn may_lead(&self, broker: BrokerId) -> bool {
+        self.is_active(broker) && !self.is_slow(broker) && !self.is_in_maintenance(broker)
     }
 
     /// Returns whether [`crate::BalancerCommand::Demote`] would change one of the broker's
@@ -157,11 +175,13 @@ impl ClusterState {
         let slow = self.slow_brokers();
         let reasons = self.balancer.reasons.iter();
         let absences = self.absences();
+        let maintenance = self.maintenance();
         (is_auto.then_some(BalancerRecord::AutoByDefault).into_iter())
             .chain(slow.map(|(broker, ailment)| BalancerRecord::Slow(broker, ailment)))
             .chain(self.filling().map(BalancerRecord::Filling))
             .chain(reasons.map(|(id, reason)| BalancerRecord::Reason(*id, *reason)))
             .chain(absences.map(|(id, broker, since)| BalancerRecord::Absent(id, broker, since)))
+            .chain(maintenance.map(|(broker, until)| BalancerRecord::Maintenance(broker, until)))
     }
 
     pub(crate) fn set_auto_by_default(&mut self) {
@@ -177,6 +197,16 @@ impl ClusterState {
         match new {
             Some(ailment) => self.balancer.slow.insert_mut(broker, ailment),
             None => drop(self.balancer.slow.remove_mut(&broker)),
+        }
+    }
+
+    pub(crate) fn set_maintenance(&mut self, broker: BrokerId, new: Option<UnixMillis>) {
+        let record = |until| BalancerRecord::Maintenance(broker, until);
+        let old = self.balancer.maintenance.get(&broker).copied().map(record);
+        self.rehash(Kind::Balancer, old.as_ref(), new.map(record).as_ref());
+        match new {
+            Some(until) => self.balancer.maintenance.insert_mut(broker, until),
+            None => drop(self.balancer.maintenance.remove_mut(&broker)),
         }
     }
 

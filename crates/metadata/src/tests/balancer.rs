@@ -277,3 +277,42 @@ fn the_removal_of_an_empty_broker_ends_its_drain() {
         assert_eq!(c.state().is_draining(broker), is_draining);
     }
 }
+
+pub(super) fn starve(broker: i32) -> Command {
+    Command::Balance(BalancerCommand::Demote {
+        broker: b(broker),
+        ailment: Ailment::Replication,
+    })
+}
+
+pub(super) fn maintain(broker: i32, until: Option<i64>) -> Command {
+    Command::Balance(BalancerCommand::SetMaintenance {
+        broker: b(broker),
+        until: until.map(UnixMillis),
+    })
+}
+
+#[test]
+fn a_broker_in_maintenance_is_not_repaired_and_leads_only_if_it_must() {
+    let (mut c, id) = cluster(&[1, 16]);
+    c.ok(&maintain(2, Some(7)));
+    let image = c.image();
+    let restored = c.machine.restore(&mut image.as_slice()).unwrap();
+    assert_eq!(restored.hash(), c.machine.hash());
+    for command in [repair(&c, id, &[1, 4, 3]), hand_over(&c, id, 2)] {
+        assert_forbidden(&mut c, &command);
+    }
+    c.fence(3);
+    c.fence(1);
+    assert_eq!(c.partition(id).leader, Some(b(2)));
+    c.ok(&maintain(2, None));
+    c.ok(&repair(&c, id, &[1, 4, 3]));
+}
+
+#[test]
+fn a_leader_that_starves_its_followers_is_demoted_in_any_mode() {
+    let (mut c, id) = cluster(&[1, 16]);
+    c.ok(&set(ConfigResource::Cluster, "balancer.mode", "off"));
+    c.ok(&starve(1));
+    assert_eq!(c.partition(id).isr, ids(&[2, 3]));
+}

@@ -382,12 +382,18 @@ fn healing(c: &mut Cluster) {
     c.ok(&super::balancer::hand_over(c, id, 3));
 }
 
+/// A broker in maintenance, and one that has starved its followers.
+fn maintained(c: &mut Cluster) {
+    c.ok(&super::balancer::maintain(2, Some(2_000)));
+    c.ok(&super::balancer::starve(5));
+}
+
 #[test]
 fn golden_bytes_of_commands_results_and_images_never_change() {
     let mut c = history();
     let (mut lines, mut told) = (Vec::new(), 0);
     let mut names = std::collections::BTreeSet::new();
-    let more: [fn(&mut Cluster); 25] = [
+    let more: [fn(&mut Cluster); 26] = [
         |_| (),
         later,
         raised,
@@ -413,6 +419,7 @@ fn golden_bytes_of_commands_results_and_images_never_change() {
         cutting,
         |c| super::mirror::run_later_steps(c, 4..super::mirror::LATER_STEPS),
         healing,
+        maintained,
     ];
     for more in more {
         more(&mut c);

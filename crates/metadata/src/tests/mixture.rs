@@ -94,7 +94,7 @@ impl Draw<'_> {
         let Some(factor) = known.map(|p| self.cluster.state().settled_replicas(p).len()) else {
             return Command::Balance(BalancerCommand::Restore { broker });
         };
-        match self.rng.below(9) {
+        match self.rng.below(10) {
             0 => super::balancer::demote(broker.get()),
             1 => Command::Balance(BalancerCommand::Restore { broker }),
             2 => {
@@ -107,6 +107,7 @@ impl Draw<'_> {
                 let last = known.and_then(|p| p.isr.last()).unwrap_or(&broker);
                 super::balancer::hand_over(self.cluster, id, last.get())
             }
+            6 => super::balancer::maintain(broker.get(), self.chance(50).then_some(1_000)),
             _ => {
                 let mut target: Vec<i32> = (1..=5).collect();
                 self.rng.shuffle(&mut target);

@@ -93,7 +93,9 @@ impl Absences {
                         .absences
                         .push(Absence::new(known.id, id, time));
                 }
-                if time >= delay && model.nodes[node].node.condition == Condition::Down {
+                let holder = model.nodes[node].node;
+                if time >= delay && holder.condition == Condition::Down && !holder.is_in_maintenance
+                {
                     model.nodes[node].is_awaited = false;
                 }
                 if let Some(left) = time_left(model, timers, partition, node, &mut timer) {
@@ -148,7 +150,7 @@ fn time_left(
     if known.in_sync.is_empty() {
         model.hold(MoveReason::Repair, node, Hold::NoSource(known.id));
     }
-    if known.in_sync.is_empty() || is_kept_out {
+    if known.in_sync.is_empty() || is_kept_out || holder.is_in_maintenance {
         // It cannot join now, so it gets some time for that afterwards.
         timer.spared_until = now + patience;
         return None;

@@ -102,7 +102,9 @@ fn spread_racks(model: &mut Model<'_>, timers: &Timers) {
 
 /// Why only repairs may run now, if that is so.
 fn hindrance(timers: &Timers, model: &Model<'_>) -> Option<Obstacle> {
-    let (cluster, settings, now) = (model.cluster, model.settings, model.now);
+    let cluster = model.cluster;
+    let settings = model.settings;
+    let now = model.now;
     if let Some(weak) = (cluster.partitions.iter()).find(|p| p.in_sync.len() < p.min_in_sync) {
         return Some(Obstacle::UnderMinIsr { example: weak.id });
     }

@@ -80,6 +80,9 @@ pub struct Node {
     /// Whether the node is kept out of sync on purpose, because it is slow. While it runs, its replicas
     /// are not repaired.
     pub is_demoted: bool,
+    /// Whether an operator has announced work on the node. With [`Rules::Second`], its replicas are not repaired
+    /// meanwhile. Give it [`Condition::Unfit`] while it runs, so that it takes nothing.
+    pub is_in_maintenance: bool,
 }
 
 impl Node {
@@ -92,6 +95,7 @@ impl Node {
             condition: Condition::Up,
             disk: None,
             is_demoted: false,
+            is_in_maintenance: false,
         }
     }
 }

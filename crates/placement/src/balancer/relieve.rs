@@ -69,10 +69,10 @@ fn restraint(model: &Model<'_>, partition: usize, node: usize) -> Option<Hold> {
     }
 }
 
-/// Whether the move would give one rack most replicas of the partition, which it does not have now.
+/// Whether the move would spread the partition less evenly, and leave most of its replicas in one rack.
 fn makes_majority(model: &Model<'_>, partition: usize, from: usize, to: usize) -> bool {
     model.narrows(partition, from, to)
-        && model.crowd(partition, from, to) == model.replicas[partition].len() / 2
+        && model.crowd(partition, from, to) >= model.replicas[partition].len() / 2
 }
 
 fn relieve(model: &mut Model<'_>, node: usize, excess: u64) {

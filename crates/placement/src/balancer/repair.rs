@@ -56,11 +56,13 @@ pub(super) fn cancel(model: &mut Model<'_>, timers: &Timers) {
     }
 }
 
-/// The nodes that are down and have replicas.
+/// The nodes that are down unexpectedly, and have replicas.
 pub(super) fn down(model: &Model<'_>) -> Vec<usize> {
     let is_down = |node: &usize| {
         let load = &model.nodes[*node];
-        load.node.condition == Condition::Down && !load.held.is_empty()
+        load.node.condition == Condition::Down
+            && !load.held.is_empty()
+            && !load.node.is_in_maintenance
     };
     (0..model.nodes.len()).filter(is_down).collect()
 }
@@ -122,7 +124,7 @@ fn is_outage(model: &Model<'_>, down: usize) -> bool {
     let mut racks: BTreeMap<&RackId, (usize, usize)> = BTreeMap::new();
     let mut nodes = 0;
     for load in &model.nodes {
-        let is_down = load.node.condition == Condition::Down;
+        let is_down = load.node.condition == Condition::Down && !load.node.is_in_maintenance;
         if is_down && load.held.is_empty() {
             continue;
         }

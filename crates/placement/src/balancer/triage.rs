@@ -47,6 +47,8 @@ pub struct Vitals {
     pub cpu_wait: Option<Duration>,
     /// The round trips to some or all of its peers. A lost message counts as a long round trip.
     pub round_trips: Vec<(BrokerId, Duration)>,
+    /// Whether all followers of one of its partitions have just fallen behind, although they follow others well.
+    pub starves_followers: bool,
 }
 
 impl Vitals {
@@ -59,6 +61,7 @@ impl Vitals {
             sync: None,
             cpu_wait: None,
             round_trips: Vec::new(),
+            starves_followers: false,
         }
     }
 }
@@ -118,14 +121,23 @@ impl Triage {
         let mut slow = up.iter().filter(|node| known.contains(&node.id)).count();
         for node in &up {
             let patient = self.0.entry(node.id).or_default();
+            if node.starves_followers && patient.ailment.is_some() {
+                patient.ailment = Some(Ailment::Replication);
+                patient.well_since = None;
+                continue;
+            }
             if patient.ailment.is_some() {
                 patient.recover(now, lingering.contains_key(&node.id), settings);
                 continue;
             }
             let flaps = (patient.falls.len() >= FLAPS).then_some(Ailment::Flapping);
-            let symptom = suspects.get(&node.id).copied().or(flaps);
-            // A node that flaps may never be up for long enough to be watched.
-            if (patient.suspect(now, symptom) || flaps.is_some()) && 2 * (slow + 1) < up.len() {
+            let starves = node.starves_followers.then_some(Ailment::Replication);
+            let symptom = starves
+                .or_else(|| suspects.get(&node.id).copied())
+                .or(flaps);
+            // A node that flaps may never be up for long enough to be watched. Starved followers have waited already.
+            let is_due = patient.suspect(now, symptom) || flaps.or(starves).is_some();
+            if is_due && 2 * (slow + 1) < up.len() {
                 patient.admit(now, symptom);
                 slow += 1;
             }
@@ -145,8 +157,10 @@ impl Patient {
         match self.seen.replace((node.process, node.is_up)) {
             Some((process, _)) if process != node.process => {
                 self.falls.clear();
-                // A process that was dying may have looked slow. A restart does not mend a disk.
-                self.ailment = self.ailment.filter(|ailment| *ailment == Ailment::Disk);
+                // A process that was dying may have looked slow. A restart does not mend a disk or an MTU.
+                self.ailment = self
+                    .ailment
+                    .filter(|ailment| matches!(ailment, Ailment::Disk | Ailment::Replication));
             }
             Some((_, true)) if !node.is_up => self.falls.push(now),
             _ => {}

@@ -64,10 +64,8 @@ impl Model<'_> {
         to: usize,
         lacks: u64,
     ) {
-        let (id, size) = (
-            self.cluster.partitions[partition].id,
-            self.bytes_of(partition),
-        );
+        let id = self.cluster.partitions[partition].id;
+        let size = self.bytes_of(partition);
         let target = self.nodes[to].node.id;
         for known in &mut self.proposal.obstacles {
             if let Obstacle::NoSpace {
@@ -80,9 +78,12 @@ impl Model<'_> {
             } = known
                 && *reason == goal
             {
-                (*replicas, *bytes) = (*replicas + 1, bytes.saturating_add(size));
+                *replicas += 1;
+                *bytes = bytes.saturating_add(size);
                 if lacks < *missing {
-                    (*example, *node, *missing) = (id, target, lacks);
+                    *example = id;
+                    *node = target;
+                    *missing = lacks;
                 }
                 return;
             }

@@ -9,7 +9,7 @@ use axum::response::IntoResponse as _;
 use comfy_table::CellAlignment;
 use rivven_cluster::RaftStoreError;
 use rivven_cluster::coordinator::{ClusterCoordinator, ClusterNode, CoordinatorError, MemberRole};
-use rivven_cluster::metadata::MetadataLevel;
+use rivven_cluster::metadata::{ClusterState, MetadataLevel};
 use rivven_cluster::types::{BrokerId, FencedState, NodeName};
 use rivven_health::model::Staleness;
 use serde::Serialize;
@@ -58,10 +58,15 @@ struct Member {
     /// Only the controller knows the lag of the other nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     behind: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rack: Option<String>,
 }
 
 impl Member {
-    fn of(node: &ClusterNode) -> Self {
+    fn of(node: &ClusterNode, state: &ClusterState) -> Self {
+        let rack = state
+            .broker_by_name(&node.name)
+            .and_then(|broker| broker.info.rack.as_ref());
         Self {
             name: node.name.to_string(),
             role: match node.role {
@@ -84,10 +89,11 @@ impl Member {
             broker: node.broker.map(|(id, _)| id),
             incarnation: node.incarnation.map(|id| id.to_string()),
             behind: node.behind,
+            rack: rack.map(ToString::to_string),
         }
     }
 
-    fn row(self) -> [String; 8] {
+    fn row(self) -> [String; 9] {
         let dash = || "-".to_owned();
         [
             self.name,
@@ -98,6 +104,7 @@ impl Member {
             self.leads.to_string(),
             self.behind.map_or_else(dash, |n| n.to_string()),
             self.address,
+            self.rack.unwrap_or_else(dash),
         ]
     }
 }
@@ -117,11 +124,12 @@ pub(super) async fn show(State(admin): State<Admin>, uri: Uri) -> Reply {
     render(move || {
         let coordinator = &admin.coordinator;
         let nodes = coordinator.nodes().map_err(|e| failed(&admin, &e))?;
-        let nodes = nodes.iter().map(Member::of);
+        let state = coordinator.cluster_state();
+        let nodes = nodes.iter().map(|node| Member::of(node, &state));
         let stale = staleness(&admin);
         if is_table {
             let header = [
-                "NODE", "BROKER", "ROLE", "STATE", "REPLICAS", "LEADS", "BEHIND", "ADDRESS",
+                "NODE", "BROKER", "ROLE", "STATE", "REPLICAS", "LEADS", "BEHIND", "ADDRESS", "RACK",
             ];
             let table = table(header, nodes.map(Member::row), CellAlignment::Left);
             let name = &coordinator.config().node.name;
@@ -130,7 +138,7 @@ pub(super) async fn show(State(admin): State<Admin>, uri: Uri) -> Reply {
             });
             return Ok((warning.unwrap_or_default() + &table).into_response());
         }
-        let (raft, state) = (coordinator.raft_status(), coordinator.cluster_state());
+        let raft = coordinator.raft_status();
         json(&Cluster {
             cluster: state.cluster_id().map(|id| id.to_string()),
             controller: raft.leader.map(|leader| leader.to_string()),

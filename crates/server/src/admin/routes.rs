@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 
 use super::reply::{Reply, render};
 use super::{
-    Admin, api, balancer, bucket, cluster, details, guard, mirrors, page, placement, plan, probes,
-    records, replication_factor, security,
+    Admin, api, balancer, bucket, cluster, details, guard, maintenance, mirrors, page, placement,
+    plan, probes, records, replication_factor, security,
 };
 
 /// The paths that need no right.
@@ -99,7 +99,7 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         ///
         /// | Fields of a node | Meaning |
         /// |:--|:--|
-        /// | `name`, `broker`, `raft_id`, `incarnation`, `address` | Identities and cluster address |
+        /// | `name`, `broker`, `raft_id`, `incarnation`, `address`, `rack` | Identities, cluster address and rack |
         /// | `role` | `leader`, `voter`, `learner` or `none` |
         /// | `state` | `active`, `fenced`, `stopping`, `removed` or `unregistered` |
         /// | `replicas`, `leads` | Numbers of partitions that the node holds and leads |
@@ -123,6 +123,9 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         /// `topic_id`, `replicas`, `warnings`, `changes` and `nodes`. A change has `partition`, and the broker ids in
         /// `from` and `to`. `nodes` maps each id to its name.
         get "/placement/replicas" => replication_factor::show;
+        /// Takes `node=N`. The JSON has the `obstacle` that keeps a node in maintenance from stopping, or `null`, and the
+        /// number of `stopped_partitions`, which would then refuse writes with `acks=all`.
+        get "/placement/maintenance" => maintenance::show;
         /// Returns what `rivven-node balancer` shows, as JSON. Any node asks the controller, and responds with 503 if
         /// that fails. Each list has at most 20 entries.
         ///
@@ -287,6 +290,8 @@ pub(super) fn changes() -> Vec<Route> {
         post "/cluster/transfer" => cluster::transfer;
         /// Takes `node=N&draining=true`, and starts to move everything off that node. `draining=false` ends the drain.
         post "/placement/drain" => placement::drain;
+        /// Takes `node=N&seconds=S`, and puts that node into maintenance for so long. `seconds=0` ends it.
+        post "/placement/maintenance" => maintenance::set;
         /// Takes `active=true`, and starts to balance replicas and leaders. `active=false` stops that.
         post "/placement/rebalance" => placement::rebalance;
         /// Elects the preferred replicas that are in sync.

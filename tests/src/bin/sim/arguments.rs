@@ -1,7 +1,7 @@
 //! The command line.
 
 use rivven_tests::sim::{
-    SwarmOptions, SwarmReport, fault_names, run_healing, run_restores, run_swarm,
+    SwarmOptions, SwarmReport, fault_names, run_healing, run_restores, run_swarm, run_zones,
 };
 
 /// Runs seeds of a simulated cluster of three whole nodes
@@ -93,6 +93,9 @@ pub(crate) struct Arguments {
         "queues", "distance", "faults", "calm", "boundaries", "restores",
     ])]
     pub(crate) healing: bool,
+    /// With --healing: six nodes in three racks, and the scenarios for those
+    #[arg(long, requires = "healing")]
+    zones: bool,
     /// Injects these kinds of faults instead of those that a seed draws
     #[arg(long, value_name = "A,B", value_delimiter = ',', action = clap::ArgAction::Set)]
     #[arg(value_parser = clap::builder::PossibleValuesParser::new(fault_names()))]
@@ -128,6 +131,9 @@ impl Arguments {
         if self.restores {
             return run_restores(seed, options.story);
         }
+        if self.zones {
+            return run_zones(seed, options.story);
+        }
         if self.healing {
             return run_healing(seed, options.story);
         }
@@ -153,6 +159,9 @@ impl Arguments {
     pub(crate) fn for_replay(&self) -> String {
         if self.restores {
             return "--restores".to_owned();
+        }
+        if self.zones {
+            return "--healing --zones".to_owned();
         }
         if self.healing {
             return "--healing".to_owned();

@@ -21,7 +21,7 @@ const LINK_LIMIT: Duration = Duration::from_secs(30);
 const FAST: Duration = Duration::from_millis(250);
 
 /// Whether node `n` leads nothing, and is only in the ISRs that need it.
-fn is_avoided(run: &Run, n: usize) -> bool {
+pub(super) fn is_avoided(run: &Run, n: usize) -> bool {
     let (Some(state), Some(broker)) = (run.state(), run.broker(n)) else {
         return false;
     };
@@ -35,7 +35,7 @@ fn is_avoided(run: &Run, n: usize) -> bool {
     !leads_raft && state.partitions().all(is_spared)
 }
 
-fn only_demoted(run: &Run, sick: &[usize]) -> Option<()> {
+pub(super) fn only_demoted(run: &Run, sick: &[usize]) -> Option<()> {
     let sick: Vec<BrokerId> = sick.iter().filter_map(|n| run.broker(*n)).collect();
     let demoted = run.seen().demotions.clone();
     let is_just = demoted.iter().all(|broker| sick.contains(broker));

@@ -41,9 +41,17 @@ pub(super) async fn new_node(run: &Run) -> Option<()> {
 pub(super) async fn full_rack(run: &Run, rng: &mut Rng) -> Option<()> {
     let full = NODES - 1;
     run.shrink_disk(full, 82 + rng.below(7));
+    run.expect_status(
+        "status says that the racks hold relief back",
+        MOVING,
+        |status| status.waits.iter().any(|wait| wait.code == "racks"),
+    )
+    .await?;
+    nothing_has_moved(run, "relief keeps the racks while the disk has space")?;
+    run.shrink_disk(full, 91 + rng.below(2));
     come_to_rest(run).await?;
     let (room, broker) = (run.room(full)?, run.broker(full)?);
-    let is_relieved = room.free * 100 >= room.total * 28;
+    let is_relieved = room.free * 100 >= room.total * 10;
     run.require("a full disk is relieved", is_relieved, || {
         format!("{room:?}")
     })?;

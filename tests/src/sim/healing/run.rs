@@ -73,7 +73,14 @@ impl Run {
     /// Starts the nodes, and writes a topic whose partitions have about 1 MiB each. Consumers
     /// sometimes start over, which is more traffic than any producer makes.
     pub(super) async fn form(&self, has_consumers: bool) -> Option<()> {
-        for n in 0..NODES {
+        let count = self
+            .ctx
+            .cluster()
+            .nodes
+            .iter()
+            .filter(|node| node.in_service)
+            .count();
+        for n in 0..count {
             lifecycle::start(&self.ctx, n).await;
         }
         let is_formed = |run: &Self| {

@@ -1,7 +1,7 @@
 //! The network between simulated nodes: the transport's in-memory network, plus a trace of every
 //! message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +23,12 @@ use super::trace::{Event, Trace};
 /// How many requests of a kind have reached a receiver.
 type Delivered = Arc<Mutex<BTreeMap<(RpcKind, SocketAddr), u64>>>;
 
+/// The nodes whose large responses are lost.
+type Narrow = Arc<Mutex<BTreeSet<NodeName>>>;
+
+/// The largest response of such a node that arrives.
+const NARROW_BYTES: usize = 1_400;
+
 /// The network between simulated nodes. Clones share it.
 #[derive(Debug, Clone)]
 pub struct SimNetwork {
@@ -30,6 +36,7 @@ pub struct SimNetwork {
     delivered: Delivered,
     trace: Trace,
     uses_address_books: Arc<AtomicBool>,
+    narrow: Narrow,
     /// No weather has a lower latency than this.
     latency_micros: u64,
     pub(crate) distance: Option<Distance>,
@@ -93,6 +100,7 @@ impl SimNetwork {
             delivered,
             trace,
             uses_address_books: Arc::default(),
+            narrow: Narrow::default(),
             latency_micros: 0,
             distance: None,
         }
@@ -108,6 +116,7 @@ impl SimNetwork {
             distance: self.distance.clone(),
             address_book: Arc::default(),
             uses_address_book: Arc::clone(&self.uses_address_books),
+            narrow: Arc::clone(&self.narrow),
         })
     }
 
@@ -140,6 +149,11 @@ impl SimNetwork {
     /// Releases the messages of the process at `address`.
     pub fn resume(&self, address: SocketAddr) {
         self.network.resume(address);
+    }
+
+    /// Loses the large responses of these nodes, as a wrong MTU would.
+    pub(crate) fn set_narrow(&self, nodes: impl IntoIterator<Item = NodeName>) {
+        *locked(&self.narrow) = BTreeSet::from_iter(nodes);
     }
 
     /// Restores all links.
@@ -237,6 +251,7 @@ struct SimRpc {
     distance: Option<Distance>,
     address_book: Arc<Mutex<BTreeMap<NodeName, SocketAddr>>>,
     uses_address_book: Arc<AtomicBool>,
+    narrow: Narrow,
 }
 
 /// Forwards to `handler`, and holds back deferred responses while the node is paused.
@@ -256,6 +271,30 @@ impl RpcHandler for Paused {
 
 impl PeerRpc for SimRpc {
     fn call(
+        &self,
+        peer: &NodeName,
+        request: RpcRequest,
+    ) -> BoxFuture<'static, Result<RpcResponse, RpcError>> {
+        if !locked(&self.narrow).contains(peer) {
+            return self.send(peer, request);
+        }
+        let waited = request.deadline;
+        let timeout = tokio::time::sleep(waited);
+        let response = self.send(peer, request);
+        let peer = peer.clone();
+        Box::pin(async move {
+            let response = response.await?;
+            if response.meta.len() + response.body.len() <= NARROW_BYTES {
+                return Ok(response);
+            }
+            timeout.await;
+            Err(RpcError::Timeout { peer, waited })
+        })
+    }
+}
+
+impl SimRpc {
+    fn send(
         &self,
         peer: &NodeName,
         request: RpcRequest,

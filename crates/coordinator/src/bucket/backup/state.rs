@@ -155,8 +155,10 @@ impl SavedState {
 impl Rules {
     async fn of(node: &ClusterCoordinator, state: &ClusterState) -> Result<Self> {
         let security = state.security();
-        let mut rules = Self::default();
-        rules.user_count = security.user_count();
+        let mut rules = Self {
+            user_count: security.user_count(),
+            ..Self::default()
+        };
         if let Some(key) = key(node, rules.user_count)? {
             let users: Users = security
                 .users()

@@ -96,12 +96,13 @@ fn node(
         Condition::Draining
     } else if !broker.is_active() {
         Condition::Down
-    } else if state.is_slow(broker.id) || reports && report.is_none() {
+    } else if !state.may_lead(broker.id) || reports && report.is_none() {
         Condition::Unfit
     } else {
         Condition::Up
     };
     node.is_demoted = state.is_slow(broker.id);
+    node.is_in_maintenance = state.is_in_maintenance(broker.id);
     node.disk = report.and_then(|report| {
         let (used, capacity) = report.disk?;
         let unreported = stored.saturating_sub(report.log_bytes);

@@ -33,7 +33,8 @@ pub(super) fn plan(
     for node in 0..model.nodes.len() {
         model.nodes[node].byte_share = model.share(node, totals.bytes);
     }
-    let (now, delay) = (model.now, model.settings.fill_delay);
+    let now = model.now;
+    let delay = model.settings.fill_delay;
     let id_of = |model: &Model<'_>, node: usize| model.nodes[node].node.id;
     let is_empty = |model: &Model<'_>, node: usize| {
         model.nodes[node].replicas == 0 && model.share(node, totals.replicas) >= 2
@@ -132,7 +133,8 @@ fn take_bytes(model: &mut Model<'_>, to: usize, totals: Totals) {
     let share = model.share(to, totals.bytes);
     let lacks = |model: &Model<'_>| share.saturating_sub(model.nodes[to].bytes);
     let choose = |model: &Model<'_>, from: usize, surplus: u64| {
-        let (held, lacks) = (&model.nodes[from].held, lacks(model));
+        let held = &model.nodes[from].held;
+        let lacks = lacks(model);
         // The size at which the node reaches its shares of bytes and of replicas together.
         let places = model
             .share(to, totals.replicas)
@@ -201,15 +203,14 @@ fn take_replicas(model: &mut Model<'_>, to: usize, totals: Totals) {
 /// Takes leaderships from nodes with more than their share, as far as that leaves the traffic even.
 /// Returns whether it has taken any.
 fn take_leaders(model: &mut Model<'_>, to: usize) -> bool {
-    let (leaders, traffic) = (
-        model.total(|load| load.leaders),
-        model.total(|load| load.traffic),
-    );
+    let leaders = model.total(|load| load.leaders);
+    let traffic = model.total(|load| load.traffic);
     let share = model.share(to, traffic);
     let most = share.saturating_add((share / 10).max(model.settings.hot_min_rate / 2));
     let before = model.proposal.leaders.len();
     for partition in model.nodes[to].held.clone() {
-        let (from, own) = (model.replicas[partition][0], &model.nodes[to]);
+        let from = model.replicas[partition][0];
+        let own = &model.nodes[to];
         let more = traffic_of(&model.cluster.partitions[partition]);
         if own.leaders < model.share(to, leaders)
             && matches!(model.freedom[partition], Freedom::Free | Freedom::Resting)

@@ -1,0 +1,55 @@
+//! `/placement/maintenance`: planned work on a node.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use rivven_cluster::coordinator::{Balancing, CoordinatorError};
+use rivven_cluster::types::NodeName;
+
+use super::Admin;
+use super::names::Names;
+use super::parameters::Parameters;
+use super::reply::{Reply, done, json};
+
+/// The deadline of a request to the controller. It is shorter than the timeouts of the admin port.
+const DEADLINE: Duration = Duration::from_secs(4);
+
+/// `POST /placement/maintenance?node=N&seconds=S`.
+pub(super) async fn set(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let (parameters, is_json) = Parameters::of_change(&uri, &["node", "seconds"])?;
+    let name: NodeName = parameters.required("node")?;
+    let seconds: u64 = parameters.required("seconds")?;
+    let limit = (seconds > 0).then(|| Duration::from_secs(seconds));
+    let node = &admin.coordinator;
+    if let Err(error) = Balancing::of(node)
+        .set_maintenance(&name, limit, DEADLINE)
+        .await
+    {
+        let status = match error {
+            CoordinatorError::InvalidRequest(_) => StatusCode::BAD_REQUEST,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        return Err(Names::of(node).refusal(status, &error));
+    }
+    match limit {
+        Some(_) => done(is_json, format!("{name} is in maintenance")),
+        None => done(is_json, format!("{name} is not in maintenance")),
+    }
+}
+
+/// `GET /placement/maintenance?node=N`.
+pub(super) async fn show(State(admin): State<Admin>, uri: Uri) -> Reply {
+    let name: NodeName = Parameters::lenient(&uri)?.required("node")?;
+    let obstacle = Balancing::of(&admin.coordinator).stop_obstacle(&name).await;
+    let state = admin.coordinator.cluster_state();
+    let stopped = state.broker_by_name(&name).map_or(0, |broker| {
+        let in_sync = state
+            .partitions_of(broker.id)
+            .filter(|it| it.isr.contains(&broker.id));
+        in_sync
+            .filter(|it| it.isr.len() <= it.effective_min_isr())
+            .count()
+    });
+    json(&serde_json::json!({"obstacle": obstacle, "stopped_partitions": stopped}))
+}
