@@ -46,7 +46,10 @@ impl Restore {
 
 impl Bucket {
     pub(super) fn restore(&self, restore: &Restore) -> Result<(), Failure> {
-        if restore.only_accepts_loss() && self.status()?.is_restoring {
+        if restore.accept_loss && !restore.dry_run && self.status()?.is_restoring {
+            if !restore.only_accepts_loss() {
+                return Err(Failure::Failed("a restore is running; to let it skip what is damaged, give --accept-loss and nothing else".to_owned()));
+            }
             let running: Value = self.post("accept-loss", &[])?;
             self.await_restore(restore, |id| id == running["restore"].as_u64())?;
             let query = format!(
@@ -68,8 +71,20 @@ impl Bucket {
             });
             return Ok(());
         }
+        let has_history = plan.backup.bytes > plan.download_bytes;
+        if has_history {
+            let when = if restore.no_verify {
+                ""
+            } else {
+                " if this command fails or is interrupted"
+            };
+            self.console.note(&format!(
+                "note: the history stays unchecked{when}; `rivven-node bucket verify {}` checks it",
+                plan.backup.id
+            ));
+        }
         self.await_restore(restore, |id| id == Some(plan.id))?;
-        let checks = plan.backup.bytes > plan.download_bytes && !restore.no_verify;
+        let checks = has_history && !restore.no_verify;
         if checks {
             self.console
                 .note("All partitions serve. Checking the history that they read in place");

@@ -150,8 +150,12 @@ impl Ledger {
     /// Lets the last restore skip what is damaged.
     pub(crate) fn accept_loss(&mut self) -> Result<(), Obstacle> {
         let last = self.added.last_restore.as_mut();
-        last.ok_or_else(|| lasting("no restore has begun since the last upgrade"))?
-            .accepts_loss = true;
+        let last = last.ok_or_else(|| lasting("no restore has begun since the last upgrade"))?;
+        last.accepts_loss = true;
+        // The downloads of a topic that is partly open go on after a cancellation.
+        if self.restore.is_none() {
+            self.cancelled_restore.take_if(|id| *id == last.id);
+        }
         Ok(())
     }
 

@@ -148,7 +148,11 @@ async fn predecessor(
     let same_end = |a: &ObjectId, b: &ObjectId| a.end == b.end;
     for (passed, rivals) in earlier.chunk_by(same_end).rev().enumerate() {
         if passed == MAX_PASSED {
-            let reason = format!("too many objects before {} are damaged", lost.name());
+            let reason = format!(
+                "too many objects before {} are damaged; put back or remove those from offset {} up to it",
+                lost.name(),
+                rivals[0].end
+            );
             return Err(BlobError::Unavailable(reason));
         }
         let mut headers = Vec::new();

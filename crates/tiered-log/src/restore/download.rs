@@ -138,6 +138,8 @@ pub(crate) struct OpenAtHole {
     pub(crate) producers: Vec<Producer>,
     /// How those end.
     pub(crate) outcome: Outcome,
+    /// Further ones, whose abort markers lie behind the hole.
+    pub(crate) aborted: Vec<Producer>,
     /// Whether others may have begun in a history that is read in place.
     pub(crate) has_history: bool,
 }
@@ -156,8 +158,13 @@ pub(crate) fn fill_hole(
     let least_gap = u64::from(open.has_history);
     let mut batches = Vec::new();
     let mut next = log_end;
-    for producer in &open.producers {
-        let marker = Marker::new(*producer, TransactionNumber::new(0), open.outcome);
+    let mut endings = Vec::from_iter(open.producers.iter().map(|it| (*it, open.outcome)));
+    if endings.len() as u64 + least_gap > hole.offsets.end.since(log_end) {
+        // The batches may take the place of an abort marker. They come last, because the end of the log aborts too.
+        endings.extend(open.aborted.iter().map(|it| (*it, Outcome::Abort)));
+    }
+    for (producer, outcome) in endings {
+        let marker = Marker::new(producer, TransactionNumber::new(0), outcome);
         if end.since(next) > least_gap
             && let Ok(batch) = marker.to_batch(now)
         {

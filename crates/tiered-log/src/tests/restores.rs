@@ -16,6 +16,7 @@ const PRODUCER: Producer = Producer::new(ProducerId::new(1), ProducerEpoch::new(
 fn one_open(has_history: bool) -> OpenAtHole {
     OpenAtHole {
         producers: vec![PRODUCER],
+        aborted: Vec::new(),
         outcome: Outcome::Abort,
         has_history,
     }
@@ -199,4 +200,30 @@ async fn the_outcome_of_a_transaction_is_found_although_its_first_records_are_de
         is_aborted(&bucket.reader(), &chains, PRODUCER, at(0)).await,
         Ok(true)
     );
+}
+
+#[test]
+fn markers_that_overflow_a_hole_also_end_the_aborted_transactions() {
+    let at = |offset| Offset::new(offset).unwrap();
+    let producer = |id| Producer::new(ProducerId::new(id), ProducerEpoch::new(0));
+    let open = OpenAtHole {
+        producers: vec![producer(2), producer(3)],
+        outcome: Outcome::Commit,
+        aborted: vec![PRODUCER],
+        has_history: false,
+    };
+    for (end, aborts) in [(5, vec![PRODUCER]), (6, Vec::new())] {
+        let hole = Hole {
+            offsets: at(4)..at(end),
+            error: BlobError::NotFound(String::new()),
+        };
+        let batches = fill_hole(&hole, &open, at(4), at(20), UnixMillis(0));
+        let markers = batches
+            .iter()
+            .filter_map(|it| Marker::from_batch(it).unwrap());
+        let aborted = markers
+            .filter(|it| !it.outcome.is_commit())
+            .map(|it| it.producer);
+        assert_eq!(Vec::from_iter(aborted), aborts);
+    }
 }

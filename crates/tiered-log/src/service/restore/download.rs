@@ -161,11 +161,14 @@ async fn skip(
     let reader = &bucket.local.reader;
     let mut lost = hole.offsets.clone();
     let mut open = Vec::new();
+    let mut aborted = Vec::new();
     for (producer, first) in bucket.logs.open_transactions(id).await? {
         if has_records {
             open.push(producer);
             lost.start = lost.start.min(first);
-        } else if !is_aborted(reader, &download.chains, producer, first).await? {
+        } else if is_aborted(reader, &download.chains, producer, first).await? {
+            aborted.push(producer);
+        } else {
             open.push(producer);
         }
     }
@@ -178,6 +181,7 @@ async fn skip(
     };
     let open = OpenAtHole {
         producers: open,
+        aborted,
         outcome,
         has_history: !bucket.node.metadata().remote(id).chains.is_empty(),
     };

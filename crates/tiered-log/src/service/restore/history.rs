@@ -8,6 +8,13 @@ use crate::service::ports::{ExportRequest, Metadata, RemoteChange};
 use crate::service::{BackupCheck, Bucket, Result, Service, ownership, watching};
 use crate::{BlobError, Chain, Offset, PartitionId, TopicId};
 
+const CHANGED: &str = "the damaged objects have changed while they were read; try again";
+
+fn chain_with(state: &dyn Metadata, id: PartitionId, offset: Offset) -> Option<Chain> {
+    let mut chains = state.remote(id).chains.into_iter();
+    chains.find(|chain| (chain.start..chain.end).contains(&offset))
+}
+
 /// Whether a topic may be one of that restore's.
 fn is_meant(last: &LastRestore, state: &dyn Metadata, topic: TopicId) -> bool {
     last.topic.is_none() || last.topic.as_ref() == state.name(topic)
@@ -116,17 +123,57 @@ impl Bucket<'_> {
                     super::REFUSAL_ADVICE
                 ));
             } else if ledger.last_restore().is_some_and(|last| last.accepts_loss) {
-                note_loss(self, id, hole.offsets.clone()).await?;
-                if let Some(skipped) =
-                    ask_leader(self, id, hole.offsets.start.max(start), true).await?
-                {
-                    note_loss(self, id, skipped).await?;
-                }
+                self.skip_in_restore(id, hole.offsets.start.max(start)..hole.offsets.end)
+                    .await?;
             } else {
                 problems.push(format!("{}, {hole}", state.named(id)));
             }
         }
         Ok(BackupCheck::of(&checked, problems))
+    }
+
+    /// The loss is recorded first, so that a crash cannot hide it.
+    async fn skip_in_restore(self, id: PartitionId, found: Range<Offset>) -> Result<()> {
+        let chain = chain_with(&*self.node.current().await?, id, found.start);
+        // It may have been given up together with the hole before it.
+        let Some(chain) = chain.filter(|chain| !chain.is_hollow()) else {
+            return Ok(());
+        };
+        let confirmed = self.confirmed_hole(&chain, found.start).await?;
+        // Otherwise the check has passed over objects that it has yet to read.
+        let confirmed = confirmed
+            .filter(|hole| hole.end >= found.end.min(chain.end))
+            .ok_or_else(|| passing(CHANGED))?;
+        note_loss(self, id, confirmed).await?;
+        if let Some(skipped) = ask_leader(self, id, found.start, true).await? {
+            note_loss(self, id, skipped).await?;
+        }
+        Ok(())
+    }
+
+    async fn hole(self, chain: &Chain, offset: Offset) -> Result<Option<Range<Offset>>> {
+        let inspected = self.local.reader.inspect(chain, offset).await;
+        let advise = |error| passing(format!("{error}; {}", super::REFUSAL_ADVICE));
+        Ok(inspected.map_err(advise)?.err().map(|hole| hole.offsets))
+    }
+
+    /// The hole that two new downloads find, in the right bucket. The operator may just have put objects back, and all
+    /// are missing from a directory that has lost its mount.
+    pub(in crate::service) async fn confirmed_hole(
+        self,
+        chain: &Chain,
+        offset: Offset,
+    ) -> Result<Option<Range<Offset>>> {
+        let look = async || {
+            self.local.reader.forget_failures(&[*chain]);
+            let hole = self.hole(chain, offset).await?;
+            ownership::read_marker(self).await.map(|()| hole)
+        };
+        let first = look().await?;
+        if look().await? != first {
+            return Err(passing(CHANGED));
+        }
+        Ok(first)
     }
 
     /// Gives up the tiered records at `offset` that cannot be read. Returns the first and the last of their offsets.
@@ -146,22 +193,16 @@ impl Bucket<'_> {
         offset: Offset,
         skips: bool,
     ) -> Result<Option<Range<Offset>>> {
-        let has_offset = |chain: &Chain| (chain.start..chain.end).contains(&offset);
         let state = self.node.current().await?;
-        let Some(chain) = state.remote(id).chains.into_iter().find(has_offset) else {
+        let Some(chain) = chain_with(&*state, id, offset) else {
             return Ok(None);
         };
-        let inspected = self.local.reader.inspect(&chain, offset).await;
-        let advise = |error| passing(format!("{error}; {}", super::REFUSAL_ADVICE));
-        let Err(hole) = inspected.map_err(advise)? else {
-            return Ok(None);
-        };
-        let mut offsets = hole.offsets;
         if !skips {
-            return Ok(Some(offsets));
+            return self.hole(&chain, offset).await;
         }
-        // In another bucket, all objects are missing.
-        ownership::read_marker(self).await?;
+        let Some(mut offsets) = self.confirmed_hole(&chain, offset).await? else {
+            return Ok(None);
+        };
         let mut request = ExportRequest::default();
         request.leader_epoch = self
             .leads(&*state, id)
@@ -178,12 +219,7 @@ impl Bucket<'_> {
             RemoteChange::Skip(offsets.start, offsets.end),
         );
         self.node.change(vec![change]).await?;
-        let after = self.node.metadata().remote(id);
-        if after
-            .chains
-            .iter()
-            .any(|chain| has_offset(chain) && !chain.is_hollow())
-        {
+        if chain_with(&*self.node.metadata(), id, offset).is_some_and(|chain| !chain.is_hollow()) {
             return Err(passing(
                 "its leader has changed, or it has too many gaps; then give up all earlier records with `topic delete-records`",
             ));

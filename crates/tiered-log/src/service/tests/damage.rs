@@ -256,3 +256,27 @@ async fn a_stray_file_is_no_twin() {
     store.put(&format!("{folder}/.DS_Store"), Some(Bytes::new()));
     assert_eq!(cluster.bucket().prune(1).await.unwrap(), ids[..2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_skip_gives_up_no_object_that_was_just_put_back() {
+    let store = Store::new();
+    let mut cluster = Cluster::start(&store, 1).await;
+    three_backups(&cluster, true).await;
+    let names = store.names("/topics/");
+    let bytes = Vec::from_iter(names.iter().map(|name| store.harm(name, Harm::Lose)));
+    cluster.restart().await;
+    let bucket = cluster.bucket();
+    let chain = *bucket.node.metadata().chains().next().unwrap();
+    let middle = crate::Offset::new(1).unwrap();
+    let hole = bucket.inspect(chain.partition, middle, false).await;
+    assert_eq!(hole.unwrap(), Some(chain.start..chain.end));
+    for index in [0, 2] {
+        store.put(&names[index], Some(bytes[index].clone()));
+    }
+    let hole = bucket
+        .confirmed_hole(&chain, middle)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(hole.start.get()..hole.end.get(), 1..2);
+}
