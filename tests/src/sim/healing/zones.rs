@@ -127,11 +127,8 @@ async fn maintain(
 pub(super) async fn maintenance(run: &Run, rng: &mut Rng) -> Option<()> {
     let own = nodes_in(run, "a")[any_of(rng, 2)];
     let other = nodes_in(run, "b")[0];
-    run.create(
-        "shared",
-        Some(vec![vec![own, other, nodes_in(run, "c")[0]]]),
-    )
-    .await?;
+    let replicas = vec![own, other, nodes_in(run, "c")[0]];
+    run.write(run.create("shared", Some(vec![replicas])).await?[0]);
     let limit = Some(4 * REPAIR_DELAY);
     let obstacle = maintain(run, rng, own, limit).await?;
     let broker = run.broker(own)?;
