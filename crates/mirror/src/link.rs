@@ -108,6 +108,11 @@ impl Link {
         &self.report
     }
 
+    /// The report of the last round. After [`Self::promote`], its notices say what that has left out.
+    pub const fn report(&self) -> &Report {
+        &self.report
+    }
+
     /// Reports what the sink alone knows, for a link that is paused. It changes nothing, and does not call the source.
     pub async fn recall(&self) -> Report {
         let notices = match self.ports.sink.mirrors().await {

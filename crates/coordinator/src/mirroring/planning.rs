@@ -258,6 +258,7 @@ fn describe(
             .values()
             .flat_map(|adoption| adoption.deletions.clone()),
     );
+    notes.extend(inventory.other_defaults(&state));
     notes.extend(inventory.warnings);
     let was_promoted = |topic: &&Topic| {
         let local = state

@@ -106,8 +106,16 @@ async fn run_link(node: &ClusterCoordinator, record: MirrorLink, term: Term) {
     };
     let inventories = async {
         loop {
-            let inventory = source.inventory().await;
-            update(node, &record, |running| running.inventory = inventory);
+            let mut inventory = source.inventory().await;
+            update(node, &record, |running| {
+                // A failover needs them when the source is gone.
+                if inventory.share_defaults.is_empty() {
+                    inventory
+                        .share_defaults
+                        .append(&mut running.inventory.share_defaults);
+                }
+                running.inventory = inventory;
+            });
             tokio::time::sleep(INVENTORY_INTERVAL).await;
         }
     };
@@ -210,6 +218,13 @@ pub(super) async fn promote(
         Some(patterns) => link.promote_topics(patterns).await,
         None => link.promote().await,
     };
+    if promoted.is_ok() {
+        let notices = link.report().notices.iter();
+        let notes = wording::sentences(notices.filter(|it| !it.prevents_promotion()));
+        update(node, &record, |running| {
+            running.promotion = Some((node.now(), notes))
+        });
+    }
     let reasons = promoted
         .err()
         .map(|refusal| refusal.reasons)

@@ -72,6 +72,8 @@ pub(super) struct Verifying {
 pub(super) struct Running {
     pub(super) link: Weak<tokio::sync::Mutex<Link>>,
     pub(super) report: Option<Report>,
+    /// When the last promotion ended, and the notes of its round.
+    pub(super) promotion: Option<(MonoTime, Vec<String>)>,
     pub(super) inventory: Inventory,
     pub(super) nodes: BTreeMap<BrokerId, NodeProgress>,
     /// The latest ones, oldest first.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rivven_core_types::{BoxFuture, BrokerId, Offset, PartitionId, TopicId, UnixMillis};
+use rivven_metadata::{ClusterState, ConfigKey, ConfigResource};
 use rivven_mirror::{MirrorError, Source, Topic};
 
 use super::settings::LinkSettings;
@@ -46,6 +47,26 @@ pub struct Inventory {
     pub users: Vec<String>,
     /// What could not be found out.
     pub warnings: Vec<String>,
+    /// The `share.*` configs of a group that sets none.
+    pub share_defaults: BTreeMap<String, String>,
+}
+
+impl Inventory {
+    /// A note on the defaults of share groups that differ here. A link leaves them alone, because they apply to all groups.
+    pub(super) fn other_defaults(&self, state: &ClusterState) -> Option<String> {
+        let overrides = state.configs().get(&ConfigResource::Cluster);
+        let differing = |key: &ConfigKey| {
+            let name = key.name();
+            let at_source = self.share_defaults.get(name.strip_prefix("group.")?)?;
+            let here = overrides
+                .get(name)
+                .map(String::as_str)
+                .or_else(|| key.default_value())?;
+            (!here.eq_ignore_ascii_case(at_source)).then(|| format!("{name}={at_source}"))
+        };
+        let settings = Vec::from_iter(ConfigKey::CLUSTER.iter().filter_map(differing)).join(" ");
+        (!settings.is_empty()).then(|| format!("share groups have other defaults at the source, which are not copied; take them over with `rivven-node defaults set {settings}`"))
+    }
 }
 
 /// Where a topic of the source was copied from.

@@ -28,6 +28,8 @@ const CURRENT_OFFSETS: u64 = 30;
 const OLD_OFFSETS: u64 = 60;
 /// A problem is logged once it has lasted so many seconds. An election causes shorter ones.
 const LASTING: u64 = 5;
+/// The notes of a promotion are shown for so long, so that the command which has asked for it can print them.
+const PROMOTION_NOTES: Duration = Duration::from_secs(15);
 
 const UNSURVEYED: &str = "the link has not reached its source since it last started, so it cannot name the topics, groups and rights that it lacks";
 
@@ -277,6 +279,15 @@ fn build(
         status.notes.push(UNSURVEYED.to_owned());
     }
     status.notes.extend(sibling(&state, link));
+    status
+        .notes
+        .extend(running.inventory.other_defaults(&state));
+    if let Some((at, notes)) = &running.promotion
+        && node.now().since(*at) < PROMOTION_NOTES
+    {
+        status.notes.retain(|note| !notes.contains(note));
+        status.notes.extend_from_slice(notes);
+    }
     let completeness = report.map(|report| report.completeness).unwrap_or_default();
     status.state = state_of(link, &status, completeness);
     let lacked = running

@@ -17,6 +17,8 @@ pub(super) struct Change {
     /// It has the configs to set, and no offsets.
     pub(super) group: Group,
     pub(super) removed: Vec<String>,
+    /// Store these afterwards, so that the old values still count as copies if the change fails.
+    pub(super) facts: Facts,
 }
 
 #[derive(Default)]
@@ -34,6 +36,15 @@ pub(super) struct Sides<'a> {
     pub(super) local_configs: &'a GroupConfigs,
 }
 
+/// Which configs of a group the link may set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Nothing,
+    /// Those that are missing or that it has set. The others are an operator's, or another link's.
+    Copies,
+    All,
+}
+
 fn digest(value: &String) -> u64 {
     wire::hash(0, value)
 }
@@ -48,19 +59,26 @@ pub(super) fn plan(
     let none = BTreeMap::new();
     let mut plan = Plan::default();
     for group in sides.source {
-        // A group that has read nothing yet may be meant for any topic.
-        let is_meant = group.reads(&is_copied) || !group.reads(|_| true);
-        if is_meant
-            && group.error.is_none()
+        // A group may be meant for any topic, whatever it has read so far.
+        if group.error.is_none()
             && config.selects_group(&group.name)
             && sink.check_group(group).is_ok()
         {
             let here = local.get(group.name.as_str());
+            let is_reader = group.reads(&is_copied);
             let runs_here = here.is_some_and(|it| {
-                it.has_moved || it.has_members || it.kind != group.kind && group.reads(|_| true)
+                let is_namesake = group.reads(|_| true) && (it.kind != group.kind || !is_reader);
+                it.has_moved || it.has_moved_elsewhere || it.has_members || is_namesake
             });
+            let scope = if runs_here {
+                Scope::Nothing
+            } else if config.is_reverse && is_reader {
+                Scope::All
+            } else {
+                Scope::Copies
+            };
             let configs = sides.local_configs.get(&group.name).unwrap_or(&none);
-            plan.add(sink, group, configs, runs_here);
+            plan.add(sink, group, configs, scope);
         }
     }
 
@@ -85,17 +103,20 @@ impl Plan {
         sink: &dyn Sink,
         source: &Group,
         here: &BTreeMap<String, String>,
-        runs_here: bool,
+        scope: Scope,
     ) {
         let name = &source.name;
         let mut group = Group::new(name, source.kind, BTreeMap::new());
         let mut removed = Vec::new();
+        let mut facts = Facts::new();
         for key in BTreeSet::from_iter(source.configs.keys().chain(here.keys())) {
             let fact = Fact::GroupConfig(name.clone(), key.clone());
             let copied = sink.recall(&fact);
+            let is_copy = here.get(key).is_none_or(|it| copied == Some(digest(it)));
             let Some(value) = source.configs.get(key) else {
-                if !runs_here && copied == here.get(key).map(digest) {
+                if scope != Scope::Nothing && is_copy {
                     removed.push(key.clone());
+                    facts.push((fact, None));
                 } else {
                     self.keep(name, key, None);
                 }
@@ -113,18 +134,24 @@ impl Plan {
                 }
             };
             if here.get(key) != Some(&stored) {
-                if runs_here {
+                if scope == Scope::Nothing || scope == Scope::Copies && !is_copy {
                     self.keep(name, key, Some(value));
                     continue;
                 }
                 group.configs.insert(key.clone(), value.clone());
             }
-            if copied != Some(digest(&stored)) {
+            if here.get(key).is_some_and(|it| *it != stored) {
+                facts.push((fact, Some(digest(&stored))));
+            } else if copied != Some(digest(&stored)) {
                 self.facts.push((fact, Some(digest(&stored))));
             }
         }
         if !group.configs.is_empty() || !removed.is_empty() {
-            self.changes.push(Change { group, removed });
+            self.changes.push(Change {
+                group,
+                removed,
+                facts,
+            });
         }
     }
 

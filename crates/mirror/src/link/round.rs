@@ -417,12 +417,8 @@ impl Link {
         for change in plan.changes {
             let name = change.group.name.clone();
             if let Err(error) = configure(&self.ports, change).await {
-                let topics = source
-                    .iter()
-                    .filter(|it| it.name == name)
-                    .flat_map(Group::topics);
                 let notice = Notice::failed(format!("copy the configs of the group {name}"))(error);
-                round.note(&Subject::Reader(topics.collect()), [notice]);
+                round.note(&Subject::Link, [notice]);
             }
         }
         Ok(())
@@ -559,19 +555,16 @@ async fn remember(
 async fn configure(ports: &Ports, change: group_configs::Change) -> Result<(), MirrorError> {
     let name = &change.group.name;
     if !change.removed.is_empty() {
-        let forgotten = change
-            .removed
-            .iter()
-            .map(|key| (Fact::GroupConfig(name.clone(), key.clone()), None));
-        let forgotten = forgotten.collect();
         ports
             .sink
             .remove_group_configs(name.clone(), change.removed)
             .await?;
-        ports.sink.remember(forgotten).await?;
     }
     if !change.group.configs.is_empty() {
         ports.sink.commit(vec![change.group]).await?;
+    }
+    if !change.facts.is_empty() {
+        ports.sink.remember(change.facts).await?;
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ fn a_group_that_has_not_started_follows_each_change_across_restarts() {
 }
 
 #[test]
-fn a_group_of_other_topics_is_left_out() {
+fn a_group_that_has_only_read_other_topics_gets_its_configs() {
     let w = World::new();
     let subscribed = [TopicId::from_bytes([9; 16])].into();
     w.source.put_group(Group {
@@ -46,7 +46,7 @@ fn a_group_of_other_topics_is_left_out() {
         ..queue(Some("earliest"))
     });
     assert_eq!(w.start().settle(), []);
-    assert_eq!(here(&w), None);
+    assert_eq!(here(&w).unwrap(), "earliest");
 }
 
 #[test]
@@ -55,6 +55,8 @@ fn a_config_that_the_link_has_not_set_is_kept_and_named() {
     w.source.put_group(queue(None));
     w.sink.put_group(queue(Some("earliest")));
     assert_eq!(w.start().settle(), kept(None));
+    w.source.put_group(queue(Some("latest")));
+    assert_eq!(w.start().settle(), kept(Some("latest")));
     assert_eq!(here(&w).unwrap(), "earliest");
 }
 

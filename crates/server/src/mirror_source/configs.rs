@@ -251,6 +251,27 @@ pub(super) async fn of_groups(
     .await
 }
 
+/// Kafka has share groups from 4.1 on, as it has `ListConfigResources`.
+pub(super) async fn share_defaults(cluster: &Cluster) -> Result<Configs> {
+    const UNUSED_GROUP: &str = "__rivven_defaults";
+    let to = &cluster.known().await?.from;
+    if !cluster
+        .connections
+        .offers(to, ListConfigResourcesRequest::KEY, 1)
+        .await?
+    {
+        return Ok(Configs::new());
+    }
+    let mut described = describe(cluster, Kind::Group, vec![UNUSED_GROUP], None, |entry| {
+        entry.name.starts_with("share.")
+    })
+    .await?;
+    Ok(described
+        .remove(UNUSED_GROUP)
+        .transpose()?
+        .unwrap_or_default())
+}
+
 pub(super) async fn origins(
     cluster: &Cluster,
     mut topics: Vec<Topic>,

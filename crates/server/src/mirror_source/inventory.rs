@@ -1,4 +1,4 @@
-//! The sizes of a source's topics, and its users.
+//! The sizes of a source's topics, its users, and its defaults for share groups.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -9,8 +9,8 @@ use rivven_cluster::coordinator::mirroring::{Inventory, MirrorError};
 use rivven_cluster::types::{PartitionId, TopicId};
 
 use super::connections::{Result, check};
-use super::queues;
 use super::routes::Cluster;
+use super::{configs, queues};
 
 const RIGHT: &str =
     "Describe on the cluster, without which it also sees only the groups that it may describe";
@@ -28,6 +28,12 @@ pub(super) async fn take(cluster: &Cluster) -> Inventory {
         Err(error) => inventory
             .warnings
             .push(format!("the disk space was not checked: {error}")),
+    }
+    match configs::share_defaults(cluster).await {
+        Ok(defaults) => inventory.share_defaults = defaults,
+        Err(error) => inventory.warnings.push(format!(
+            "the source's defaults for share groups are unknown: {error}"
+        )),
     }
     if cluster.hides_finished_records.load(Ordering::Relaxed) {
         inventory.warnings.push(format!("if the source is Kafka, the records that a share group finished last are delivered again, unless the link's user gets {}", queues::RIGHT));
