@@ -49,6 +49,7 @@ fn limit(text: &str) -> Result<Duration, String> {
 struct Outlook {
     obstacle: Option<String>,
     stopped_partitions: usize,
+    stops_quorum: bool,
 }
 
 pub(super) fn run(args: &MaintenanceArgs, console: Console) -> Result<(), Failure> {
@@ -62,12 +63,15 @@ pub(super) fn run(args: &MaintenanceArgs, console: Console) -> Result<(), Failur
         });
         return Ok(());
     }
-    let stopped = wait_until_spared(args, &client, started)?;
-    let result =
-        json!({"node": node, "seconds": args.limit.as_secs(), "stopped_partitions": stopped});
+    let outlook = wait_until_spared(args, &client, started)?;
+    let stopped = outlook.stopped_partitions;
+    let result = json!({"node": node, "seconds": args.limit.as_secs(), "stopped_partitions": stopped, "stops_quorum": outlook.stops_quorum});
     console.print(&result, || {
         let limit = humantime::format_duration(args.limit);
         let mut text = format!("{node} is in maintenance for {limit}, and may be stopped");
+        if outlook.stops_quorum {
+            text += "\nWithout it, the cluster has no quorum, because fewer than three nodes vote";
+        }
         if stopped > 0 {
             text += &format!(
                 "\nWithout it, {} with too few replicas will refuse writes",
@@ -106,17 +110,16 @@ fn set(args: &MaintenanceArgs, client: &AdminClient, started: Instant) -> Result
     }
 }
 
-/// Returns the number of partitions that can never spare a replica.
 fn wait_until_spared(
     args: &MaintenanceArgs,
     client: &AdminClient,
     started: Instant,
-) -> Result<usize, Failure> {
+) -> Result<Outlook, Failure> {
     let node = &args.node;
     loop {
         let outlook: Outlook = client.get_json(&format!("/placement/maintenance?node={node}"))?;
-        let Some(obstacle) = outlook.obstacle else {
-            return Ok(outlook.stopped_partitions);
+        let Some(obstacle) = &outlook.obstacle else {
+            return Ok(outlook);
         };
         if started.elapsed() >= args.timeout.min(args.limit) {
             return Err(Failure::Failed(format!(

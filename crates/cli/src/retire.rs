@@ -56,6 +56,8 @@ struct Node {
     name: String,
     state: String,
     replicas: usize,
+    #[serde(default)]
+    in_maintenance: bool,
 }
 
 impl Node {
@@ -141,6 +143,11 @@ impl Cluster {
         if let Some(Node { name, state, .. }) = remaining.iter().find(|n| n.state != "active") {
             return Err(format!(
                 "{name} would remain, but it is {state}; start it or retire it too"
+            ));
+        }
+        if let Some(Node { name, .. }) = remaining.iter().find(|n| n.in_maintenance) {
+            return Err(format!(
+                "{name} would remain, but it is in maintenance; finish that work, and run `rivven-node maintenance {name} --stop`"
             ));
         }
         let names = remaining.iter().map(|node| &node.name);
@@ -267,6 +274,7 @@ mod tests {
             name: name.to_owned(),
             state: state.to_owned(),
             replicas: 0,
+            in_maintenance: false,
         };
         let name = "orders".to_owned();
         Cluster {

@@ -101,6 +101,8 @@ enum Request {
     Starves(Returns<()>),
     /// To any node, for a large response.
     Sample(Returns<Vec<u8>>),
+    /// From a leader to a node that does not follow it.
+    GetsSample(Returns<bool>),
 }
 
 const fn method<A: Serialize + DeserializeOwned>(_: Returns<A>) -> Method<Request, A> {
@@ -136,6 +138,12 @@ pub(crate) fn handle(
             Ok(method(returns).reply_later(async move {
                 Ok(feeding::follows_well(&node, &leader, partition, epoch).await)
             }))
+        }
+        Request::GetsSample(returns) => {
+            let node = node.clone();
+            let leader = sender.clone();
+            Ok(method(returns)
+                .reply_later(async move { Ok(feeding::gets_sample(&node, &leader).await) }))
         }
         _ if !is_controller => Err(RpcError::Refused("not the controller".to_owned())),
         Request::Status(_) if !is_in_charge(node) => Err(RpcError::Refused("no quorum".to_owned())),

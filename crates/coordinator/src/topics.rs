@@ -11,7 +11,7 @@ use rivven_metadata::{BrokerRecord, ClusterState, TopicLayout, TopicPlacement, T
 use rivven_placement::{PartitionPlacer, PlacementConfig, PlacementError, PlacementStrategy};
 
 use crate::config::TopicDefaults;
-use crate::controller::layout::populate;
+use crate::controller::layout::{is_staying, populate};
 use crate::error::CoordinatorError;
 
 /// The settings of a topic to create. Fields that are `None` use the node's [`TopicDefaults`].
@@ -109,7 +109,8 @@ pub(crate) fn place(
 }
 
 /// Runs `place` with the active brokers, and adds fenced ones one by one while there are too few.
-/// Their replicas start outside the ISR and catch up when the broker returns, as in Kafka.
+/// Their replicas start outside the ISR and catch up when the broker returns, as in Kafka. A broker in
+/// maintenance is also used only if it is needed.
 fn with_fenced_if_needed(
     state: &ClusterState,
     place: impl Fn(&[BrokerId]) -> Result<Vec<Vec<BrokerId>>, PlacementError>,
@@ -126,11 +127,17 @@ fn with_fenced_if_needed(
             ) => error,
             placed => return Ok(placed?),
         };
-        let is_used = |b: &&BrokerRecord| b.is_active() || fenced.contains(&b.id);
+        let is_used = |b: &&BrokerRecord| is_staying(state, b) || fenced.contains(&b.id);
         let racks: BTreeSet<_> = candidates().filter(is_used).map(|b| &b.info.rack).gather();
         let next = candidates()
             .filter(|b| !is_used(b) && b.state != FencedState::Removed)
-            .min_by_key(|b| (racks.contains(&b.info.rack), state.replica_count(b.id)));
+            .min_by_key(|b| {
+                (
+                    !b.is_active(),
+                    racks.contains(&b.info.rack),
+                    state.replica_count(b.id),
+                )
+            });
         match next {
             Some(next) if has_active && fenced.len() < limits::MAX_REPLICATION_FACTOR => {
                 fenced.push(next.id)

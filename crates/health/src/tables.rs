@@ -53,6 +53,19 @@ fn missing<'a>(
     replicas.filter(|id| !partition.isr.contains(id))
 }
 
+/// The former replicas that are down while all present ones are up. After a restore, a recovery waits for them.
+fn former<'a>(state: &'a ClusterState, partition: &PartitionState) -> Vec<&'a BrokerId> {
+    if !partition.replicas.iter().all(|id| state.is_active(*id)) {
+        return Vec::new();
+    }
+    let down = state
+        .brokers()
+        .filter(|it| !it.is_active() && it.state != FencedState::Removed);
+    down.map(|it| &it.id)
+        .filter(|id| state.replica_removed_in(&partition.id, **id).is_some())
+        .collect()
+}
+
 fn health(state: &ClusterState, partition: &PartitionState) -> PartitionHealth {
     if partition.leader.is_none() {
         PartitionHealth::Offline
@@ -70,7 +83,11 @@ pub(super) fn troubled(state: &ClusterState) -> Vec<TroubledPartition> {
     let troubled = state.partitions().filter_map(|partition| {
         let health = Some(health(state, partition)).filter(|h| *h != PartitionHealth::Healthy)?;
         let absent = match health {
-            PartitionHealth::Offline => partition.replicas.iter().collect(),
+            PartitionHealth::Offline => partition
+                .replicas
+                .iter()
+                .chain(former(state, partition))
+                .collect(),
             _ => missing(state, partition).collect::<Vec<_>>(),
         };
         let is_removed = |id: &&BrokerId| {

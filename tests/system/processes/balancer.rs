@@ -128,6 +128,8 @@ async fn a_rolling_backup_uses_maintenance_and_is_refused_if_a_partition_has_esc
     let second = say(&cluster, "maintenance node-2 --timeout 1s").await;
     assert!(second.contains("would keep 1 of 2"), "{second}");
     until_says(&mut cluster, "maintenance node-2 --stop", "out of").await;
+    let retire = say(&cluster, "retire node-2 --yes").await;
+    assert!(retire.contains("maintenance node-3 --stop"), "{retire}");
     let create = "backup create backup --config node.yaml";
     cluster.stop(2, LIMIT).await.unwrap();
     offline(create, cluster.node(2).dir()).await;
@@ -148,7 +150,7 @@ async fn a_rolling_backup_uses_maintenance_and_is_refused_if_a_partition_has_esc
         .output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains("no backup has single-0,"), "{text}");
+    assert!(text.contains("to have all of single-0,"), "{text}");
     assert_eq!(output.status.code(), Some(3));
 }
 

@@ -1,43 +1,81 @@
 //! Finds the partitions that have moved from nodes without a backup yet to nodes that had theirs.
 
-use std::collections::BTreeSet;
-
 use rivven_cluster::metadata::ClusterState;
-use rivven_cluster::types::PartitionId;
+use rivven_cluster::types::{BrokerId, PartitionId, PartitionState};
 
 use crate::console::some_of;
 
-/// The partitions of which `node` has a log, by its own metadata. An unfinished copy does not count.
-fn held(node: &str, state: &ClusterState) -> Vec<PartitionId> {
-    let Some(own) = state.brokers().find(|it| it.info.name.as_str() == node) else {
-        return Vec::new();
-    };
-    let is_complete = |id: &PartitionId| {
+/// A node's name, and the metadata in its backup.
+type Backup<'a> = (&'a str, &'a ClusterState);
+
+/// The backup's broker, if it has a log of the partition by its own metadata. An unfinished copy does not count.
+fn holder((node, state): &Backup<'_>, id: &PartitionId) -> Option<BrokerId> {
+    let partition = state.partition(id)?;
+    let replicas = state
+        .reassignment(id)
+        .map_or(&partition.replicas, |it| &it.original);
+    let is_own = |broker: &BrokerId| {
         state
-            .reassignment(id)
-            .is_none_or(|it| it.original.contains(&own.id))
+            .broker(*broker)
+            .is_some_and(|it| it.info.name.as_str() == *node)
     };
-    state
-        .partitions_of(own.id)
-        .map(|it| it.id)
-        .filter(is_complete)
-        .collect()
+    replicas.iter().copied().find(is_own)
 }
 
-/// Describes the partitions that have existed throughout, and are in no backup. Each backup is a node with its metadata.
-pub(super) fn problem(backups: &[(&str, &ClusterState)]) -> Option<String> {
-    let covered = BTreeSet::from_iter(backups.iter().flat_map(|(node, state)| held(node, state)));
-    let states = backups.iter().map(|(_, state)| *state);
-    let oldest = states.clone().min_by_key(|state| state.applied())?;
-    let newest = states.max_by_key(|state| state.applied())?;
+/// The replicas that are most likely to have all committed records.
+fn complete(partition: &PartitionState) -> &[BrokerId] {
+    let sets = [&partition.isr, &partition.elr, &partition.last_known_isr];
+    sets.into_iter()
+        .find(|it| !it.is_empty())
+        .unwrap_or(&partition.replicas)
+}
+
+/// `views` are the complete replicas according to each backup. One holder in one view proves nothing, because that
+/// node may have been down for long.
+fn is_covered(views: &[&[BrokerId]], holders: &[BrokerId]) -> bool {
+    let holds = |broker| holders.contains(broker);
+    views.iter().any(|view| view.iter().all(holds))
+        || views.iter().all(|view| view.iter().any(holds))
+}
+
+/// Describes the partitions whose records from before the first backup may be in none.
+pub(super) fn problem(backups: &[Backup<'_>]) -> Option<String> {
+    let states = || backups.iter().map(|(_, state)| *state);
+    let oldest = states().min_by_key(|state| state.applied())?;
+    let newest = states().max_by_key(|state| state.applied())?;
+    let is_lacking = |id: &PartitionId| {
+        // A partition that was created after the backups of its nodes is rightly in none.
+        let has_moved = newest
+            .brokers()
+            .any(|it| newest.replica_removed_in(id, it.id).is_some());
+        let views = Vec::from_iter(
+            states()
+                .filter_map(|state| state.partition(id))
+                .map(complete),
+        );
+        let holders = Vec::from_iter(backups.iter().filter_map(|backup| holder(backup, id)));
+        (has_moved || oldest.partition(id).is_some()) && !is_covered(&views, &holders)
+    };
     let mut names = Vec::new();
     for topic in newest.topics() {
-        let lacking = oldest
-            .partitions_of_topic(topic.id)
-            .filter(|it| !covered.contains(&it.id));
-        names.extend(lacking.map(|it| format!("{}-{}", topic.name, it.id.index)));
+        let lacking = topic.partition_ids().filter(is_lacking);
+        names.extend(lacking.map(|id| format!("{}-{}", topic.name, id.index)));
     }
     (!names.is_empty()).then(|| format!(
-        "no backup has {}, because replicas moved between the backups; run `rivven-node balancer pause`, and back up all nodes again",
+        "no backup is sure to have all of {}, because replicas moved between the backups; run `rivven-node balancer pause`, and back up all nodes again",
         some_of(&names)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_was_out_of_sync_does_not_cover_a_moved_partition() {
+        let [a, b, c] = [1, 2, 3].map(BrokerId::new);
+        assert!(!is_covered(&[&[a, b], &[a], &[b, c]], &[b]));
+        assert!(is_covered(&[&[a, b], &[b, c]], &[b]));
+        assert!(is_covered(&[&[a], &[c]], &[a]));
+        assert!(!is_covered(&[&[a], &[c]], &[]));
+    }
 }

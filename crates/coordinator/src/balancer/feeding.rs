@@ -44,6 +44,23 @@ async fn give_way(node: &ClusterCoordinator, followers: Followers) -> Option<()>
     let rpc = context.rpc();
     let deadline = node.config().raft.deadline(CALL_DEADLINE);
     let state = node.cluster_state();
+    if followers.len() == 1 {
+        // The fault may lie between the two alone, so a third node must see it too.
+        let mut peers = state
+            .brokers()
+            .filter(|it| it.is_active() && it.info.name != *context.name());
+        let witness = peers.find(|it| !followers.contains_key(&it.id) && !state.is_slow(it.id))?;
+        let request = Request::GetsSample(PhantomData);
+        let asked = method::<bool>(PhantomData).on(Lane::Control).call(
+            &*rpc,
+            &witness.info.name,
+            &request,
+            deadline,
+        );
+        if asked.await.ok()? {
+            return None;
+        }
+    }
     let mut questions = Vec::new();
     for (follower, (partition, epoch)) in followers {
         let name = &state.broker(follower)?.info.name;
@@ -122,6 +139,11 @@ pub(super) async fn follows_well(
             .map(|peer| Box::pin(fetch_sample(node, peer, deadline))),
     );
     !samples.is_empty() && select_ok(samples).await.is_ok()
+}
+
+pub(super) async fn gets_sample(node: &ClusterCoordinator, leader: &NodeName) -> bool {
+    let deadline = node.config().raft.deadline(SAMPLE_DEADLINE);
+    fetch_sample(node, leader, deadline).await.is_ok()
 }
 
 /// Fetches a large message on the connection that carries the peer's records.

@@ -40,6 +40,11 @@ fn view(state: &ClusterState, low_disks: &BTreeSet<BrokerId>) -> ClusterView {
     }
 }
 
+/// Whether a broker is active, and not about to stop for planned work.
+pub(crate) fn is_staying(state: &ClusterState, broker: &BrokerRecord) -> bool {
+    broker.is_active() && !state.is_in_maintenance(broker.id)
+}
+
 /// The sizes of the partition logs, and the brokers that are low on disk space.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sizes {
@@ -256,8 +261,9 @@ pub(crate) fn populate<'a>(
 ) -> Result<BTreeMap<&'a NodeName, BrokerId>, PlacementError> {
     let loads = loads(state, grown.map(|topic| topic.id));
     let mut ids = BTreeMap::new();
-    let usable =
-        |b: &&BrokerRecord| (b.is_active() || fenced.contains(&b.id)) && !state.is_draining(b.id);
+    let usable = |b: &&BrokerRecord| {
+        (is_staying(state, b) || fenced.contains(&b.id)) && !state.is_draining(b.id)
+    };
     for broker in state.brokers().filter(usable) {
         placer.add_node(&broker.info);
         let load = loads.get(&broker.id).copied().unwrap_or_default();

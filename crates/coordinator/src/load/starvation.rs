@@ -12,8 +12,6 @@ use crate::sync::lock;
 
 /// The longest delay of an ISR change.
 const MAX_HOLD: Duration = Duration::from_secs(4);
-/// A single follower that lags may be at fault itself.
-const MIN_FOLLOWERS: usize = 2;
 
 /// The followers that lag, each with one such partition.
 pub(crate) type Followers = BTreeMap<BrokerId, (PartitionId, LeaderEpoch)>;
@@ -64,7 +62,7 @@ pub(crate) fn starved(state: &ClusterState, proposals: &[AlterPartitionProposal]
 impl Starvation {
     /// Returns when this node has given way or is not to blame, and at the latest after [`MAX_HOLD`].
     pub(crate) async fn hold(&self, followers: Followers) {
-        if followers.len() >= MIN_FOLLOWERS {
+        if !followers.is_empty() {
             let (hold, released) = oneshot::channel();
             *lock(&self.latest) = Some(Suspicion { followers, hold });
             self.raised.notify_one();

@@ -181,6 +181,10 @@ impl Members {
             let record = state.broker_by_name(&member.name)?;
             Some((member.raft_id, record.info.rack.clone()?))
         };
+        let in_maintenance = |member: &Member| {
+            let record = state.broker_by_name(&member.name)?;
+            state.is_in_maintenance(record.id).then_some(member.raft_id)
+        };
         let view = View {
             own: self.own.raft_id,
             membership: &membership,
@@ -188,6 +192,7 @@ impl Members {
             target: self.target_voters,
             racks: membership.members().filter_map(rack).gather(),
             steady,
+            in_maintenance: membership.members().filter_map(in_maintenance).gather(),
         };
         voters::next_step(&view, |member| {
             let member_status = statuses.get(&member.raft_id).copied();

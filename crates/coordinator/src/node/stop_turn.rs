@@ -18,6 +18,8 @@ use rivven_metadata::{BrokerRecord, ClusterState};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterCoordinator;
+use crate::controller::layout::is_staying;
+use crate::controller::names::Names;
 use crate::membership::listing::MemberRole;
 use crate::peers::{Codec, Method};
 use crate::sync::lock;
@@ -162,11 +164,10 @@ impl<'a> StopTurn<'a> {
         state: &ClusterState,
         broker: &BrokerRecord,
     ) -> Result<(), String> {
-        let staying = state
-            .brokers()
-            .filter(|it| it.is_active() && !state.is_in_maintenance(it.id));
+        let staying = state.brokers().filter(|it| is_staying(state, it));
         let remaining = staying.map(|it| it.id).gather();
         check_partitions(state, broker.id, &remaining)?;
+        check_moves(state, broker.id, &remaining)?;
         self.check_voters(&broker.info.name, &remaining)
     }
 
@@ -220,6 +221,32 @@ fn check_partitions(
             return Err(format!(
                 "{topic}-{index} would keep {left} of {needed} in-sync replicas"
             ));
+        }
+    }
+    Ok(())
+}
+
+/// A running move may end before the broker stops.
+fn check_moves(
+    state: &ClusterState,
+    own: BrokerId,
+    remaining: &BTreeSet<BrokerId>,
+) -> Result<(), String> {
+    for partition in state.partitions_of(own) {
+        if let Some(moving) = state.reassignment(&partition.id)
+            && moving.target.contains(&own)
+        {
+            let left = moving
+                .target
+                .iter()
+                .filter(|id| remaining.contains(id))
+                .count();
+            if left < partition.effective_min_isr().min(moving.target.len() - 1) {
+                return Err(format!(
+                    "{} is moving to replicas that need it",
+                    Names(state).partition(&partition.id)
+                ));
+            }
         }
     }
     Ok(())

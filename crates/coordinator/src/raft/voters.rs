@@ -43,6 +43,8 @@ pub(crate) struct View<'a> {
     pub(crate) racks: BTreeMap<RaftNodeId, RackId>,
     /// The members between which a vote may move for the sake of the racks.
     pub(crate) steady: BTreeSet<RaftNodeId>,
+    /// The members that may be stopped at any moment.
+    pub(crate) in_maintenance: BTreeSet<RaftNodeId>,
 }
 
 /// The next membership change of the metadata group.
@@ -104,7 +106,8 @@ pub(crate) fn next_step(
         return Some(Step::SetVoters(voters));
     }
     let mut members: Vec<&Member> = membership.members().collect();
-    members.arrange_by(|a, b| a.name.cmp(&b.name));
+    let may_stop = |it: &Member| view.in_maintenance.contains(&it.raft_id);
+    members.arrange_by(|a, b| (may_stop(a), &a.name).cmp(&(may_stop(b), &b.name)));
     let described = members
         .into_iter()
         .map(|member| describe(view, member, member_status(member)));
@@ -163,6 +166,9 @@ fn describe(view: &View<'_>, member: &Member, status: MemberStatus) -> policy::M
     let has_log = role == Role::Leader || is_current(view, member);
     let mut described = policy::Member::new(id, view.racks.get(&id).cloned(), role);
     described.availability = match status {
+        MemberStatus::Active if role == Role::Learner && would_stop_quorum(view, id) => {
+            Availability::Away
+        }
         MemberStatus::Active if has_log && view.steady.contains(&id) => Availability::Steady,
         MemberStatus::Active if has_log || role == Role::Voter => Availability::Up,
         MemberStatus::Active | MemberStatus::Away | MemberStatus::Unknown => Availability::Away,
@@ -170,6 +176,13 @@ fn describe(view: &View<'_>, member: &Member, status: MemberStatus) -> policy::M
         MemberStatus::Removed => Availability::Removed,
     };
     described
+}
+
+/// Whether the quorum would need a member in maintenance, if this learner voted.
+fn would_stop_quorum(view: &View<'_>, learner: RaftNodeId) -> bool {
+    let voters = view.membership.voter_ids();
+    let stopping = voters.intersection(&view.in_maintenance).count();
+    view.in_maintenance.contains(&learner) && (stopping + 1) * 2 >= view.target
 }
 
 fn is_current(view: &View<'_>, learner: &Member) -> bool {
@@ -222,6 +235,7 @@ mod tests {
             target,
             racks: BTreeMap::new(),
             steady: BTreeSet::new(),
+            in_maintenance: BTreeSet::new(),
         };
         next_step(&view, |m| {
             let member_status = statuses.get(&m.raft_id.get()).copied();
@@ -338,6 +352,7 @@ mod tests {
                 racks: racks
                     .map(|(id, rack)| (RaftNodeId::new(id), RackId::new(rack).unwrap()))
                     .collect(),
+                in_maintenance: BTreeSet::new(),
                 steady: steady.iter().copied().map(RaftNodeId::new).collect(),
             };
             next_step(&view, |_| MemberStatus::Active)
@@ -346,6 +361,32 @@ mod tests {
         assert_eq!(step(&membership, &[1, 2, 3]), None);
         membership.silent_for.remove(&RaftNodeId::new(3));
         assert_eq!(step(&membership, &[1, 2, 3, 4]), None);
+    }
+
+    #[test]
+    fn a_learner_in_maintenance_votes_last_and_never_if_the_quorum_would_need_it() {
+        let step = |learners: &[u64], in_maintenance: &[u64]| {
+            let view = View {
+                own: RaftNodeId::new(1),
+                membership: &membership(&[1, 2, 3], learners),
+                last_log: LogIndex::new(5_500),
+                target: 3,
+                racks: BTreeMap::new(),
+                steady: BTreeSet::new(),
+                in_maintenance: in_maintenance
+                    .iter()
+                    .copied()
+                    .map(RaftNodeId::new)
+                    .collect(),
+            };
+            next_step(&view, |it| match it.raft_id.get() {
+                3 => MemberStatus::Lost,
+                _ => MemberStatus::Active,
+            })
+        };
+        assert_eq!(step(&[4, 5], &[4]), voters(&[1, 2, 5]));
+        assert_eq!(step(&[4], &[4]), voters(&[1, 2, 4]));
+        assert_eq!(step(&[4], &[2, 4]), None);
     }
 
     #[test]

@@ -166,7 +166,7 @@ impl UncleanRecovery {
                     };
                     Some((p, claims))
                 });
-                let due = self
+                let (due, waiting) = self
                     .readmit_former_replicas(due.collect(), &marked, &state)
                     .await;
                 stream::iter(due)
@@ -176,7 +176,8 @@ impl UncleanRecovery {
                     })
                     .await;
                 let is_recent = |since: &Instant| now - *since < RECOVERY_DEADLINE;
-                let may_recover = |id: &_| ready_since.get(id).is_some_and(is_recent);
+                let may_recover =
+                    |id: &_| waiting.contains(id) || ready_since.get(id).is_some_and(is_recent);
                 self.elect_where_enabled(may_recover, &mut due_since).await;
             }
             tokio::time::sleep(INTERVAL).await;

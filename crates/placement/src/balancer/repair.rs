@@ -8,7 +8,7 @@ use rivven_core_types::{Arrange as _, BrokerId, MoveReason, RackId};
 
 use super::model::{Freedom, HARD_LIMIT_PERCENT, Model};
 use super::timers::{Timers, patience};
-use super::{Cancellation, Condition, Obstacle};
+use super::{Cancellation, Condition, Node, Obstacle};
 
 /// How far a target may be headed above the hard limit before its copies are cancelled, in points.
 /// It keeps a copy that has just fitted from being cancelled and started again.
@@ -121,7 +121,7 @@ pub(super) fn rebuild(
 /// Whether more than a third of the nodes is down, or a whole rack of several nodes. A node that is down
 /// and has no replicas left does not count.
 fn is_outage(model: &Model<'_>, down: usize) -> bool {
-    let mut racks: BTreeMap<&RackId, (usize, usize)> = BTreeMap::new();
+    let mut racks: BTreeMap<&RackId, Vec<&Node>> = BTreeMap::new();
     let mut nodes = 0;
     for load in &model.nodes {
         let is_down = load.node.condition == Condition::Down && !load.node.is_in_maintenance;
@@ -130,9 +130,12 @@ fn is_outage(model: &Model<'_>, down: usize) -> bool {
         }
         nodes += 1;
         if let Some(rack) = &load.node.rack {
-            let (all, down) = racks.entry(rack).or_default();
-            (*all, *down) = (*all + 1, *down + usize::from(is_down));
+            racks.entry(rack).or_default().push(load.node);
         }
     }
-    down * 3 > nodes || racks.values().any(|(all, down)| *all > 1 && all == down)
+    let is_lost = |rack: &Vec<&Node>| {
+        let is_planned = rack.iter().all(|node| node.is_in_maintenance);
+        rack.len() > 1 && !is_planned && rack.iter().all(|node| node.condition == Condition::Down)
+    };
+    down * 3 > nodes || racks.values().any(is_lost)
 }

@@ -60,13 +60,14 @@ struct Member {
     behind: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rack: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    in_maintenance: bool,
 }
 
 impl Member {
     fn of(node: &ClusterNode, state: &ClusterState) -> Self {
-        let rack = state
-            .broker_by_name(&node.name)
-            .and_then(|broker| broker.info.rack.as_ref());
+        let record = state.broker_by_name(&node.name);
+        let rack = record.and_then(|broker| broker.info.rack.as_ref());
         Self {
             name: node.name.to_string(),
             role: match node.role {
@@ -90,6 +91,7 @@ impl Member {
             incarnation: node.incarnation.map(|id| id.to_string()),
             behind: node.behind,
             rack: rack.map(ToString::to_string),
+            in_maintenance: record.is_some_and(|it| state.is_in_maintenance(it.id)),
         }
     }
 

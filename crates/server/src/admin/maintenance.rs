@@ -51,5 +51,9 @@ pub(super) async fn show(State(admin): State<Admin>, uri: Uri) -> Reply {
             .filter(|it| it.isr.len() <= it.effective_min_isr())
             .count()
     });
-    json(&serde_json::json!({"obstacle": obstacle, "stopped_partitions": stopped}))
+    let voters = admin.coordinator.raft_status().voters;
+    let stops_quorum = voters.len() <= 2 && voters.iter().any(|it| it.name == name);
+    json(
+        &serde_json::json!({"obstacle": obstacle, "stopped_partitions": stopped, "stops_quorum": stops_quorum}),
+    )
 }

@@ -166,7 +166,7 @@ fn chooser(state: &ClusterState, topic: &TopicRecord, config: &PlacementConfig) 
         let broker = Broker {
             rack: record.info.rack.clone().filter(|_| config.rack_aware),
             weight: record.info.weight,
-            is_active: record.is_active(),
+            is_active: record.is_active() && !state.is_in_maintenance(record.id),
             is_leaving: record.state == FencedState::Removed || state.is_draining(record.id),
             replicas: held().count(),
             of_topic: held().filter(|p| p.id.topic == topic.id).count(),

@@ -124,7 +124,8 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         /// `from` and `to`. `nodes` maps each id to its name.
         get "/placement/replicas" => replication_factor::show;
         /// Takes `node=N`. The JSON has the `obstacle` that keeps a node in maintenance from stopping, or `null`, and the
-        /// number of `stopped_partitions`, which would then refuse writes with `acks=all`.
+        /// number of `stopped_partitions`, which would then refuse writes with `acks=all`. `stops_quorum` is true
+        /// for one of fewer than three voters.
         get "/placement/maintenance" => maintenance::show;
         /// Returns what `rivven-node balancer` shows, as JSON. Any node asks the controller, and responds with 503 if
         /// that fails. Each list has at most 20 entries.

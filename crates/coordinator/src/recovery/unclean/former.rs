@@ -75,14 +75,14 @@ fn readmission(state: &ClusterState, partition: &PartitionState, former: BrokerI
 }
 
 impl UncleanRecovery {
-    /// Returns the partitions that may recover now. The others wait for a former replica, or get it back.
+    /// Returns the partitions that may recover now, and those that wait for a former replica or get it back.
     /// `marked` are the brokers that an operator has restored.
     pub(super) async fn readmit_former_replicas(
         &self,
         due: Vec<Due>,
         marked: &BTreeSet<BrokerId>,
         state: &ClusterState,
-    ) -> Vec<Due> {
+    ) -> (Vec<Due>, BTreeSet<PartitionId>) {
         let mut questions = BTreeMap::<BrokerId, Vec<PartitionId>>::new();
         for one in &due {
             for broker in candidates(state, one, marked) {
@@ -95,6 +95,7 @@ impl UncleanRecovery {
         let ends = Ends::from_iter(join_all(asked).await.into_iter().flatten());
 
         let mut ready = Vec::new();
+        let mut waiting = BTreeSet::new();
         for one in due {
             let (partition, claims) = &one;
             let end_of = |broker| Some((*ends.get(&(partition.id, broker))?, broker));
@@ -103,16 +104,18 @@ impl UncleanRecovery {
                 .map(end_of)
                 .collect();
             let Some(logs) = logs else {
+                waiting.insert(partition.id);
                 continue;
             };
             match logs.into_iter().max() {
                 Some((end, former)) if claims.iter().all(|claim| claim.log_end < end) => {
-                    self.readmit(state, partition, former).await
+                    waiting.insert(partition.id);
+                    self.readmit(state, partition, former).await;
                 }
                 _ => ready.push(one),
             }
         }
-        ready
+        (ready, waiting)
     }
 
     async fn readmit(&self, state: &ClusterState, partition: &PartitionState, broker: BrokerId) {
