@@ -48,6 +48,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
         Command::Balance(BalancerCommand::SetFilling { .. }) => "Balance.SetFilling",
         Command::Balance(BalancerCommand::NoteAbsent { .. }) => "Balance.NoteAbsent",
         Command::Balance(BalancerCommand::HandOver { .. }) => "Balance.HandOver",
+        Command::Balance(BalancerCommand::SetMaintenance { .. }) => "Balance.SetMaintenance",
         Command::Mirror(_) => "Mirror",
         Command::Bucket(_) => "Bucket",
         Command::RemoveBroker { .. } => "RemoveBroker",
@@ -88,7 +89,7 @@ pub(super) const fn name(command: &Command) -> &'static str {
     }
 }
 
-pub(super) const COMMANDS: usize = 46;
+pub(super) const COMMANDS: usize = 47;
 
 /// A history in which every command occurs, accepted or refused.
 fn history() -> Cluster {
@@ -463,7 +464,7 @@ fn each_command_keeps_its_proposers() {
     assert_eq!(
         controller,
         "Balance.Demote Balance.HandOver Balance.Move Balance.NoteAbsent \
-         Balance.Restore Balance.SetFilling Balance.Undo \
+         Balance.Restore Balance.SetFilling Balance.SetMaintenance Balance.Undo \
          BeginControlledShutdown FenceBroker FormCluster Level.Raise Level.SettleConfigs \
          RecoverPartition UnfenceBroker"
     );
