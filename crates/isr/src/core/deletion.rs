@@ -119,21 +119,37 @@ impl PartitionReplica {
         Ok(())
     }
 
-    /// Acknowledges the deletions that every member of the ISR and the ELR has applied.
-    pub(crate) fn complete_trimmed(&mut self, log: &dyn ReplicaLog, out: &mut Vec<Output>) {
-        let (me, state) = (self.me, &self.state);
-        let Role::Leader(leader) = &mut self.role else {
-            return;
+    /// The lowest log start in the ISR and the ELR, as far as this leader knows.
+    fn low_watermark(&self, log: &dyn ReplicaLog) -> Offset {
+        let Role::Leader(leader) = &self.role else {
+            return Offset::ZERO;
         };
-        if leader.waiting.trimmed.is_empty() {
-            return;
-        }
-        let others = state.isr.iter().chain(&state.elr).filter(|b| **b != me);
-        let starts = others.map(|b| {
+        let electable = self.state.isr.iter().chain(&self.state.elr);
+        let starts = electable.filter(|b| **b != self.me).map(|b| {
             let progress = leader.remotes.get(*b).and_then(|remote| remote.progress);
             progress.map_or(Offset::ZERO, |p| p.log_start)
         });
-        let reached = starts.fold(log.log_start(), Offset::min);
+        starts.fold(log.log_start(), Offset::min)
+    }
+
+    /// Whether the last stable offset rests on a deletion that the next leader may lack.
+    pub(super) fn may_lose_stable_offset(&self, log: &dyn ReplicaLog) -> bool {
+        let first = self
+            .producers
+            .transactions()
+            .first_unstable(self.high_watermark);
+        first.is_some_and(|first| first.max(self.low_watermark(log)) < log.log_start())
+    }
+
+    /// Acknowledges the deletions that every member of the ISR and the ELR has applied.
+    pub(crate) fn complete_trimmed(&mut self, log: &dyn ReplicaLog, out: &mut Vec<Output>) {
+        if !matches!(&self.role, Role::Leader(leader) if !leader.waiting.trimmed.is_empty()) {
+            return;
+        }
+        let reached = self.low_watermark(log);
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
         while let Some(w) = leader.waiting.trimmed.pop_reached(reached) {
             out.push(super::leader::ack(&w, log));
         }

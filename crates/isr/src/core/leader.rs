@@ -1,5 +1,6 @@
 //! The leader role: offset lookups, follower fetches and the high watermark.
 
+use rivven_core_types::transaction::IsolationLevel;
 use rivven_core_types::{
     BrokerId, EpochEnd, LeaderEpoch, MonoTime, NodeEpoch, Offset, ReplicaLog, TimestampedOffset,
 };
@@ -320,6 +321,12 @@ impl PartitionReplica {
                 return Err(ReplicationError::ControllerContactLost);
             }
             OffsetTarget::Latest | OffsetTarget::MaxTimestamp if !end_known => {
+                return Err(ReplicationError::OffsetNotAvailable);
+            }
+            OffsetTarget::Latest
+                if request.isolation == IsolationLevel::ReadCommitted
+                    && self.may_lose_stable_offset(log) =>
+            {
                 return Err(ReplicationError::OffsetNotAvailable);
             }
             OffsetTarget::Latest => return Ok(Some(plain(limit))),

@@ -152,6 +152,20 @@ fn a_new_leader_exposes_no_last_stable_offset_below_its_predecessors() {
 }
 
 #[test]
+fn a_deletion_lifts_the_listed_last_stable_offset_only_once_all_replicas_have_it() {
+    let [mut a, mut b, mut c] = trio(Durability::Fsync, 1);
+    a.write(P, 0, 1);
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    a.delete(Some(at(2)));
+    assert_eq!(
+        a.find_committed(OffsetTarget::Latest),
+        Err(ReplicationError::OffsetNotAvailable)
+    );
+    replicate(&mut a, &mut [&mut b, &mut c]);
+    assert_eq!(a.find_committed(OffsetTarget::Latest), Ok(Some(2)));
+}
+
+#[test]
 fn truncating_a_marker_reopens_its_transaction() {
     let [mut a, mut b, mut c] = trio(Durability::Fsync, 0);
     a.write(P, 0, 1);
