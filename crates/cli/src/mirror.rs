@@ -336,6 +336,9 @@ fn remove(
         .filter(|topic| topic.cut_over.is_empty())
         .count();
     let topics = counted(mirrors, "topic");
+    for problem in status.problems.iter().filter(|it| it.code == "left_behind") {
+        console.note(&problem.message);
+    }
     match (status.state.has_ended(), deletes_topics) {
         (true, true) => {
             return Err(Failure::BadInput(

@@ -1,4 +1,4 @@
-//! Turns the notices of a link into a list that fits on a screen.
+//! Turns the notices of a link into a list of limited length.
 
 use std::mem::discriminant;
 
@@ -8,6 +8,20 @@ use super::status::LinkProblem;
 
 /// The most sentences for one kind of notice.
 const PER_KIND: usize = 5;
+/// The same for what a promotion passes over. Nothing else would bring the rest of those to light.
+const PER_KIND_OF_NOTE: usize = 1_000;
+
+const fn limit(notice: &Notice) -> usize {
+    let is_warning = matches!(
+        notice,
+        Notice::Stuck { .. } | Notice::ShortTombstones { .. }
+    );
+    if notice.prevents_promotion() || is_warning {
+        PER_KIND
+    } else {
+        PER_KIND_OF_NOTE
+    }
+}
 
 /// The notices that say the same of different partitions or topics have one cause.
 fn have_one_cause(a: &Notice, b: &Notice) -> bool {
@@ -28,7 +42,7 @@ pub(super) fn problems<'a>(notices: impl Iterator<Item = &'a Notice>) -> Vec<Lin
             (0..shown.len()).filter(|at| discriminant(shown[*at].0) == discriminant(notice));
         let found = alike
             .enumerate()
-            .find(|(rank, at)| have_one_cause(shown[*at].0, notice) || rank + 1 == PER_KIND);
+            .find(|(rank, at)| have_one_cause(shown[*at].0, notice) || rank + 1 >= limit(notice));
         match found {
             Some((_, at)) => shown[at].1 += 1,
             None => shown.push((notice, 0)),
@@ -69,6 +83,15 @@ mod tests {
     use rivven_mirror::MirrorError;
 
     use super::*;
+
+    #[test]
+    fn each_right_that_returns_is_named() {
+        let notices = Vec::from_iter((0..50).map(|n| Notice::RuleReturns { key: n.to_string() }));
+        assert_eq!(
+            sentences(notices.iter()),
+            Vec::from_iter(notices.iter().map(Notice::to_string))
+        );
+    }
 
     #[test]
     fn many_notices_of_one_kind_hide_no_other_kind() {

@@ -133,17 +133,21 @@ impl Plan {
                     continue;
                 }
             };
-            if here.get(key) != Some(&stored) {
-                if scope == Scope::Nothing || scope == Scope::Copies && !is_copy {
-                    self.keep(name, key, Some(value));
-                    continue;
+            let copy = Some(digest(&stored));
+            if here.get(key) == Some(&stored) {
+                // An equal value is not the link's own for that. But the fact of its last change may be missing.
+                if copied != copy && (copied.is_some() || scope == Scope::All) {
+                    self.facts.push((fact, copy));
                 }
+            } else if scope == Scope::Nothing || scope == Scope::Copies && !is_copy {
+                self.keep(name, key, Some(value));
+            } else {
                 group.configs.insert(key.clone(), value.clone());
-            }
-            if here.get(key).is_some_and(|it| *it != stored) {
-                facts.push((fact, Some(digest(&stored))));
-            } else if copied != Some(digest(&stored)) {
-                self.facts.push((fact, Some(digest(&stored))));
+                if here.contains_key(key) {
+                    facts.push((fact, copy));
+                } else if copied != copy {
+                    self.facts.push((fact, copy));
+                }
             }
         }
         if !group.configs.is_empty() || !removed.is_empty() {

@@ -73,8 +73,10 @@ pub(super) async fn preview(config: &LinkConfig, ports: &Ports) -> Result<Previe
         local: &local,
         local_configs: &local_configs,
     };
-    notices.extend(group_configs::plan(config, &**sink, &sides, |id| ids.contains(&id)).notices);
+    let plan = group_configs::plan(config, &**sink, &sides, |id| ids.contains(&id));
+    notices.extend(plan.notices);
     groups.retain(|group| config.selects_group(&group.name) && group.reads(|id| ids.contains(&id)));
+    notices.extend(only_configured(plan.changes, &groups));
     groups.retain_mut(|group| groups::check(group, &**sink, &mut notices));
     groups::Memory::default().commits(groups.clone(), &local, false, &mut notices);
 
@@ -183,4 +185,11 @@ async fn read_first(ports: &Ports, partition: PartitionId, log: Bounds) -> Resul
         Ok(fetched) => batches::split(fetched.batches, log.start).map(drop),
         Err(_) => Ok(()),
     }
+}
+
+/// Names the groups that get configs, although they are not among the `readers` of the link's topics.
+fn only_configured(changes: Vec<group_configs::Change>, readers: &[Group]) -> Vec<Notice> {
+    let readers = groups::by_name(readers);
+    let names = changes.into_iter().map(|it| it.group.name);
+    names.filter(|name| !readers.contains_key(name.as_str())).map(|group| Notice::GroupCaveat { group, caveat: "has not read these topics, and gets only its configs; exclude it if its name means another group here".to_owned() }).collect()
 }

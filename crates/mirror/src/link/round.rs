@@ -417,8 +417,23 @@ impl Link {
         for change in plan.changes {
             let name = change.group.name.clone();
             if let Err(error) = configure(&self.ports, change).await {
+                let topics = BTreeSet::from_iter(
+                    source
+                        .iter()
+                        .filter(|it| it.name == name)
+                        .flat_map(Group::topics),
+                );
+                // A group that has read nothing may be meant for any topic.
+                let subject = if topics.is_empty() {
+                    Subject::Link
+                } else {
+                    Subject::Reader(topics)
+                };
+                let error = MirrorError::new(format!(
+                    "{error}; if this lasts, change its configs here, or exclude the group"
+                ));
                 let notice = Notice::failed(format!("copy the configs of the group {name}"))(error);
-                round.note(&Subject::Link, [notice]);
+                round.note(&subject, [notice]);
             }
         }
         Ok(())

@@ -111,11 +111,13 @@ pub(super) fn plan(
         }
     }
     for rule in local.into_values() {
-        let opens_a_mirror = rule.kind == RuleKind::Allow
-            && first_covered(rule.topics.as_ref(), &names.mirror_topics).is_some();
+        // An earlier link may have copied it. Only a right on other topics cannot concern this link's applications.
+        let may_be_revoked = rule.kind == RuleKind::Allow
+            && (rule.topics.is_none()
+                || first_covered(rule.topics.as_ref(), &names.mirror_topics).is_some());
         if rule.is_mirrored {
             changes.push(Change::Remove(rule));
-        } else if is_reverse || opens_a_mirror {
+        } else if is_reverse || may_be_revoked {
             notices.push(Notice::RuleNotAtSource { key: rule.key });
         }
     }

@@ -52,8 +52,10 @@ fn a_group_that_has_only_read_other_topics_gets_its_configs() {
 #[test]
 fn a_config_that_the_link_has_not_set_is_kept_and_named() {
     let w = World::new();
-    w.source.put_group(queue(None));
+    w.source.put_group(queue(Some("earliest")));
     w.sink.put_group(queue(Some("earliest")));
+    assert_eq!(w.start().settle(), []);
+    w.source.put_group(queue(None));
     assert_eq!(w.start().settle(), kept(None));
     w.source.put_group(queue(Some("latest")));
     assert_eq!(w.start().settle(), kept(Some("latest")));

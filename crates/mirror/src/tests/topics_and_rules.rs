@@ -114,9 +114,14 @@ fn rules_restrict_first_and_only_mirrored_ones_are_changed() {
         let mut link = w.start_with(config, CopierConfig::default());
         assert_eq!(
             link.sync().notices,
-            [Notice::RuleDiffers {
-                key: "quota".into()
-            }]
+            [
+                Notice::RuleDiffers {
+                    key: "quota".into()
+                },
+                Notice::RuleNotAtSource {
+                    key: "local".into()
+                }
+            ]
         );
 
         w.source.set_rules(rules("not-b", "b"));
