@@ -244,7 +244,9 @@ impl Bucket {
             };
             Some(Err(Failure::Failed(text)))
         })?;
-        let backup = patiently(|| self.describe(id))?;
+        let path = format!("/bucket/backups?backup={id}&after={}", after.unwrap_or(id));
+        let backup: BackupSummary =
+            patiently(|| self.get(&path)).map_err(|error| Failure::Failed(error.into_message()))?;
         self.console.print(&backup, || {
             format!(
                 "Took the {}. It added {}.",

@@ -89,6 +89,12 @@ impl<'a> Bucket<'a> {
         self.ask(|to| Request::Backup(is_full, to))
     }
 
+    /// Fails if a backup has failed between the request that returned `after` and the backup `id`.
+    pub fn confirm_backup(self, id: u64, after: u64) -> BoxFuture<'a, Result<()>> {
+        let ports = Ports::of(self.0);
+        Box::pin(async move { Ok(ports.service().confirm_backup(id, after).await?) })
+    }
+
     /// Ends the backups that run or were requested. This needs no bucket.
     pub fn cancel_backup(self) -> BoxFuture<'a, Result<()>> {
         self.ask(Request::CancelBackup)

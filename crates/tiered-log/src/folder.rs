@@ -131,6 +131,8 @@ impl<'a> Folder<'a> {
         for folder in self.layout().loan_folders() {
             names.extend(self.list(&folder).await?);
         }
+        // File managers leave hidden files behind.
+        names.retain(|name| !name.starts_with('.'));
         Ok(Vec::from_iter(names))
     }
 

@@ -60,6 +60,7 @@ pub(crate) struct Added {
     pub(crate) draft: Option<u64>,
     /// Whether the draft has the cut of the running backup.
     has_cut: bool,
+    /// The last backup that was cancelled, or whose failure a later one has cleared.
     cancelled_backup: Option<u64>,
     last_restore: Option<LastRestore>,
     /// The uptime at which each deleted topic was first seen.

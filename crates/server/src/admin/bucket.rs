@@ -27,8 +27,14 @@ pub(super) async fn show(State(admin): State<Admin>) -> Reply {
 /// `GET /bucket/backups`.
 pub(super) async fn backups(State(admin): State<Admin>, uri: Uri) -> Reply {
     let bucket = Bucket::of(&admin.coordinator);
-    match Parameters::lenient(&uri)?.optional("backup")? {
-        Some(id) => json(&bucket.describe(id).await?),
+    let parameters = Parameters::lenient(&uri)?;
+    match parameters.optional("backup")? {
+        Some(id) => {
+            if let Some(after) = parameters.optional("after")? {
+                bucket.confirm_backup(id, after).await?;
+            }
+            json(&bucket.describe(id).await?)
+        }
         None => json(&Vec::from_iter(
             bucket.backups().await?.into_iter().map(|(id, _)| id),
         )),

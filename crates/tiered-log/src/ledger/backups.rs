@@ -96,6 +96,13 @@ impl Ledger {
 
     /// The id of the last attempt, if that has failed or was cancelled.
     pub(crate) fn failed_backup(&self) -> Option<u64> {
+        self.last_failed_backup().filter(|id| {
+            *id == self.last_attempt || self.running.is_some() && Some(*id) > self.newest
+        })
+    }
+
+    /// The id of the last attempt that has failed or was cancelled, even if a later one has succeeded.
+    pub(crate) fn last_failed_backup(&self) -> Option<u64> {
         let failed = self.failure.as_ref().map(|(id, _)| *id);
         failed.max(self.added.cancelled_backup)
     }
@@ -157,7 +164,16 @@ impl Ledger {
             self.discard(id);
         }
         let requested = self.requested.take();
-        // A later request must get a later cut.
+        // A later request must get a later cut, which may lack records that the earlier one had.
+        if let Some(id) = interrupted
+            && self.added.has_cut
+            && requested.is_some()
+        {
+            self.failure = Some((
+                id,
+                "it was interrupted, and a later request has taken its place".to_owned(),
+            ));
+        }
         self.added.has_cut &= interrupted.is_some() && requested.is_none();
         if !self.added.has_cut {
             let was_scheduled = self.added.begun.is_none_or(|(_, scheduled)| scheduled);
@@ -228,12 +244,12 @@ impl Ledger {
             (None, _) => {}
         }
         self.stop();
+        self.added.cancelled_backup = self.last_failed_backup();
         self.clear_failure();
         self.newest = Some(id);
         self.remember_backup(id);
         self.added.newest_at = begun.map(|(time, _)| time);
         self.added.period_start = None;
-        self.added.cancelled_backup = None;
         Ok(())
     }
 

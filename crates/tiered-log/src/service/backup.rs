@@ -17,7 +17,7 @@ use super::{
 use crate::backup::{Base, Draft, Manifest};
 use crate::ledger::{Attempt, Damage, Extent};
 use crate::obstacle::{lasting, passing};
-use crate::save;
+use crate::{BlobError, save};
 
 /// A step is repeated for so many intervals before the backup fails. Retention and compaction then get as long
 /// before a scheduled backup may hold them again.
@@ -53,6 +53,17 @@ impl Bucket<'_> {
 }
 
 impl Service<'_> {
+    /// Fails if the backup `id` may only have followed the one for which [`Bucket::request_backup`] returned `after`.
+    pub async fn confirm_backup(self, id: u64, after: u64) -> Result<()> {
+        let failed = self.current_ledger().await?.last_failed_backup();
+        if failed.is_some_and(|failed| after < failed && failed < id) {
+            return Err(lasting(format!(
+                "a backup has failed since the request; the later backup {id} is complete, but lacks what was deleted in between"
+            )));
+        }
+        Ok(())
+    }
+
     /// The schedule of backups, as this node knows it.
     pub fn schedule(self) -> Result<Option<BackupSchedule>> {
         Ok(self.ledger()?.schedule())
@@ -198,6 +209,11 @@ async fn take(bucket: Bucket<'_>, term: Term, attempt: Attempt) -> Result<Manife
     let mut saved = None;
     let draft = match draft {
         Some(draft) if attempt.resumes => draft,
+        None if attempt.resumes => {
+            return Err(lasting(
+                "it was interrupted, and its draft is lost; take another backup",
+            ));
+        }
         failed => {
             let base = patiently(bucket, || base(bucket, attempt, failed.clone())).await?;
             let draft = patiently(bucket, || bucket.node.cut(term, base.clone())).await?;
@@ -212,7 +228,15 @@ async fn take(bucket: Bucket<'_>, term: Term, attempt: Attempt) -> Result<Manife
     patiently(bucket, || check_objects(bucket, &manifest)).await?;
     let name = bucket.layout().backup(attempt.id);
     patiently(bucket, || async {
-        save(bucket.store(), &name, &manifest).await?;
+        let saved = save(bucket.store(), &name, &manifest).await;
+        // An object is never overwritten, so one that was stored badly must go. A readable one may be a twin's.
+        if let Err(BlobError::Damaged(_)) = saved
+            && let Err(BlobError::Damaged(_)) =
+                bucket.folder().manifest(bucket.cluster, attempt.id).await
+        {
+            bucket.store().delete(&name).await?;
+        }
+        saved?;
         ownership::read_marker(bucket).await
     })
     .await?;

@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use super::{Bucket, Result, ownership, watching};
 use crate::backup::Manifest;
 use crate::ledger::Damage;
-use crate::{BlobError, ClusterId, MonoTime, Offset, checking};
+use crate::{BlobError, ClusterId, Hole, MonoTime, Offset, checking};
 
 const CONCURRENT_MANIFESTS: usize = 8;
 
@@ -151,7 +151,16 @@ impl Rechecks {
                 damage.chain.id,
                 Some([damage.offsets.start, damage.offsets.end]),
             );
-            if !is_needed || is_due(key, damage.age(time)) && is_mended(bucket, damage).await? {
+            let remaining = if !is_needed {
+                Some(Vec::new())
+            } else if is_due(key, damage.age(time)) {
+                remainder(bucket, damage).await
+            } else {
+                None
+            };
+            if let Some(remaining) = remaining {
+                // The rest is stored first, so that no backup counts as whole in between.
+                note(bucket, remaining).await?;
                 bucket
                     .service()
                     .apply(|ledger, _| ledger.forget_damage(damage))
@@ -162,27 +171,48 @@ impl Rechecks {
     }
 }
 
+/// What is left of the damage, or `None` unless some of it is known to be mended. So an object that the store refuses
+/// does not hold up the look at other damage.
+///
 /// This also tells the node's reader of the damage, so that it is reported again after a restart.
-async fn is_mended(bucket: Bucket<'_>, damage: &Damage) -> Result<bool> {
-    let first = watching::inspect(bucket, &damage.chain, damage.offsets.start).await;
-    // An object that the store refuses must not hold up the look at other damage.
-    if !matches!(first, Ok(Ok(_))) {
-        return Ok(false);
-    }
+async fn remainder(bucket: Bucket<'_>, damage: &Damage) -> Option<Vec<Damage>> {
     let mut part = damage.chain;
     part.end = part.end.min(damage.offsets.end);
     part.start = part.start.max(damage.offsets.start);
-    // A listing spares the downloads while only some of the objects are back.
-    if !bucket.folder().missing(vec![part]).await?.is_empty() {
-        return Ok(false);
+    let first = watching::inspect(bucket, &damage.chain, damage.offsets.start)
+        .await
+        .ok()?;
+    if first.is_err_and(|hole| hole.offsets.end >= part.end) {
+        return None;
     }
+
+    let mut holes: Vec<Hole> = Vec::new();
     let mut next = Some((0, damage.offsets.start));
     while let Some((index, offset)) = next {
-        let checked = bucket.check(&[&[part]], (index, offset.get())).await?;
-        if !checked.holes.is_empty() {
-            return Ok(false);
+        let checked = bucket.check(&[&[part]], (index, offset.get())).await.ok()?;
+        for (_, hole) in checked.holes {
+            match holes.last_mut() {
+                Some(last) if last.offsets.end >= hole.offsets.start => {
+                    last.offsets.end = hole.offsets.end
+                }
+                _ => holes.push(hole),
+            }
         }
         next = checked.next;
     }
-    Ok(true)
+    if holes
+        .iter()
+        .any(|it| it.offsets.start <= part.start && it.offsets.end >= part.end)
+    {
+        return None;
+    }
+    let name = bucket.node.metadata().named(damage.chain.partition);
+    let describe = |hole: &Hole| {
+        Damage::new(
+            damage.chain,
+            hole.offsets.clone(),
+            &format!("{name}, {hole}"),
+        )
+    };
+    Some(holes.iter().map(describe).collect())
 }

@@ -187,6 +187,17 @@ fn a_backup_resumes_with_its_cut_and_one_that_nothing_can_take_ends() {
     assert_eq!((ledger.failure(), ledger.added.draft), (None, None));
 }
 
+#[test]
+fn a_backup_that_loses_its_cut_to_a_later_request_stays_known_as_failed() {
+    let mut ledger = Ledger::default();
+    ledger.request_backup(Extent::Incremental).unwrap();
+    let first = ledger.begin_backup(time(1), false).unwrap();
+    ledger.note_draft(first.id, 7).unwrap();
+    back_up(&mut ledger, 2);
+    assert_eq!(ledger.failed_backup(), None);
+    assert_eq!(stored(&ledger).last_failed_backup(), Some(first.id));
+}
+
 /// Takes a backup at this second, and returns its id and its base.
 fn back_up(ledger: &mut Ledger, now: u64) -> (u64, Option<u64>) {
     ledger.request_backup(Extent::Incremental).unwrap();

@@ -248,6 +248,33 @@ async fn an_accepted_loss_skips_nothing_that_was_put_back_or_only_out_of_reach()
 }
 
 #[tokio::test(start_paused = true)]
+async fn stored_damage_shrinks_to_the_objects_that_are_not_put_back() {
+    let store = Store::new();
+    let mut cluster = Cluster::start(&store, 1).await;
+    three_backups(&cluster, true).await;
+    let names = store.names("/topics/");
+    let bytes = Vec::from_iter(names.iter().map(|name| store.harm(name, Harm::Lose)));
+    cluster.restart().await;
+    cluster.bucket().request_backup(false).await.unwrap();
+    let damaged = || {
+        let ledger = cluster.node.service().ledger().unwrap();
+        Vec::from_iter(
+            ledger
+                .damages()
+                .iter()
+                .map(|it| (it.offsets.start.get(), it.offsets.end.get())),
+        )
+    };
+    pass(100).await;
+    assert!(damaged().contains(&(0, 3)));
+    for index in [0, 2] {
+        store.put(&names[index], Some(bytes[index].clone()));
+    }
+    pass(600).await;
+    assert_eq!(damaged(), [(1, 2)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stray_file_is_no_twin() {
     let store = Store::new();
     let cluster = Cluster::start(&store, 1).await;
