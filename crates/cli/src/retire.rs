@@ -136,6 +136,19 @@ impl Cluster {
         })
     }
 
+    fn check_maintenance(&self, leaving: &[&str]) -> Result<(), String> {
+        match self
+            .nodes
+            .iter()
+            .find(|it| it.in_maintenance && !leaving.contains(&&*it.name))
+        {
+            Some(Node { name, .. }) => Err(format!(
+                "{name} would remain, but it is in maintenance; finish that work, and run `rivven-node maintenance {name} --stop`"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Says why the other nodes cannot take over from those that are `leaving`.
     fn check(&self, leaving: &[&str]) -> Result<(), String> {
         let remains = |node: &&Node| node.state != "removed" && !leaving.contains(&&*node.name);
@@ -145,11 +158,7 @@ impl Cluster {
                 "{name} would remain, but it is {state}; start it or retire it too"
             ));
         }
-        if let Some(Node { name, .. }) = remaining.iter().find(|n| n.in_maintenance) {
-            return Err(format!(
-                "{name} would remain, but it is in maintenance; finish that work, and run `rivven-node maintenance {name} --stop`"
-            ));
-        }
+        self.check_maintenance(leaving)?;
         let names = remaining.iter().map(|node| &node.name);
         let (draining, usable): (Vec<_>, Vec<_>) = names.partition(|n| self.draining.contains(n));
         let hint = match draining.as_slice() {
@@ -236,6 +245,15 @@ fn retire(args: &RetireArgs, names: &[&str], console: Console) -> Result<Vec<Str
         let spent = Duration::from_secs(started.elapsed().as_secs());
         let left = args.timeout.map(|t| t.saturating_sub(spent));
         progress::follow(&client, &Work::Drain(node.name.clone()), left, console)?;
+    }
+    if !drained.is_empty() {
+        // A node may have been released meanwhile, on the strength of the votes that are about to go.
+        let checked = repeat(|| Cluster::read(&client))?.check_maintenance(names);
+        checked.map_err(|reason| {
+            Failure::Failed(format!(
+                "the nodes are drained, but not removed: {reason}; then repeat this command"
+            ))
+        })?;
     }
     for Node { name, state, .. } in &leaving {
         let removed = repeat(|| client.post(&format!("/cluster/remove-node?node={name}")))?;

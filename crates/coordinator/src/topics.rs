@@ -96,7 +96,7 @@ pub(crate) fn place(
         strategy: strategy(config),
         ..config.clone()
     };
-    with_fenced_if_needed(state, |fenced| {
+    with_fenced_if_needed(state, factor, |fenced| {
         let mut placer = PartitionPlacer::new(config.clone());
         let ids = populate(&mut placer, state, None, fenced)?;
         let placed = placer.place_topic(topic.name.as_str(), partitions, factor)?;
@@ -113,11 +113,12 @@ pub(crate) fn place(
 /// maintenance is also used only if it is needed.
 fn with_fenced_if_needed(
     state: &ClusterState,
+    factor: usize,
     place: impl Fn(&[BrokerId]) -> Result<Vec<Vec<BrokerId>>, PlacementError>,
 ) -> Result<Vec<Vec<BrokerId>>, CoordinatorError> {
     let candidates = || state.brokers().filter(|b| !state.is_draining(b.id));
     let has_active = candidates().any(BrokerRecord::is_active);
-    let mut fenced = Vec::new();
+    let mut fenced = Vec::from_iter(needed_for_its_rack(state, factor));
     loop {
         let error = match place(&fenced) {
             Err(
@@ -147,6 +148,25 @@ fn with_fenced_if_needed(
     }
 }
 
+/// A broker in maintenance without which new partitions would lack a rack. With three replicas, they can spare one.
+fn needed_for_its_rack(state: &ClusterState, factor: usize) -> Option<BrokerId> {
+    let candidates = || {
+        state
+            .brokers()
+            .filter(|b| !state.is_draining(b.id) && b.info.weight > 0)
+    };
+    let staying = candidates().filter(|b| is_staying(state, b));
+    let racks: BTreeSet<_> = staying.map(|b| &b.info.rack).gather();
+    if factor < 3 || racks.is_empty() || racks.len() >= factor {
+        return None;
+    }
+    let others =
+        candidates().filter(|b| state.is_in_maintenance(b.id) && !racks.contains(&b.info.rack));
+    others
+        .map(|b| b.id)
+        .min_by_key(|id| state.replica_count(*id))
+}
+
 /// Converts node names to broker ids.
 fn numbers(placed: &[Vec<NodeName>], ids: &BTreeMap<&NodeName, BrokerId>) -> Vec<Vec<BrokerId>> {
     let number = |name: &NodeName| ids.get(name).copied();
@@ -173,7 +193,7 @@ pub(crate) fn place_more(
         ..config.clone()
     };
     let factor = usize::try_from(state.replication_factor(topic)).unwrap_or(usize::MAX);
-    with_fenced_if_needed(state, |fenced| {
+    with_fenced_if_needed(state, factor, |fenced| {
         let mut placer = PartitionPlacer::new(config.clone());
         let ids = populate(&mut placer, state, Some(topic), fenced)?;
         let placed = (topic.partitions..total)
@@ -185,10 +205,47 @@ pub(crate) fn place_more(
 
 #[cfg(test)]
 mod tests {
-    use rivven_metadata::{Command, TopicSpec};
+    use rivven_core_types::UnixMillis;
+    use rivven_metadata::{BalancerCommand, Command, TopicSpec};
 
     use super::*;
-    use crate::tests::builds::Builds;
+    use crate::tests::builds::{Builds, registration};
+
+    #[test]
+    fn a_broker_in_maintenance_gets_new_replicas_only_for_its_rack() {
+        for (racks, factor, expected) in [("abca", 3, 0), ("abbc", 3, 6), ("abbc", 2, 0)] {
+            let mut builds = Builds::new();
+            for (n, rack) in (1..).zip(racks.chars()) {
+                let mut node = registration(n, 1, 16);
+                node.info.rack = Some(rack.to_string().parse().unwrap());
+                builds.apply(&node.into_command());
+                let broker = BrokerId::new(n.into());
+                let node_epoch = builds.state().broker(broker).unwrap().node_epoch;
+                builds.apply(&Command::UnfenceBroker { broker, node_epoch });
+            }
+            builds.raise(1, 16);
+            let broker = BrokerId::new(1);
+            builds.apply(&Command::Balance(BalancerCommand::SetMaintenance {
+                broker,
+                until: Some(UnixMillis(1)),
+            }));
+            let mut topic = NewTopic::new(TopicName::new("new").unwrap());
+            topic.partitions = Some(6);
+            topic.replication_factor = Some(factor);
+            let placed = place(
+                &topic,
+                &TopicDefaults::default(),
+                &PlacementConfig::default(),
+                builds.state(),
+            )
+            .unwrap();
+            assert_eq!(
+                placed.iter().filter(|it| it.contains(&broker)).count(),
+                expected,
+                "{racks}"
+            );
+        }
+    }
 
     #[test]
     fn consistent_hashing_spreads_leaders_evenly_and_is_stored_as_released_builds_store_it() {

@@ -1,7 +1,7 @@
 //! Finds the partitions that have moved from nodes without a backup yet to nodes that had theirs.
 
 use rivven_cluster::metadata::ClusterState;
-use rivven_cluster::types::{BrokerId, PartitionId, PartitionState};
+use rivven_cluster::types::{BrokerId, FencedState, PartitionId, PartitionState};
 
 use crate::console::some_of;
 
@@ -53,7 +53,13 @@ pub(super) fn problem(backups: &[Backup<'_>]) -> Option<String> {
                 .filter_map(|state| state.partition(id))
                 .map(complete),
         );
-        let holders = Vec::from_iter(backups.iter().filter_map(|backup| holder(backup, id)));
+        let mut holders = Vec::from_iter(backups.iter().filter_map(|backup| holder(backup, id)));
+        // A removed node cannot rejoin, so its backup is of no use.
+        holders.retain(|id| {
+            newest
+                .broker(*id)
+                .is_some_and(|it| it.state != FencedState::Removed)
+        });
         (has_moved || oldest.partition(id).is_some()) && !is_covered(&views, &holders)
     };
     let mut names = Vec::new();

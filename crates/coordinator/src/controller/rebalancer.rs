@@ -6,7 +6,7 @@
 //! allow. Only the policy keeps timers between rounds. Planning a large cluster is slow, so it runs on an
 //! I/O thread and never delays Raft or broker sessions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -298,10 +298,24 @@ fn hand_over(state: &ClusterState, avoided: &BTreeSet<BrokerId>) -> Vec<Command>
             .is_some_and(|leader| avoided.contains(&leader));
         is_avoided && (keeps_order || state.reassignment(&partition.id).is_none())
     });
+    let mut taken = BTreeMap::<BrokerId, usize>::new();
     for partition in stuck {
-        let Some(successor) = partition.isr.iter().copied().find(may_take_over) else {
+        let mut in_sync = partition.isr.iter().copied();
+        let successor = if partition
+            .leader
+            .is_some_and(|it| state.is_in_maintenance(it))
+        {
+            // Any replica is better than one that is about to stop.
+            in_sync
+                .filter(|b| state.may_lead(*b))
+                .min_by_key(|b| (!may_take_over(b), taken.get(b).copied()))
+        } else {
+            in_sync.find(may_take_over)
+        };
+        let Some(successor) = successor else {
             continue;
         };
+        *taken.entry(successor).or_default() += 1;
         let first = partition.replicas.first();
         if first.is_some_and(|first| may_take_over(first) && partition.isr.contains(first)) {
             preferred.push(partition.id);

@@ -402,6 +402,19 @@ impl Members {
                 let text = "it is the only one that holds the cluster's metadata; no other node has caught up yet";
                 return retry(text.to_owned());
             }
+            // After a restore, a former replica may have the only log.
+            let mut recovering = state
+                .needing_recovery()
+                .filter(|it| !it.last_known_isr.is_empty());
+            if !target.accept_loss
+                && let Some(waiting) =
+                    recovering.find(|it| state.replica_removed_in(&it.id, record.id).is_some())
+            {
+                return RemoveReply::Rejected(Rejection::LastElectableReplica {
+                    broker: record.id,
+                    partition: waiting.id,
+                });
+            }
             let command = Command::RemoveBroker {
                 broker: record.id,
                 node_epoch: record.node_epoch,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use rivven_cluster::coordinator::{Balancing, CoordinatorError};
-use rivven_cluster::types::NodeName;
+use rivven_cluster::types::{BrokerId, NodeName, PartitionState};
 
 use super::Admin;
 use super::names::Names;
@@ -44,12 +44,15 @@ pub(super) async fn show(State(admin): State<Admin>, uri: Uri) -> Reply {
     let obstacle = Balancing::of(&admin.coordinator).stop_obstacle(&name).await;
     let state = admin.coordinator.cluster_state();
     let stopped = state.broker_by_name(&name).map_or(0, |broker| {
-        let in_sync = state
-            .partitions_of(broker.id)
-            .filter(|it| it.isr.contains(&broker.id));
-        in_sync
-            .filter(|it| it.isr.len() <= it.effective_min_isr())
-            .count()
+        let is_needed = |it: &&PartitionState| {
+            let is_tight =
+                |set: &[BrokerId]| set.contains(&broker.id) && set.len() <= it.effective_min_isr();
+            is_tight(&it.isr)
+                || state
+                    .reassignment(&it.id)
+                    .is_some_and(|moving| is_tight(&moving.target))
+        };
+        state.partitions_of(broker.id).filter(is_needed).count()
     });
     let voters = admin.coordinator.raft_status().voters;
     let stops_quorum = voters.len() <= 2 && voters.iter().any(|it| it.name == name);

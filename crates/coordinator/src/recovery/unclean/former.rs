@@ -151,7 +151,7 @@ impl UncleanRecovery {
                 // An earlier release does not keep such logs.
                 Err(RpcError::UnknownKind { .. }) => vec![Offset::ZERO; some.len()],
                 Err(error) => {
-                    tracing::warn!(%node, %error, "restored partitions wait for a former replica; start or remove that node");
+                    tracing::warn!(%node, %error, "restored partitions wait for a former replica, which may have their only log; start that node");
                     break;
                 }
             };

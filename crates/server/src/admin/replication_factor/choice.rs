@@ -109,6 +109,7 @@ impl Chooser {
             (
                 !isr.contains(id),
                 broker.is_leaving,
+                !broker.is_active,
                 self.in_rack_of(broker, replicas),
                 Reverse(leads),
                 broker.load(0),
