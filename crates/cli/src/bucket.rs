@@ -244,7 +244,11 @@ impl Bucket {
             };
             Some(Err(Failure::Failed(text)))
         })?;
-        let path = format!("/bucket/backups?backup={id}&after={}", after.unwrap_or(id));
+        // The newest backup may be a later one. Only a node of release 0.1.7 goes by its id.
+        let path = format!(
+            "/bucket/backups?backup={id}&after={}",
+            after.unwrap_or_default()
+        );
         let backup: BackupSummary =
             patiently(|| self.get(&path)).map_err(|error| Failure::Failed(error.into_message()))?;
         self.console.print(&backup, || {

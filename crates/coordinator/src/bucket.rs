@@ -89,10 +89,10 @@ impl<'a> Bucket<'a> {
         self.ask(|to| Request::Backup(is_full, to))
     }
 
-    /// Fails if a backup has failed between the request that returned `after` and the backup `id`.
-    pub fn confirm_backup(self, id: u64, after: u64) -> BoxFuture<'a, Result<()>> {
+    /// The id of the backup whose request has returned `after`. Call it once the status shows a backup above that.
+    pub fn requested_backup(self, after: u64) -> BoxFuture<'a, Result<u64>> {
         let ports = Ports::of(self.0);
-        Box::pin(async move { Ok(ports.service().confirm_backup(id, after).await?) })
+        Box::pin(async move { Ok(ports.service().requested_backup(after).await?) })
     }
 
     /// Ends the backups that run or were requested. This needs no bucket.

@@ -28,13 +28,12 @@ pub(super) async fn show(State(admin): State<Admin>) -> Reply {
 pub(super) async fn backups(State(admin): State<Admin>, uri: Uri) -> Reply {
     let bucket = Bucket::of(&admin.coordinator);
     let parameters = Parameters::lenient(&uri)?;
-    match parameters.optional("backup")? {
-        Some(id) => {
-            if let Some(after) = parameters.optional("after")? {
-                bucket.confirm_backup(id, after).await?;
-            }
-            json(&bucket.describe(id).await?)
-        }
+    let id = match parameters.optional("after")? {
+        Some(after) => Some(bucket.requested_backup(after).await?),
+        None => parameters.optional("backup")?,
+    };
+    match id {
+        Some(id) => json(&bucket.describe(id).await?),
         None => json(&Vec::from_iter(
             bucket.backups().await?.into_iter().map(|(id, _)| id),
         )),

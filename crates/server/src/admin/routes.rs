@@ -165,7 +165,7 @@ pub(super) fn reads(control: Handle) -> Vec<Route> {
         /// | `twins`, `borrowers`, `lenders` | The other clusters that share objects with this one |
         get "/bucket" => bucket::show;
         /// Returns the ids of the backups of all clusters in the bucket. With `backup=ID` it describes that one.
-        /// With the `after` of `/bucket/take-backup` too, it responds with 400 if a backup in between has failed.
+        /// With the `after` of `/bucket/take-backup` it describes that request's backup instead, or responds with 400.
         get "/bucket/backups" => bucket::backups;
         /// Returns a sentence for each range of offsets that the last restore has skipped. With `restore=ID`, it fails
         /// unless that restore is the last one, and the cluster still has `topics` of its topics.

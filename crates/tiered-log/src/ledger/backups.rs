@@ -102,7 +102,7 @@ impl Ledger {
     }
 
     /// The id of the last attempt that has failed or was cancelled, even if a later one has succeeded.
-    pub(crate) fn last_failed_backup(&self) -> Option<u64> {
+    fn last_failed_backup(&self) -> Option<u64> {
         let failed = self.failure.as_ref().map(|(id, _)| *id);
         failed.max(self.added.cancelled_backup)
     }
@@ -131,6 +131,21 @@ impl Ledger {
         }
         self.requested = self.requested.max(Some(extent));
         Ok(self.last_attempt)
+    }
+
+    /// The backup that answers the request which has returned `after`.
+    pub(crate) fn outcome(&self, after: u64) -> Result<u64, Obstacle> {
+        let complete = self.added.backups.iter().copied().chain(self.newest);
+        let first = complete.filter(|id| *id > after).min();
+        let id = first.ok_or_else(|| lasting("no backup since the request is kept"))?;
+        // An attempt in between was either resumed or has failed. Only the last failure is known.
+        let has_predecessor = self.discarded.iter().any(|it| after < *it && *it < id);
+        if has_predecessor && self.last_failed_backup() > Some(after) {
+            return Err(lasting(format!(
+                "a backup has failed since the request; the backup {id} is complete, but may lack what was deleted in between"
+            )));
+        }
+        Ok(id)
     }
 
     /// Whether a backup runs, or a failed one has left uploads for the next.
@@ -297,6 +312,7 @@ impl Ledger {
         self.stop();
         self.requested = None;
         self.last_attempt += 1;
+        self.discard(self.last_attempt);
         Some(self.last_attempt)
     }
 

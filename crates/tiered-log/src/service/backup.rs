@@ -53,15 +53,10 @@ impl Bucket<'_> {
 }
 
 impl Service<'_> {
-    /// Fails if the backup `id` may only have followed the one for which [`Bucket::request_backup`] returned `after`.
-    pub async fn confirm_backup(self, id: u64, after: u64) -> Result<()> {
-        let failed = self.current_ledger().await?.last_failed_backup();
-        if failed.is_some_and(|failed| after < failed && failed < id) {
-            return Err(lasting(format!(
-                "a backup has failed since the request; the later backup {id} is complete, but lacks what was deleted in between"
-            )));
-        }
-        Ok(())
+    /// The id of the backup for which [`Bucket::request_backup`] has returned `after`. Call it once a backup above that
+    /// is complete. It fails if that may only be a later one.
+    pub async fn requested_backup(self, after: u64) -> Result<u64> {
+        self.current_ledger().await?.outcome(after)
     }
 
     /// The schedule of backups, as this node knows it.
@@ -202,7 +197,12 @@ async fn take(bucket: Bucket<'_>, term: Term, attempt: Attempt) -> Result<Manife
     let mut draft = None;
     if let Some(number) = attempt.draft {
         draft = patiently(bucket, || async {
-            Ok(bucket.folder().served_draft(number).await?)
+            // The cut is worth waiting for, whereas mere uploads can be repeated.
+            if attempt.resumes {
+                Ok(bucket.folder().load_draft(number).await?)
+            } else {
+                Ok(bucket.folder().served_draft(number).await?)
+            }
         })
         .await?;
     }

@@ -188,14 +188,18 @@ fn a_backup_resumes_with_its_cut_and_one_that_nothing_can_take_ends() {
 }
 
 #[test]
-fn a_backup_that_loses_its_cut_to_a_later_request_stays_known_as_failed() {
+fn each_request_keeps_its_own_outcome_after_later_backups() {
     let mut ledger = Ledger::default();
     ledger.request_backup(Extent::Incremental).unwrap();
     let first = ledger.begin_backup(time(1), false).unwrap();
     ledger.note_draft(first.id, 7).unwrap();
-    back_up(&mut ledger, 2);
+    let (second, _) = back_up(&mut ledger, 2);
     assert_eq!(ledger.failed_backup(), None);
-    assert_eq!(stored(&ledger).last_failed_backup(), Some(first.id));
+    ledger.request_backup(Extent::Incremental).unwrap();
+    ledger.cancel_backup(time(3)).unwrap();
+    back_up(&mut ledger, 4);
+    let outcomes = [0, first.id, second].map(|after| stored(&ledger).outcome(after).ok());
+    assert_eq!(outcomes, [None, Some(second), None]);
 }
 
 /// Takes a backup at this second, and returns its id and its base.
