@@ -20,6 +20,25 @@ const LINK_LIMIT: Duration = Duration::from_secs(30);
 /// The longest write once a slow node is out of the way. A link takes up to 20 ms each way.
 const FAST: Duration = Duration::from_millis(250);
 
+/// A leader with a slow disk learns only seconds later that another has replaced it.
+fn leads_raft(run: &Run, n: usize) -> bool {
+    let mut leaders = [None, None];
+    for (index, node) in run.ctx.cluster().nodes.iter().enumerate() {
+        let Some(node) = &node.coordinator else {
+            continue;
+        };
+        for (leader, status) in leaders
+            .iter_mut()
+            .zip([node.raft_status(), node.groups().raft_status()])
+        {
+            if status.state == RaftState::Leader {
+                *leader = (*leader).max(Some((status.term, index)));
+            }
+        }
+    }
+    leaders.iter().flatten().any(|(_, index)| *index == n)
+}
+
 /// Whether node `n` leads nothing, and is only in the ISRs that need it.
 pub(super) fn is_avoided(run: &Run, n: usize) -> bool {
     let (Some(state), Some(broker)) = (run.state(), run.broker(n)) else {
@@ -28,11 +47,7 @@ pub(super) fn is_avoided(run: &Run, n: usize) -> bool {
     let is_spared = |p: &PartitionState| {
         p.leader != Some(broker) && (p.isr.len() <= 2 || !p.isr.contains(&broker))
     };
-    let node = run.ctx.cluster().nodes[n].coordinator.clone();
-    let leads_raft = node.is_some_and(|node| {
-        [node.raft_status().state, node.groups().raft_status().state].contains(&RaftState::Leader)
-    });
-    !leads_raft && state.partitions().all(is_spared)
+    !leads_raft(run, n) && state.partitions().all(is_spared)
 }
 
 pub(super) fn only_demoted(run: &Run, sick: &[usize]) -> Option<()> {
