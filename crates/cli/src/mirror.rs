@@ -245,6 +245,9 @@ fn verify(link: &Link, console: Console) -> Result<(), Failure> {
         std::thread::park_timeout(POLL_INTERVAL);
         status = patiently(|| link.status())?;
     }
+    for note in &status.notes {
+        console.note(&format!("note: {note}"));
+    }
     found.differences.extend(
         status
             .problems

@@ -9,7 +9,7 @@ use rivven_mirror::{
 };
 
 use super::cuts::{Ends, ends_of_cluster};
-use super::shared::{Result, is_upgraded, name_of, named};
+use super::shared::{Result, effective, is_upgraded, name_of, named};
 use super::sink;
 use super::source::{LinkSource, Origin};
 use crate::node::ClusterCoordinator;
@@ -133,7 +133,14 @@ pub(super) async fn adoptions(
                 .is_some_and(|own| own.cleaned_to > own.start);
             let policy = topic.configs.get("cleanup.policy");
             let keeps_all = policy.is_none_or(|policy| !policy.contains("compact"));
-            let is_recopied = is_thinned && keeps_all;
+            // In the opposite case, the source's policy would delete old values that only this log has.
+            let compacts_here = effective(&state, Some(local), "cleanup.policy")
+                .is_some_and(|it| it.contains("compact"));
+            let is_recopied = if keeps_all {
+                is_thinned
+            } else {
+                !compacts_here
+            };
             let shared_end = if is_recopied { Offset::ZERO } else { cut_over };
             let shared = theirs.start..shared_end.min(theirs.end);
             let Shortfall { before, after, .. } =

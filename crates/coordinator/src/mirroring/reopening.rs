@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use rivven_core_types::{TopicId, TopicName};
 use rivven_metadata::{ClusterState, LinkAction, MirrorLink};
-use rivven_mirror::{LinkConfig, MirrorError, Notice, Topic};
+use rivven_mirror::{LinkConfig, MirrorError, Notice, RuleKind, Topic};
 
 use super::adoption::{Adoption, Purpose, abort_transactions, adoptions, left_out};
 use super::messages::Reopening;
 use super::settings::LinkSettings;
 use super::shared::{Result, Shared, act, named, selected};
-use super::sink::{facts, marks};
+use super::sink::{self, User, facts, marks};
 use super::status::{LinkPlan, PlannedTopic};
 use crate::node::ClusterCoordinator;
 
@@ -106,6 +106,7 @@ pub(super) async fn reopen(
     let (groups, mirrors) = returning(node, &link, &adopted, what.groups).await?;
     plan.groups = groups;
     plan.notes.extend(left_out(&state, &adopted));
+    plan.notes.extend(changing_rules(node, &link).await?);
     let shortened = adopted.iter().filter(|(_, it)| it.stray_records > 0);
     let shortened = shortened.filter_map(|(name, _)| Some(state.topic(name)?.id));
     marks::check_unread(node, &Vec::from_iter(shortened)).await?;
@@ -127,6 +128,41 @@ pub(super) async fn reopen(
         abort_transactions(node, link.id).await?;
     }
     Ok(plan)
+}
+
+/// Notes on the rules that will follow the source again. A link does not see what an operator changes after its end.
+async fn changing_rules(node: &ClusterCoordinator, link: &MirrorLink) -> Result<Vec<String>> {
+    let settings = LinkSettings::of(link)?;
+    if !settings.config().copies_rules {
+        return Ok(Vec::new());
+    }
+    let term = node.groups().leading_term().await;
+    let term =
+        term.ok_or_else(|| MirrorError::new("the group coordinator has changed; try again"))?;
+    let source = Shared::of(node).source(&settings)?;
+    let ports = sink::ports(node, link.id, User::Coordinator(term, settings), source);
+    let here = ports.sink.rules().await?;
+    let mut here: BTreeMap<_, _> = here.into_iter().map(|it| (it.key.clone(), it)).collect();
+    let mut notes = Vec::new();
+    for rule in ports.source.rules().await? {
+        if here.remove(&rule.key).is_none() && rule.kind == RuleKind::Allow {
+            notes.push(format!(
+                "{} may be created here; delete it at the source first if it was revoked",
+                rule.key
+            ));
+        }
+    }
+    for rule in here.values().filter(|it| it.is_mirrored) {
+        notes.push(format!(
+            "{} may be deleted here; create it at the source first if it is to stay",
+            rule.key
+        ));
+    }
+    // Whoever uses the source chooses its names.
+    Ok(notes
+        .iter()
+        .map(|it| it.replace(char::is_control, " "))
+        .collect())
 }
 
 /// The groups that go back, and the topics in which they get the source's offsets.

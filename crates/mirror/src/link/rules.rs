@@ -111,9 +111,9 @@ pub(super) fn plan(
         }
     }
     for rule in local.into_values() {
-        // An earlier link may have copied it. Only a right on other topics cannot concern this link's applications.
-        let may_be_revoked = rule.kind == RuleKind::Allow
-            && (rule.topics.is_none()
+        // An earlier link may have copied it. Only a rule on one other topic cannot concern this link's applications.
+        let may_be_revoked = rule.kind != RuleKind::Quota
+            && (rule.topics.as_ref().is_none_or(|it| it.ends_with('*'))
                 || first_covered(rule.topics.as_ref(), &names.mirror_topics).is_some());
         if rule.is_mirrored {
             changes.push(Change::Remove(rule));
