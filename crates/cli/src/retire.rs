@@ -272,6 +272,7 @@ fn repeat<T>(mut request: impl FnMut() -> Result<T, AdminError>) -> Result<T, Ad
     let started = Instant::now();
     loop {
         match request() {
+            Err(error) if error.to_string().contains("--accept-loss") => return Err(error),
             Err(AdminError::Unreachable { .. } | AdminError::Refused { .. })
                 if started.elapsed() < STEP_LIMIT =>
             {

@@ -43,6 +43,24 @@ pub(super) fn problem(backups: &[Backup<'_>]) -> Option<String> {
     let states = || backups.iter().map(|(_, state)| *state);
     let oldest = states().min_by_key(|state| state.applied())?;
     let newest = states().max_by_key(|state| state.applied())?;
+    for (node, state) in backups {
+        let directory = |state: &ClusterState| {
+            let mut brokers = state
+                .brokers()
+                .filter(|it| it.state != FencedState::Removed);
+            brokers
+                .find(|it| it.info.name.as_str() == *node)
+                .map(|it| it.incarnation)
+        };
+        if directory(state)
+            .zip(directory(newest))
+            .is_some_and(|(then, now)| then != now)
+        {
+            return Some(format!(
+                "{node} was replaced after its backup; back up all nodes again"
+            ));
+        }
+    }
     let is_lacking = |id: &PartitionId| {
         // A partition that was created after the backups of its nodes is rightly in none.
         let has_moved = newest

@@ -34,7 +34,7 @@ pub(super) fn slow_nodes<'a>(facts: &Facts<'a>) -> impl Iterator<Item = Root<'a>
     })
 }
 
-pub(super) fn waits<'a>(facts: &Facts<'a>) -> impl Iterator<Item = &'a BalancerWait> + use<'a> {
+fn waits<'a>(facts: &Facts<'a>) -> impl Iterator<Item = &'a BalancerWait> + use<'a> {
     facts.balancer.into_iter().flat_map(|status| &status.waits)
 }
 

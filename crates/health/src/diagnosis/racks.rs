@@ -29,23 +29,6 @@ fn holds_the_quorum(facts: &Facts<'_>, rack: &str) -> Option<String> {
     })
 }
 
-fn holds_partitions(facts: &Facts<'_>, rack: &str) -> Option<String> {
-    let count = *facts.dependent_partitions.get(rack)?;
-    let noun = if count == 1 {
-        "partition"
-    } else {
-        "partitions"
-    };
-    Some(format!(
-        "The loss of the rack {rack} would stop the writes to {count} {noun}."
-    ))
-}
-
-/// A node in maintenance takes no replicas, and its operator waits for a healthy cluster before ending that.
-fn has_maintenance(facts: &Facts<'_>) -> bool {
-    super::balancer::waits(facts).any(|wait| wait.code == "maintenance")
-}
-
 fn is_in(node: &NodeFacts, rack: &str) -> bool {
     node.rack.as_deref() == Some(rack)
 }
@@ -74,25 +57,26 @@ pub(super) fn findings(facts: &Facts<'_>) -> Vec<Finding> {
             let action = "Wait a minute for a vote to move. If none does, the other racks have too few nodes for \
                           `raft.voters`, or that is below 3.";
             findings.push(about(facts, rack, message, action));
-        } else if !has_maintenance(facts)
-            && let Some(message) = holds_partitions(facts, rack)
-        {
-            let action = "Run `rivven-node rebalance`. If that moves nothing, give the other racks more space or \
-                          more nodes.";
+        } else if let Some(count) = facts.dependent_partitions.get(rack) {
+            let message = format!(
+                "The loss of the rack {rack} would stop the writes to {count} {}.",
+                if *count == 1 {
+                    "partition"
+                } else {
+                    "partitions"
+                }
+            );
+            let action = "Run `rivven-node rebalance`. If that does not help, end any maintenance in the other racks, \
+                          or give them more space or more nodes.";
             findings.push(about(facts, rack, message, action));
         }
     }
     findings
 }
 
-/// Two racks cannot be made safe, so the operator only learns which one matters. The same holds during a maintenance.
+/// Two racks cannot be made safe, so the operator only learns which one matters.
 pub(super) fn notices(facts: &Facts<'_>) -> Vec<Finding> {
     let racks = racks(facts);
-    if racks.len() > 2 && has_maintenance(facts) {
-        let action = "End the maintenance once the work is done, so that replicas can move.";
-        let notice = |rack| Some(about(facts, rack, holds_partitions(facts, rack)?, action));
-        return racks.into_iter().filter_map(notice).collect();
-    }
     if racks.len() != 2 {
         return Vec::new();
     }

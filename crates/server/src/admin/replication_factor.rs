@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use rivven_cluster::coordinator::ReassignTo;
-use rivven_cluster::metadata::{ClusterState, TopicRecord};
+use rivven_cluster::metadata::{BrokerRecord, ClusterState, TopicRecord};
 use rivven_cluster::placement::PlacementConfig;
 use rivven_cluster::types::{
     BrokerId, FencedState, Gather as _, PartitionState, TopicName, limits,
@@ -107,7 +107,7 @@ fn plan(admin: &Admin, parameters: &Parameters) -> Result<(Plan, Vec<ReassignTo>
     if parameters.get("topic_id").is_some_and(|id| id != topic_id) {
         return Err(conflict(format!("{name} was deleted and created again")));
     }
-    let mut chooser = chooser(&state, topic, &config.placement);
+    let mut chooser = chooser(&state, topic, &config.placement, count);
     let (mut changes, mut reassignments) = (Vec::new(), Vec::new());
     for partition in state.partitions_of_topic(topic.id) {
         let (index, from) = (partition.id.index.get(), state.settled_replicas(partition));
@@ -158,7 +158,21 @@ fn plan(admin: &Admin, parameters: &Parameters) -> Result<(Plan, Vec<ReassignTo>
 }
 
 /// The brokers with the replicas that they have once all reassignments are complete.
-fn chooser(state: &ClusterState, topic: &TopicRecord, config: &PlacementConfig) -> Chooser {
+fn chooser(
+    state: &ClusterState,
+    topic: &TopicRecord,
+    config: &PlacementConfig,
+    count: usize,
+) -> Chooser {
+    let is_staying = |it: &BrokerRecord| it.is_active() && !state.is_in_maintenance(it.id);
+    // A node in maintenance counts as down, unless the partitions can spare a replica and would else lack its rack.
+    let can_spare = count > topic.min_isr.max(2) as usize;
+    let is_wanted = |own: &BrokerRecord| {
+        can_spare
+            && !state
+                .brokers()
+                .any(|it| is_staying(it) && it.info.rack == own.info.rack)
+    };
     let mut brokers = BTreeMap::new();
     for record in state.brokers() {
         let is_kept = |p: &&PartitionState| state.settled_replicas(p).contains(&record.id);
@@ -166,7 +180,7 @@ fn chooser(state: &ClusterState, topic: &TopicRecord, config: &PlacementConfig) 
         let broker = Broker {
             rack: record.info.rack.clone().filter(|_| config.rack_aware),
             weight: record.info.weight,
-            is_active: record.is_active() && !state.is_in_maintenance(record.id),
+            is_active: is_staying(record) || record.is_active() && is_wanted(record),
             is_leaving: record.state == FencedState::Removed || state.is_draining(record.id),
             replicas: held().count(),
             of_topic: held().filter(|p| p.id.topic == topic.id).count(),
