@@ -60,7 +60,7 @@ pub(crate) struct Added {
     pub(crate) draft: Option<u64>,
     /// Whether the draft has the cut of the running backup.
     has_cut: bool,
-    /// The last backup that was cancelled, or whose failure a later one has cleared.
+    /// The last backup that was cancelled, or whose failure was dismissed.
     cancelled_backup: Option<u64>,
     last_restore: Option<LastRestore>,
     /// The uptime at which each deleted topic was first seen.
@@ -69,6 +69,9 @@ pub(crate) struct Added {
     /// The newest backups that are complete and were not pruned, so that a lost one is missed. Version 3 has them.
     #[serde(skip)]
     backups: BTreeSet<u64>,
+    /// The last attempts that the next one has continued. Version 4 has them.
+    #[serde(skip)]
+    continued: BTreeSet<u64>,
 }
 
 impl Ledger {
@@ -86,14 +89,22 @@ impl Ledger {
             let (ledger, added) = wire::decode(2, bytes, MAX_BYTES)?;
             return Ok(Self { added, ..ledger });
         }
-        let (ledger, added, backups) = wire::decode(3, bytes, MAX_BYTES)?;
-        let added = Added { backups, ..added };
+        let ((ledger, added, backups), continued) = match bytes.first() {
+            Some(3) => (wire::decode(3, bytes, MAX_BYTES)?, BTreeSet::new()),
+            _ => wire::decode(4, bytes, MAX_BYTES)?,
+        };
+        let added = Added {
+            backups,
+            continued,
+            ..added
+        };
         Ok(Self { added, ..ledger })
     }
 
-    /// Writes version 3.
+    /// Writes version 4.
     pub(crate) fn encode(&self) -> Result<Bytes, WireError> {
-        wire::encode(3, &(self, &self.added, &self.added.backups), MAX_BYTES)
+        let third = (self, &self.added, &self.added.backups);
+        wire::encode(4, &(third, &self.added.continued), MAX_BYTES)
     }
 
     /// Writes version 1, for as long as release 0.1.7 must read it. That drops the uptime, the draft, the

@@ -13,6 +13,7 @@ use crate::{Obstacle, UnixMillis};
 const MAX_DISCARDED: usize = 1024;
 /// The number of backups whose loss is noticed.
 const MAX_REMEMBERED: usize = 400;
+const MAX_CONTINUED: usize = 32;
 /// No clock gives a larger id, and every JSON parser keeps this one.
 const MAX_ID: u64 = 1 << 52;
 const MAX_REASON_CHARS: usize = 1_000;
@@ -96,13 +97,6 @@ impl Ledger {
 
     /// The id of the last attempt, if that has failed or was cancelled.
     pub(crate) fn failed_backup(&self) -> Option<u64> {
-        self.last_failed_backup().filter(|id| {
-            *id == self.last_attempt || self.running.is_some() && Some(*id) > self.newest
-        })
-    }
-
-    /// The id of the last attempt that has failed or was cancelled, even if a later one has succeeded.
-    fn last_failed_backup(&self) -> Option<u64> {
         let failed = self.failure.as_ref().map(|(id, _)| *id);
         failed.max(self.added.cancelled_backup)
     }
@@ -138,11 +132,10 @@ impl Ledger {
         let complete = self.added.backups.iter().copied().chain(self.newest);
         let first = complete.filter(|id| *id > after).min();
         let id = first.ok_or_else(|| lasting("no backup since the request is kept"))?;
-        // An attempt in between was either resumed or has failed. Only the last failure is known.
-        let has_predecessor = self.discarded.iter().any(|it| after < *it && *it < id);
-        if has_predecessor && self.last_failed_backup() > Some(after) {
+        let mut earlier = self.discarded.iter().filter(|it| after < **it && **it < id);
+        if earlier.any(|it| !self.added.continued.contains(it)) {
             return Err(lasting(format!(
-                "a backup has failed since the request; the backup {id} is complete, but may lack what was deleted in between"
+                "the requested backup has failed, or is pruned already; the later backup {id} is complete, but may lack what was deleted in between"
             )));
         }
         Ok(id)
@@ -188,6 +181,11 @@ impl Ledger {
                 id,
                 "it was interrupted, and a later request has taken its place".to_owned(),
             ));
+        } else {
+            self.added.continued.extend(interrupted);
+            if self.added.continued.len() > MAX_CONTINUED {
+                self.added.continued.pop_first();
+            }
         }
         self.added.has_cut &= interrupted.is_some() && requested.is_none();
         if !self.added.has_cut {
@@ -259,12 +257,13 @@ impl Ledger {
             (None, _) => {}
         }
         self.stop();
-        self.added.cancelled_backup = self.last_failed_backup();
+
         self.clear_failure();
         self.newest = Some(id);
         self.remember_backup(id);
         self.added.newest_at = begun.map(|(time, _)| time);
         self.added.period_start = None;
+        self.added.cancelled_backup = None;
         Ok(())
     }
 
@@ -323,6 +322,8 @@ impl Ledger {
     }
 
     fn clear_failure(&mut self) {
+        // A command may still wait for the end of that backup.
+        self.added.cancelled_backup = self.failed_backup();
         self.failure = None;
         if self.running.is_none() {
             self.added.draft = None;

@@ -200,6 +200,23 @@ fn each_request_keeps_its_own_outcome_after_later_backups() {
     back_up(&mut ledger, 4);
     let outcomes = [0, first.id, second].map(|after| stored(&ledger).outcome(after).ok());
     assert_eq!(outcomes, [None, Some(second), None]);
+
+    let after = ledger.request_backup(Extent::Incremental).unwrap();
+    ledger.begin_backup(time(5), false).unwrap();
+    let resumed = ledger.begin_backup(time(6), false).unwrap().id;
+    ledger.complete_backup(resumed).unwrap();
+    back_up(&mut ledger, 7);
+    assert_eq!(stored(&ledger).outcome(after), Ok(resumed));
+    ledger.prune(&[resumed], 1).unwrap();
+    assert!(ledger.outcome(after).is_err());
+}
+
+#[test]
+fn a_ledger_of_version_3_opens() {
+    let mut ledger = Ledger::default();
+    let (id, _) = back_up(&mut ledger, 1);
+    let bytes = rivven_core_types::wire::encode(3, &(&ledger, &ledger.added, vec![id]), 1 << 20);
+    assert_eq!(Ledger::decode(&bytes.unwrap()).unwrap(), ledger);
 }
 
 /// Takes a backup at this second, and returns its id and its base.
