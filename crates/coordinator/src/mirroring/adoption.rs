@@ -1,11 +1,12 @@
 //! Makes writable topics mirrors again: to reverse a link, or to call a promotion off.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{LogIndex, Offset, PartitionId, TopicName, UnixMillis};
 use rivven_metadata::{AdoptedTopic, ClusterState, TopicRecord};
 use rivven_mirror::{
-    MirrorError, Shortfall, Topic, has_stray_records, recopied_checkpoint, reversed_checkpoint,
+    Group, MirrorError, Notice, Shortfall, Topic, has_stray_records, recopied_checkpoint,
+    reversed_checkpoint,
 };
 
 use super::cuts::{Ends, ends_of_cluster};
@@ -159,10 +160,11 @@ pub(super) async fn adoptions(
                 reversed_checkpoint(cut_over, at)?
             });
         }
-        if topic
-            .configs
-            .get("cleanup.policy")
-            .is_some_and(|it| it.contains("compact"))
+        if shared_offsets > 0
+            && topic
+                .configs
+                .get("cleanup.policy")
+                .is_some_and(|it| it.contains("compact"))
         {
             deletions.push(format!(
                 "{} is compacted, so its logs may be set aside whole and copied again; that is up to {shared_offsets} \
@@ -178,6 +180,43 @@ pub(super) async fn adoptions(
         adopted.insert(topic.name.clone(), adoption);
     }
     Ok(adopted)
+}
+
+/// Names the source's groups that will get offsets which they lack here. The link cannot see that before it has these topics.
+pub(super) fn returning_offsets<'a>(
+    node: &ClusterCoordinator,
+    topics: impl Iterator<Item = &'a Topic>,
+    source: &[Group],
+) -> Vec<Notice> {
+    let state = node.cluster_state();
+    let local_ids: BTreeMap<_, _> = topics
+        .filter_map(|it| Some((it.id, state.topic(&it.name)?.id)))
+        .collect();
+    let consumers = node.groups().applied_state();
+    let queues = node.share_groups().applied_state();
+    let mut present = BTreeSet::<(&str, PartitionId)>::new();
+    for group in consumers.groups() {
+        present.extend(group.offsets().map(|(id, _)| (group.id().as_str(), *id)));
+    }
+    for (name, group) in queues.groups() {
+        present.extend(group.partitions().map(|(id, _)| (name, id)));
+    }
+    let local =
+        |id: &PartitionId| Some(PartitionId::new(*local_ids.get(&id.topic)?, id.index.get()));
+    let lacks_some = |group: &&Group| {
+        group
+            .offsets
+            .keys()
+            .filter_map(local)
+            .any(|id| !present.contains(&(group.name.as_str(), id)))
+    };
+    source
+        .iter()
+        .filter(lacks_some)
+        .map(|it| Notice::OffsetsReturn {
+            group: it.name.clone(),
+        })
+        .collect()
 }
 
 /// A note on the local topics that a reversal or a reopening leaves as they are.

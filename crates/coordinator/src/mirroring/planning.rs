@@ -1,14 +1,14 @@
 //! Checks a new link from every node, and adds it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_core_types::{Arrange as _, FencedState, Gather as _, LogIndex, PartitionId, TopicName};
+use rivven_core_types::{Arrange as _, FencedState, Gather as _, LogIndex, TopicName};
 use rivven_metadata::{Configs, MetadataLevel, MirrorCommand, MirrorLink};
-use rivven_mirror::{Group, GroupKind, Link, MirrorError, Notice, Preview, RuleKind, Topic};
+use rivven_mirror::{GroupKind, Link, MirrorError, Notice, Preview, RuleKind, Topic};
 
-use super::adoption::{Adoption, Purpose, adoptions, left_out};
+use super::adoption::{Adoption, Purpose, adoptions, left_out, returning_offsets};
 use super::messages::{Probed, Request};
 use super::peers::ask_each;
 use super::settings::LinkSettings;
@@ -224,7 +224,11 @@ fn describe(
         .topics
         .iter()
         .filter(|it| adopted.contains_key(&it.name));
-    notices.extend(returning_offsets(node, reversed, &groups));
+    for notice in returning_offsets(node, reversed, &groups) {
+        if !notices.contains(&notice) {
+            notices.push(notice);
+        }
+    }
     notices.extend((catalog.topics.is_empty() && notices.is_empty()).then_some(Notice::NoTopics));
     let is_obstacle = |notice: &&Notice| {
         notice.prevents_promotion()
@@ -306,36 +310,6 @@ fn describe(
         obstacles: sentences(notices.iter().filter(is_obstacle)),
         ..LinkPlan::default()
     }
-}
-
-/// Names the local groups that will get offsets which they lack. The link cannot see that before it has these topics.
-fn returning_offsets<'a>(
-    node: &ClusterCoordinator,
-    topics: impl Iterator<Item = &'a Topic>,
-    source: &[Group],
-) -> Vec<Notice> {
-    let state = node.cluster_state();
-    let local_ids: BTreeMap<_, _> = topics
-        .filter_map(|it| Some((it.id, state.topic(&it.name)?.id)))
-        .gather();
-    let source: BTreeMap<_, _> = source.iter().map(|it| (it.name.as_str(), it)).gather();
-    let mut notices = Vec::new();
-    for local in node.groups().applied_state().groups() {
-        let Some(group) = source.get(local.id().as_str()) else {
-            continue;
-        };
-        let present: BTreeSet<_> = local.offsets().map(|(id, _)| *id).gather();
-        let mut wanted = group
-            .offsets
-            .keys()
-            .filter_map(|id| Some(PartitionId::new(*local_ids.get(&id.topic)?, id.index.get())));
-        if wanted.any(|id| !present.contains(&id)) {
-            notices.push(Notice::OffsetsReturn {
-                group: group.name.clone(),
-            });
-        }
-    }
-    notices
 }
 
 /// Checks that the new topics can be placed, and fit on the disks and under the limit on partitions.

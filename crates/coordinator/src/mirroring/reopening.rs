@@ -6,12 +6,15 @@ use rivven_core_types::{TopicId, TopicName};
 use rivven_metadata::{ClusterState, LinkAction, MirrorLink};
 use rivven_mirror::{LinkConfig, MirrorError, Notice, RuleKind, Topic};
 
-use super::adoption::{Adoption, Purpose, abort_transactions, adoptions, left_out};
+use super::adoption::{
+    Adoption, Purpose, abort_transactions, adoptions, left_out, returning_offsets,
+};
 use super::messages::Reopening;
 use super::settings::LinkSettings;
 use super::shared::{Result, Shared, act, named, selected};
 use super::sink::{self, User, facts, marks};
 use super::status::{LinkPlan, PlannedTopic};
+use super::wording::sentences;
 use crate::node::ClusterCoordinator;
 
 /// The source's topics that an operator means.
@@ -107,6 +110,12 @@ pub(super) async fn reopen(
     plan.groups = groups;
     plan.notes.extend(left_out(&state, &adopted));
     plan.notes.extend(changing_rules(node, &link).await?);
+    let config = LinkSettings::of(&link)?.config();
+    let mut at_source = source.groups().await?;
+    at_source.retain(|it| config.selects_group(&it.name));
+    plan.notes.extend(sentences(
+        returning_offsets(node, meant.promoted.iter(), &at_source).iter(),
+    ));
     let shortened = adopted.iter().filter(|(_, it)| it.stray_records > 0);
     let shortened = shortened.filter_map(|(name, _)| Some(state.topic(name)?.id));
     marks::check_unread(node, &Vec::from_iter(shortened)).await?;
@@ -145,9 +154,13 @@ async fn changing_rules(node: &ClusterCoordinator, link: &MirrorLink) -> Result<
     let mut here: BTreeMap<_, _> = here.into_iter().map(|it| (it.key.clone(), it)).collect();
     let mut notes = Vec::new();
     for rule in ports.source.rules().await? {
-        if here.remove(&rule.key).is_none() && rule.kind == RuleKind::Allow {
+        if here
+            .remove(&rule.key)
+            .is_none_or(|it| it.value != rule.value)
+            && rule.kind != RuleKind::Unsupported
+        {
             notes.push(format!(
-                "{} may be created here; delete it at the source first if it was revoked",
+                "{} may be created here as the source has it; change it there first if it was revoked",
                 rule.key
             ));
         }

@@ -1,13 +1,65 @@
 //! Lets a copy that has stopped follow the source again.
 
-use rivven_core_types::{Offset, PartitionId};
+use rivven_core_types::{Offset, PartitionId, TopicName};
 
+use super::config::LinkConfig;
+use crate::notice::Notice;
 use crate::partition::checkpoint::{Checkpoint, Halt};
-use crate::ports::values::Group;
+use crate::ports::values::{Group, Topic};
 use crate::ports::{MirrorError, Ports, answer};
+
+/// Lets a topic keep its configs while it has records to set aside, which the source's configs might delete.
+/// Returns what each such topic waits for.
+pub(super) async fn hold_configs(
+    ports: &Ports,
+    puts: &mut [Topic],
+    mirrors: &[Topic],
+) -> Vec<(TopicName, Notice)> {
+    let mut waiting = Vec::new();
+    for wanted in puts {
+        let Some(own) = mirrors
+            .iter()
+            .find(|it| it.id == wanted.id && it.configs != wanted.configs)
+        else {
+            continue;
+        };
+        // The end of compaction saves records, so it must not wait.
+        let ends_compaction = own.is_compacted() && !wanted.is_compacted();
+        if !ends_compaction && let Some(notice) = unsettled(ports, own).await {
+            wanted.configs.clone_from(&own.configs);
+            waiting.push((own.name.clone(), notice));
+        }
+    }
+    waiting
+}
+
+/// Names a partition that may have records which its source lacks.
+async fn unsettled(ports: &Ports, topic: &Topic) -> Option<Notice> {
+    let mut logs = ports.sink.logs(topic.partition_ids().collect()).await;
+    topic.partition_ids().find_map(|id| {
+        let log = match answer(&mut logs, id) {
+            Ok(log) => log,
+            Err(error) => {
+                return Some(Notice::failed(format!(
+                    "change the configs of {}",
+                    topic.name
+                ))(error));
+            }
+        };
+        let is_stray = matches!(
+            Checkpoint::of(&log).ok()?.halt?,
+            Halt::Reversed(_) | Halt::Stray(_)
+        );
+        is_stray.then(|| Notice::Reversing {
+            topic: topic.name.clone(),
+            partition: id.index.get(),
+        })
+    })
+}
 
 /// The halt is cleared last, so an attempt that is interrupted can be repeated.
 pub(super) async fn resync(
+    config: &LinkConfig,
     ports: &Ports,
     topic: &str,
     partition: u32,
@@ -58,7 +110,9 @@ pub(super) async fn resync(
                 );
                 return Err(MirrorError::new(reason));
             }
-            let is_own = group.has_moved && !group.left_over.contains(&id);
+            // Nothing would raise the offset of an excluded group again.
+            let is_own = group.has_moved && !group.left_over.contains(&id)
+                || !config.selects_group(&group.name);
             let limit = if is_own { same_below.max(end) } else { end };
             if group.offsets.get(&id) > Some(&limit) {
                 let mut lowered = Group::new(group.name, group.kind, [(id, limit)].into());

@@ -201,7 +201,7 @@ impl Link {
         remembered.map_err(Notice::failed("note the promoted topics"))?;
         let local = self.ports.sink.groups().await;
         let mut notices = Vec::new();
-        let plan = topics::plan(&catalog, &mirrors, &*self.ports.sink, &mut notices);
+        let mut plan = topics::plan(&catalog, &mirrors, &*self.ports.sink, &mut notices);
         if self.config.copies_rules {
             let synced = match &local {
                 Ok(local) => {
@@ -223,6 +223,9 @@ impl Link {
             &Subject::Link,
             thinned.map_err(Notice::failed("note the compacted topics"))?,
         );
+        let waiting =
+            super::resync::hold_configs(&self.ports, &mut plan.puts, &mirrors.topics).await;
+        round.note_for_topics(waiting);
         self.put_topics(&catalog.cluster_id, plan, round).await;
         self.survey_and_resync(round).await;
 

@@ -179,6 +179,45 @@ fn a_moved_group_keeps_its_place_in_a_compacted_log_that_is_copied_again() {
 }
 
 #[test]
+fn a_reversal_keeps_the_configs_while_it_waits_and_the_place_of_an_excluded_group() {
+    let w = World::new();
+    w.write(INPUT, records(5, "shared"));
+    w.write(INPUT, records(5, "stray"));
+    w.start().settle();
+    w.source.elect(INPUT, at(5)).unwrap();
+    let own = || {
+        run(w.sink.mirrors())
+            .unwrap()
+            .topics
+            .into_iter()
+            .find(|it| it.id == INPUT.topic)
+            .unwrap()
+    };
+    let of_source = own();
+    let mut local = own();
+    local.configs.insert("retention.ms".into(), "-1".into());
+    let cluster = run(w.sink.mirrors()).unwrap().cluster_id.unwrap();
+    run(Sink::put_topic(&*w.sink, cluster, local.clone())).unwrap();
+    let checkpoint = recopied_checkpoint(at(5), w.clock.wall()).unwrap();
+    run(w.sink.save([(INPUT, checkpoint)].into()));
+    let config = LinkConfig {
+        excluded_groups: vec!["job".into()],
+        ..LinkConfig::default()
+    };
+    let mut link = w.start_with(config, CopierConfig::default());
+    for (has_members, expected) in [(true, local), (false, of_source)] {
+        w.sink.put_group(Group {
+            has_members,
+            ..left_over("job", INPUT, 4)
+        });
+        link.settle();
+        link.settle();
+        assert_eq!(own(), expected);
+    }
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(4)));
+}
+
+#[test]
 fn a_moved_group_keeps_its_place_if_a_reversal_cannot_compare_the_logs() {
     let w = World::new();
     w.write(INPUT, records(5, "shared"));
