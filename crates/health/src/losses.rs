@@ -1,9 +1,9 @@
 //! What the loss of each node and of each rack would stop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::metadata::ClusterState;
-use rivven_cluster::types::BrokerId;
+use rivven_cluster::types::{BrokerId, FencedState};
 
 use crate::diagnosis::NodeFacts;
 use crate::model::Loss;
@@ -24,13 +24,26 @@ impl Losses {
             .filter_map(|b| Some((b.id, b.info.rack.as_ref()?.to_string())));
         let racks = BTreeMap::from_iter(racks);
         let mut losses = Self::default();
+        let holders = state
+            .brokers()
+            .filter(|b| b.info.weight > 0 && b.state != FencedState::Removed);
+        let has_two_sites = BTreeSet::from_iter(holders.map(|b| &b.info.rack)).len() == 2;
         for partition in state.partitions() {
-            losses.add(&partition.isr, partition.effective_min_isr(), &racks);
+            let min_isr = partition.effective_min_isr();
+            // Such a minimum asks for a copy in both sites, so the writes are meant to stop.
+            let is_meant = has_two_sites && min_isr > partition.replicas.len().div_ceil(2);
+            losses.add(&partition.isr, min_isr, is_meant, &racks);
         }
         losses
     }
 
-    fn add(&mut self, isr: &[BrokerId], min_isr: usize, racks: &BTreeMap<BrokerId, String>) {
+    fn add(
+        &mut self,
+        isr: &[BrokerId],
+        min_isr: usize,
+        is_meant: bool,
+        racks: &BTreeMap<BrokerId, String>,
+    ) {
         let Some(spare) = isr.len().checked_sub(min_isr) else {
             return;
         };
@@ -47,7 +60,7 @@ impl Losses {
                 .filter(|other| racks.get(other) == Some(rack));
             if earlier.count() == spare {
                 *self.by_rack.entry(rack.clone()).or_default() += 1;
-                if spare > 0 {
+                if spare > 0 && !is_meant {
                     *self.dependent_partitions.entry(rack.clone()).or_default() += 1;
                 }
             }
@@ -98,10 +111,11 @@ mod tests {
         let [a1, a2, a3, b, c] = ids;
         let mut losses = Losses::default();
         for isr in [&[a1, b, c][..], &[a1, b, a2], &[a1, a2, a3], &[a1, b], &[c]] {
-            losses.add(isr, 2, &racks);
+            losses.add(isr, 2, false, &racks);
         }
         assert_eq!(losses.by_node, [(a1, 1), (b, 1)].into());
         assert_eq!(losses.by_rack, [("a".into(), 3), ("b".into(), 1)].into());
+        losses.add(&[a1, a2, b, c], 3, true, &racks);
         assert_eq!(losses.dependent_partitions, [("a".into(), 2)].into());
     }
 

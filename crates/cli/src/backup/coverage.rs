@@ -1,6 +1,6 @@
 //! Finds the partitions that have moved from nodes without a backup yet to nodes that had theirs.
 
-use rivven_cluster::metadata::ClusterState;
+use rivven_cluster::metadata::{BrokerRecord, ClusterState};
 use rivven_cluster::types::{BrokerId, FencedState, PartitionId, PartitionState};
 
 use crate::console::some_of;
@@ -38,28 +38,50 @@ fn is_covered(views: &[&[BrokerId]], holders: &[BrokerId]) -> bool {
         || views.iter().all(|view| view.iter().any(holds))
 }
 
+fn member<'a>(state: &'a ClusterState, node: &str) -> Option<&'a BrokerRecord> {
+    state
+        .brokers()
+        .find(|it| it.state != FencedState::Removed && it.info.name.as_str() == node)
+}
+
+/// Describes a member whose backup would not take part in a restore.
+fn changed_member(
+    backups: &[Backup<'_>],
+    oldest: &ClusterState,
+    newest: &ClusterState,
+) -> Option<String> {
+    // A restore waits for the members that the backups know, and may end without any other.
+    let mut known = vec![oldest];
+    let mut unknown = backups.to_vec();
+    while let Some(state) = known.pop() {
+        known.extend(
+            unknown
+                .extract_if(.., |(node, _)| member(state, node).is_some())
+                .map(|(_, state)| state),
+        );
+    }
+    if let Some((node, _)) = unknown
+        .iter()
+        .find(|(node, _)| member(newest, node).is_some())
+    {
+        return Some(format!("{node} was added after the other backups"));
+    }
+    backups.iter().find_map(|(node, state)| {
+        let is_replaced = member(state, node)?.incarnation != member(newest, node)?.incarnation;
+        is_replaced.then(|| format!("{node} was replaced after its backup"))
+    })
+}
+
 /// Describes the partitions whose records from before the first backup may be in none.
 pub(super) fn problem(backups: &[Backup<'_>]) -> Option<String> {
     let states = || backups.iter().map(|(_, state)| *state);
-    let oldest = states().min_by_key(|state| state.applied())?;
+    // A node that has only just joined has no metadata yet.
+    let oldest = states()
+        .filter(|state| state.broker_count() > 0)
+        .min_by_key(|state| state.applied())?;
     let newest = states().max_by_key(|state| state.applied())?;
-    for (node, state) in backups {
-        let directory = |state: &ClusterState| {
-            let mut brokers = state
-                .brokers()
-                .filter(|it| it.state != FencedState::Removed);
-            brokers
-                .find(|it| it.info.name.as_str() == *node)
-                .map(|it| it.incarnation)
-        };
-        if directory(state)
-            .zip(directory(newest))
-            .is_some_and(|(then, now)| then != now)
-        {
-            return Some(format!(
-                "{node} was replaced after its backup; back up all nodes again"
-            ));
-        }
+    if let Some(change) = changed_member(backups, oldest, newest) {
+        return Some(format!("{change}; back up all nodes again"));
     }
     let is_lacking = |id: &PartitionId| {
         // A partition that was created after the backups of its nodes is rightly in none.

@@ -165,14 +165,15 @@ fn chooser(
     count: usize,
 ) -> Chooser {
     let is_staying = |it: &BrokerRecord| it.is_active() && !state.is_in_maintenance(it.id);
-    // A node in maintenance counts as down, unless the partitions can spare a replica and would else lack its rack.
-    let can_spare = count > topic.min_isr.max(2) as usize;
-    let is_wanted = |own: &BrokerRecord| {
-        can_spare
-            && !state
-                .brokers()
-                .any(|it| is_staying(it) && it.info.rack == own.info.rack)
-    };
+    // A node in maintenance counts as down. One does not, if the partitions can spare a replica and would lack its rack.
+    let staying = state
+        .brokers()
+        .filter(|it| is_staying(it) && it.info.weight > 0);
+    let racks: BTreeSet<_> = staying.map(|it| &it.info.rack).gather();
+    let needs_one = count > racks.len() && count > topic.min_isr.max(2) as usize;
+    let wanted = state.brokers().find(|it| {
+        needs_one && it.is_active() && it.info.weight > 0 && !racks.contains(&it.info.rack)
+    });
     let mut brokers = BTreeMap::new();
     for record in state.brokers() {
         let is_kept = |p: &&PartitionState| state.settled_replicas(p).contains(&record.id);
@@ -180,7 +181,7 @@ fn chooser(
         let broker = Broker {
             rack: record.info.rack.clone().filter(|_| config.rack_aware),
             weight: record.info.weight,
-            is_active: is_staying(record) || record.is_active() && is_wanted(record),
+            is_active: is_staying(record) || wanted.is_some_and(|it| it.id == record.id),
             is_leaving: record.state == FencedState::Removed || state.is_draining(record.id),
             replicas: held().count(),
             of_topic: held().filter(|p| p.id.topic == topic.id).count(),

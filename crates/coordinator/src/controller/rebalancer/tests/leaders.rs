@@ -135,7 +135,7 @@ fn a_broker_with_a_full_disk_gives_up_its_leaderships() {
     assert_eq!(leaders(&world), [b(1)].into());
     let low = BTreeSet::from([b(1), b(2)]);
     for _ in 0..2 {
-        let commands = leave_low_disks(world.state(), &low);
+        let commands = hand_over(world.state(), &low);
         assert!(!commands.is_empty());
         commands
             .into_iter()
@@ -143,10 +143,10 @@ fn a_broker_with_a_full_disk_gives_up_its_leaderships() {
     }
     assert_eq!(leaders(&world), [b(3)].into());
     assert!(world.state().partitions().all(|p| p.isr.len() == 3));
-    assert_eq!(leave_low_disks(world.state(), &low), []);
+    assert_eq!(hand_over(world.state(), &low), []);
     // If all disks are full, no leadership moves.
     let all = BTreeSet::from([b(1), b(2), b(3)]);
-    assert_eq!(leave_low_disks(world.state(), &all), []);
+    assert_eq!(hand_over(world.state(), &all), []);
 }
 
 /// Otherwise the rebalance would return leaderships to the full broker, which refuses all records.
@@ -157,7 +157,7 @@ fn a_rebalancing_gives_a_full_disk_neither_leaders_nor_replicas() {
     world.place(PlacementCommand::SetRebalancing { rebalancing: true });
     for _ in 0..10 {
         world.round(&Limits::default());
-        let commands = leave_low_disks(world.state(), &world.sizes.low_disks);
+        let commands = hand_over(world.state(), &world.sizes.low_disks);
         commands
             .into_iter()
             .for_each(|command| world.commit(&command));
@@ -186,7 +186,7 @@ fn leaders_return_to_a_disk_that_has_space_again() {
     world.upgrade();
     world.leader_round();
     let low = BTreeSet::from([b(1)]);
-    for command in leave_low_disks(world.state(), &low) {
+    for command in hand_over(world.state(), &low) {
         world.commit(&command);
     }
     assert_eq!(world.loads()[0], (12, 0));
