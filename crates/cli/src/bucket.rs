@@ -240,7 +240,7 @@ impl Bucket {
             let mut problems = status.problems.iter();
             let text = match problems.find(|problem| problem.kind == ProblemKind::BackupFailed) {
                 Some(problem) => format!("the backup has failed: {}", problem.message),
-                None => "the backup was cancelled".to_owned(),
+                None => "the backup was cancelled, or its failure was dismissed".to_owned(),
             };
             Some(Err(Failure::Failed(text)))
         })?;

@@ -144,6 +144,6 @@ impl Link {
     ) -> Result<Option<Offset>, MirrorError> {
         self.snapshots.forget();
         self.cuts.forget();
-        resync::resync(&self.config, &self.ports, topic, partition).await
+        resync::resync(&self.ports, topic, partition).await
     }
 }

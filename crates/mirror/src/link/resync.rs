@@ -1,8 +1,9 @@
 //! Lets a copy that has stopped follow the source again.
 
+use std::collections::BTreeMap;
+
 use rivven_core_types::{Offset, PartitionId, TopicName};
 
-use super::config::LinkConfig;
 use crate::notice::Notice;
 use crate::partition::checkpoint::{Checkpoint, Halt};
 use crate::ports::values::{Group, Topic};
@@ -23,14 +24,29 @@ pub(super) async fn hold_configs(
         else {
             continue;
         };
-        // The end of compaction saves records, so it must not wait.
-        let ends_compaction = own.is_compacted() && !wanted.is_compacted();
-        if !ends_compaction && let Some(notice) = unsettled(ports, own).await {
-            wanted.configs.clone_from(&own.configs);
+        if let Some(notice) = unsettled(ports, own).await {
+            wanted.configs = sparing(own, wanted);
             waiting.push((own.name.clone(), notice));
         }
     }
     waiting
+}
+
+/// The topic's own configs, changed so that they delete nothing which either side keeps.
+fn sparing(own: &Topic, source: &Topic) -> BTreeMap<String, String> {
+    let mut configs = own.configs.clone();
+    let ends_compaction = own.is_compacted() && !source.is_compacted();
+    if ends_compaction {
+        configs.insert("cleanup.policy".to_owned(), "delete".to_owned());
+    }
+    for key in ["retention.ms", "retention.bytes"] {
+        if own.is_compacted() != source.is_compacted()
+            || own.configs.get(key) != source.configs.get(key)
+        {
+            configs.insert(key.to_owned(), "-1".to_owned());
+        }
+    }
+    configs
 }
 
 /// Names a partition that may have records which its source lacks.
@@ -46,20 +62,18 @@ async fn unsettled(ports: &Ports, topic: &Topic) -> Option<Notice> {
                 ))(error));
             }
         };
-        let is_stray = matches!(
-            Checkpoint::of(&log).ok()?.halt?,
-            Halt::Reversed(_) | Halt::Stray(_)
-        );
-        is_stray.then(|| Notice::Reversing {
-            topic: topic.name.clone(),
-            partition: id.index.get(),
-        })
+        let topic = topic.name.clone();
+        let partition = id.index.get();
+        match Checkpoint::of(&log).ok()?.halt? {
+            Halt::Reversed(_) | Halt::Stray(_) => Some(Notice::Reversing { topic, partition }),
+            Halt::Diverged(_) => Some(Notice::Diverged { topic, partition }),
+            _ => None,
+        }
     })
 }
 
 /// The halt is cleared last, so an attempt that is interrupted can be repeated.
 pub(super) async fn resync(
-    config: &LinkConfig,
     ports: &Ports,
     topic: &str,
     partition: u32,
@@ -110,9 +124,7 @@ pub(super) async fn resync(
                 );
                 return Err(MirrorError::new(reason));
             }
-            // Nothing would raise the offset of an excluded group again.
-            let is_own = group.has_moved && !group.left_over.contains(&id)
-                || !config.selects_group(&group.name);
+            let is_own = group.has_moved && !group.left_over.contains(&id);
             let limit = if is_own { same_below.max(end) } else { end };
             if group.offsets.get(&id) > Some(&limit) {
                 let mut lowered = Group::new(group.name, group.kind, [(id, limit)].into());

@@ -223,11 +223,14 @@ impl Link {
             &Subject::Link,
             thinned.map_err(Notice::failed("note the compacted topics"))?,
         );
-        let waiting =
+        let mut waiting =
             super::resync::hold_configs(&self.ports, &mut plan.puts, &mirrors.topics).await;
-        round.note_for_topics(waiting);
+
         self.put_topics(&catalog.cluster_id, plan, round).await;
         self.survey_and_resync(round).await;
+        // A partition may have settled since, but a promotion must still wait for its configs.
+        waiting.retain(|(_, notice)| round.notices.iter().all(|(_, known)| known != notice));
+        round.note_for_topics(waiting);
 
         let has_copy = |id: &_| {
             round.view.names.contains_key(id) || mirrors.promoted.iter().any(|it| it.id == *id)

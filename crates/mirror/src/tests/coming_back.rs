@@ -179,7 +179,7 @@ fn a_moved_group_keeps_its_place_in_a_compacted_log_that_is_copied_again() {
 }
 
 #[test]
-fn a_reversal_keeps_the_configs_while_it_waits_and_the_place_of_an_excluded_group() {
+fn a_reversal_that_waits_lifts_a_retention_on_which_the_sides_differ() {
     let w = World::new();
     w.write(INPUT, records(5, "shared"));
     w.write(INPUT, records(5, "stray"));
@@ -195,9 +195,10 @@ fn a_reversal_keeps_the_configs_while_it_waits_and_the_place_of_an_excluded_grou
     };
     let of_source = own();
     let mut local = own();
-    local.configs.insert("retention.ms".into(), "-1".into());
+    local.configs.insert("retention.ms".into(), "5".into());
     let cluster = run(w.sink.mirrors()).unwrap().cluster_id.unwrap();
     run(Sink::put_topic(&*w.sink, cluster, local.clone())).unwrap();
+    local.configs.insert("retention.ms".into(), "-1".into());
     let checkpoint = recopied_checkpoint(at(5), w.clock.wall()).unwrap();
     run(w.sink.save([(INPUT, checkpoint)].into()));
     let config = LinkConfig {
@@ -214,7 +215,8 @@ fn a_reversal_keeps_the_configs_while_it_waits_and_the_place_of_an_excluded_grou
         link.settle();
         assert_eq!(own(), expected);
     }
-    assert_eq!(w.sink.committed("job", INPUT), Some(at(4)));
+    // An offset beyond the emptied log would skip the records that follow a failover.
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(0)));
 }
 
 #[test]
