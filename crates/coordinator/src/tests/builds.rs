@@ -52,7 +52,7 @@ impl Builds {
     pub(crate) fn new() -> Self {
         let machine = MetadataStateMachine::new(Arc::new(|_| {}));
         let mut builds = Self {
-            machine: machine.supporting(range(1, 9)),
+            machine: machine.supporting(range(1, 16)),
             index: 0,
         };
         builds.apply(&Command::FormCluster {

@@ -9,14 +9,16 @@ use super::{Security, all_routes, basic, enforced, send};
 
 const OPEN: &str = "/livez /readyz";
 const DESCRIBE: &str = "/status /metrics /cluster /placement /placement/plan \
-    /placement/replicas /balancer /mirrors /bucket /bucket/backups /bucket/losses /api/whoami \
+    /placement/replicas /placement/maintenance \
+    /balancer /mirrors /bucket /bucket/backups /bucket/losses /api/whoami \
     /api/overview /api/history /api/topics /api/partitions /api/groups /api/lag \
     /api/transactions /api/members \
     /api/configs /api/users /api/acls /api/quotas /api/records / /page/style.css /page/icon.svg \
     /page/access.js /page/api.js /page/dom.js \
     /page/format.js /page/lists.js /page/main.js /page/overview.js /page/parts.js /page/plot.js \
     /page/record.js /page/records.js /page/route.js /page/table.js";
-const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain /placement/rebalance \
+const ALTER: &str = "/cluster/remove-node /cluster/transfer /placement/drain \
+    /placement/maintenance /placement/rebalance \
     /placement/elect-preferred /placement/reassign /placement/add-partitions \
     /placement/set-replicas /balancer/mode /balancer/pause /mirrors/check-link /mirrors/add-link \
     /mirrors/change-link /mirrors/pause-link /mirrors/remove-link /mirrors/promote \
