@@ -78,12 +78,12 @@ pub(super) struct Cache {
 }
 
 impl Entry {
-    fn is_reserved(&self, now: Instant) -> bool {
+    fn is_reserved(&self, now: Instant, ahead_for: Duration) -> bool {
         let is_large = self.bytes > SMALL_BYTES;
         let time = match &self.loaded {
             None => return true,
             Some(Err(_)) => return false,
-            Some(Ok(_)) if !self.is_claimed && is_large && self.window > 0 => MAX_IDLE,
+            Some(Ok(_)) if !self.is_claimed && is_large && self.window > 0 => ahead_for,
             Some(Ok((_, chunk))) if is_large && !chunk.is_empty() && !self.is_finished => {
                 HALF_READ_FOR
             }
@@ -215,6 +215,9 @@ impl Cache {
         } else {
             (3 * quarter, 3 * quarter, 0)
         };
+        // Such a chunk may not fit beside those that were read ahead, whose readers may be waiting for this one.
+        let is_oversized = matches!(demand, Demand::Reader(_)) && bytes > reservable / 3;
+        let ahead_for = if is_oversized { RESERVED_FOR } else { MAX_IDLE };
         let (mut reserved, mut used, mut free) = (0, bytes, Vec::new());
         for (key, entry) in self
             .entries
@@ -222,7 +225,7 @@ impl Cache {
             .filter(|(key, _)| key.1.is_chunk() != is_header)
         {
             used += entry.bytes;
-            if entry.is_reserved(now) {
+            if entry.is_reserved(now, ahead_for) {
                 reserved += entry.bytes;
             } else {
                 free.push((!entry.is_finished, entry.turn, *key));
