@@ -35,7 +35,7 @@ use super::failure::Failure;
   rivven-node backup verify
   rivven-node backup prune --keep 10
   rivven-node backup restore
-  rivven-node backup restore 1798713060000 --topic orders --as orders-before
+  rivven-node backup restore --id 1798713060000 --topic orders --as orders-before
   rivven-node backup cancel-restore
   rivven-node backup create backups/node-1 --config node.yaml
   rivven-node backup verify backups/node-1 backups/node-2 backups/node-3
@@ -68,10 +68,13 @@ enum Action {
     },
     /// Check all that a backup needs; exit status 3 if it is damaged, or if a set of directories lacks a node
     Verify {
-        /// The id of a backup in the bucket, or the directories with the copies of one or all nodes
-        /// [default: this cluster's newest backup, or else the newest of any]
+        /// The directories with the copies of one or all nodes
+        /// [default: this cluster's newest backup in the bucket, or else the newest of any]
         #[arg(value_name = "BACKUP")]
         backups: Vec<PathBuf>,
+        /// The id of a backup in the bucket
+        #[arg(long, conflicts_with = "backups")]
+        id: Option<u64>,
         #[command(flatten)]
         kind: Kind,
         #[command(flatten)]
@@ -82,9 +85,12 @@ enum Action {
     /// The exit status is 3 if a restore from the bucket lacks records.
     #[group(skip)]
     Restore {
-        /// The id of a backup in the bucket, or the directory with the copy of a node
-        /// [default: the newest backup, or with --topic the newest that has the topic]
+        /// The directory with the copy of a node
+        /// [default: the newest backup in the bucket, or with --topic the newest that has the topic]
         backup: Option<PathBuf>,
+        /// The id of a backup in the bucket
+        #[arg(long, conflicts_with_all = ["backup", "data_dir"])]
+        id: Option<u64>,
         /// The new or empty data directory to fill from a copy; --config can name it too
         #[arg(long, value_name = "DIR", requires = "backup", conflicts_with_all = ["config", "in_bucket"])]
         data_dir: Option<PathBuf>,
@@ -147,11 +153,11 @@ enum Source {
 }
 
 impl Kind {
-    /// A number is an id, unless a directory has that name, as one named for its date does.
-    fn source(&self, backups: &[PathBuf]) -> Result<Source, Failure> {
+    /// A number is a directory too, because one may be named for its date.
+    fn source(&self, backups: &[PathBuf], id: Option<u64>) -> Result<Source, Failure> {
         let id = match backups {
-            [] => return Ok(Source::Bucket(None)),
-            [only] if self.in_bucket || !only.is_dir() => only.to_string_lossy().parse().ok(),
+            [] => return Ok(Source::Bucket(id)),
+            [only] if self.in_bucket => only.to_string_lossy().parse().ok(),
             _ => None,
         };
         match id {
@@ -168,7 +174,7 @@ impl Kind {
 fn refuse_bucket_flags(admin: &AdminArgs, has_others: bool) -> Result<(), Failure> {
     let target = admin.target();
     if has_others || !target.addresses.is_empty() || target.has_security_flags() {
-        let text = "these flags are for a backup in the bucket, whose id is a number; a directory \
+        let text = "these flags are for a backup in the bucket, which --id names; a directory \
                     takes only --data-dir or --config";
         return Err(Failure::BadInput(text.to_owned()));
     }
@@ -179,7 +185,7 @@ fn refuse_bucket_flags(admin: &AdminArgs, has_others: bool) -> Result<(), Failur
 fn stopped_node(data_dir: Option<PathBuf>, admin: &AdminArgs) -> Result<NodeArgs, Failure> {
     let config = admin.target().node_file.map(PathBuf::from);
     if data_dir.is_none() && config.is_none() {
-        let text = "a backup in a directory needs the node's --data-dir or --config";
+        let text = "a backup in a directory needs the node's --data-dir or --config; name one in the bucket with --id";
         return Err(Failure::BadInput(text.to_owned()));
     }
     Ok(NodeArgs { data_dir, config })
@@ -205,9 +211,10 @@ pub(super) fn run(args: BackupArgs, console: Console) -> Result<(), Failure> {
         }
         Action::Verify {
             backups,
+            id,
             kind,
             admin,
-        } => match kind.source(&backups)? {
+        } => match kind.source(&backups, id)? {
             Source::Bucket(id) => Bucket::of(&admin, console)?.verify(id),
             Source::Directories => {
                 refuse_bucket_flags(&admin, false)?;
@@ -216,10 +223,11 @@ pub(super) fn run(args: BackupArgs, console: Console) -> Result<(), Failure> {
         },
         Action::Restore {
             backup,
+            id,
             data_dir,
             kind,
             mut options,
-        } => match kind.source(backup.as_slice())? {
+        } => match kind.source(backup.as_slice(), id)? {
             Source::Bucket(id) if data_dir.is_none() => {
                 options.backup = id;
                 Bucket::of(&options.admin, console)?.restore(&options)

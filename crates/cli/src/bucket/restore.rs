@@ -79,7 +79,7 @@ impl Bucket {
                 " if this command fails or is interrupted"
             };
             self.console.note(&format!(
-                "note: the history stays unchecked{when}; `rivven-node backup verify {}` checks it",
+                "note: the history stays unchecked{when}; `rivven-node backup verify --id {}` checks it",
                 plan.backup.id
             ));
         }

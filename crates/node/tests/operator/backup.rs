@@ -30,6 +30,11 @@ fn lines(prefix: &str) -> String {
         .collect()
 }
 
+#[test]
+fn a_missing_directory_with_a_date_for_its_name_is_not_taken_for_an_id() {
+    assert_fails(&verify(&["20270101".into()]), 2, "20270101");
+}
+
 #[tokio::test]
 async fn a_standalone_node_serves_after_a_restore() {
     let mut cluster = standalone_with("").await;
