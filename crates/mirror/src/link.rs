@@ -1,6 +1,8 @@
-//! Syncs all that is not a record, and ends a link. Only `ending`, `preview`, `resync`, `round`, `thinning` and `watching`
+//! Syncs all that is not a record, and ends a link. Only `committing`, `ending`, `preview`, `resync`, `round`, `thinning` and `watching`
 //! call the ports.
 
+mod arrivals;
+mod committing;
 mod config;
 mod cuts;
 mod deletions;
@@ -70,6 +72,7 @@ pub struct Link {
     report: Report,
     snapshots: offsets::Snapshots,
     groups: groups::Memory,
+    arrivals: arrivals::Arrivals,
     rest: rest::Rest,
     cuts: cuts::Cuts,
     failing: BTreeSet<PartitionId>,
@@ -87,6 +90,7 @@ impl Link {
             report: Report::default(),
             snapshots: offsets::Snapshots::default(),
             groups: groups::Memory::default(),
+            arrivals: arrivals::Arrivals::default(),
             rest: rest::Rest::default(),
             cuts: cuts::Cuts::default(),
             failing: BTreeSet::new(),

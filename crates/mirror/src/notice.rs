@@ -255,6 +255,26 @@ pub enum Notice {
         key: String,
         at_source: Option<String>,
     },
+    /// A group has run in the sink before it had the source's offset, and is now beyond that.
+    #[error(
+        "the group {group} started here before it had the source's offsets, and may have skipped input; stop it and reset it to offset {offset} in {topic}:{partition}, or delete it so that it gets the source's offsets, or exclude it to keep its own"
+    )]
+    StartedEarly {
+        group: String,
+        topic: TopicName,
+        partition: u32,
+        offset: Offset,
+    },
+    /// The source has nothing to replace [`crate::Group::emptied`] with.
+    #[error(
+        "the group {group} has read {topic} here, but the source lacks those offsets, so it could skip the input whose output was set aside; reset its offsets in {topic} here, or delete the group so that it starts anew"
+    )]
+    NoStart { group: String, topic: TopicName },
+    /// A group needs the source's offsets in a mirror topic that the link no longer selects.
+    #[error(
+        "the group {group} needs the source's offsets in {topic}, which the link does not select; select that topic, or exclude the group and reset its offsets yourself"
+    )]
+    InputNotSelected { group: String, topic: TopicName },
 }
 
 impl Notice {

@@ -1,5 +1,6 @@
 //! Shared fixtures.
 
+mod arrivals;
 mod coming_back;
 mod comparison;
 mod completeness;

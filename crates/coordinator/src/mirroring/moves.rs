@@ -14,26 +14,6 @@ pub(super) fn return_key(group: &str) -> u64 {
     wire::hash(4, &group)
 }
 
-/// The key of the fact with the epoch in which a share group's offsets in a local topic were deleted for that return.
-pub(super) fn cleared_key(group: &str, topic: TopicId) -> u64 {
-    wire::hash(10, &(group, topic))
-}
-
-/// Whether a share group was given back, and still has no offsets in a mirror topic that it had read.
-pub(super) fn awaits_offsets(
-    state: &ClusterState,
-    link: LogIndex,
-    name: &str,
-    group: &ShareGroup,
-) -> bool {
-    let mirrors = state.mirrors();
-    mirrors.topics_of(link).any(|(topic, _)| {
-        mirrors.is_read_only(topic)
-            && mirrors.recall(link, cleared_key(name, topic)) == Some(epoch_of(group))
-            && group.partitions().all(|(id, _)| id.topic != topic)
-    })
-}
-
 pub(super) fn epoch_of(group: &ShareGroup) -> u64 {
     group.epoch().unsigned_abs().into()
 }

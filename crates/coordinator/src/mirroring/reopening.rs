@@ -218,7 +218,35 @@ async fn returning(
              or leave the group out of --groups and reset its offsets yourself"
         )));
     }
+    check_selected(node, &groups, &mirrors).await?;
     Ok((groups, mirrors))
+}
+
+/// A link gives no offsets to a group that it excludes.
+async fn check_selected(
+    node: &ClusterCoordinator,
+    groups: &[String],
+    topics: &[TopicId],
+) -> Result<()> {
+    let state = node.cluster_state();
+    for link in state.mirrors().links() {
+        let own = state
+            .mirrors()
+            .topics_of(link.id)
+            .map(|(id, _)| id)
+            .filter(|id| topics.contains(id));
+        let readers = marks::moved(node, &Vec::from_iter(own)).await?;
+        for name in groups.iter().filter(|name| readers.contains_key(*name)) {
+            if !LinkSettings::of(link)?.config().selects_group(name) {
+                return Err(MirrorError::new(format!(
+                    "the link {} excludes the group {name}, so it would not get the source's offsets; stop excluding it, \
+                     or leave it out of --groups and reset its offsets yourself",
+                    link.name
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Nothing tells which application wrote the topics. One that keeps its offsets here would skip the input whose output

@@ -77,7 +77,7 @@ pub(super) async fn fail_over(node: &ClusterCoordinator, link: &MirrorLink) -> R
             groups::describe(&sink, &node.groups().applied_state(), settings.is_reverse);
         let promoted = sink.cut_over(&node.cluster_state());
         for group in &mut local {
-            group.left_over.retain(|id| !promoted.contains_key(id));
+            group.offsets.retain(|id, _| !promoted.contains_key(id));
         }
         rivven_mirror::check_failover(&settings.config(), &sink, &local)?;
         // Any other partition may lack a leader without delaying the failover.

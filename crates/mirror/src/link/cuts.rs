@@ -177,6 +177,19 @@ pub(super) struct Rewinds {
 }
 
 impl Rewinds {
+    /// Leaves the offsets that these changes neither set nor delete.
+    pub(super) fn unchanged(&self, mut local: Vec<Group>) -> Vec<Group> {
+        for changes in [&self.commits, &self.deletions] {
+            let changes = super::groups::by_name(changes);
+            for here in &mut local {
+                if let Some(change) = changes.get(here.name.as_str()) {
+                    here.retain(|id| !change.offsets.contains_key(&id));
+                }
+            }
+        }
+        local
+    }
+
     /// A group that a cut lacks had not committed yet, unless the link excluded it then.
     pub(super) fn check_deletions(
         &self,

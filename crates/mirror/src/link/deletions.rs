@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rivven_core_types::{Gather as _, Offset};
 
+use super::arrivals::is_awaited;
 use super::groups::by_name;
 use crate::notice::Notice;
 use crate::ports::fact::{Fact, Facts};
@@ -90,7 +91,8 @@ impl<'a> Deletions<'a> {
             for (id, offset) in &group.offsets {
                 if here.offsets.contains_key(id) {
                     let fact = Fact::Offset(group.name.clone(), *id);
-                    self.set(fact, here.owns(id).then_some(value_of(*offset)));
+                    let has_moved = here.owns(id) && !is_awaited(self.sink, here, *id);
+                    self.set(fact, has_moved.then_some(value_of(*offset)));
                 }
             }
         }
@@ -107,6 +109,7 @@ impl<'a> Deletions<'a> {
                 let fact = Fact::Offset(group.name.clone(), *id);
                 if here.is_none_or(|here| !here.offsets.contains_key(id))
                     && let Some(then) = self.sink.recall(&fact)
+                    && !is_awaited(self.sink, group, *id)
                 {
                     deleted.insert(*id);
                     has_run |= then != value_of(*offset);

@@ -10,6 +10,7 @@ use super::{Link, cuts, groups, kept_offsets};
 use crate::notice::{Notice, Refusal};
 use crate::ports::cut::CutState;
 use crate::ports::fact::Fact;
+use crate::ports::sink::Mirrors;
 use crate::ports::values::Group;
 use crate::ports::{MirrorError, Offsets};
 
@@ -75,9 +76,7 @@ impl Link {
         if !reasons.is_empty() {
             return Err(Refusal { reasons });
         }
-        if !commits.is_empty() {
-            sink.commit(commits).await.map_err(failed())?;
-        }
+        self.commit(commits).await.map_err(failed())?;
         let mut expected = round.view.ends();
         expected.retain(|id, _| topics.contains(&id.topic));
         if patterns.is_some() {
@@ -114,7 +113,6 @@ impl Link {
             .gather();
         for group in &mut readers {
             group.retain(|id| others.contains(&id.topic));
-            group.awaits_offsets &= !others.is_empty();
         }
         groups::check_failover(&self.config, sink, &readers)?;
         kept_offsets::check_kept_offsets(sink, &readers).await
@@ -150,7 +148,7 @@ impl Link {
                 },
                 Subject::Topic(name) => is_meant(patterns, name.as_str()),
                 Subject::Reader(read) => patterns.is_none() || !read.is_disjoint(topics),
-                Subject::Commits => patterns.is_none(),
+                Subject::Commits => patterns.is_none() || !round.has_reviewed,
                 Subject::Promoted => false,
             };
             is_in_scope && notice.prevents_promotion()
@@ -204,6 +202,16 @@ impl Link {
         reasons
     }
 
+    /// The sink's groups, with their offsets in the topics that are still mirrors.
+    async fn readers(&self, mirrors: &Mirrors) -> Result<Vec<Group>, MirrorError> {
+        let topics: BTreeSet<TopicId> = mirrors.topics.iter().map(|it| it.id).gather();
+        let mut readers = self.ports.sink.groups().await?;
+        for group in &mut readers {
+            group.retain(|id| topics.contains(&id.topic));
+        }
+        Ok(readers)
+    }
+
     /// Ends the link without the source. Returns the cut-over offsets, also if it had already ended.
     ///
     /// Later records are lost. Read [`crate::Copier::progress`] and [`Self::sync`] first, to learn what
@@ -211,12 +219,12 @@ impl Link {
     /// in only some of its partitions, or without its offsets.
     pub async fn fail_over(&mut self) -> Result<Offsets, MirrorError> {
         let mirrors = self.ports.sink.mirrors().await?;
-        match mirrors.cut_over {
+        match mirrors.cut_over.clone() {
             Some(cut_over) => Ok(cut_over),
             None if mirrors.topics.is_empty() => Err(MirrorError::new(Notice::NoTopics)),
             None => {
                 let sink = &*self.ports.sink;
-                let local = sink.groups().await?;
+                let local = self.readers(&mirrors).await?;
                 groups::check_failover(&self.config, sink, &local)?;
                 kept_offsets::check_kept_offsets(sink, &local).await?;
                 sink.promote(Offsets::new()).await
@@ -231,16 +239,17 @@ impl Link {
     /// The sink has no cut, or a call has failed. The link then goes on, and repairs the offsets.
     pub async fn fail_over_at_cut(&mut self) -> Result<Offsets, MirrorError> {
         let sink = &self.ports.sink;
-        if let Some(cut_over) = sink.mirrors().await?.cut_over {
+        let mirrors = sink.mirrors().await?;
+        if let Some(cut_over) = mirrors.cut_over {
             return Ok(cut_over);
         }
         let cut = cuts::stored(sink.cut().await?)?;
         // The offsets come first: one that is too low repeats records, but never skips any.
         let rewinds = cuts::rewinds(&cut, &self.config, &sink.groups().await?)?;
         rewinds.check_deletions(&self.config, sink.recall(&Fact::CutExclusions))?;
-        if !rewinds.commits.is_empty() {
-            sink.commit(rewinds.commits).await?;
-        }
+        let unchanged = rewinds.unchanged(self.readers(&mirrors).await?);
+        groups::check_arrivals(&self.config, &**sink, &unchanged)?;
+        self.commit(rewinds.commits).await?;
         if !rewinds.deletions.is_empty() {
             sink.delete_offsets(rewinds.deletions).await?;
         }

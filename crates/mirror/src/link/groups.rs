@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_core_types::{Gather as _, Offset, PartitionId};
 
+use super::arrivals::is_unconfirmed;
 use super::config::LinkConfig;
 use super::view::View;
 use crate::notice::Notice;
@@ -11,7 +12,7 @@ use crate::ports::MirrorError;
 use crate::ports::Offsets;
 use crate::ports::fact::Fact;
 use crate::ports::sink::Sink;
-use crate::ports::values::{Group, GroupKind};
+use crate::ports::values::{Group, GroupKind, Topic};
 
 /// What a link remembers of the groups that have moved. Without it, the link changes less, and never more.
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ pub(super) fn by_name(groups: &[Group]) -> BTreeMap<&str, &Group> {
 }
 
 /// Whether a left-over offset needs a commit even if it is right. A share group's stay left over.
-fn must_replace(here: &Group, id: &PartitionId) -> bool {
+pub(super) fn must_replace(here: &Group, id: &PartitionId) -> bool {
     here.kind == GroupKind::Consumer && here.left_over.contains(id)
 }
 
@@ -167,9 +168,10 @@ pub(super) fn unready(commits: &[Group], ready: &[Group]) -> Vec<Notice> {
 /// Reports the groups whose offsets may be from before a reversal, and stay.
 pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: bool) -> Vec<Notice> {
     let stays = |here: &&Group| {
-        let is_left_over = here.offsets.keys().any(|id| must_replace(here, id));
+        let is_left_over =
+            !here.emptied.is_empty() || here.offsets.keys().any(|id| must_replace(here, id));
         if config.selects_group(&here.name) {
-            here.awaits_offsets || is_left_over && !has_source
+            is_left_over && !has_source
         } else {
             is_left_over || config.is_reverse && !here.offsets.is_empty()
         }
@@ -180,22 +182,62 @@ pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: boo
         .collect()
 }
 
-/// Refuses a failover while a selected group of the sink still has offsets from before its topics became mirrors.
-/// The output for those may be set aside, so the group would skip that input. [`crate::Link::fail_over`] calls this.
+/// The partitions in which a group of the sink could skip input, until it has the source's offsets.
+fn at_risk(sink: &dyn Sink, here: &Group) -> impl Iterator<Item = PartitionId> {
+    // A share group's offsets do not show whether they were replaced.
+    let has_replaced = |id: &PartitionId| sink.recall(&Fact::OffsetsReplaced(id.topic)).is_some();
+    let is_old = move |id: &&PartitionId| {
+        must_replace(here, id)
+            || here.left_over.contains(id) && !has_replaced(id)
+            || is_unconfirmed(sink, here, **id)
+    };
+    here.offsets
+        .keys()
+        .filter(is_old)
+        .chain(&here.emptied)
+        .copied()
+}
+
+/// Reports the groups that wait for offsets in the `unselected` mirror topics. Their output may be in any other.
+pub(super) fn stranded(
+    config: &LinkConfig,
+    sink: &dyn Sink,
+    local: &[Group],
+    unselected: &[Topic],
+) -> Vec<Notice> {
+    let mut notices = Vec::new();
+    for here in local.iter().filter(|here| config.selects_group(&here.name)) {
+        let needed = BTreeSet::from_iter(at_risk(sink, here).map(|id| id.topic));
+        for topic in unselected.iter().filter(|it| needed.contains(&it.id)) {
+            notices.push(Notice::InputNotSelected {
+                group: here.name.clone(),
+                topic: topic.name.clone(),
+            });
+        }
+    }
+    notices
+}
+
+/// Refuses a failover while a selected group of the sink could skip input. Its offsets may be from before its topics
+/// became mirrors, or it may have started before the source's arrived. Leave the promoted topics out of `local`.
+/// [`crate::Link::fail_over`] calls this.
 pub fn check_failover(
     config: &LinkConfig,
     sink: &dyn Sink,
     local: &[Group],
 ) -> Result<(), MirrorError> {
-    const MAX_NAMES: usize = 20;
     super::kept_offsets::check_rewinds(sink, local)?;
-    // A share group's offsets do not show whether they were replaced.
-    let has_replaced = |id: &PartitionId| sink.recall(&Fact::OffsetsReplaced(id.topic)).is_some();
-    let would_skip = |here: &&Group| {
-        let is_old =
-            |id| must_replace(here, id) || here.left_over.contains(id) && !has_replaced(id);
-        config.selects_group(&here.name) && (here.awaits_offsets || here.offsets.keys().any(is_old))
-    };
+    check_arrivals(config, sink, local)
+}
+
+pub(super) fn check_arrivals(
+    config: &LinkConfig,
+    sink: &dyn Sink,
+    local: &[Group],
+) -> Result<(), MirrorError> {
+    const MAX_NAMES: usize = 20;
+    let would_skip =
+        |here: &&Group| config.selects_group(&here.name) && at_risk(sink, here).next().is_some();
     let mut names = Vec::from_iter(local.iter().filter(would_skip).map(|it| it.name.as_str()));
     if names.is_empty() {
         return Ok(());
@@ -205,8 +247,8 @@ pub fn check_failover(
         names.push("and others");
     }
     Err(MirrorError::new(format!(
-        "these groups have not got the source's offsets since their topics became mirrors, and would skip the input whose \
-         output was set aside: {}; delete them so that they start anew, or exclude them from the link to keep their \
+        "these groups have not got the source's offsets since their topics became mirrors, and could skip \
+         input: {}; delete them so that they start anew, or exclude them from the link to keep their \
          offsets and reset those yourself",
         names.join(", ")
     )))

@@ -1,13 +1,12 @@
 //! One round of a link: it reads both sides, and makes the changes that the other modules decide on.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use rivven_core_types::{PartitionId, TopicId, TopicName, UnixMillis};
+use rivven_core_types::{PartitionId, TopicId, TopicName};
 
 use super::cuts::{self, Next};
 use super::deletions::Deletions;
-use super::offsets::Snapshot;
+
 use super::rules::{self, Change, Names};
 use super::view::View;
 use super::watching::{left_behind, recall_defects};
@@ -21,9 +20,6 @@ use crate::ports::source::Catalog;
 use crate::ports::values::{Group, Topic};
 use crate::ports::{Answers, MirrorError, Offsets, Ports, answer};
 use crate::survey::survey;
-
-/// Unchanged offsets are committed again after this time, so that they do not expire.
-const RENEWAL: Duration = Duration::from_secs(10 * 60);
 
 /// What a notice concerns. A promotion of some topics ignores the notices of the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,12 +46,16 @@ pub(super) struct Round {
     pub(super) only_here: Vec<Group>,
     pub(super) promoted: Vec<Topic>,
     pub(super) notices: Vec<(Subject, Notice)>,
-    has_changed: bool,
+    /// The mirror topics that the link no longer selects.
+    pub(super) unselected: Vec<Topic>,
+    /// Whether it has looked for the groups that could skip input.
+    pub(super) has_reviewed: bool,
+    pub(super) has_changed: bool,
 }
 
 impl Round {
     /// Adds notices that concern `subject`, unless they name a topic.
-    fn note(&mut self, subject: &Subject, notices: impl IntoIterator<Item = Notice>) {
+    pub(super) fn note(&mut self, subject: &Subject, notices: impl IntoIterator<Item = Notice>) {
         for notice in notices {
             let named = notice
                 .topic()
@@ -84,6 +84,12 @@ impl Round {
         };
         let notices = self.notices.iter().filter(lasts);
         notices.map(|(_, notice)| notice.clone()).collect()
+    }
+
+    pub(super) fn has_started_early(&self, name: &str) -> bool {
+        self.notices
+            .iter()
+            .any(|(_, it)| matches!(it, Notice::StartedEarly { group, .. } if group == name))
     }
 
     fn note_for_topics(&mut self, notices: impl IntoIterator<Item = (TopicName, Notice)>) {
@@ -159,9 +165,10 @@ impl Link {
     async fn try_round(&mut self, round: &mut Round) -> Result<(), Notice> {
         let mirrors = self.ports.sink.mirrors().await;
         let mut mirrors = mirrors.map_err(Notice::failed("list the mirror topics"))?;
-        mirrors
-            .topics
-            .retain(|topic| self.config.selects(topic.name.as_str()));
+        let is_unselected = |topic: &mut Topic| !self.config.selects(topic.name.as_str());
+        round
+            .unselected
+            .extend(mirrors.topics.extract_if(.., is_unselected));
         self.report.cut_over.clone_from(&mirrors.cut_over);
         round.promoted.clone_from(&mirrors.promoted);
         if let Some(cut_over) = &mirrors.cut_over {
@@ -226,6 +233,10 @@ impl Link {
         let mut waiting =
             super::resync::hold_configs(&self.ports, &mut plan.puts, &mirrors.topics).await;
 
+        if let (Ok(source), Ok(local)) = (&groups, &local) {
+            let noted = self.expect_offsets(source, local, &plan.copied).await;
+            noted.map_err(Notice::failed("note the offsets that are on their way"))?;
+        }
         self.put_topics(&catalog.cluster_id, plan, round).await;
         self.survey_and_resync(round).await;
         // A partition may have settled since, but a promotion must still wait for its configs.
@@ -329,7 +340,7 @@ impl Link {
         notices
     }
 
-    fn stuck_notices(&self, view: &View) -> Vec<Notice> {
+    pub(super) fn stuck_notices(&self, view: &View) -> Vec<Notice> {
         let stuck = self.snapshots.ignored().filter_map(|id| view.name(id));
         stuck
             .map(|(topic, partition)| Notice::Stuck { topic, partition })
@@ -446,85 +457,6 @@ impl Link {
         Ok(())
     }
 
-    async fn sync_offsets(
-        &mut self,
-        at: UnixMillis,
-        mut groups: Vec<Group>,
-        round: &mut Round,
-    ) -> Result<(), MirrorError> {
-        let now = self.ports.clock.now();
-        let mut notices = Vec::new();
-        groups.retain(|group| self.config.selects_group(&group.name));
-        round.view.confine(&mut groups, &mut notices);
-        groups.retain_mut(|group| {
-            let mut found = Vec::new();
-            let is_taken = groups::check(group, &*self.ports.sink, &mut found);
-            // A group that cannot be read may use any topic.
-            let subject = match group.error {
-                Some(_) => Subject::Link,
-                None => Subject::Reader(group.topics().collect()),
-            };
-            round.note(&subject, found);
-            is_taken
-        });
-        round.has_changed = self.rest.observe(&round.view, &groups, now);
-        if round.has_changed {
-            self.cuts.note_change();
-        }
-        self.snapshots
-            .observe(&round.view, &self.failing, now, self.config.stuck_after);
-        notices.extend(self.stuck_notices(&round.view));
-        round.note(&Subject::Link, notices);
-        round.groups = Some(groups.clone());
-        self.report.groups = groups.len();
-
-        // This list is fresh, so that little time is left for a client to commit in between.
-        let local = self.ports.sink.groups().await?;
-        round.only_here = groups::only_here(&self.config, &groups, &local, &round.view);
-        let mut notices =
-            Vec::from_iter(round.only_here.iter().filter_map(groups::report_only_here));
-        notices.extend(groups::not_replaced(&self.config, &local, true));
-        let mut deletions = Deletions::new(&*self.ports.sink);
-        deletions.note_moves(&groups, &local);
-        deletions.sift_offsets(&mut groups, &local);
-        remember(&self.ports, deletions, round).await?;
-        round.groups = Some(groups.clone());
-        let ends = round.view.ends();
-        let mut ready = self
-            .snapshots
-            .add(Snapshot { at, groups, ends }, &round.view);
-        // An older snapshot may have waited for its records while the offsets were deleted.
-        Deletions::new(&*self.ports.sink).sift_offsets(&mut ready.groups, &local);
-        round.ready.clone_from(&ready.groups);
-        self.report.offsets_wait_for = ready.waits_for;
-        let renews = ready.as_of.is_some() && self.renew_at <= now;
-        let commits = self
-            .groups
-            .commits(ready.groups, &local, renews, &mut notices);
-        let has_all = ready.as_of.is_some() && !notices.iter().any(Notice::prevents_promotion);
-        round.note(&Subject::Commits, notices);
-        if !commits.is_empty() {
-            self.ports.sink.commit(commits).await?;
-        }
-        let sink = &self.ports.sink;
-        if has_all && self.config.is_reverse {
-            let replaced = round
-                .view
-                .names
-                .keys()
-                .map(|id| (Fact::OffsetsReplaced(*id), Some(0)));
-            let news = Vec::from_iter(replaced.filter(|(fact, _)| sink.recall(fact).is_none()));
-            if !news.is_empty() {
-                sink.remember(news).await?;
-            }
-        }
-        if renews {
-            self.renew_at = now + RENEWAL;
-        }
-        self.report.offsets_as_of = ready.as_of.or(self.report.offsets_as_of);
-        Ok(())
-    }
-
     async fn ask_for_cut(&mut self) {
         let now = self.ports.clock.now();
         if self.cuts.is_due(now) {
@@ -569,7 +501,7 @@ impl Link {
     }
 }
 
-async fn remember(
+pub(super) async fn remember(
     ports: &Ports,
     found: Deletions<'_>,
     round: &mut Round,

@@ -26,6 +26,9 @@ pub enum Fact {
     KeptEpoch(PartitionId),
     /// The value is an offset from which the source has lost records, and to which moved groups have yet to go back.
     Rewind(PartitionId),
+    /// A group has yet to get the source's offset in this partition. The value is 0 for a first copy. It is 1 for an offset
+    /// that is [`crate::Group::left_over`] or [`crate::Group::emptied`], and a sink should store that when it makes one so.
+    Awaited(String, PartitionId),
 }
 
 /// New values of facts. `None` removes one.

@@ -101,8 +101,8 @@ pub struct Group {
     pub has_moved: bool,
     /// In a sink: whether it has moved with the topics of another link. That protects its rights, and no offset.
     pub has_moved_elsewhere: bool,
-    /// In a sink: whether its offsets were deleted to make room for the source's, which have not come yet.
-    pub awaits_offsets: bool,
+    /// In a sink: the partitions whose offsets were deleted to make room for the source's, which have not come yet.
+    pub emptied: BTreeSet<PartitionId>,
     /// In a sink: the offsets that a client has committed, and not the link. The link raises one of
     /// those only if the group runs at the source again.
     pub committed_here: BTreeSet<PartitionId>,
@@ -131,7 +131,7 @@ impl Group {
             caveat: None,
             has_moved: false,
             has_moved_elsewhere: false,
-            awaits_offsets: false,
+            emptied: BTreeSet::new(),
             committed_here: BTreeSet::new(),
             left_over: BTreeSet::new(),
         }
@@ -141,6 +141,7 @@ impl Group {
     pub(crate) fn retain(&mut self, keeps: impl Fn(PartitionId) -> bool) {
         self.offsets.retain(|id, _| keeps(*id));
         self.metadata.retain(|id, _| keeps(*id));
+        self.emptied.retain(|id| keeps(*id));
     }
 
     /// The topics that it is known to read. They may repeat.

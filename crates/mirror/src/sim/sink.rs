@@ -310,6 +310,7 @@ impl Sink for MemorySink {
                 });
                 here.left_over
                     .retain(|id| !group.offsets.contains_key(id) || group.left_over.contains(id));
+                here.emptied.retain(|id| !group.offsets.contains_key(id));
                 here.configs.extend(group.configs);
                 here.offsets.extend(group.offsets);
             }

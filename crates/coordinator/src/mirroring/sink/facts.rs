@@ -15,6 +15,13 @@ pub(super) fn offset_key(group: &str, source: PartitionId) -> u64 {
     wire::hash(2, &(group, source))
 }
 
+/// The value of a [`Fact::Awaited`] for an offset whose output may have been set aside.
+pub(super) const REPLACEMENT: u64 = 1;
+
+pub(super) fn awaited_key(group: &str, source: PartitionId) -> u64 {
+    wire::hash(10, &(group, source))
+}
+
 pub(in crate::mirroring) fn topic_key(source: TopicId) -> u64 {
     wire::hash(1, &source)
 }
@@ -30,6 +37,7 @@ fn key(fact: &Fact) -> Option<u64> {
         Fact::CutExclusions => Some(wire::hash(7, &())),
         Fact::KeptOffset(id) => Some(wire::hash(8, id)),
         Fact::KeptEpoch(id) => Some(wire::hash(9, id)),
+        Fact::Awaited(group, id) => Some(awaited_key(group, *id)),
         Fact::Rewind(id) => Some(wire::hash(11, id)),
         _ => None,
     }

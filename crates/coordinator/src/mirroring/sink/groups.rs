@@ -1,15 +1,17 @@
 //! The offsets of consumer groups and share groups. Only the group coordinator has them.
 
+use std::collections::BTreeSet;
+
 use futures_util::{StreamExt as _, stream};
 use rivven_consumer_groups::{
     CommittedOffset, GroupId, GroupsState, MAX_OFFSET_METADATA_BYTES, OffsetToCommit, Op, Request,
     Response,
 };
 use rivven_core_types::{Gather as _, Offset, PartitionId, TopicId};
-use rivven_metadata::{ConfigChange, ConfigResource};
+use rivven_metadata::{ClusterState, ConfigChange, ConfigResource};
 use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
 
-use super::{NodeSink, User, group_configs};
+use super::{NodeSink, User, facts, group_configs};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
 use crate::mirroring::moves;
 use crate::mirroring::shared::{DEADLINE, Result, is_upgraded};
@@ -96,15 +98,32 @@ pub(super) fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: boo
             .partitions()
             .filter_map(|(id, progress)| located(id, progress.start()))
             .gather();
-        group.awaits_offsets = local.epoch() > 0
-            && !has_run
-            && (group.offsets.is_empty() || moves::awaits_offsets(&state, sink.link, name, local));
+        if local.epoch() > 0 {
+            group.emptied = emptied(sink, &state, &group);
+        }
         if has_run && is_reverse {
             group.left_over.extend(group.offsets.keys());
         }
         groups.push(group);
     }
     groups
+}
+
+/// The mirrored partitions in which `reopen` has deleted a share group's offsets, and in which it still has none.
+fn emptied(sink: &NodeSink, state: &ClusterState, group: &Group) -> BTreeSet<PartitionId> {
+    let mirrors = state.mirrors();
+    let is_emptied = |id: &PartitionId| {
+        !group.offsets.contains_key(id)
+            && mirrors.recall(sink.link, facts::awaited_key(&group.name, *id))
+                == Some(facts::REPLACEMENT)
+    };
+    mirrors
+        .topics_of(sink.link)
+        .filter(|(topic, _)| mirrors.is_read_only(*topic))
+        .flat_map(|(topic, _)| state.partitions_of_topic(topic))
+        .filter_map(|partition| sink.source_id(state, partition.id))
+        .filter(is_emptied)
+        .gather()
 }
 
 /// A group that fails does not keep the others from being stored.

@@ -102,10 +102,42 @@ async fn mark(
             });
         }
     }
+    if leader_epoch == CommittedOffset::LEFT_OVER {
+        // The next commit of a client overwrites the mark.
+        await_offsets(
+            node,
+            group.id().as_str(),
+            marked.iter().map(|it| it.partition).collect(),
+        )
+        .await?;
+    }
     for part in marked.chunks(OFFSETS_PER_COMMIT) {
         commit_offsets(node, group.id().as_str(), part)
             .await
             .map_err(MirrorError::new)?;
+    }
+    Ok(())
+}
+
+/// Notes that a group needs the source's offsets in these local partitions, whatever it has done there.
+async fn await_offsets(
+    node: &ClusterCoordinator,
+    name: &str,
+    partitions: Vec<PartitionId>,
+) -> Result<()> {
+    let state = node.cluster_state();
+    let mut by_link: BTreeMap<LogIndex, Vec<_>> = BTreeMap::new();
+    for id in partitions {
+        if let Some(topic) = state.mirrors().topic(id.topic) {
+            let source = PartitionId::new(topic.source, id.index.get());
+            by_link.entry(topic.link).or_default().extend([
+                (facts::awaited_key(name, source), Some(facts::REPLACEMENT)),
+                (facts::offset_key(name, source), None),
+            ]);
+        }
+    }
+    for (link, noted) in by_link {
+        facts::store(node, link, noted).await?;
     }
     Ok(())
 }
@@ -131,11 +163,6 @@ pub(in crate::mirroring) async fn forget_returns(
         let returned_in = state.mirrors().recall(link, key);
         if returned_in.is_some_and(|epoch| epoch != moves::epoch_of(group)) {
             outdated.push((key, None));
-            let cleared = state
-                .mirrors()
-                .topics_of(link)
-                .map(|(id, _)| moves::cleared_key(name, id));
-            outdated.extend(cleared.map(|key| (key, None)));
         }
     }
     facts::store(node, link, outdated).await
@@ -181,30 +208,24 @@ pub(in crate::mirroring) async fn give_back(
     if let Some(group) = consumers.groups().find(|group| group.id().as_str() == name) {
         return mark(node, group, topics, CommittedOffset::LEFT_OVER).await;
     }
-    // A share group's offsets have no mark. The link copies those that it lacks, unless it takes them for deleted.
-    let state = node.cluster_state();
-    if let Some(group) = node.share_groups().applied_state().group(name) {
-        let read = topics
-            .iter()
-            .filter(|topic| group.partitions().any(|(id, _)| id.topic == **topic));
-        let keys = read
-            .map(|topic| moves::cleared_key(name, *topic))
-            .chain([moves::return_key(name)]);
-        let returned = Vec::from_iter(keys.map(|key| (key, Some(moves::epoch_of(group)))));
-        for link in links_of(&state, group, topics) {
-            facts::store(node, link, returned.clone()).await?;
-        }
-    }
+    let shares = node.share_groups().applied_state();
+    let Some(group) = shares.group(name) else {
+        return Ok(());
+    };
+    // A share group's offsets have no mark, so they are deleted. If this stops after any step, the link still waits for the source's.
+    let read = Vec::from_iter(
+        group
+            .partitions()
+            .map(|(id, _)| id)
+            .filter(|id| topics.contains(&id.topic)),
+    );
+    await_offsets(node, name, read.clone()).await?;
     forget_queues(node, name, topics.to_vec()).await?;
-    for (id, topic) in topics
-        .iter()
-        .filter_map(|id| Some((*id, state.mirrors().topic(*id)?)))
-    {
-        let keys = state
-            .partitions_of_topic(id)
-            .map(|it| facts::offset_key(name, PartitionId::new(topic.source, it.id.index.get())));
-        let known = keys.filter(|key| state.mirrors().recall(topic.link, *key).is_some());
-        facts::store(node, topic.link, known.map(|key| (key, None)).collect()).await?;
+    // A round may have confirmed the old offsets just before their deletion.
+    await_offsets(node, name, read).await?;
+    for link in links_of(&node.cluster_state(), group, topics) {
+        let returned = (moves::return_key(name), Some(moves::epoch_of(group)));
+        facts::store(node, link, vec![returned]).await?;
     }
     Ok(())
 }
