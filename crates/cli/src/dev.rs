@@ -127,10 +127,8 @@ fn announce(layout: &Layout, pids: &[u32], is_temporary: bool, console: Console)
         let all: Vec<String> = layout.nodes.iter().map(address).collect();
         all.join(",")
     };
-    let (bootstrap, admin) = (
-        list(|n| n.bootstrap().to_string()),
-        list(|n| n.admin.to_string()),
-    );
+    let bootstrap = list(|n| n.bootstrap().to_string());
+    let admin = list(|n| n.admin.to_string());
     let page = format!("http://{}/", layout.nodes[0].admin);
     // Commands find a single node on the default ports by themselves. With several nodes, they get
     // all addresses, so that they still work after one is killed.

@@ -9,7 +9,8 @@ const ROWS: StreamMethod<u32, String> = StreamMethod::new(1);
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let security = Security::shared_secret("use 32 random bytes, at least 16")?;
     let bind = |name| Transport::builder(name, "127.0.0.1:0", security.clone()).bind();
-    let (server, client) = (bind("server").await?, bind("client").await?);
+    let server = bind("server").await?;
+    let client = bind("client").await?;
     let router = Router::new()
         .on_call(ADD, async |_peer, (a, b)| Ok(u64::from(a) + u64::from(b)))
         .on_stream(ROWS, |_peer, count, rows| async move {

@@ -94,7 +94,8 @@ async fn rate(options: &Options) -> Result<(), Failure> {
 /// The syncs and the rate of 960 writes by 32 writers on one host.
 async fn burst(state: &str, groups: u32, turns: u32) -> Result<[f64; 2], Failure> {
     let mut hosts = Hosts::start(&System::Ours(state.to_owned()), &["a"], groups).await?;
-    let (mut syncs, mut rates) = (Vec::new(), Vec::new());
+    let mut syncs = Vec::new();
+    let mut rates = Vec::new();
     for _ in 0..=turns {
         let before = hosts.first().number("syncs")?;
         rates.push(hosts.first().number(&format!("fill 32 30 {SMALL_VALUE}"))?);

@@ -413,7 +413,8 @@ impl Peer {
     }
 
     async fn check_for_corruption(&self, file: &SnapshotFile) {
-        let (dir, path) = (self.network.machine.dir().clone(), file.path.clone());
+        let dir = self.network.machine.dir().clone();
+        let path = file.path.clone();
         let checked = self
             .network
             .machine
@@ -423,7 +424,8 @@ impl Peer {
     }
 
     async fn read_chunk(&self, file: &SnapshotFile, offset: u64) -> Result<Bytes, RpcError> {
-        let (dir, file) = (self.network.machine.dir().clone(), file.clone());
+        let dir = self.network.machine.dir().clone();
+        let file = file.clone();
         let most = u64::try_from(self.network.chunk_bytes).unwrap_or(u64::MAX);
         let read = self.network.machine.files().run(move |()| {
             let length = file.bytes.saturating_sub(offset).min(most);
@@ -474,7 +476,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             peer.network.commit_linger,
             max_in_flight,
             move |rpc| {
-                let (last, option) = (rpc.last_log_id(), option.clone());
+                let last = rpc.last_log_id();
+                let option = option.clone();
                 async move { (last, peer.append(rpc, &option).await) }
             },
         ));

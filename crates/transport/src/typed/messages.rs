@@ -81,7 +81,8 @@ pub(super) fn encode<T: Serialize>(value: &T) -> Result<Bytes, RpcError> {
 /// Encodes a stream's request or item.
 pub(super) fn encode_within<T: Serialize>(value: &T, max: usize) -> Result<Bytes, RpcError> {
     let bytes = encode(value)?;
-    let (length, lane) = (bytes.len(), LANE);
+    let length = bytes.len();
+    let lane = LANE;
     if length > max {
         return Err(RpcError::TooLarge { length, max, lane });
     }
@@ -109,7 +110,8 @@ mod tests {
         }
         let mut items = Vec::new();
         append_item(&mut items, &encode(&"a").unwrap());
-        let (items, is_last) = (items.into(), true);
+        let items = items.into();
+        let is_last = true;
         let response = Batch { items, is_last }.into_response().unwrap();
         assert_eq!(response.meta[..], [1, 1]);
         assert_eq!(response.body[..], [0, 0, 0, 3, 1, 1, b'a']);

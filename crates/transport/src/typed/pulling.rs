@@ -93,7 +93,8 @@ impl Puller {
 
     async fn pull(&self, number: u64) -> Result<Batch, RpcError> {
         let request = self.request(Step::Pull(number), Bytes::new())?;
-        let (request, began) = (request.with_deadline(PULL_DEADLINE), Instant::now());
+        let request = request.with_deadline(PULL_DEADLINE);
+        let began = Instant::now();
         loop {
             match self.transport.call(&self.peer, request.clone()).await {
                 Err(RpcError::Overloaded { .. }) if began.elapsed() < PULL_DEADLINE => {
@@ -106,7 +107,8 @@ impl Puller {
 
     /// Passes all batches to the reader. Pulls one only when the reader has begun the previous one.
     async fn forward(&self, first: Batch, queue: mpsc::Sender<Bytes>) -> Result<(), RpcError> {
-        let (mut first, mut number) = (Some(first), 0);
+        let mut first = Some(first);
+        let mut number = 0;
         loop {
             let room = queue.reserve().await.map_err(|_| RpcError::Shutdown)?;
             let batch = match first.take() {
@@ -126,7 +128,8 @@ impl Puller {
         if error.maybe_executed() {
             return error;
         }
-        let (peer, reason) = (self.peer.clone(), error.to_string());
+        let peer = self.peer.clone();
+        let reason = error.to_string();
         RpcError::AnswerFailed { peer, reason }
     }
 }

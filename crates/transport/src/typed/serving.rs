@@ -41,7 +41,8 @@ impl StreamHandler {
 
     /// Finds or creates a stream. Its run call and its first pull may arrive in either order.
     fn pipe(&self, peer: &NodeName, call: StreamCall) -> Result<Arc<Pipe>, RpcError> {
-        let (key, max) = ((peer.clone(), call.stream), self.max_streams);
+        let key = (peer.clone(), call.stream);
+        let max = self.max_streams;
         let mut streams = self.streams.lock().unpoisoned();
         if let Some(pipe) = streams.get(&key).and_then(Weak::upgrade) {
             return Ok(pipe);

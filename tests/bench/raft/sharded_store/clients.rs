@@ -139,7 +139,8 @@ impl Clients {
         for number in 0..CLIENTS_PER_SHARD {
             let client = connect(&format!("client-{number}"), founders).await?;
             for shard in 1..=SHARDS {
-                let (client, recorder) = (client.clone(), Arc::clone(&this.recorder));
+                let client = client.clone();
+                let recorder = Arc::clone(&this.recorder);
                 let mut rng = Rng::new((number * SHARDS + shard).into());
                 this.tasks.spawn(async move {
                     while !recorder.has_ended.load(Ordering::Relaxed) {

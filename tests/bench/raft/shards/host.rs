@@ -178,11 +178,14 @@ async fn write<S: State>(
     keys: u32,
     value: Bytes,
 ) -> Outcome<f64> {
-    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut tasks = JoinSet::new();
     for writer in 0..writers {
-        let (groups, value) = (Arc::clone(groups), value.clone());
+        let groups = Arc::clone(groups);
+        let value = value.clone();
         tasks.spawn(async move {
-            let (mut rng, mut done) = (Rng::new(writer.into()), 0_u32);
+            let mut rng = Rng::new(writer.into());
+            let mut done = 0_u32;
             while began.elapsed() < time {
                 let at = usize::try_from(rng.below(groups.len() as u64)).unwrap_or(0);
                 S::put(&groups[at], (rng.below(keys.into()), value.clone())).await?;
@@ -200,9 +203,11 @@ async fn fill<S: State>(
     each: u32,
     value: Bytes,
 ) -> Outcome<f64> {
-    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    let began = Instant::now();
+    let mut tasks = JoinSet::new();
     for (writer, group) in (0..writers).zip(groups.iter().cycle()) {
-        let (group, value) = (group.clone(), value.clone());
+        let group = group.clone();
+        let value = value.clone();
         tasks.spawn(async move {
             for key in writer * each..(writer + 1) * each {
                 S::put(&group, (key.into(), value.clone())).await?;

@@ -58,7 +58,8 @@ struct Service {
 
 impl Service {
     fn router(&self) -> Arc<Router> {
-        let (value, this) = (self.value.clone(), self.clone());
+        let value = self.value.clone();
+        let this = self.clone();
         let router = Router::new()
             .on_call(LENGTH, async |_, text| Ok(text.len()))
             .on_stream(COUNT, |_, (to, ending), items| count(to, ending, items))
@@ -305,7 +306,8 @@ fn a_frozen_client_frees_the_producer() {
         let mut calling = tokio::runtime::Builder::new_current_thread();
         let calling = calling.enable_all().build().unwrap();
         let bind = async |name| builder(name).limits(quick_pings()).bind().await.unwrap();
-        let (server, client) = (serving.block_on(bind("s")), calling.block_on(bind("c")));
+        let server = serving.block_on(bind("s"));
+        let client = calling.block_on(bind("c"));
         let service = Service::default();
         server.serve(service.router());
         client.add_peer("s".parse().unwrap(), server.local_addr().into());
