@@ -94,7 +94,7 @@ pub(crate) fn choose(mut all: Vec<Candidate>) -> Result<Option<Candidate>, Obsta
     };
     let names = Vec::from_iter(all.iter().map(describe));
     Err(lasting(format!(
-        "several clusters have backups in this bucket; name one. The newest are {}",
+        "several clusters have backups in this bucket; name one with --id. The newest are {}",
         names.join("; ")
     )))
 }

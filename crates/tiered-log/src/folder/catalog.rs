@@ -115,7 +115,7 @@ impl Folder<'_> {
         for &(backup, cluster) in all.iter().rev().filter(|(_, its)| *its == self.cluster) {
             let Some(Manifest { topics, .. }) = self.intact_manifest(backup).await? else {
                 return Err(lasting(format!(
-                    "the manifest of backup {backup} is damaged or missing; put it back, or name another backup from `backup list`"
+                    "the manifest of backup {backup} is damaged or missing; put it back, or name another backup from `backup list` with --id"
                 )));
             };
             let has = |name: &crate::TopicName| topics.iter().any(|topic| topic.name == *name);
@@ -147,7 +147,7 @@ impl Folder<'_> {
         if is_doubtful {
             return Err(lasting(format!(
                 "two copies of the cluster {cluster} have used its folder, so the backup {id} may be of either; name \
-                 one from `backup list`"
+                 one from `backup list` with --id"
             )));
         }
         Ok(())
@@ -190,7 +190,7 @@ impl Folder<'_> {
         let rest = match &options.topic {
             Some(name) => format!(" with the topic {name}"),
             None if all.is_empty() => String::new(),
-            None => " but those of drills; name one from `backup list`".to_owned(),
+            None => " but those of drills; name one from `backup list` with --id".to_owned(),
         };
         Err(lasting(format!(
             "the bucket has no backup{}{rest}",
