@@ -10,6 +10,8 @@ use super::{LIMIT, pass, wait_for_log};
 
 const NEW: &str = "the secret that comes after it";
 
+const RELOADS: &str = "rivven_secret_reloads_total{outcome=\"ok\"}";
+
 /// The value of one of a node's metrics.
 async fn metric(cluster: &ProcessCluster, node: usize, name: &str) -> Result<f64, Failure> {
     let response = http::get(cluster.node(node).ports.admin, "/metrics").await?;
@@ -27,7 +29,7 @@ async fn give_all(cluster: &mut ProcessCluster, secret: &str, previous: &str, ti
     let what = format!("all nodes use their files for the {times}. time");
     let used = cluster.until(&what, LIMIT, async |cluster| {
         for node in 0..3 {
-            let reloads = metric(cluster, node, "rivven_secret_reloads_total{outcome=\"ok\"}");
+            let reloads = metric(cluster, node, RELOADS);
             let lacking = metric(cluster, node, "rivven_swim_members_without_primary_key");
             let (reloads, lacking) = (reloads.await?, lacking.await?);
             if reloads < f64::from(times) || lacking > 0.0 {
@@ -38,6 +40,28 @@ async fn give_all(cluster: &mut ProcessCluster, secret: &str, previous: &str, ti
         Ok(())
     });
     used.await.unwrap();
+}
+
+/// Offers a node new secrets until it takes one. One in 255 has the same key id as the old one, and is refused.
+async fn choose_secret(cluster: &mut ProcessCluster, previous: &str) -> String {
+    let mut secret = NEW.to_owned();
+    loop {
+        let from = cluster.node(0).log().len();
+        cluster.node(0).set_secrets(&secret, previous).unwrap();
+        let is_taken = cluster.until("the node has read the secret", LIMIT, async |cluster| {
+            if cluster.node(0).log()[from..].contains("generate another secret") {
+                return Ok(false);
+            }
+            if metric(cluster, 0, RELOADS).await? > 0.0 {
+                return Ok(true);
+            }
+            Err(Failure::new("it has not reloaded"))
+        });
+        if is_taken.await.unwrap() {
+            return secret;
+        }
+        secret.push('!');
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,8 +84,9 @@ async fn a_secret_is_rotated_on_running_nodes_without_a_flap() {
     cluster.node(0).set_secrets("short", "").unwrap();
     wait_for_log(&cluster, 0, from, &["not used", "has 5"]).await;
 
-    give_all(&mut cluster, NEW, &options.secret, 1).await;
-    give_all(&mut cluster, NEW, "", 2).await;
+    let new = choose_secret(&mut cluster, &options.secret).await;
+    give_all(&mut cluster, &new, &options.secret, 1).await;
+    give_all(&mut cluster, &new, "", 2).await;
 
     // A restarted node and its new connections use only the new secret.
     cluster.stop(2, Duration::from_secs(20)).await.unwrap();
