@@ -103,11 +103,7 @@ fn add_host(archive: &mut Archive, node_file: Option<&Path>) -> io::Result<()> {
         );
         return Ok(());
     };
-    let lines = yaml.split_inclusive('\n');
-    let yaml: String = lines
-        .filter(|line| !line.contains("access_key_id:"))
-        .collect();
-    archive.add("host/node.yaml", yaml.as_bytes())?;
+    archive.add("host/node.yaml", without_keys(&yaml).as_bytes())?;
     for name in HOST_FILES {
         // Not every kernel has all of them.
         if let Ok(content) = std::fs::read(Path::new("/proc").join(name)) {
@@ -115,6 +111,19 @@ fn add_host(archive: &mut Archive, node_file: Option<&Path>) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Leaves out the id of the bucket's key, and the query of each URL.
+fn without_keys(yaml: &str) -> String {
+    let mut kept = String::new();
+    for line in yaml.lines().filter(|line| !line.contains("access_key_id:")) {
+        match line.split_once('?') {
+            Some((url, _)) if url.contains("://") => kept.extend(["# ", url, "?..."]),
+            _ => kept.push_str(line),
+        }
+        kept.push('\n');
+    }
+    kept
 }
 
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
@@ -133,4 +142,16 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other("it is not text, and may hold records"));
     }
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_query_of_a_url_is_left_out() {
+        let yaml = "a: why?\naccess_key_id: id\njwks_url: https://idp/keys?key=secret\n";
+        assert_eq!(
+            super::without_keys(yaml),
+            "a: why?\n# jwks_url: https://idp/keys?...\n"
+        );
+    }
 }

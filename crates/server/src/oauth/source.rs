@@ -36,7 +36,11 @@ impl Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => path.display().fmt(f),
-            Self::Url { url, .. } => url.fmt(f),
+            // The query may hold a key.
+            Self::Url { url, .. } => match url.to_string().split_once('?') {
+                Some((shown, _)) => write!(f, "{shown}?..."),
+                None => url.fmt(f),
+            },
         }
     }
 }
@@ -149,7 +153,10 @@ impl Cache {
     pub(super) fn new(source: &Source, data_dir: &Path) -> Self {
         Self {
             path: data_dir.join(CACHE_FILE),
-            first_line: matches!(source, Source::Url { .. }).then(|| format!("{source}\n")),
+            first_line: match source {
+                Source::Url { url, .. } => Some(format!("{url}\n")),
+                Source::File(_) => None,
+            },
             saved: String::new(),
         }
     }
