@@ -3,6 +3,7 @@
 
 mod guard;
 mod ports;
+mod reminders;
 mod store;
 
 use std::sync::{Arc, Mutex};
@@ -126,17 +127,22 @@ impl ShareService {
         &self,
         dead_letters: Arc<dyn rivven_share_groups::DeadLetters>,
     ) -> impl Future<Output = ()> + use<> {
-        let coordinator = self.store.coordinator.clone();
+        let service = self.clone();
         let leader = self.leader.run_with(dead_letters);
         async move {
-            tokio::join!(coordinator.run(), leader);
+            let reminders = reminders::run(&service.store, &service.leader);
+            tokio::join!(service.store.coordinator.run(), leader, reminders);
         }
     }
 
     /// Handles `SHARE_GROUPS`.
     pub(crate) fn handle(&self, request: RpcRequest) -> Reply {
         let store = Arc::clone(&self.store);
+        let is_reminder = reminders::handle(&self.leader, &request.body);
         store::SHARE_GROUPS.reply_later(async move {
+            if is_reminder {
+                return Ok(bytes::Bytes::new());
+            }
             let body = store.serve(request.body).await;
             body.map_err(|error| RpcError::Refused(error.to_string()))
         })

@@ -42,6 +42,7 @@ pub(crate) const NOTICE: &str = "notice";
 pub(crate) const TOKEN_LOCKOUT: &str = "every token is refused";
 /// What is wrong if a listener needs a password and the cluster has no user.
 pub(crate) const USER_LOCKOUT: &str = "nobody can log in";
+pub(crate) const DEAD_LETTERS_FAILING: &str = "dead letters keep failing";
 
 /// How grave a line of the log is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -279,6 +280,10 @@ impl Log {
     fn logged(&mut self, gravity: Gravity, id: u64, line: &str, now: Instant) {
         let (pattern, what) = match gravity {
             Gravity::Warning => (Pattern::Warning, "a warning keeps recurring"),
+            // Findings are merged by this text, and an application's trouble must not hide a broker's.
+            Gravity::FailedAttempt if line.starts_with("cannot store the dead letters") => {
+                (Pattern::FailedAttempt, DEAD_LETTERS_FAILING)
+            }
             Gravity::FailedAttempt => (Pattern::FailedAttempt, "a background job keeps failing"),
             Gravity::Error => (Pattern::Error, "an error was logged"),
             Gravity::Panic => (Pattern::Panic, "a task has panicked"),

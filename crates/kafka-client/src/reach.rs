@@ -144,7 +144,7 @@ pub fn explain(addresses: &[Address], reasons: &[NoResponse]) -> String {
 /// Parses one address of a list.
 pub fn address(text: &str) -> Result<Address, String> {
     if text.contains('@') {
-        return Err("an address takes no user or password; use --user".to_owned());
+        return Err("an address takes no user or password; use --user, or --source-config for a link's source".to_owned());
     }
     text.trim().parse().map_err(|e| format!("{e}"))
 }

@@ -13,7 +13,7 @@ pub struct RecordCounts {
     pub rejected: u64,
     /// Records that have reached the delivery limit.
     pub exhausted: u64,
-    /// Rejected or exhausted records whose dead letter is stored.
+    /// Rejected or exhausted records whose dead letter was stored while the log had them.
     pub dead_lettered: u64,
     /// When a record was last rejected.
     pub rejected_at: Option<UnixMillis>,

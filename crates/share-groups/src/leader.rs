@@ -13,7 +13,7 @@ mod writer;
 
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use rivven_core_types::{BoxFuture, Clock, TopicId, Unpoisoned};
+use rivven_core_types::{BoxFuture, Clock, PartitionId, TopicId, Unpoisoned};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::ports::{PartitionLogs, ShareCatalog, ShareStore};
@@ -103,6 +103,24 @@ impl ShareLeader {
             let _kept = dead_letters;
             shared.run().await;
         })
+    }
+
+    /// Loads a group's window without a fetch, if this node leads the partition. Call it while the stored progress
+    /// [awaits dead letters](crate::Progress::awaits_dead_letters), so that a new leader stores them without any member.
+    pub fn resume(&self, group: &str, partition: PartitionId) {
+        let Ok(epoch) = self.0.logs.leader_epoch(partition) else {
+            return;
+        };
+        let key = (Arc::from(group), partition);
+        let topic = self.0.catalog.topic_name(partition.topic);
+        let now = self.0.clock.now();
+        self.0.with_table(|table| {
+            if table.find(&key, epoch, now).is_none()
+                && let Some(handle) = table.add(key, &topic, epoch, now)
+            {
+                table.change(&handle, |slot| slot.is_due = true);
+            }
+        });
     }
 
     /// How many records the members of each group hold, in the partitions that this leader serves.

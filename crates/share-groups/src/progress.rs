@@ -97,6 +97,13 @@ impl Progress {
         failed.map(|run| run.length.unsigned_abs()).sum()
     }
 
+    /// Whether a record that was given up still waits for its dead letter.
+    pub fn awaits_dead_letters(&self) -> bool {
+        self.runs
+            .iter()
+            .any(|run| run.deliveries.is_some_and(i16::is_negative))
+    }
+
     /// The leader epoch of the last record that was read.
     pub fn last_epoch(&self) -> Option<LeaderEpoch> {
         self.epochs.last().map(|(epoch, _)| *epoch)

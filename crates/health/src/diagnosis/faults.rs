@@ -4,7 +4,7 @@ use rivven_cluster::coordinator::reports::FaultReport;
 use rivven_cluster::types::Arrange as _;
 
 use super::{Facts, finding, grouped, list};
-use crate::incidents::{NOTICE, TOKEN_LOCKOUT, USER_LOCKOUT};
+use crate::incidents::{DEAD_LETTERS_FAILING, NOTICE, TOKEN_LOCKOUT, USER_LOCKOUT};
 use crate::model::{Cause, Finding, Severity};
 use crate::natural_order;
 
@@ -118,7 +118,7 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
     let is_lockout = [TOKEN_LOCKOUT, USER_LOCKOUT].contains(&&*fault.what);
     found.blames_clients = cause == Cause::RequestsRefused && !fault.is_symptom && !is_lockout;
     // If the brokers are at fault, the dead-letter topic has a finding of its own.
-    found.blames_clients |= fault.what.contains("cannot store the dead letters");
+    found.blames_clients |= fault.what == DEAD_LETTERS_FAILING;
     (found, fault.is_symptom)
 }
 

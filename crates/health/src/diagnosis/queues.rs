@@ -45,7 +45,7 @@ pub(super) fn archived(facts: &Facts<'_>, wanted: Age) -> Option<Finding> {
         }
         true => {
             "Find out why the workers fail. Then send the dead letters back with `rivven-node group \
-             redrive`."
+             redrive GROUP`."
         }
     };
     let described: Vec<_> = groups.iter().take(MAX_NAMED).map(describe).collect();

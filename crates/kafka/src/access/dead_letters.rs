@@ -20,7 +20,7 @@ const REQUEST: &str = "dead_letters";
 /// Stands for the addresses that no ACL names.
 const ANY_HOST: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ADVICE: &str =
-    "grant that right, or set errors.deadletterqueue.topic.name again as a user who has it";
+    "grant that right, or set errors.deadletterqueue.topic.name to a topic that you trust";
 
 /// Applies `access` to the dead letters that the broker's node writes.
 pub(crate) fn guard(broker: &dyn Broker, access: &AccessControl) {
@@ -61,8 +61,9 @@ pub(crate) fn check(access: &AccessControl, write: DeadLetterWrite<'_>) -> Resul
         for (operation, topic) in needs {
             if !access.authorize(write.security, owner, REQUEST, operation, Topic, topic) {
                 let user = owner.principal();
+                let target = write.target;
                 return Err(format!(
-                    "{user}, who {role} the dead-letter topic, lacks {operation} on {topic}; {ADVICE}"
+                    "{user}, who {role} the dead-letter topic {target}, lacks {operation} on {topic}; {ADVICE}"
                 ));
             }
         }

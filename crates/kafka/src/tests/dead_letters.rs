@@ -76,13 +76,13 @@ async fn a_dead_letter_waits_until_its_owner_may_read_and_write_it() {
         .unwrap();
     let job = timeout(DEADLINE, worker.next()).await.unwrap().unwrap();
     job.reject().await.unwrap();
-    wait_for("who may have set the dead-letter topic, lacks Read on jobs").await;
+    wait_for("who may have set the dead-letter topic dead, lacks Read on jobs").await;
 
     let forged = set(&context, ConfigKey::DEAD_LETTER_OWNER, "User:root@::1").await;
     assert_eq!(forged, [40]);
     assert_eq!(set(&context, TOPIC_NAME, "dead").await, [0_i16; 0]);
     grant(&node, &[(Read, Topic("jobs"))]).await;
-    wait_for("who set the dead-letter topic, lacks Write on dead").await;
+    wait_for("who set the dead-letter topic dead, lacks Write on dead").await;
     grant(&node, &[(Read, Topic("jobs")), (Write, Topic("dead"))]).await;
     wait_for("allowed").await;
     node.shutdown().await;

@@ -160,15 +160,25 @@ async fn records_that_are_given_up_are_reported_kept_across_a_crash_and_sent_bac
         .await
         .unwrap();
     served(admin, "/api/overview", "create the topic dead").await;
+    success(run(
+        std::process::Command::new(NODE).args([
+            "status",
+            "--only-cluster",
+            "--admin",
+            &admin.to_string(),
+        ]),
+        b"",
+    ));
     cluster.kill(0).unwrap();
     cluster.spawn(0).unwrap();
     cluster.wait_ready(LIMIT).await.unwrap();
     let text = |line: &str| success(command(&cluster, line));
     text("topic create dead --partitions 2");
+    served(admin, "/api/groups", r#""dead_lettered":2"#).await;
     produce(&cluster, b"c\n");
     let (mut member, held) = join(&client, "one").await;
     assert_eq!(held, "c1");
-    served(admin, "/api/groups", r#""dead_lettered":2"#).await;
+
     set(&cluster, "errors.deadletterqueue.copy.record.enable=false");
     member.acknowledge(&[(3, reject)]).await.unwrap();
     served(admin, "/api/groups", r#""dead_lettered":3"#).await;

@@ -53,10 +53,14 @@ impl Shared {
             };
             let sink = self.dead_letters_of(group, partition.topic);
             let mut stored = Ok(());
+            let mut has_records = false;
             if let Some(sink) = &sink {
                 let _turn = self.copies.acquire().await;
                 stored = match self.read_records(partition, epoch, &mut letters).await {
-                    Ok(records) => sink.store(group, records, reason).await,
+                    Ok(records) => {
+                        has_records = !records.batches.is_empty();
+                        sink.store(group, records, reason).await
+                    }
                     Err(error) => Err(error.to_string()),
                 };
             }
@@ -66,13 +70,15 @@ impl Shared {
                     // claim has ended.
                     slot.is_due = true;
                     let window = slot.window().filter(|_| stored.is_ok());
-                    window.map(|window| window.archive(&letters, sink.is_some()))
+                    window.map(|window| window.archive(&letters, has_records))
                 })
             });
+            let topic = self.catalog.topic_name(partition.topic);
             if let Err(error) = stored {
-                let topic = self.catalog.topic_name(partition.topic);
                 tracing::warn!(group, %topic, %error, "cannot store the dead letters of a share group");
                 sleep(RETRY_PAUSE).await;
+            } else if sink.is_some() && !has_records {
+                tracing::warn!(group, %topic, "records were deleted before their dead letters were stored");
             }
         }
     }

@@ -92,6 +92,23 @@ async fn a_record_that_is_deleted_meanwhile_gets_a_letter_without_it() {
     let letters = sink.letters.lock().unwrap().clone();
     let has_records: Vec<_> = letters.iter().map(|letter| letter.3).collect();
     assert_eq!((has_records, world.start()), (vec![false, true], Some(3)));
+    assert_eq!(world.counts(), [4, 1, 1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_stores_waiting_letters_without_a_fetch() {
+    let (world, ..) = given_up().await;
+    let waits = || {
+        let state = world.coordinator.state();
+        let mut all = state.group("g").unwrap().partitions();
+        all.any(|(_, progress)| progress.awaits_dead_letters())
+    };
+    assert!(waits());
+    let (leader, _) = world.idle_leader(2, &[1; 3]);
+    tokio::spawn(leader.run_with(Arc::<Sink>::default()));
+    leader.resume("g", partition());
+    pass(5 * SECOND).await;
+    assert_eq!((waits(), world.counts()), (false, [4, 1, 1, 2]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,7 +32,7 @@ impl Window {
     }
 
     /// Archives records of [`Self::next_dead_letters`]. `are_stored` is false if the group no longer
-    /// keeps dead letters.
+    /// keeps dead letters, or if the log has deleted the records.
     pub(crate) fn archive(&mut self, letters: &[Acquired], are_stored: bool) {
         for letter in letters {
             let records = self.finish(letter.offsets.clone());

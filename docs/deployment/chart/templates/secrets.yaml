@@ -28,7 +28,7 @@ data:
 {{- range prepend (include "rivven.users" . | fromJsonArray) .Values.auth.admin }}
 {{- if not .existingSecret }}
 {{- if not $generates }}
-{{- fail (printf "generateSecrets=false needs an existingSecret for the user %s" .name) }}
+{{- fail (printf "generateSecrets=false needs an existingSecret for the user %s; set it in auth.admin, auth.users or monitoring.user" .name) }}
 {{- end }}
 {{- $present := (lookup "v1" "Secret" $.Release.Namespace (include "rivven.userSecret" (list $ .))).data | default dict }}
 ---
