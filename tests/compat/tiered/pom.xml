@@ -1,4 +1,4 @@
-<!-- Kafka's LocalTieredStorage, which only its test jar has. -->
+<!-- Kafka's LocalTieredStorage, which only its test fixtures have. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>rivven</groupId>
@@ -9,7 +9,7 @@
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-storage</artifactId>
       <version>4.4.0</version>
-      <classifier>test</classifier>
+      <classifier>test-fixtures</classifier>
     </dependency>
   </dependencies>
 </project>
