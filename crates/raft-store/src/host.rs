@@ -14,6 +14,7 @@ mod replica;
 mod running;
 pub(crate) mod status;
 mod steps;
+mod strays;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -135,7 +136,7 @@ impl<S> GroupHost<S> {
             it.entry(group).map(|entry| entry.stage == Stage::Serving)
         })
         .await?;
-        self.await_leader(group, until).await
+        self.await_voters(group, &Hosts::new(), until).await
     }
 
     /// Moves a group to `hosts` while it takes commands, and waits until they are its voters. Their number may differ
@@ -157,7 +158,7 @@ impl<S> GroupHost<S> {
                 .map(|entry| entry.is_settled)
         })
         .await?;
-        self.await_leader(group, until).await
+        self.await_voters(group, &hosts, until).await
     }
 
     /// Like [`Self::move_to`], without waiting. It replaces a running move, so the old hosts cancel one.
@@ -220,12 +221,15 @@ impl<S> GroupHost<S> {
             .values()
             .flatten()
             .flatten()
-            .filter(|(_, it)| it.problem.is_some());
-        ids.extend(
-            troubled
-                .map(|(id, _)| id)
-                .filter(|id| !directory.groups.contains_key(id)),
-        );
+            .filter(|(id, it)| it.problem.is_some() && **id != RaftGroupId::METADATA);
+        for (id, report) in troubled {
+            let is_stray = report
+                .served_as()
+                .is_some_and(|it| !directory.knows(*id, it));
+            if is_stray || !directory.groups.contains_key(id) {
+                ids.insert(id);
+            }
+        }
         Ok(ids
             .into_iter()
             .map(|id| status::merge(*id, directory.entry(*id), &survey))
@@ -258,41 +262,30 @@ impl<S> GroupHost<S> {
             .await
     }
 
-    async fn strays(
-        &self,
-        group: RaftGroupId,
-        until: RaftInstant,
-    ) -> Result<Vec<Entry>, RaftStoreError> {
-        // A generation may begin or end during the survey, so a stray is one that the directory knows at neither time.
-        let before = self.core.read(until.left(), Directory::clone).await?;
-        let survey = self.core.survey(self.core.hosts(), Some(group)).await;
-        let silent = directory::list(
-            survey
-                .iter()
-                .filter(|(_, reports)| reports.is_err())
-                .map(|(host, _)| host),
-        );
-        if self.core.era() > 0 && !silent.is_empty() {
-            return Err(RaftStoreError::Unavailable(format!(
-                "the directory was forced, so it may not know a group {group} on {silent}; start these hosts, or call \
-                 `remove_host` if they are lost"
-            )));
-        }
-        let mut strays = self
-            .core
-            .read(until.left(), |after| status::strays(group, after, &survey))
-            .await?;
-        strays.retain(|it| !before.knows(group, it.generation));
-        Ok(strays)
+    /// Whether a leader takes commands, and the replica of each responding host among `hosts` votes. A host that has
+    /// lost its disk is still a voter by name.
+    async fn has_voters(&self, group: RaftGroupId, hosts: &Hosts) -> bool {
+        let Some(leadership) = self.core.find_leader(group, None).await else {
+            return false;
+        };
+        let survey = self.core.survey(hosts.clone(), Some(group)).await;
+        let voters = status::merge(group, None, &survey).voters;
+        survey.iter().all(|(host, reports)| {
+            let Ok(reports) = reports else {
+                return true;
+            };
+            let raft_id = reports.get(&group).and_then(|it| it.raft_id);
+            voters.contains(host) && raft_id.as_ref() == leadership.members.get(host)
+        })
     }
 
-    /// Waits until a leader of the group takes commands.
-    async fn await_leader(
+    async fn await_voters(
         &self,
         group: RaftGroupId,
+        hosts: &Hosts,
         until: RaftInstant,
     ) -> Result<(), RaftStoreError> {
-        while self.core.find_leader(group, None).await.is_none() {
+        while !self.has_voters(group, hosts).await {
             if until.left().is_zero() {
                 return Err(RaftStoreError::Timeout(format!(
                     "group {group}: {}",
@@ -356,10 +349,18 @@ impl<S> GroupHost<S> {
     async fn explain(&self, group: RaftGroupId) -> String {
         let view = self.core.view.borrow().clone().unwrap_or_default();
         let unfenced = view.unfenced(group);
-        if !unfenced.is_empty() {
-            return steps::unfenced(&unfenced);
-        }
         let survey = self.core.survey(self.core.hosts(), Some(group)).await;
+        if !unfenced.is_empty() {
+            let mut problems = vec![steps::unfenced(&unfenced)];
+            for id in [RaftGroupId::METADATA, group] {
+                problems.extend(
+                    unfenced
+                        .iter()
+                        .filter_map(|host| status::problem_of(host, id, &survey)),
+                );
+            }
+            return problems.join("; ");
+        }
         status::merge(group, view.entry(group), &survey)
             .problems
             .join("; ")

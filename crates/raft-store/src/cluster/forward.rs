@@ -247,9 +247,15 @@ pub(super) async fn serve(
         _ if client.link.application.is_none() => Err(ProposeError::NotUnderstood {
             reason: "a custom StateMachine serves only members of its group".to_owned(),
         }),
-        _ if client.link.is_directory() => Err(ProposeError::NotUnderstood { reason: "group 0 is the directory of a `GroupHost`: choose a group with `RemoteClient::group`".to_owned() }),
-_ if client.link.is_withheld.load(Ordering::Relaxed) => Err(ProposeError::Unavailable { reason: "the group does not have all its replicas yet".to_owned() }),
-Request::ClientRead => remote::read(&client, &commands, request.deadline).await,
+        _ if client.link.is_directory() => Err(ProposeError::NotUnderstood {
+            reason: "group 0 is the directory of a `GroupHost`: choose a group with \
+                     `RemoteClient::group`"
+                .to_owned(),
+        }),
+        _ if client.link.is_withheld.load(Ordering::Relaxed) => Err(ProposeError::Unavailable {
+            reason: "the group does not have all its replicas yet".to_owned(),
+        }),
+        Request::ClientRead => remote::read(&client, &commands, request.deadline).await,
         _ => client.propose_here(commands, request.deadline).await,
     };
     let encode = |outcome: Result<Proposed, ProposeError>| match outcome {

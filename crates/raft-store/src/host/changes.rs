@@ -121,7 +121,7 @@ pub(super) fn check_force(
         && reports.get(other).is_some_and(|it| it.last_log == own)
     {
         return Err(format!(
-            "a recovery has begun on {other}; recover the group there"
+            "a recovery may have begun on {other}; recover the group there"
         ));
     }
     let is_left = |voter: &&Member| {

@@ -165,12 +165,26 @@ impl Directory {
 
     /// Whether the directory has given the orders for a generation that has taken commands.
     pub(super) fn knows(&self, group: RaftGroupId, generation: Generation) -> bool {
-        let mut entries = self
-            .groups
-            .get(&group)
-            .into_iter()
-            .flat_map(|it| it.current.iter().chain(&it.retired));
-        entries.any(|it| it.generation == generation && !it.is_abandoned)
+        self.known(group, generation).is_some()
+    }
+
+    /// Whether those orders include this host.
+    pub(super) fn holds(
+        &self,
+        group: RaftGroupId,
+        generation: Generation,
+        host: &NodeName,
+    ) -> bool {
+        self.known(group, generation)
+            .is_some_and(|it| it.holders.contains(host))
+    }
+
+    fn known(&self, group: RaftGroupId, generation: Generation) -> Option<&Entry> {
+        let Generations { current, retired } = self.groups.get(&group)?;
+        current
+            .iter()
+            .chain(retired)
+            .find(|it| it.generation == generation && !it.is_abandoned)
     }
 
     /// The hosts on which a retired generation may still have a quorum, and so acknowledge commands.

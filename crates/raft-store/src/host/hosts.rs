@@ -1,13 +1,13 @@
 //! Adds and removes hosts, which are the members of the directory.
 
-use rivven_core_types::NodeName;
+use rivven_core_types::{NodeName, RaftGroupId};
 
-use super::GroupHost;
 use super::directory::{Command, Directory};
+use super::{GroupHost, RETRY_PAUSE, status};
 use crate::cluster::bootstrap;
 use crate::config::InitialMember;
 use crate::error::RaftStoreError;
-use crate::runtime::RaftInstant;
+use crate::runtime::{RaftInstant, sleep};
 
 /// A further host only learns the directory once it has so many voters.
 const VOTERS: usize = 5;
@@ -60,14 +60,52 @@ impl<S> GroupHost<S> {
             self.core
                 .propose(
                     Command::SetRemoved {
-                        host: name,
+                        host: name.clone(),
                         is_removed: false,
                     },
                     until,
                 )
                 .await?;
         }
-        self.core.read(until.left(), |_| ()).await
+        self.core.read(until.left(), |_| ()).await?;
+        self.await_orders(&name, until).await
+    }
+
+    /// Waits until a host follows the directory.
+    async fn await_orders(
+        &self,
+        host: &NodeName,
+        until: RaftInstant,
+    ) -> Result<(), RaftStoreError> {
+        let id = RaftGroupId::METADATA;
+        loop {
+            let survey = self.core.survey([host.clone()].into(), Some(id)).await;
+            let problem = match survey.get(host) {
+                Some(Err(error)) => Some(format!("{host} does not respond: {error}")),
+                _ => status::problem_of(host, id, &survey),
+            };
+            match problem {
+                None => return Ok(()),
+                Some(problem) if until.left().is_zero() => {
+                    return Err(RaftStoreError::Timeout(problem));
+                }
+                Some(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// A group of which a responding host has a replica that could go on taking commands after the host's removal.
+    async fn still_served_by(&self, host: &NodeName, directory: &Directory) -> Option<RaftGroupId> {
+        let mut survey = self.core.survey([host.clone()].into(), None).await;
+        survey
+            .remove(host)?
+            .ok()?
+            .into_iter()
+            .find_map(|(id, report)| {
+                let is_fenced = directory.holds(id, report.served_as()?, host)
+                    && !directory.unfenced(id).contains(host);
+                (!is_fenced).then_some(id)
+            })
     }
 
     /// Removes a host whose groups have moved away, or one that is lost. Nothing waits for its replicas from then on.
@@ -92,6 +130,12 @@ impl<S> GroupHost<S> {
         {
             return refuse(format!(
                 "{host} runs, and has group {group}; move its groups first"
+            ));
+        }
+        if let Some(group) = self.still_served_by(&host, &directory).await {
+            return refuse(format!(
+                "{host} runs, and its replica of group {group} may take commands: {}",
+                self.explain(group).await
             ));
         }
         if needed.is_none() && self.core.member(&host).is_ok() {

@@ -18,6 +18,7 @@ use super::changes::Reports;
 use super::core::Core;
 use super::directory::{Entry, Generation, Hosts};
 use super::status::{Report, Survey};
+use super::steps::Health;
 use crate::cluster::client::RaftClient;
 use crate::cluster::link::Registry;
 use crate::network::messages::{VERSION, decode_request, encode_request};
@@ -66,6 +67,20 @@ async fn leadership(client: Option<RaftClient>) -> Option<Leadership> {
 }
 
 impl Core {
+    /// Why this host gets no orders.
+    fn directory_problem(&self) -> Option<String> {
+        if let Some(failure) = self.raft.handle.status().failure {
+            return Some(format!(
+                "its member of the directory fails: {failure}; remove the cause, and restart the host"
+            ));
+        }
+        self.view
+            .borrow()
+            .is_none()
+            .then(|| "it has not reached the directory".to_owned())
+    }
+
+    /// Group 0 is among them only if it has a problem.
     fn own_reports(&self, only: Option<RaftGroupId>) -> BTreeMap<RaftGroupId, Report> {
         let mut reports = BTreeMap::new();
         for (group, local) in guard(&self.replicas)
@@ -77,6 +92,12 @@ impl Core {
                 None => local.report.clone(),
             };
             reports.insert(*group, report);
+        }
+        if let Some(problem) = self.directory_problem() {
+            reports.insert(
+                RaftGroupId::METADATA,
+                Report::new(None, Health::Doubtful, Some(problem)),
+            );
         }
         reports
     }

@@ -41,7 +41,13 @@ impl Core {
 
 impl<S> GroupHost<S> {
     /// Fetches the state from the leader, or from a follower if that has no room for a copy. It needs no directory.
-    async fn download(&self, group: RaftGroupId, path: &Path) -> Result<(), RaftStoreError> {
+    /// Each further `attempt` begins with another member.
+    async fn download(
+        &self,
+        group: RaftGroupId,
+        path: &Path,
+        attempt: usize,
+    ) -> Result<(), RaftStoreError> {
         let core = &self.core;
         let Some(found) = core.find_leader(group, None).await else {
             let is_unknown = matches!(
@@ -51,7 +57,12 @@ impl<S> GroupHost<S> {
                     .await,
                 Ok(true)
             );
-            if is_unknown {
+            if is_unknown
+                && self
+                    .strays(group, RaftInstant::after(self.deadline))
+                    .await?
+                    .is_empty()
+            {
                 return Err(RaftStoreError::UnknownGroup(group));
             }
             return Err(RaftStoreError::Unavailable(format!(
@@ -61,6 +72,8 @@ impl<S> GroupHost<S> {
         let dir = self.core.snapshots(group);
         let mut members = Vec::from_iter(found.members);
         members.sort_by_key(|(name, _)| *name != found.leader);
+        let first = attempt % members.len().max(1);
+        members.rotate_left(first);
         let mut reasons = Vec::new();
         for (name, raft_id) in members {
             let fetch = Fetch {
@@ -90,11 +103,27 @@ impl<S> GroupHost<S> {
         path: impl AsRef<Path>,
     ) -> Result<LogIndex, RaftStoreError> {
         let until = RaftInstant::after(self.deadline);
+        match self.try_backup(group, path.as_ref(), 0, until).await {
+            // A member keeps its copy for a while, also if that is damaged.
+            Err(error) if error.is_corruption() => {
+                self.try_backup(group, path.as_ref(), 1, until).await
+            }
+            done => done,
+        }
+    }
+
+    async fn try_backup(
+        &self,
+        group: RaftGroupId,
+        path: &Path,
+        attempt: usize,
+        until: RaftInstant,
+    ) -> Result<LogIndex, RaftStoreError> {
         let core = &self.core;
         let dir = self.core.snapshots(group);
-        let partial = Partial::new(Arc::clone(&core.context().options.vfs), path.as_ref());
+        let partial = Partial::new(Arc::clone(&core.context().options.vfs), path);
         loop {
-            match self.download(group, &partial.path).await {
+            match self.download(group, &partial.path, attempt).await {
                 Err(RaftStoreError::Unavailable(_)) if until.left() > 2 * RETRY_PAUSE => {
                     sleep(RETRY_PAUSE).await
                 }
@@ -174,16 +203,21 @@ impl<S> GroupHost<S> {
         let until = RaftInstant::after(self.deadline);
         let core = &self.core;
         let refused = RaftStoreError::MembershipRefused;
-        let entry = self
-            .entry(group, until)
-            .await?
-            .ok_or(RaftStoreError::UnknownGroup(group))?;
-        if let Some(stray) = self.strays(group, until).await?.first() {
-            return Err(refused(format!(
-                "group {group} has later data on {}; back the group up, and restore it",
-                list(&stray.holders)
-            )));
-        }
+        let strays = self.strays(group, until).await?;
+        let mut entry = match strays.as_slice() {
+            [] => self
+                .entry(group, until)
+                .await?
+                .ok_or(RaftStoreError::UnknownGroup(group))?,
+            // It needs a leader for the backup that takes it back into the directory.
+            [stray] if core.client(group, Some(stray.generation)).is_some() => stray.clone(),
+            [stray, ..] => {
+                return Err(refused(format!(
+                    "group {group} has later data on {}; back the group up, and restore it. If it has no leader, recover it there first",
+                    list(&stray.holders)
+                )));
+            }
+        };
         let removed = core.read(until.left(), |it| it.removed.clone()).await?;
         let client = core.client(group, Some(entry.generation));
         let own = client
@@ -196,6 +230,13 @@ impl<S> GroupHost<S> {
             )));
         };
         let reports = core.reports(group, &entry).await;
+        if !strays.is_empty() {
+            // The directory cannot record where its recovery has begun, so all hosts must choose the same one.
+            entry.forced_on = reports
+                .iter()
+                .max_by_key(|(_, it)| it.last_log)
+                .map(|(host, _)| host.clone());
+        }
         changes::check_force(
             core.name(),
             &entry,
@@ -204,11 +245,13 @@ impl<S> GroupHost<S> {
             &reports,
         )
         .map_err(refused)?;
-        core.propose(
-            entry.command(group, Event::Forced(core.name().clone())),
-            until,
-        )
-        .await?;
+        if strays.is_empty() {
+            core.propose(
+                entry.command(group, Event::Forced(core.name().clone())),
+                until,
+            )
+            .await?;
+        }
         client.handle.force_voters(&[own]).await?;
         client.ready(until.left()).await
     }

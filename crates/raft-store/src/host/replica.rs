@@ -118,6 +118,9 @@ impl Replica {
                 Step::Lead(entry) => self.unless_overtaken(Box::pin(self.lead(&entry))).await,
             };
             self.obstacle = outcome.clone().err();
+            if outcome.is_err() && self.health == Health::Leading {
+                self.adopt_label().await;
+            }
             self.publish();
             if self.health == Health::Unstarted {
                 pause = START_PAUSE;
@@ -200,6 +203,32 @@ impl Replica {
         written.await.map_err(|error| error.to_string())?;
         self.label = Some(label);
         Ok(true)
+    }
+
+    /// Learns from the other replicas that the group takes commands, for a leader that cannot reach the directory.
+    async fn adopt_label(&mut self) {
+        let entry = self.orders.as_ref().and_then(|it| it.current.as_ref());
+        let Some((label, entry)) = self.label.filter(|it| !it.is_serving).zip(entry) else {
+            return;
+        };
+        let ask = async {
+            let reports = self.core.reports(self.group, entry).await;
+            Ok(reports
+                .values()
+                .all(|it| it.served_as() != Some(label.generation)))
+        };
+        // A question that is overtaken gives `true` too.
+        let must_wait = self.unless_overtaken(ask).await;
+        if must_wait == Ok(false)
+            && let Err(reason) = self
+                .write(Label {
+                    is_serving: true,
+                    ..label
+                })
+                .await
+        {
+            self.obstacle = Some(reason);
+        }
     }
 
     async fn start(&mut self, origin: Origin) -> Outcome {

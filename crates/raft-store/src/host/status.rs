@@ -100,6 +100,13 @@ impl Report {
         self.label.map(|it| it.generation)
     }
 
+    /// Its generation, if that has taken commands.
+    pub(super) fn served_as(&self) -> Option<Generation> {
+        self.label
+            .filter(|it| it.is_serving)
+            .map(|it| it.generation)
+    }
+
     /// Adds what a running replica knows.
     pub(super) fn with(self, handle: &RaftHandle) -> Self {
         let status = handle.status();
@@ -134,6 +141,30 @@ impl Report {
 /// Each host's reports, or why it has given none.
 pub(super) type Survey = BTreeMap<NodeName, Result<BTreeMap<RaftGroupId, Report>, String>>;
 
+pub(super) fn problem_of(host: &NodeName, id: RaftGroupId, survey: &Survey) -> Option<String> {
+    let problem = survey
+        .get(host)?
+        .as_ref()
+        .ok()?
+        .get(&id)?
+        .problem
+        .as_ref()?;
+    Some(format!("{host}: {problem}"))
+}
+
+/// A host whose replica has taken commands as this generation, although a forced directory does not say so.
+pub(super) fn unrecorded<'a>(
+    id: RaftGroupId,
+    entry: &Entry,
+    survey: &'a Survey,
+) -> Option<&'a NodeName> {
+    survey.iter().find_map(|(host, reports)| {
+        let has_served = reports.as_ref().ok()?.get(&id)?.served_as() == Some(entry.generation);
+        let is_recorded = entry.stage == Stage::Serving && entry.holders.contains(host);
+        (has_served && !is_recorded).then_some(host)
+    })
+}
+
 /// The generations of a group that have taken commands, and that the directory has lost in a forced recovery.
 pub(super) fn strays(id: RaftGroupId, directory: &Directory, survey: &Survey) -> Vec<Entry> {
     let mut strays = BTreeMap::<Generation, Hosts>::new();
@@ -165,6 +196,12 @@ pub(super) fn merge(id: RaftGroupId, entry: Option<&Entry>, survey: &Survey) -> 
         all.clone()
             .filter_map(|(host, it)| Some(format!("{host}: {}", it.problem.as_ref()?))),
     );
+    for host in survey
+        .keys()
+        .filter(|host| entry.is_none_or(|it| it.holders.contains(host)))
+    {
+        problems.extend(problem_of(host, RaftGroupId::METADATA, survey));
+    }
     let reports = BTreeMap::from_iter(
         all.filter(|(_, it)| entry.is_none_or(|entry| it.generation() == Some(entry.generation))),
     );

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::{Command, Directory, Entry, Event, Generation, Hosts, Stage, list};
 
+const FORCED_TOO_EARLY: &str = "the directory was forced before the group was complete; once all surviving hosts are added, \
+    `restore` it, or `delete` and `create` it";
+
 /// What the directory says about one group on one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Orders {
@@ -206,10 +209,10 @@ pub(super) fn next(
         Health::Broken | Health::Failed if restores => Step::Start(origin),
         Health::Leading if restores => Step::Report(entry.command(group, Event::Restored)),
         Health::Leading => Step::Lead(entry.clone()),
-        Health::Empty if is_wanted && !due.is_serving && entry.era != orders.era => Step::Wait(
-"the directory was forced before the group was complete; once all surviving hosts are added, `restore` it, \
-             or `delete` and `create` it".to_owned()),
-Health::Empty if is_wanted => Step::Rest,
+        Health::Empty if is_wanted && !due.is_serving && entry.era != orders.era => {
+            Step::Wait(FORCED_TOO_EARLY.to_owned())
+        }
+        Health::Empty if is_wanted => Step::Rest,
         // A replica that has missed its removal still names a leader.
         Health::Following if is_wanted && (entry.is_settled || entry.stage == Stage::Forming) => {
             Step::Rest

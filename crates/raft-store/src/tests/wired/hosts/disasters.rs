@@ -218,3 +218,75 @@ async fn a_lagging_replica_recovers_a_group_whose_other_survivor_is_beyond_repai
     host.move_to(ONE, &["b", "c", "d"]).await.unwrap();
     assert_eq!(world.append(ONE).await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_has_missed_its_removal_is_not_recovered_after_a_forced_directory() {
+    let mut world = World::new().await;
+    world.hosts["a"]
+        .move_to(ONE, &["a", "b", "e"])
+        .await
+        .unwrap();
+    world.crash("e").await;
+    world.hosts["a"].move_to(ONE, &["d"]).await.unwrap();
+    for lost in NODES {
+        world.crash(lost).await;
+    }
+    force_directory(&mut world, &["d"]).await;
+    let host = &world.hosts["e"];
+    for lost in NODES {
+        host.remove_host(lost).await.unwrap();
+    }
+    host.recover(ONE).await.unwrap_err();
+    assert_eq!(world.append(ONE).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_group_without_a_quorum_is_recovered_and_restored() {
+    let group = RaftGroupId::new(73);
+    let mut world = World::new().await;
+    world.crash("e").await;
+    world.hosts["a"].create(group, &["a", "d"]).await.unwrap();
+    world.hosts["a"]
+        .client(group)
+        .propose(Command::Append)
+        .await
+        .unwrap();
+    pass(Duration::from_secs(1)).await;
+    for lost in NODES {
+        world.crash(lost).await;
+    }
+    force_directory(&mut world, &["d"]).await;
+    let host = &world.hosts["d"];
+    host.remove_host("a").await.unwrap();
+    host.recover(group).await.unwrap();
+    host.backup(group, "/backup").await.unwrap();
+    host.restore(group, "/backup", &["e"]).await.unwrap();
+    assert_eq!(world.append(group).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_whose_directory_fails_is_named_and_not_removed_while_it_serves() {
+    let mut world = World::new().await;
+    let host = world.hosts["e"].with_deadline(Duration::from_secs(20));
+    host.move_to(ONE, &["d"]).await.unwrap();
+    host.backup(ONE, "/backup").await.unwrap();
+    pass(Duration::from_secs(5)).await;
+    world.wires.disk("d").fail_sync_after("log.journal", 0);
+    host.move_to(TWO, &["a"]).await.unwrap();
+    let texts = [
+        format!("{:?}", host.groups().await.unwrap()),
+        host.add_host("d=d:1").await.unwrap_err().to_string(),
+        host.restore(ONE, "/backup", &["a"])
+            .await
+            .unwrap_err()
+            .to_string(),
+        host.remove_host("d").await.unwrap_err().to_string(),
+    ];
+    for text in texts {
+        assert!(text.contains("restart the host"), "{text}");
+    }
+    world.crash("d").await;
+    world.start("d").await;
+    world.settle().await;
+    assert_eq!(world.append(ONE).await, 1);
+}
