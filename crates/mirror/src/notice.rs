@@ -257,7 +257,7 @@ pub enum Notice {
     },
     /// A group has run in the sink before it had the source's offset, and is now beyond that.
     #[error(
-        "the group {group} started here before it had the source's offsets, and may have skipped input; stop it and reset it to offset {offset} in {topic}:{partition}, or delete it so that it gets the source's offsets, or exclude it to keep its own"
+        "the group {group} started here before it had the source's offsets, and may have skipped input; reset it to offset {offset} in {topic}:{partition} and keep it stopped until the link has caught up, or exclude it to keep its offsets"
     )]
     StartedEarly {
         group: String,
@@ -267,9 +267,14 @@ pub enum Notice {
     },
     /// The source has nothing to replace [`crate::Group::emptied`] with.
     #[error(
-        "the group {group} has read {topic} here, but the source lacks those offsets, so it could skip the input whose output was set aside; reset its offsets in {topic} here, or delete the group so that it starts anew"
+        "the group {group} has read {topic} here, but the source lacks those offsets, so it could skip the input whose output was set aside; reset its offsets in {topic} here"
     )]
     NoStart { group: String, topic: TopicName },
+    /// A group waits for the offsets that replace its own. Its output may be in any topic, so none is promoted.
+    #[error(
+        "the group {group} has yet to get the source's offsets; keep it stopped here, and let the link catch up"
+    )]
+    OffsetsAwaited { group: String },
     /// A group needs the source's offsets in a mirror topic that the link no longer selects.
     #[error(
         "the group {group} needs the source's offsets in {topic}, which the link does not select; select that topic, or exclude the group and reset its offsets yourself"

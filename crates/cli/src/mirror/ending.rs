@@ -44,7 +44,13 @@ pub(super) fn promote(
                     .problems
                     .into_iter()
                     .filter(|it| it.code == "left_behind");
-                let notes = before.notes.into_iter().chain(left.map(|it| it.message));
+                // The notes of a link that was still catching up are out of date by now.
+                let was_caught_up = before.state == LinkState::CaughtUp;
+                let notes = before
+                    .notes
+                    .into_iter()
+                    .filter(|_| was_caught_up)
+                    .chain(left.map(|it| it.message));
                 return ended(link, notes.collect(), console);
             }
             Err(AdminError::Refused {

@@ -403,6 +403,7 @@ fn divide(
         Notice::LeftBehind { .. } => !link.is_failover,
         Notice::Resyncing { .. }
         | Notice::Reversing { .. }
+        | Notice::OffsetsAwaited { .. }
         | Notice::LacksStart { .. }
         | Notice::Unchecked { .. } => false,
         notice => !has_ended && notice.prevents_promotion(),

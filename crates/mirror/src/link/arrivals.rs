@@ -80,6 +80,14 @@ pub(super) fn arrived(sink: &dyn Sink, commits: &[Group]) -> Facts {
     facts
 }
 
+/// Whether the sink waits for an offset of this group of the source, in place of one whose output may be set aside.
+pub(super) fn is_returning(sink: &dyn Sink, group: &Group) -> bool {
+    group
+        .offsets
+        .keys()
+        .any(|id| sink.recall(&fact(group, *id)) == Some(REPLACEMENT))
+}
+
 /// The groups as one round has them.
 pub(super) struct Sides<'a> {
     pub(super) source: &'a [Group],

@@ -97,7 +97,9 @@ impl Link {
             |it| !matches!(it, Notice::OffsetsKept { group } if round.has_started_early(group)),
         );
         round.note(&Subject::Commits, notices);
-        self.commit(commits).await?;
+        let committed = self.commit(commits).await;
+        self.report_returning(round);
+        committed?;
         let sink = &self.ports.sink;
         if has_all && self.config.is_reverse {
             let replaced = round
@@ -135,6 +137,18 @@ impl Link {
         let stranded = groups::stranded(&self.config, sink, local, &round.unselected);
         round.note(&Subject::Link, stranded);
         self.store_facts(review.facts).await
+    }
+
+    fn report_returning(&self, round: &mut Round) {
+        let mut notices = Vec::new();
+        for group in round.groups.iter().flatten() {
+            if arrivals::is_returning(&*self.ports.sink, group) {
+                notices.push(Notice::OffsetsAwaited {
+                    group: group.name.clone(),
+                });
+            }
+        }
+        round.note(&Subject::Link, notices);
     }
 
     /// Gives the sink offsets of the source.

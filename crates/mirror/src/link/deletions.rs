@@ -107,10 +107,11 @@ impl<'a> Deletions<'a> {
             let mut has_run = false;
             for (id, offset) in &group.offsets {
                 let fact = Fact::Offset(group.name.clone(), *id);
-                if here.is_none_or(|here| !here.offsets.contains_key(id))
-                    && let Some(then) = self.sink.recall(&fact)
-                    && !is_awaited(self.sink, group, *id)
-                {
+                if here.is_some_and(|here| here.offsets.contains_key(id)) {
+                    continue;
+                }
+                has_run |= is_awaited(self.sink, group, *id);
+                if let Some(then) = self.sink.recall(&fact) {
                     deleted.insert(*id);
                     has_run |= then != value_of(*offset);
                 }

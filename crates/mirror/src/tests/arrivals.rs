@@ -97,7 +97,11 @@ fn a_commit_on_top_of_a_left_over_offset_does_not_hide_it() {
         w.start().sync();
         w.sink.put_group(moved("job", INPUT, 51));
         let mut link = w.start();
-        assert_eq!(link.settle(), early(at_source.unwrap_or(0)));
+        let mut expected = early(at_source.unwrap_or(0));
+        expected.extend(at_source.map(|_| Notice::OffsetsAwaited {
+            group: "job".into(),
+        }));
+        assert_eq!(link.settle(), expected);
 
         delete_job(&w);
         assert_eq!(link.settle(), []);
@@ -144,4 +148,46 @@ fn a_returning_group_needs_its_input_to_be_selected() {
     assert_eq!(promote(&mut link, "output"), Err(reported));
     assert_eq!(w.start().settle(), []);
     assert_eq!(w.sink.committed("job", INPUT), Some(at(0)));
+}
+
+#[test]
+fn no_topic_is_promoted_while_a_returning_group_waits_for_its_offsets() {
+    let w = World::new();
+    let mut link = w.start();
+    link.settle();
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(group("job", INPUT, 10));
+    w.sink.put_group(Group {
+        left_over: [INPUT].into(),
+        ..group("job", INPUT, 50)
+    });
+    assert_eq!(
+        link.copy(|id| id != INPUT).completeness,
+        Completeness::Incomplete
+    );
+    assert_eq!(
+        promote(&mut link, "output"),
+        Err(vec![Notice::OffsetsAwaited {
+            group: "job".into()
+        }])
+    );
+    link.settle();
+    promote(&mut link, "output").unwrap();
+}
+
+#[test]
+fn a_group_that_is_deleted_after_an_early_start_gets_all_its_offsets() {
+    let w = before_the_copy();
+    let mut at_source = group("job", INPUT, 10);
+    at_source.offsets.insert(TABLE, at(0));
+    w.source.put_group(at_source);
+    let mut here = moved("job", INPUT, 100);
+    here.offsets.insert(TABLE, at(0));
+    here.committed_here.insert(TABLE);
+    w.sink.put_group(here);
+    let mut link = w.start();
+    assert_eq!(link.settle(), early(10));
+    delete_job(&w);
+    assert_eq!(link.settle(), []);
+    assert_eq!(w.sink.committed("job", TABLE), Some(at(0)));
 }
