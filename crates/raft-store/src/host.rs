@@ -262,7 +262,7 @@ impl<S> GroupHost<S> {
             .await
     }
 
-    /// Whether a leader takes commands, and the replica of each responding host among `hosts` votes. A host that has
+    /// Whether a leader takes commands, and the replicas on `hosts` vote. A host that has
     /// lost its disk is still a voter by name.
     async fn has_voters(&self, group: RaftGroupId, hosts: &Hosts) -> bool {
         let Some(leadership) = self.core.find_leader(group, None).await else {
@@ -272,7 +272,7 @@ impl<S> GroupHost<S> {
         let voters = status::merge(group, None, &survey).voters;
         survey.iter().all(|(host, reports)| {
             let Ok(reports) = reports else {
-                return true;
+                return voters.contains(host);
             };
             let raft_id = reports.get(&group).and_then(|it| it.raft_id);
             voters.contains(host) && raft_id.as_ref() == leadership.members.get(host)

@@ -44,6 +44,8 @@ pub(super) struct Core {
     /// Reaches this host too.
     pub(super) rpc: Arc<dyn Endpoint>,
     pub(super) files: Worker<()>,
+    /// A backup may be large, or on a slow disk, and must not hold up the replicas.
+    pub(super) backups: Worker<()>,
 }
 
 fn unavailable(error: ProposeError) -> RaftStoreError {
@@ -135,8 +137,16 @@ impl Core {
         &self,
         job: impl FnOnce(&Context) -> Result<T, RaftStoreError> + Send + 'static,
     ) -> Result<T, RaftStoreError> {
+        self.on(&self.files, job).await
+    }
+
+    pub(super) async fn on<T: Send + 'static>(
+        &self,
+        worker: &Worker<()>,
+        job: impl FnOnce(&Context) -> Result<T, RaftStoreError> + Send + 'static,
+    ) -> Result<T, RaftStoreError> {
         let handle = self.raft.handle.clone();
-        let done = self.files.run(move |()| job(handle.context())).await;
+        let done = worker.run(move |()| job(handle.context())).await;
         done.map_err(|error| RaftStoreError::Unavailable(error.to_string()))?
     }
 }

@@ -102,6 +102,9 @@ impl<S> GroupHost<S> {
             .ok()?
             .into_iter()
             .find_map(|(id, report)| {
+                if self.core.era() > 0 && report.is_unlabelled() {
+                    return Some(id);
+                }
                 let is_fenced = directory.holds(id, report.served_as()?, host)
                     && !directory.unfenced(id).contains(host);
                 (!is_fenced).then_some(id)

@@ -96,7 +96,7 @@ impl Core {
         if let Some(problem) = self.directory_problem() {
             reports.insert(
                 RaftGroupId::METADATA,
-                Report::new(None, Health::Doubtful, Some(problem)),
+                Report::new(None, Health::Absent, Some(problem)),
             );
         }
         reports

@@ -34,7 +34,7 @@ impl Core {
     ) -> Result<u64, RaftStoreError> {
         let dir = self.snapshots(group);
         let path = path.to_owned();
-        self.on_files(move |_| backup::fingerprint(&dir, &path))
+        self.on(&self.backups, move |_| backup::fingerprint(&dir, &path))
             .await
     }
 }
@@ -78,7 +78,7 @@ impl<S> GroupHost<S> {
         for (name, raft_id) in members {
             let fetch = Fetch {
                 rpc: &*core.rpc,
-                files: &core.files,
+                files: &core.backups,
                 dir: &dir,
                 from: &name,
                 raft_id,
@@ -131,8 +131,10 @@ impl<S> GroupHost<S> {
             }
         }
         let source = core.in_memory.clone();
-        core.on_files(move |_| partial.finish(&dir, source.as_ref().and_then(Source::prototype)))
-            .await
+        core.on(&core.backups, move |_| {
+            partial.finish(&dir, source.as_ref().and_then(Source::prototype))
+        })
+        .await
     }
 
     /// Makes the backup at `path` on this host the state of `group`, with one voter on each of `hosts`. **If the group
@@ -163,7 +165,7 @@ impl<S> GroupHost<S> {
         let source = self.core.in_memory.clone();
         let last = self
             .core
-            .on_files(move |_| {
+            .on(&self.core.backups, move |_| {
                 backup::verify(&dir, &path, source.as_ref().and_then(Source::prototype))
             })
             .await?;
@@ -213,7 +215,7 @@ impl<S> GroupHost<S> {
             [stray] if core.client(group, Some(stray.generation)).is_some() => stray.clone(),
             [stray, ..] => {
                 return Err(refused(format!(
-                    "group {group} has later data on {}; back the group up, and restore it. If it has no leader, recover it there first",
+                    "group {group} has later data on {}; stop its clients, back it up, and restore it. If it has no leader, recover it there first",
                     list(&stray.holders)
                 )));
             }

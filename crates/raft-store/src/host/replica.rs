@@ -86,9 +86,11 @@ impl Replica {
             node: None,
             health,
             failure: None,
-            obstacle: None,
+            obstacle: (health == Health::Stopped).then(|| "its replica is opening".to_owned()),
             replaceable_at: RaftInstant::after(Duration::ZERO),
         };
+        // Opening a large state takes long.
+        replica.publish();
         replica.tend().await;
         replica.stop().await;
         guard(&replica.core.replicas).remove(&group);

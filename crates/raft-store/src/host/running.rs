@@ -9,9 +9,10 @@ use futures_util::stream::FuturesUnordered;
 use rivven_core_types::{Address, PeerIdentity, RaftGroupId};
 use tokio::sync::oneshot;
 
-use super::core::{Core, Starter};
+use super::core::{Core, Local, Starter};
 use super::directory::Directory;
 use super::replica::Replica;
+use super::status::Report;
 use super::steps::{Health, Orders};
 use super::{DEFAULT_DEADLINE, GroupHost};
 use crate::cluster::loopback::Loopback;
@@ -148,15 +149,26 @@ async fn start<S>(
         address: Address::from(rpc.endpoint.local_addr()),
     };
     let clients = RemoteClient::over(Connection::new(Arc::clone(&rpc) as _, vec![own]));
+    // From its first answer on, the host must not seem to lack a replica that it has.
+    let stored = identity
+        .stores_created
+        .iter()
+        .filter(|id| **id != RaftGroupId::METADATA);
+    let unread = Local {
+        report: Report::new(None, Health::Stopped, None),
+        client: None,
+    };
+    let replicas = stored.map(|id| (*id, unread.clone())).collect();
     let core = Arc::new(Core {
         raft: raft.clone(),
         directory,
         view: WatchSender::new(None),
-        replicas: Mutex::default(),
+        replicas: Mutex::new(replicas),
         start,
         in_memory,
         rpc,
         files: Worker::spawn(&context.options.io, "raft-files", ()),
+        backups: Worker::spawn(&context.options.io, "raft-backups", ()),
     });
     raft.link
         .host
@@ -246,5 +258,6 @@ async fn run(
     drop(running);
     tasks.count().await;
     core.files.close().await;
+    core.backups.close().await;
     directory.shutdown().await;
 }

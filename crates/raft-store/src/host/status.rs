@@ -100,6 +100,11 @@ impl Report {
         self.label.map(|it| it.generation)
     }
 
+    /// Whether it has data of which the generation is unknown.
+    pub(super) fn is_unlabelled(&self) -> bool {
+        self.label.is_none() && self.health != Health::Absent
+    }
+
     /// Its generation, if that has taken commands.
     pub(super) fn served_as(&self) -> Option<Generation> {
         self.label

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::{Command, Directory, Entry, Event, Generation, Hosts, Stage, list};
 
+const UNKNOWN_REPLICA: &str =
+    "the directory does not know this replica; stop its clients, back the group up, and restore it";
 const FORCED_TOO_EARLY: &str = "the directory was forced before the group was complete; once all surviving hosts are added, \
     `restore` it, or `delete` and `create` it";
 
@@ -170,10 +172,7 @@ pub(super) fn next(
         return match health {
             Health::Absent => Step::End,
             _ if may_start => Step::Start(Origin::Join),
-            _ => Step::Wait(
-                "the directory does not know this replica; back the group up, and restore it"
-                    .to_owned(),
-            ),
+            _ => Step::Wait(UNKNOWN_REPLICA.to_owned()),
         };
     };
 

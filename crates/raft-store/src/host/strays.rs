@@ -29,6 +29,15 @@ impl<S> GroupHost<S> {
                  `remove_host` if they are lost"
             )));
         }
+        for (host, reports) in &survey {
+            let report = reports.as_ref().ok().and_then(|it| it.get(&group));
+            if self.core.era() > 0 && report.is_some_and(status::Report::is_unlabelled) {
+                return Err(RaftStoreError::Unavailable(format!(
+                    "{host} may have the latest data of group {group}, but has not read its file raft/hosted-{group}; \
+                     try again. If that file is damaged, `offline::delete` on the stopped host gives the replica up"
+                )));
+            }
+        }
         // Their hosts report them too, but perhaps only after the caller has acted.
         while self.core.era() > 0
             && let Some(entry) = self.entry(group, until).await?

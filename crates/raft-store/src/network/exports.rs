@@ -84,9 +84,19 @@ impl Fetch<'_> {
     pub(crate) async fn to(&self, path: &Path) -> Result<(), RaftStoreError> {
         let dir = self.dir.clone();
         let created = path.to_owned();
+        let running = Arc::new(());
+        let caller = Arc::downgrade(&running);
+        let create = move |(): &()| {
+            let file = dir.create(&created);
+            // A cancelled caller may have tried to remove the file before it existed.
+            if caller.strong_count() == 0 {
+                dir.remove(&created).unwrap_or_default();
+            }
+            file
+        };
         let file = self
             .files
-            .run(move |()| dir.create(&created))
+            .run(create)
             .await
             .map_err(RaftStoreError::io("create", path))??;
         let mut current = None;

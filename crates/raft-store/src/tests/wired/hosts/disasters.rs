@@ -290,3 +290,25 @@ async fn a_host_whose_directory_fails_is_named_and_not_removed_while_it_serves()
     world.settle().await;
     assert_eq!(world.append(ONE).await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_directory_changes_no_group_of_which_a_replica_lacks_its_label() {
+    let mut world = World::new().await;
+    world.crash("e").await;
+    world.hosts["a"].move_to(ONE, &["d"]).await.unwrap();
+    world
+        .wires
+        .options("d")
+        .vfs
+        .write_file_atomically("/data/raft/hosted-71".as_ref(), b"junk")
+        .unwrap();
+    for lost in NODES {
+        world.crash(lost).await;
+    }
+    force_directory(&mut world, &["d"]).await;
+    let host = &world.hosts["e"];
+    for refused in [host.recover(ONE).await, host.delete(ONE).await] {
+        assert!(refused.unwrap_err().to_string().contains("raft/hosted-71"));
+    }
+    host.remove_host("d").await.unwrap_err();
+}
