@@ -279,6 +279,11 @@ impl Log {
 
     fn logged(&mut self, gravity: Gravity, id: u64, line: &str, now: Instant) {
         let (pattern, what) = match gravity {
+            Gravity::Warning
+                if line.starts_with("records were deleted before their dead letters") =>
+            {
+                (Pattern::Warning, DEAD_LETTERS_FAILING)
+            }
             Gravity::Warning => (Pattern::Warning, "a warning keeps recurring"),
             // Findings are merged by this text, and an application's trouble must not hide a broker's.
             Gravity::FailedAttempt if line.starts_with("cannot store the dead letters") => {

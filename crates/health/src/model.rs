@@ -42,6 +42,9 @@ pub struct Overview {
     pub findings: Vec<Finding>,
     /// The number of findings left out of `findings`.
     pub more_findings: usize,
+    /// Whether there are such findings, and all are about applications.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) omits_only_applications: bool,
     /// What is worth knowing, but does not count for the verdict.
     pub notices: Vec<Finding>,
     pub totals: Totals,
@@ -89,6 +92,9 @@ impl Overview {
     /// Turns the findings about applications and mirror links into notices, so that the verdict is
     /// that of the brokers alone.
     pub fn ignore_applications(&mut self) {
+        if self.omits_only_applications {
+            self.more_findings = 0;
+        }
         self.ignore_where(Finding::is_about_applications);
     }
 
@@ -238,6 +244,10 @@ pub struct Finding {
 }
 
 impl Finding {
+    pub(crate) fn spares_brokers(&self) -> bool {
+        self.is_about_applications() && self.consequences.iter().all(Self::spares_brokers)
+    }
+
     /// Whether clients or another cluster can cause it while all brokers are well.
     fn is_about_applications(&self) -> bool {
         match self.cause {

@@ -157,6 +157,7 @@ impl Observer {
         let mut totals = self.totals();
         totals.rates = history.last().map(|s| s.rates).unwrap_or_default();
         totals.transactions = report.transactions.count;
+        let omitted = findings.get(MAX_FINDINGS..).unwrap_or_default();
         let overview = Overview {
             node: own.to_owned(),
             cluster: state.cluster_id().map(|id| id.to_string()),
@@ -166,7 +167,9 @@ impl Observer {
             controller: raft.leader.as_ref().map(ToString::to_string),
             metadata_level: state.level().get().into(),
             findings: findings.iter().take(MAX_FINDINGS).cloned().collect(),
-            more_findings: findings.len().saturating_sub(MAX_FINDINGS),
+            more_findings: omitted.len(),
+            omits_only_applications: !omitted.is_empty()
+                && omitted.iter().all(crate::model::Finding::spares_brokers),
             notices: diagnosis::notices(&facts),
             totals,
             nodes: rows,

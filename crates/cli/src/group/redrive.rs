@@ -162,7 +162,10 @@ fn report(sender: &Sender<'_>, from: &str, dry_run: bool, console: Console) {
     let value = json!({"from": from, "sent": sent, "gone": gone, "dry_run": dry_run});
     console.print(&value, || {
         let mut text = match (sent.is_empty(), dry_run) {
-            (true, _) => format!("No dead letters of this group are left to send from {from}"),
+            (true, _) => format!(
+                "No dead letters of this group are left to send from {from}. \
+                 `rivven-node status` reports any that cannot be stored there"
+            ),
             (false, true) => format!("Would send {}", summary(sender, from)),
             (false, false) => format!("Sent {}", summary(sender, from)),
         };

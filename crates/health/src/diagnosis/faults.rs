@@ -116,7 +116,12 @@ fn of(reported: &[(&str, &FaultReport)]) -> (Finding, bool) {
     };
     let mut found = finding(cause, severity, &names, message, action);
     let is_lockout = [TOKEN_LOCKOUT, USER_LOCKOUT].contains(&&*fault.what);
-    found.blames_clients = cause == Cause::RequestsRefused && !fault.is_symptom && !is_lockout;
+    // Clients can fill each limit. These two refusals come from no limit.
+    let is_breakdown = ["(accept)", "UnknownServerError"]
+        .iter()
+        .any(|end| fault.what.ends_with(end));
+    found.blames_clients =
+        cause == Cause::RequestsRefused && !fault.is_symptom && !is_lockout && !is_breakdown;
     // If the brokers are at fault, the dead-letter topic has a finding of its own.
     found.blames_clients |= fault.what == DEAD_LETTERS_FAILING;
     (found, fault.is_symptom)
@@ -140,6 +145,21 @@ mod tests {
             (Cause::RequestsRefused, Critical, "a timeout", true, true),
             (Cause::RequestsRefused, Warning, TOKEN_LOCKOUT, false, true),
             (Cause::UnderReplicated, Warning, "", false, true),
+            (
+                Cause::RequestsRefused,
+                Critical,
+                "closed (accept)",
+                false,
+                true,
+            ),
+            (
+                Cause::JobFailing,
+                Warning,
+                DEAD_LETTERS_FAILING,
+                false,
+                false,
+            ),
+            (Cause::JobFailing, Warning, "another job", false, true),
         ] {
             let mut fault = crate::incidents::fault(cause, Some(severity), what, "");
             fault.is_symptom = is_symptom;

@@ -81,6 +81,8 @@ async fn a_dead_letter_waits_until_its_owner_may_read_and_write_it() {
     let forged = set(&context, ConfigKey::DEAD_LETTER_OWNER, "User:root@::1").await;
     assert_eq!(forged, [40]);
     assert_eq!(set(&context, TOPIC_NAME, "dead").await, [0_i16; 0]);
+    let copies = "errors.deadletterqueue.copy.record.enable";
+    assert_eq!(set(&context, copies, "true").await, [0_i16; 0]);
     grant(&node, &[(Read, Topic("jobs"))]).await;
     wait_for("who set the dead-letter topic dead, lacks Write on dead").await;
     grant(&node, &[(Read, Topic("jobs")), (Write, Topic("dead"))]).await;

@@ -37,6 +37,12 @@ pub(super) fn read_file(path: &Path) -> Result<String, String> {
 fn bare(text: &str) -> &str {
     const COMMENT: [char; 2] = ['#', ';'];
     let text = text.trim();
+    if text
+        .strip_prefix(COMMENT)
+        .is_some_and(|rest| rest.starts_with(char::is_whitespace))
+    {
+        return "";
+    }
     let quoted = ['"', '\''].into_iter().find_map(|quote| {
         let (value, rest) = text.strip_prefix(quote)?.split_once(quote)?;
         (rest.is_empty() || rest.trim_start().starts_with(COMMENT)).then_some(value)
@@ -51,7 +57,7 @@ fn profile(text: &str, name: &str) -> Option<AwsCredential> {
     let lines = text
         .lines()
         .map(str::trim)
-        .skip_while(|line| bare(line) != heading)
+        .skip_while(|line| !line.starts_with(&heading))
         .skip(1)
         .take_while(|line| !line.starts_with('['));
     let value = |key: &str| {
@@ -86,9 +92,9 @@ impl Source {
         let is_valid = is_word(&credential.key_id)
             && credential.token.as_deref().is_none_or(is_word)
             && !credential.secret_key.is_empty();
-        is_valid
-            .then_some(credential)
-            .ok_or_else(|| "the access key is empty, or has white space in it".to_owned())
+        is_valid.then_some(credential).ok_or_else(|| {
+            "the access key, its secret or its token is empty, or has white space in it".to_owned()
+        })
     }
 }
 
@@ -135,10 +141,11 @@ mod tests {
             ("s\t# it's new", "s"),
             ("\"s # t\" # \"u\"", "s # t"),
             ("#s#t;u", "#s#t;u"),
+            ("# fill in", ""),
             ("'s't", "'s't"),
         ] {
             let text =
-                format!("[a] # ours\naws_access_key_id='A'\naws_secret_access_key = {written}");
+                format!("[a]# ours\naws_access_key_id='A'\naws_secret_access_key = {written}");
             let found = profile(&text, "a").unwrap();
             assert_eq!((&*found.key_id, &*found.secret_key), ("A", meant));
         }

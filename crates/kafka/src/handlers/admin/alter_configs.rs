@@ -137,18 +137,13 @@ fn dead_letter_topic(resource: &AlterResource) -> Option<&str> {
     Some(topic.as_deref()?.trim()).filter(|topic| !topic.is_empty())
 }
 
-/// Whether a change from the overrides `old` to `new` says where dead letters go, or puts records into them.
-fn directs_dead_letters(change: &ConfigChange, old: &Configs, new: &Configs) -> bool {
+/// Whether a change, which results in the overrides `new`, says where dead letters go or what they hold.
+fn directs_dead_letters(change: &ConfigChange, new: &Configs) -> bool {
     let mut keys = change.operations.iter().map(|(key, _)| key.as_str());
     let has_topic = new
         .get(DEAD_LETTER_TOPIC)
         .is_some_and(|name| !name.is_empty());
-    let copies = |configs: &Configs| {
-        configs
-            .get(DEAD_LETTER_COPIES)
-            .is_none_or(|it| !it.trim().eq_ignore_ascii_case("false"))
-    };
-    has_topic && (keys.any(|key| key == DEAD_LETTER_TOPIC) || copies(new) && !copies(old))
+    has_topic && keys.any(|key| matches!(key, DEAD_LETTER_TOPIC | DEAD_LETTER_COPIES))
 }
 
 fn read(resource: &AlterResource, replace: bool) -> Result<ConfigChange, TopicFailure> {
@@ -217,7 +212,7 @@ fn alter(
         }
     })?;
     let records_owners = store.level() >= MetadataLevel::SIXTEENTH && !context.access.is_open();
-    if records_owners && directs_dead_letters(&change, store.get(&target), &new) {
+    if records_owners && directs_dead_letters(&change, &new) {
         let owner = access::dead_letters::owner_text(context.client.identity());
         change = change.with(ConfigKey::DEAD_LETTER_OWNER, ConfigOperation::Set(owner));
     }
