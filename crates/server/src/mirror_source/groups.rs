@@ -276,8 +276,13 @@ impl Coordinator<'_> {
             .groups
         {
             self.check_group(group.error_code, &group.group_id);
+            let mut epochs = BTreeMap::new();
             for topic in group.topics {
                 for one in topic.partitions {
+                    let id = self
+                        .routes
+                        .partition(&topic.topic_name, one.partition_index);
+                    epochs.extend(id.map(|id| (id, one.leader_epoch)));
                     let position = Position {
                         topic: &topic.topic_name,
                         index: one.partition_index,
@@ -294,7 +299,7 @@ impl Coordinator<'_> {
                 .get_mut(&group.group_id)
                 .filter(|group| !group.has_members)
             {
-                queues::skip_finished(self.cluster, self.routes, self.to, group).await?;
+                queues::skip_finished(self.cluster, self.routes, self.to, group, &epochs).await?;
             }
         }
         Ok(())

@@ -22,17 +22,36 @@ use super::routes::{Cluster, Routes};
 
 pub(super) const RIGHT: &str = "ClusterAction on the cluster";
 const SHARE_COORDINATOR: i8 = 2;
-/// With any other leader epoch, the coordinator would store it.
+/// Kafka takes it in place of the stored leader epoch, but only before 4.4.
 const NO_EPOCH: i32 = -1;
 const ACKNOWLEDGED: i8 = 2;
 const ARCHIVED: i8 = 4;
 
 /// Moves the group's offsets past the finished records that follow them, if the source allows that.
+///
+/// `epochs` are the leader epochs that came with the offsets. The coordinator would store any higher one.
 pub(super) async fn skip_finished(
     cluster: &Cluster,
     routes: &Routes,
     to: &Address,
     group: &mut Group,
+    epochs: &BTreeMap<PartitionId, i32>,
+) -> Result<()> {
+    let Err(error) = read_states(cluster, routes, to, group, epochs).await else {
+        return Ok(());
+    };
+    // A release that does not report its stored epochs fences the first request.
+    read_states(cluster, routes, to, group, &BTreeMap::new())
+        .await
+        .map_err(|_| error)
+}
+
+async fn read_states(
+    cluster: &Cluster,
+    routes: &Routes,
+    to: &Address,
+    group: &mut Group,
+    epochs: &BTreeMap<PartitionId, i32>,
 ) -> Result<()> {
     let connections = &cluster.connections;
     if group.offsets.is_empty() {
@@ -63,7 +82,7 @@ pub(super) async fn skip_finished(
             check(found.error_code, RIGHT)?;
             let wanted = PartitionData::default()
                 .with_partition(id.index.get().cast_signed())
-                .with_leader_epoch(NO_EPOCH);
+                .with_leader_epoch(epochs.get(id).map_or(NO_EPOCH, |epoch| 0.max(*epoch)));
             by_broker
                 .entry(found.node_id.0)
                 .or_default()
