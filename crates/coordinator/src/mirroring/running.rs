@@ -220,6 +220,10 @@ pub(super) async fn promote(
         } => return Ok(Vec::new()),
         _ => {}
     }
+    let returning = sink::returning_elsewhere(node, &record)?;
+    if !returning.is_empty() {
+        return Ok(returning);
+    }
     let link = running_link(node, &record).await?;
     let mut link = link.lock().await;
     prepare(node, &record, &mut link, patterns).await?;

@@ -68,17 +68,43 @@ pub(super) fn ports(
     ports
 }
 
+/// The groups that have gone back through another link from the same source, and wait for their offsets there. They
+/// may write to this link's topics.
+pub(super) fn returning_elsewhere(
+    node: &ClusterCoordinator,
+    link: &MirrorLink,
+) -> Result<Vec<String>> {
+    let state = node.cluster_state();
+    let is_sibling = |it: &&MirrorLink| {
+        it.id != link.id && it.source_cluster == link.source_cluster && it.promoted_at.is_none()
+    };
+    let mut reasons = Vec::new();
+    for other in state.mirrors().links().filter(is_sibling) {
+        let config = LinkSettings::of(other)?.config();
+        let sink = NodeSink::new(node, other.id, User::Failover);
+        for group in groups::readers(&sink, config.is_reverse) {
+            let is_awaited = |id: &PartitionId| {
+                state
+                    .mirrors()
+                    .recall(other.id, facts::awaited_key(&group.name, *id))
+                    == Some(facts::REPLACEMENT)
+            };
+            if config.selects_group(&group.name)
+                && group.offsets.keys().chain(&group.emptied).any(is_awaited)
+            {
+                reasons.push(format!("the group {} has yet to get the source's offsets through the link {}; let that link catch up", group.name, other.name));
+            }
+        }
+    }
+    Ok(reasons)
+}
+
 /// Ends a link without its source. It needs no group coordinator, so it goes by the groups as this node has them.
 pub(super) async fn fail_over(node: &ClusterCoordinator, link: &MirrorLink) -> Result<()> {
     if link.promoted_at.is_none() && shared::is_upgraded(&node.cluster_state()) {
         let settings = LinkSettings::of(link)?;
         let sink = NodeSink::new(node, link.id, User::Failover);
-        let mut local =
-            groups::describe(&sink, &node.groups().applied_state(), settings.is_reverse);
-        let promoted = sink.cut_over(&node.cluster_state());
-        for group in &mut local {
-            group.offsets.retain(|id, _| !promoted.contains_key(id));
-        }
+        let mut local = groups::readers(&sink, settings.is_reverse);
         rivven_mirror::check_failover(&settings.config(), &sink, &local)?;
         // Any other partition may lack a leader without delaying the failover.
         let state = node.cluster_state();

@@ -8,12 +8,14 @@ use std::collections::BTreeSet;
 use rivven_core_types::{PartitionId, TopicId};
 
 use super::config::LinkConfig;
+use super::deletions::value_of;
 use super::groups::{by_name, must_replace};
+use super::round::Subject;
 use super::view::View;
 use crate::notice::Notice;
 use crate::ports::fact::{Fact, Facts};
 use crate::ports::sink::Sink;
-use crate::ports::values::Group;
+use crate::ports::values::{Group, GroupKind};
 
 const FIRST_COPY: u64 = 0;
 const REPLACEMENT: u64 = 1;
@@ -43,12 +45,17 @@ pub(super) fn expected(
     let local = by_name(local);
     for group in source.iter().filter(|it| config.selects_group(&it.name)) {
         let here = local.get(group.name.as_str());
-        for &id in group.offsets.keys() {
-            let is_missing = topics.contains(&id.topic)
-                && here.is_none_or(|here| !here.offsets.contains_key(&id));
-            // A moved group whose offsets were deleted is meant to start anew.
-            let was_deleted = || sink.recall(&Fact::Offset(group.name.clone(), id)).is_some();
-            if is_missing && !was_deleted() && !is_awaited(sink, group, id) {
+        let at_move = |id| sink.recall(&Fact::Offset(group.name.clone(), id));
+        let mut missing = group.offsets.clone();
+        missing.retain(|id, _| {
+            topics.contains(&id.topic) && here.is_none_or(|here| !here.offsets.contains_key(id))
+        });
+        // A moved group whose offsets were deleted is meant to start anew, unless it has run at the source since.
+        let has_run = missing
+            .iter()
+            .any(|(id, now)| at_move(*id).is_some_and(|then| then != value_of(*now)));
+        for id in missing.into_keys() {
+            if (has_run || at_move(id).is_none()) && !is_awaited(sink, group, id) {
                 facts.push((fact(group, id), Some(FIRST_COPY)));
             }
         }
@@ -81,11 +88,13 @@ pub(super) fn arrived(sink: &dyn Sink, commits: &[Group]) -> Facts {
 }
 
 /// Whether the sink waits for an offset of this group of the source, in place of one whose output may be set aside.
-pub(super) fn is_returning(sink: &dyn Sink, group: &Group) -> bool {
-    group
-        .offsets
-        .keys()
-        .any(|id| sink.recall(&fact(group, *id)) == Some(REPLACEMENT))
+pub(super) fn is_returning(sink: &dyn Sink, group: &Group, here: Option<&Group>) -> bool {
+    let queue = here.filter(|it| it.kind == GroupKind::Share);
+    group.offsets.keys().any(|id| {
+        let is_old_queue = queue.is_some_and(|it| it.left_over.contains(id))
+            && sink.recall(&Fact::OffsetsReplaced(id.topic)).is_none();
+        is_old_queue || sink.recall(&fact(group, *id)) == Some(REPLACEMENT)
+    })
 }
 
 /// The groups as one round has them.
@@ -99,8 +108,7 @@ pub(super) struct Sides<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Review {
     pub(super) facts: Facts,
-    /// Each with the topic that it holds up.
-    pub(super) notices: Vec<(TopicId, Notice)>,
+    pub(super) notices: Vec<(Subject, Notice)>,
 }
 
 #[derive(Debug, Default)]
@@ -140,11 +148,17 @@ impl Arrivals {
                     self.unmatched.insert((here.name.clone(), id));
                 }
                 let group = here.name.clone();
+                // The output that a returning group must repeat may be in any topic.
+                let subject = if purpose == REPLACEMENT {
+                    Subject::Link
+                } else {
+                    Subject::Reader([id.topic].into())
+                };
                 let Some(&offset) = here.offsets.get(&id) else {
                     if at_source.is_none() {
                         review
                             .notices
-                            .push((id.topic, Notice::NoStart { group, topic }));
+                            .push((subject, Notice::NoStart { group, topic }));
                     }
                     continue;
                 };
@@ -160,7 +174,7 @@ impl Arrivals {
                 } else if here.owns(&id) && Some(offset) > at_source.max(start) {
                     let offset = at_source.max(start).unwrap_or_default();
                     review.notices.push((
-                        id.topic,
+                        subject,
                         Notice::StartedEarly {
                             group,
                             topic,

@@ -97,19 +97,19 @@ impl Link {
             |it| !matches!(it, Notice::OffsetsKept { group } if round.has_started_early(group)),
         );
         round.note(&Subject::Commits, notices);
-        let committed = self.commit(commits).await;
-        self.report_returning(round);
-        committed?;
+        let mut stored = self.commit(commits).await;
         let sink = &self.ports.sink;
-        if has_all && self.config.is_reverse {
+        if stored.is_ok() && has_all && self.config.is_reverse {
             let replaced = round
                 .view
                 .names
                 .keys()
                 .map(|id| (Fact::OffsetsReplaced(*id), Some(0)));
             let news = Vec::from_iter(replaced.filter(|(fact, _)| sink.recall(fact).is_none()));
-            self.store_facts(news).await?;
+            stored = self.store_facts(news).await;
         }
+        self.report_returning(&local, round);
+        stored?;
         if renews {
             self.renew_at = now + RENEWAL;
         }
@@ -131,18 +131,21 @@ impl Link {
         let review = self
             .arrivals
             .review(&self.config, sink, &sides, &round.view);
-        for (topic, notice) in review.notices {
-            round.note(&Subject::Reader([topic].into()), [notice]);
-        }
+        round.notices.extend(review.notices);
         let stranded = groups::stranded(&self.config, sink, local, &round.unselected);
         round.note(&Subject::Link, stranded);
         self.store_facts(review.facts).await
     }
 
-    fn report_returning(&self, round: &mut Round) {
+    fn report_returning(&self, local: &[Group], round: &mut Round) {
+        let local = groups::by_name(local);
         let mut notices = Vec::new();
         for group in round.groups.iter().flatten() {
-            if arrivals::is_returning(&*self.ports.sink, group) {
+            if arrivals::is_returning(
+                &*self.ports.sink,
+                group,
+                local.get(group.name.as_str()).copied(),
+            ) {
                 notices.push(Notice::OffsetsAwaited {
                     group: group.name.clone(),
                 });

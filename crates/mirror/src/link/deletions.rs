@@ -88,10 +88,14 @@ impl<'a> Deletions<'a> {
             let Some(here) = local.get(group.name.as_str()) else {
                 continue;
             };
+            let is_early = here
+                .offsets
+                .keys()
+                .any(|id| here.owns(id) && is_awaited(self.sink, here, *id));
             for (id, offset) in &group.offsets {
                 if here.offsets.contains_key(id) {
                     let fact = Fact::Offset(group.name.clone(), *id);
-                    let has_moved = here.owns(id) && !is_awaited(self.sink, here, *id);
+                    let has_moved = here.owns(id) && !is_early;
                     self.set(fact, has_moved.then_some(value_of(*offset)));
                 }
             }
@@ -110,8 +114,9 @@ impl<'a> Deletions<'a> {
                 if here.is_some_and(|here| here.offsets.contains_key(id)) {
                     continue;
                 }
-                has_run |= is_awaited(self.sink, group, *id);
-                if let Some(then) = self.sink.recall(&fact) {
+                if let Some(then) = self.sink.recall(&fact)
+                    && !is_awaited(self.sink, group, *id)
+                {
                     deleted.insert(*id);
                     has_run |= then != value_of(*offset);
                 }
@@ -126,6 +131,6 @@ impl<'a> Deletions<'a> {
     }
 }
 
-fn value_of(offset: Offset) -> u64 {
+pub(super) fn value_of(offset: Offset) -> u64 {
     offset.since(Offset::ZERO)
 }

@@ -157,15 +157,9 @@ impl Link {
         let mut reasons = Vec::from_iter(found.map(|(_, notice)| notice.clone()));
         reasons.extend(round.view.unfinished().filter(is_named));
         if patterns.is_some() {
-            let readers = round
-                .only_here
-                .iter()
-                .filter(|group| group.reads(|id| topics.contains(&id)));
-            reasons.extend(
-                readers
-                    .filter_map(groups::report_only_here)
-                    .filter(Notice::prevents_promotion),
-            );
+            // The output that these groups would skip may be in any topic.
+            let left_over = round.only_here.iter().filter_map(groups::report_only_here);
+            reasons.extend(left_over.filter(Notice::prevents_promotion));
         }
         // Without the groups, a failed call is among the reasons.
         let Some(groups) = &round.groups else {

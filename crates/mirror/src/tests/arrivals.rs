@@ -191,3 +191,30 @@ fn a_group_that_is_deleted_after_an_early_start_gets_all_its_offsets() {
     assert_eq!(link.settle(), []);
     assert_eq!(w.sink.committed("job", TABLE), Some(at(0)));
 }
+
+#[test]
+fn deleted_offsets_are_awaited_only_once_they_change_at_the_source() {
+    let w = before_the_copy();
+    let mut link = w.start();
+    link.settle();
+    w.sink.put_group(moved("job", INPUT, 20));
+    link.settle();
+    delete_job(&w);
+    let mut at_source = group("job", INPUT, 10);
+    at_source.offsets.insert(TABLE, at(0));
+    w.source.put_group(at_source.clone());
+    assert_eq!(
+        link.settle(),
+        [Notice::OffsetsDeleted {
+            group: "job".into()
+        }]
+    );
+    assert_eq!(w.sink.committed("job", INPUT), None);
+
+    w.write(OUTPUT, records(1, "a"));
+    at_source.offsets.insert(INPUT, at(15));
+    w.source.put_group(at_source);
+    link.sync();
+    w.sink.put_group(moved("job", INPUT, 100));
+    assert_eq!(link.settle(), early(15));
+}

@@ -117,7 +117,7 @@ fn a_left_over_offset_is_replaced_even_if_its_group_has_moved_in_another_topic()
 }
 
 #[test]
-fn a_left_over_offset_that_the_source_lacks_prevents_the_promotion_of_its_topic() {
+fn a_left_over_offset_that_the_source_lacks_prevents_each_promotion() {
     let w = World::new();
     w.write(INPUT, records(100, "a"));
     w.sink.put_group(left_over("job", INPUT, 50));
@@ -129,7 +129,7 @@ fn a_left_over_offset_that_the_source_lacks_prevents_the_promotion_of_its_topic(
     assert_eq!(link.sync().completeness, Completeness::Incomplete);
     assert_eq!(run(link.link.promote()).unwrap_err().reasons, reported);
     assert_eq!(promote(&mut link, "input"), Err(reported.clone()));
-    promote(&mut link, "table").unwrap();
+    assert_eq!(promote(&mut link, "table"), Err(reported.clone()));
 
     w.source.fail(100, 0);
     assert!(

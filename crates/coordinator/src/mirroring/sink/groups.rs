@@ -42,7 +42,17 @@ pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
     Ok(describe(sink, &consumers, is_reverse))
 }
 
-pub(super) fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: bool) -> Vec<Group> {
+/// The groups as this node has them, with their offsets in the topics that are still mirrors.
+pub(super) fn readers(sink: &NodeSink, is_reverse: bool) -> Vec<Group> {
+    let mut groups = describe(sink, &sink.node.groups().applied_state(), is_reverse);
+    let promoted = sink.cut_over(&sink.node.cluster_state());
+    for group in &mut groups {
+        group.offsets.retain(|id, _| !promoted.contains_key(id));
+    }
+    groups
+}
+
+fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: bool) -> Vec<Group> {
     let shares = sink.node.share_groups().applied_state();
     let state = sink.node.cluster_state();
     let new = |name: &str, kind, members: usize| {
