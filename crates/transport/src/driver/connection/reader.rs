@@ -40,6 +40,17 @@ pub(crate) const MAX_CONSECUTIVE_FRAMES: usize = 64;
 /// An empty receive buffer above this capacity is freed when the connection is idle.
 const MAX_IDLE_BUFFER_BYTES: usize = 32 * 1024;
 
+/// The least free space that is worth a read between two frames.
+const MIN_READ_BYTES: usize = 4 * 1024;
+
+/// Earlier frames may still share the buffer. Small ones then use up its rest, instead of allocating one each.
+fn make_room(buffer: &mut BytesMut, room: usize) {
+    let has_enough = buffer.is_empty() && buffer.capacity() >= MIN_READ_BYTES;
+    if !buffer.try_reclaim(room) && !has_enough {
+        buffer.reserve(room);
+    }
+}
+
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(io: R, decoder: FrameDecoder, buffer: BytesMut) -> Self {
         Self {
@@ -70,7 +81,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = self.buffered()? {
                 return Ok(frame);
             }
-            self.buffer.reserve(self.decoder.room(&self.buffer));
+            let room = self.decoder.room(&self.buffer);
+            make_room(&mut self.buffer, room);
             let read = self.io.read_buf(&mut self.buffer).await?;
             if read == 0 {
                 return Err(ReadError::Closed);
@@ -212,5 +224,20 @@ mod tests {
         liveness.pinged(liveness.mark());
         tokio::time::advance(step).await;
         assert!(silent(&liveness));
+    }
+
+    #[test]
+    fn small_frames_that_are_still_in_use_share_one_allocation() {
+        let mut buffer = BytesMut::new();
+        let frames = [(); 50].map(|()| {
+            make_room(&mut buffer, 32 * 1024);
+            buffer.extend_from_slice(&[0; 300]);
+            buffer.split()
+        });
+        assert!(
+            frames
+                .windows(2)
+                .all(|pair| pair[0].as_ptr_range().end == pair[1].as_ptr())
+        );
     }
 }
