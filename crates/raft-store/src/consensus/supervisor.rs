@@ -42,6 +42,8 @@ const RESTART_WINDOW: Duration = Duration::from_secs(60);
 /// updates its metrics at every append, commit and apply. A caller that waits for an entry watches
 /// openraft directly, so this interval does not delay it.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
+/// The same for a hosted group. Each status wakes its background tasks, and no application watches it.
+const SHARD_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Interval between checks for a stalled disk. A longer election timeout lengthens it, up to
 /// [`DISK_STALL`].
@@ -461,6 +463,11 @@ impl Shared {
         let mut trigger = SnapshotTrigger::default();
         let election = Duration::from_millis(self.context.config.election_timeout_min_ms);
         let disk_check = election.clamp(DISK_CHECK, DISK_STALL);
+        let interval = if self.context.is_shard {
+            SHARD_PROGRESS_INTERVAL
+        } else {
+            PROGRESS_INTERVAL
+        };
         let mut next_disk_check = RaftInstant::after(DISK_CHECK);
         let mut last = None;
         loop {
@@ -481,7 +488,7 @@ impl Shared {
                 self.publish();
             }
             trigger.snapshot_if_due(self, instance).await;
-            let not_before = RaftInstant::after(PROGRESS_INTERVAL);
+            let not_before = RaftInstant::after(interval);
             // A resting group can check less often, because any write changes the status and so
             // ends the longer pause.
             let pause = match instance.rest.is_resting() && instance.store.waited().is_zero() {
