@@ -256,6 +256,9 @@ pub(super) async fn serve(
             reason: "the group does not have all its replicas yet".to_owned(),
         }),
         Request::ClientRead => remote::read(&client, &commands, request.deadline).await,
+        _ if client.link.is_hosted && remote::is_from_longer_log(&client, &commands) => {
+            Ok(remote::expire(&client, &commands))
+        }
         _ => client.propose_here(commands, request.deadline).await,
     };
     let encode = |outcome: Result<Proposed, ProposeError>| match outcome {

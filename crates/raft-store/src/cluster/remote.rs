@@ -78,6 +78,38 @@ pub(super) async fn read(
     Ok(answers)
 }
 
+/// Whether a client has its index from a deleted group of this id, or from before a recovery. With that index, the
+/// sessions could not tell that they have forgotten the command.
+pub(super) fn is_from_longer_log(client: &RaftClient, commands: &[Bytes]) -> bool {
+    let since = |command: &Bytes| {
+        Some(
+            CommandId::decode(record::Record::parse(command).ok()?.header)
+                .ok()??
+                .since,
+        )
+    };
+    let since = commands.iter().filter_map(since).max();
+    client
+        .handle
+        .last_log_id()
+        .is_some_and(|(_, last)| Some(last.get()) < since)
+        && client.handle.is_leader()
+}
+
+/// Refuses commands as if their session had ended. The client begins again from the index in the answer.
+pub(super) fn expire(client: &RaftClient, commands: &[Bytes]) -> Outcomes {
+    let index = client.handle.status().committed.unwrap_or_default();
+    commands
+        .iter()
+        .map(|_| {
+            Ok(Proposed {
+                index,
+                result: EXPIRED,
+            })
+        })
+        .collect()
+}
+
 /// A client's endpoint, which serves all groups of one cluster.
 pub(crate) struct Connection {
     pub(crate) endpoint: Arc<dyn Endpoint>,

@@ -336,6 +336,16 @@ impl ReplicatedState for Directory {
     type Output = Result<(), Refusal>;
 
     fn before_apply(&mut self, _: LogIndex, term: Term) {
+        if self.era < times_forced(term) {
+            // The lost entries may have moved any group to a single host.
+            for entry in self
+                .groups
+                .values_mut()
+                .filter_map(|it| it.current.as_mut())
+            {
+                entry.is_small = true;
+            }
+        }
         self.era = times_forced(term);
     }
 

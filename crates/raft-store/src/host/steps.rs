@@ -140,6 +140,14 @@ pub(super) fn next(
         };
     };
     let is_present = health != Health::Absent;
+    let may_be_outdated = orders
+        .current
+        .iter()
+        .chain(&orders.retired)
+        .any(|it| it.era != orders.era);
+    if is_present && label.is_none() && may_be_outdated {
+        return Step::Wait(unlabelled(group));
+    }
     let dropped = |entry: &Entry| Step::Report(entry.command(group, Event::Dropped(host.clone())));
     let has_served = |entry: &&Entry| {
         is_present && label.is_some_and(|it| it.is_serving && it.generation == entry.generation)
@@ -218,6 +226,13 @@ pub(super) fn next(
         }
         _ => Step::CheckMembership,
     }
+}
+
+pub(super) fn unlabelled(group: RaftGroupId) -> String {
+    format!(
+        "it has not read raft/hosted-{group}, and its replica may be newer than the forced directory; if this lasts, \
+         restart the host. If that file is damaged, copy it from another replica of the same data"
+    )
 }
 
 pub(super) fn unfenced(hosts: &Hosts) -> String {

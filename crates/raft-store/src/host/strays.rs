@@ -3,7 +3,7 @@
 use rivven_core_types::RaftGroupId;
 
 use super::directory::{self, Directory, Entry, Event};
-use super::{GroupHost, status};
+use super::{GroupHost, status, steps};
 use crate::error::RaftStoreError;
 use crate::runtime::RaftInstant;
 
@@ -33,8 +33,8 @@ impl<S> GroupHost<S> {
             let report = reports.as_ref().ok().and_then(|it| it.get(&group));
             if self.core.era() > 0 && report.is_some_and(status::Report::is_unlabelled) {
                 return Err(RaftStoreError::Unavailable(format!(
-                    "{host} may have the latest data of group {group}, but has not read its file raft/hosted-{group}; \
-                     try again. If that file is damaged, `offline::delete` on the stopped host gives the replica up"
+                    "{host}: {}",
+                    steps::unlabelled(group)
                 )));
             }
         }

@@ -325,3 +325,16 @@ async fn a_host_runs_states_in_memory_and_refuses_the_directory_of_another_kind(
         "{refused}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_of_a_deleted_group_goes_on_in_the_shorter_log_of_the_next() {
+    let world = World::new().await;
+    let host = &world.hosts["e"];
+    host.move_to(ONE, &["a"]).await.unwrap();
+    for _ in 0..20 {
+        world.append(ONE).await;
+    }
+    host.delete(ONE).await.unwrap();
+    host.create(ONE, &["a"]).await.unwrap();
+    assert_eq!([world.append(ONE).await, world.append(ONE).await], [0, 1]);
+}
