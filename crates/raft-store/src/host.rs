@@ -142,6 +142,8 @@ impl<S> GroupHost<S> {
     /// Moves a group to `hosts` while it takes commands, and waits until they are its voters. Their number may differ
     /// from that of the old ones. Each old replica is deleted once all new ones vote.
     ///
+    /// A single replica cannot be repaired, also of damage that is not noticed yet. Back a group up before it shrinks to one.
+    ///
     /// # Errors
     /// As [`Self::start_move`]. [`RaftStoreError::MembershipRefused`] if another call replaces the move.
     pub async fn move_to(
@@ -211,12 +213,10 @@ impl<S> GroupHost<S> {
     pub async fn groups(&self) -> Result<Vec<GroupStatus>, RaftStoreError> {
         let directory = self.core.read(self.deadline, Directory::clone).await?;
         let survey = self.core.survey(self.core.hosts(), None).await;
-        let mut ids = BTreeSet::from_iter(
-            directory
-                .groups
-                .keys()
-                .filter(|id| directory.entry(**id).is_some()),
-        );
+        let mut ids =
+            BTreeSet::from_iter(directory.groups.keys().filter(|id| {
+                directory.entry(**id).is_some() || !directory.unfenced(**id).is_empty()
+            }));
         let troubled = survey
             .values()
             .flatten()
@@ -226,7 +226,7 @@ impl<S> GroupHost<S> {
             let is_stray = report
                 .served_as()
                 .is_some_and(|it| !directory.knows(*id, it));
-            if is_stray || !directory.groups.contains_key(id) {
+            if is_stray || report.is_unlabelled() || !directory.groups.contains_key(id) {
                 ids.insert(id);
             }
         }

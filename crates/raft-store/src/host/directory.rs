@@ -14,6 +14,9 @@ use crate::storage::identity::MAX_GROUPS;
 /// Each restore takes its group's log indexes this much further, so that they never repeat.
 const RESTORE_STEP: u64 = 1 << 40;
 
+/// The indexes skip this many restores when the directory is forced, because it may have lost some.
+const MAX_LOST_RESTORES: u64 = 4096;
+
 pub(super) type Hosts = BTreeSet<NodeName>;
 
 /// A random number that tells a group from an earlier one with its id.
@@ -337,6 +340,7 @@ impl ReplicatedState for Directory {
 
     fn before_apply(&mut self, _: LogIndex, term: Term) {
         if self.era < times_forced(term) {
+            self.restores += MAX_LOST_RESTORES;
             // The lost entries may have moved any group to a single host.
             for entry in self
                 .groups

@@ -213,7 +213,15 @@ impl<S> GroupHost<S> {
                 .ok_or(RaftStoreError::UnknownGroup(group))?,
             // It needs a leader for the backup that takes it back into the directory.
             [stray] if core.client(group, Some(stray.generation)).is_some() => stray.clone(),
-            [stray, ..] => {
+            [first, second, ..] => {
+                return Err(refused(format!(
+                    "group {group} was replaced while the directory was behind, so {} and {} have different data; \
+                     remove the older replicas with `offline::delete`",
+                    list(&first.holders),
+                    list(&second.holders)
+                )));
+            }
+            [stray] => {
                 return Err(refused(format!(
                     "group {group} has later data on {}; stop its clients, back it up, and restore it. If it has no leader, recover it there first",
                     list(&stray.holders)

@@ -19,6 +19,8 @@ pub(super) struct Orders {
     pub(super) current: Option<Entry>,
     retired: Option<Entry>,
     unfenced: Hosts,
+    /// The current generation, and all retired ones.
+    generations: Vec<Generation>,
     /// How often the directory has been forced.
     era: u64,
 }
@@ -32,10 +34,16 @@ impl Orders {
                 .filter(is_here)
                 .min_by_key(|old| old.is_abandoned)
         });
+        let entries = directory
+            .groups
+            .get(&group)
+            .into_iter()
+            .flat_map(|it| it.current.iter().chain(&it.retired));
         Self {
             current: directory.entry(group).cloned(),
             retired: retired.cloned(),
             unfenced: directory.unfenced(group),
+            generations: entries.map(|it| it.generation).collect(),
             era,
         }
     }
@@ -148,6 +156,16 @@ pub(super) fn next(
     if is_present && label.is_none() && may_be_outdated {
         return Step::Wait(unlabelled(group));
     }
+    // Its group may have taken commands without this host hearing of it, and the directory can no longer tell.
+    if let Some(label) = label.filter(|it| is_present && !it.is_serving)
+        && orders.era > 0
+        && !orders.generations.contains(&label.generation)
+    {
+        return Step::Write(Label {
+            is_serving: true,
+            ..label
+        });
+    }
     let dropped = |entry: &Entry| Step::Report(entry.command(group, Event::Dropped(host.clone())));
     let has_served = |entry: &&Entry| {
         is_present && label.is_some_and(|it| it.is_serving && it.generation == entry.generation)
@@ -231,7 +249,8 @@ pub(super) fn next(
 pub(super) fn unlabelled(group: RaftGroupId) -> String {
     format!(
         "it has not read raft/hosted-{group}, and its replica may be newer than the forced directory; if this lasts, \
-         restart the host. If that file is damaged, copy it from another replica of the same data"
+         restart the host. If that file is damaged, and the group works without this replica, \
+         remove the replica with `offline::delete`"
     )
 }
 

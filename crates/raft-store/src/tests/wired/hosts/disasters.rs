@@ -312,3 +312,36 @@ async fn a_forced_directory_changes_no_group_of_which_a_replica_lacks_its_label(
     }
     host.remove_host("d").await.unwrap_err();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_has_missed_the_opening_of_its_group_survives_a_forced_directory() {
+    let group = RaftGroupId::new(73);
+    let mut world = World::new().await;
+    world.crash("e").await;
+    world.crash("b").await;
+    let host = world.hosts["a"].clone();
+    host.with_deadline(Duration::from_secs(10))
+        .create(group, &["b", "d"])
+        .await
+        .unwrap_err();
+    let vfs = world.wires.options("d").vfs;
+    let path = "/data/raft/hosted-73".as_ref();
+    let forming = vfs.read_file(path, 1024).unwrap();
+    world.start("b").await;
+    host.create(group, &["b", "d"]).await.unwrap();
+    host.client(group).propose(Command::Append).await.unwrap();
+    pass(Duration::from_secs(1)).await;
+    vfs.write_file_atomically(path, &forming).unwrap();
+    for lost in NODES {
+        world.crash(lost).await;
+    }
+    force_directory(&mut world, &["d"]).await;
+    world.hosts["d"].remove_host("b").await.unwrap();
+    world.hosts["d"].recover(group).await.unwrap();
+    world.hosts["d"].backup(group, "/backup").await.unwrap();
+    world.hosts["d"]
+        .restore(group, "/backup", &["e"])
+        .await
+        .unwrap();
+    assert_eq!(world.append(group).await, 1);
+}
