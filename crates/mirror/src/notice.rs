@@ -267,7 +267,7 @@ pub enum Notice {
     },
     /// The source has nothing to replace [`crate::Group::emptied`] with.
     #[error(
-        "the group {group} has read {topic} here, but the source lacks those offsets, so it could skip the input whose output was set aside; reset its offsets in {topic} here"
+        "the group {group} has read {topic} here, but the source lacks those offsets, so it could skip the input whose output was set aside; reset it to the earliest offsets of {topic} here, or exclude it"
     )]
     NoStart { group: String, topic: TopicName },
     /// A group waits for the offsets that replace its own. Its output may be in any topic, so none is promoted.

@@ -66,7 +66,7 @@ pub(super) fn expected(
             .iter()
             .filter(|id| topics.contains(&id.topic))
         {
-            if must_replace(here, &id) && sink.recall(&fact(here, id)) != Some(REPLACEMENT) {
+            if sink.recall(&fact(here, id)) != Some(REPLACEMENT) {
                 facts.push((fact(here, id), Some(REPLACEMENT)));
             }
         }
@@ -88,13 +88,11 @@ pub(super) fn arrived(sink: &dyn Sink, commits: &[Group]) -> Facts {
 }
 
 /// Whether the sink waits for an offset of this group of the source, in place of one whose output may be set aside.
-pub(super) fn is_returning(sink: &dyn Sink, group: &Group, here: Option<&Group>) -> bool {
-    let queue = here.filter(|it| it.kind == GroupKind::Share);
-    group.offsets.keys().any(|id| {
-        let is_old_queue = queue.is_some_and(|it| it.left_over.contains(id))
-            && sink.recall(&Fact::OffsetsReplaced(id.topic)).is_none();
-        is_old_queue || sink.recall(&fact(group, *id)) == Some(REPLACEMENT)
-    })
+pub(super) fn is_returning(sink: &dyn Sink, group: &Group) -> bool {
+    group
+        .offsets
+        .keys()
+        .any(|id| sink.recall(&fact(group, *id)) == Some(REPLACEMENT))
 }
 
 /// The groups as one round has them.
@@ -169,7 +167,9 @@ impl Arrivals {
                 let start = view.sound(id).map(|it| it.source.start);
                 let is_safe = Some(offset) <= copied.max(start)
                     || at_source.is_none() && purpose == FIRST_COPY;
-                if !is_unconfirmed(sink, here, id) || is_safe && !must_replace(here, &id) {
+                // A share group's offsets have no mark of their own that a commit must remove.
+                let is_marked = here.kind == GroupKind::Consumer && must_replace(here, &id);
+                if !is_unconfirmed(sink, here, id) || is_safe && !is_marked {
                     review.facts.push((fact(here, id), None));
                 } else if here.owns(&id) && Some(offset) > at_source.max(start) {
                     let offset = at_source.max(start).unwrap_or_default();

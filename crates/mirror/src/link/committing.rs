@@ -10,7 +10,7 @@ use super::round::{Round, Subject, remember};
 use super::{Link, arrivals, groups};
 use crate::notice::Notice;
 use crate::ports::MirrorError;
-use crate::ports::fact::{Fact, Facts};
+use crate::ports::fact::Facts;
 use crate::ports::values::{Group, Topic};
 
 /// Unchanged offsets are committed again after this time, so that they do not expire.
@@ -91,24 +91,14 @@ impl Link {
         let commits = self
             .groups
             .commits(ready.groups, &local, renews, &mut notices);
-        let has_all = ready.as_of.is_some() && !notices.iter().any(Notice::prevents_promotion);
+
         // A group that has started early keeps its offsets too, and is reported already.
         notices.retain(
             |it| !matches!(it, Notice::OffsetsKept { group } if round.has_started_early(group)),
         );
         round.note(&Subject::Commits, notices);
-        let mut stored = self.commit(commits).await;
-        let sink = &self.ports.sink;
-        if stored.is_ok() && has_all && self.config.is_reverse {
-            let replaced = round
-                .view
-                .names
-                .keys()
-                .map(|id| (Fact::OffsetsReplaced(*id), Some(0)));
-            let news = Vec::from_iter(replaced.filter(|(fact, _)| sink.recall(fact).is_none()));
-            stored = self.store_facts(news).await;
-        }
-        self.report_returning(&local, round);
+        let stored = self.commit(commits).await;
+        self.report_returning(round);
         stored?;
         if renews {
             self.renew_at = now + RENEWAL;
@@ -137,15 +127,10 @@ impl Link {
         self.store_facts(review.facts).await
     }
 
-    fn report_returning(&self, local: &[Group], round: &mut Round) {
-        let local = groups::by_name(local);
+    fn report_returning(&self, round: &mut Round) {
         let mut notices = Vec::new();
         for group in round.groups.iter().flatten() {
-            if arrivals::is_returning(
-                &*self.ports.sink,
-                group,
-                local.get(group.name.as_str()).copied(),
-            ) {
+            if arrivals::is_returning(&*self.ports.sink, group) {
                 notices.push(Notice::OffsetsAwaited {
                     group: group.name.clone(),
                 });

@@ -95,7 +95,7 @@ impl<'a> Deletions<'a> {
             for (id, offset) in &group.offsets {
                 if here.offsets.contains_key(id) {
                     let fact = Fact::Offset(group.name.clone(), *id);
-                    let has_moved = here.owns(id) && !is_early;
+                    let has_moved = here.has_moved && !is_early;
                     self.set(fact, has_moved.then_some(value_of(*offset)));
                 }
             }

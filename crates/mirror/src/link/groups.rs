@@ -10,9 +10,9 @@ use super::view::View;
 use crate::notice::Notice;
 use crate::ports::MirrorError;
 use crate::ports::Offsets;
-use crate::ports::fact::Fact;
+
 use crate::ports::sink::Sink;
-use crate::ports::values::{Group, GroupKind, Topic};
+use crate::ports::values::{Group, Topic};
 
 /// What a link remembers of the groups that have moved. Without it, the link changes less, and never more.
 #[derive(Debug, Default)]
@@ -28,9 +28,9 @@ pub(super) fn by_name(groups: &[Group]) -> BTreeMap<&str, &Group> {
         .gather()
 }
 
-/// Whether a left-over offset needs a commit even if it is right. A share group's stay left over.
+/// Whether an offset needs a commit even if it is right.
 pub(super) fn must_replace(here: &Group, id: &PartitionId) -> bool {
-    here.kind == GroupKind::Consumer && here.left_over.contains(id)
+    here.left_over.contains(id)
 }
 
 impl Memory {
@@ -184,13 +184,8 @@ pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: boo
 
 /// The partitions in which a group of the sink could skip input, until it has the source's offsets.
 fn at_risk(sink: &dyn Sink, here: &Group) -> impl Iterator<Item = PartitionId> {
-    // A share group's offsets do not show whether they were replaced.
-    let has_replaced = |id: &PartitionId| sink.recall(&Fact::OffsetsReplaced(id.topic)).is_some();
-    let is_old = move |id: &&PartitionId| {
-        must_replace(here, id)
-            || here.left_over.contains(id) && !has_replaced(id)
-            || is_unconfirmed(sink, here, **id)
-    };
+    let is_old =
+        move |id: &&PartitionId| must_replace(here, id) || is_unconfirmed(sink, here, **id);
     here.offsets
         .keys()
         .filter(is_old)

@@ -12,8 +12,7 @@ pub enum Fact {
     PromotedTopic(TopicId),
     /// An offset of a group that has moved. The value is the source's offset at that time.
     Offset(String, PartitionId),
-    /// A reversed link has given all groups the offsets of its source in this topic. The value is 0.
-    OffsetsReplaced(TopicId),
+
     /// A copy that was compacted when its source stopped that. The value is 0.
     WasCompacted(TopicId),
     /// A group, and the key of a config that it has from the source. The value is a digest of the config's value.

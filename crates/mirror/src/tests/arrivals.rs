@@ -218,3 +218,28 @@ fn deleted_offsets_are_awaited_only_once_they_change_at_the_source() {
     w.sink.put_group(moved("job", INPUT, 100));
     assert_eq!(link.settle(), early(15));
 }
+
+#[test]
+fn a_queue_that_was_excluded_from_a_reversed_link_still_needs_its_offsets() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(queue(INPUT, 10));
+    w.sink.put_group(Group {
+        left_over: [INPUT].into(),
+        ..queue(INPUT, 50)
+    });
+    let start = |excluded_groups| {
+        let config = LinkConfig {
+            is_reverse: true,
+            excluded_groups,
+            ..LinkConfig::default()
+        };
+        w.start_with(config, CopierConfig::default())
+    };
+    start(vec!["job".into()]).settle();
+    let mut link = start(Vec::new());
+    assert!(run(link.link.fail_over()).is_err());
+    link.settle();
+    assert_eq!(w.sink.committed("job", INPUT), Some(at(10)));
+    run(link.link.fail_over()).unwrap();
+}

@@ -31,7 +31,7 @@ fn key(fact: &Fact) -> Option<u64> {
         Fact::Right(key) => Some(wire::hash(0, key)),
         Fact::PromotedTopic(id) => Some(topic_key(*id)),
         Fact::WasCompacted(id) => Some(wire::hash(5, id)),
-        Fact::OffsetsReplaced(id) => Some(wire::hash(3, id)),
+
         Fact::Offset(group, id) => Some(offset_key(group, *id)),
         Fact::GroupConfig(group, key) => Some(wire::hash(6, &(group, key))),
         Fact::CutExclusions => Some(wire::hash(7, &())),

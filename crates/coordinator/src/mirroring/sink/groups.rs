@@ -111,8 +111,23 @@ fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: bool) -> Vec<G
         if local.epoch() > 0 {
             group.emptied = emptied(sink, &state, &group);
         }
-        if has_run && is_reverse {
-            group.left_over.extend(group.offsets.keys());
+        if is_reverse && is_upgraded(&state) {
+            for (id, _) in local.partitions() {
+                let Some(source) = sink
+                    .source_id(&state, id)
+                    .filter(|_| state.mirrors().is_read_only(id.topic))
+                else {
+                    continue;
+                };
+                let awaited = state
+                    .mirrors()
+                    .recall(sink.link, facts::awaited_key(name, source));
+                let is_old =
+                    !state.mirrors().is_claimed(id.topic) || awaited == Some(facts::REPLACEMENT);
+                if is_old || has_run && awaited.is_some() {
+                    group.left_over.insert(source);
+                }
+            }
         }
         groups.push(group);
     }

@@ -69,6 +69,11 @@ pub(in crate::mirroring) async fn claim(
         }
     }
     topics.retain(|id| !waiting.contains_key(id));
+    if is_reverse {
+        for (name, group) in node.share_groups().applied_state().groups() {
+            await_offsets(node, name, read_by(group, &topics)).await?;
+        }
+    }
     if !topics.is_empty() {
         act(node, link, LinkAction::Claim(topics)).await?;
     }
@@ -142,6 +147,11 @@ async fn await_offsets(
     Ok(())
 }
 
+fn read_by(group: &ShareGroup, topics: &[TopicId]) -> Vec<PartitionId> {
+    let partitions = group.partitions().map(|(id, _)| id);
+    partitions.filter(|id| topics.contains(&id.topic)).collect()
+}
+
 /// The links of those `topics` that a share group has read.
 fn links_of(state: &ClusterState, group: &ShareGroup, topics: &[TopicId]) -> BTreeSet<LogIndex> {
     let read = group
@@ -213,12 +223,7 @@ pub(in crate::mirroring) async fn give_back(
         return Ok(());
     };
     // A share group's offsets have no mark, so they are deleted. If this stops after any step, the link still waits for the source's.
-    let read = Vec::from_iter(
-        group
-            .partitions()
-            .map(|(id, _)| id)
-            .filter(|id| topics.contains(&id.topic)),
-    );
+    let read = read_by(group, topics);
     await_offsets(node, name, read.clone()).await?;
     forget_queues(node, name, topics.to_vec()).await?;
     // A round may have confirmed the old offsets just before their deletion.
