@@ -223,17 +223,22 @@ impl<S> GroupHost<S> {
             .flatten()
             .filter(|(id, it)| it.problem.is_some() && **id != RaftGroupId::METADATA);
         for (id, report) in troubled {
-            let is_stray = report
-                .served_as()
-                .is_some_and(|it| !directory.knows(*id, it));
-            if is_stray || report.is_unlabelled() || !directory.groups.contains_key(id) {
+            if report.is_stray(*id, &directory)
+                || report.is_unlabelled()
+                || !directory.groups.contains_key(id)
+            {
                 ids.insert(id);
             }
         }
-        Ok(ids
-            .into_iter()
-            .map(|id| status::merge(*id, directory.entry(*id), &survey))
-            .collect())
+        let describe = |id: &RaftGroupId| {
+            let mut group = status::merge(*id, directory.entry(*id), &survey);
+            let unfenced = directory.unfenced(*id);
+            if !unfenced.is_empty() {
+                group.problems.insert(0, steps::unfenced(&unfenced));
+            }
+            group
+        };
+        Ok(ids.into_iter().map(describe).collect())
     }
 
     /// Stops all groups of this host. When it returns, the files and the port are free. A cancelled call can be

@@ -1,6 +1,6 @@
 //! What a host's handle and its tasks share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ pub(super) struct Core {
     /// The directory, once this process has caught up with it. It never goes back.
     pub(super) view: WatchSender<Option<Arc<Directory>>>,
     pub(super) replicas: Mutex<BTreeMap<RaftGroupId, Local>>,
+    /// The groups whose unfinished replicas an operator has chosen.
+    pub(super) revivals: Mutex<BTreeSet<RaftGroupId>>,
     pub(super) start: Starter,
     /// Reads the backups of a state in memory.
     pub(super) in_memory: Option<Source>,

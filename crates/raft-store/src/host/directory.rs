@@ -171,6 +171,16 @@ impl Directory {
         self.known(group, generation).is_some()
     }
 
+    /// Whether it has an entry for this generation, also an abandoned one.
+    pub(super) fn lists(&self, group: RaftGroupId, generation: Generation) -> bool {
+        self.groups.get(&group).is_some_and(|it| {
+            it.current
+                .iter()
+                .chain(&it.retired)
+                .any(|it| it.generation == generation)
+        })
+    }
+
     /// Whether those orders include this host.
     pub(super) fn holds(
         &self,

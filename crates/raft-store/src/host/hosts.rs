@@ -102,7 +102,8 @@ impl<S> GroupHost<S> {
             .ok()?
             .into_iter()
             .find_map(|(id, report)| {
-                if self.core.era() > 0 && report.is_unlabelled() {
+                if self.core.era() > 0 && (report.is_unlabelled() || report.is_stray(id, directory))
+                {
                     return Some(id);
                 }
                 let is_fenced = directory.holds(id, report.served_as()?, host)

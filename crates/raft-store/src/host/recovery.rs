@@ -69,6 +69,7 @@ impl<S> GroupHost<S> {
                 "group {group} has no leader with a quorum"
             )));
         };
+        self.check_latest(group, &found.leader).await?;
         let dir = self.core.snapshots(group);
         let mut members = Vec::from_iter(found.members);
         members.sort_by_key(|(name, _)| *name != found.leader);
@@ -206,6 +207,9 @@ impl<S> GroupHost<S> {
         let core = &self.core;
         let refused = RaftStoreError::MembershipRefused;
         let strays = self.strays(group, until).await?;
+        if let [stray] = strays.as_slice() {
+            self.revive(group, stray, until).await;
+        }
         let mut entry = match strays.as_slice() {
             [] => self
                 .entry(group, until)

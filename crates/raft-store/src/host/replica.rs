@@ -112,6 +112,7 @@ impl Replica {
                 Step::Rest => Ok(false),
                 Step::Wait(reason) => Err(reason),
                 Step::Write(label) => self.write(label).await,
+                Step::Revive(label) => self.revive(label).await,
                 Step::Start(origin) => self.start(origin).await,
                 Step::Delete => self.delete().await,
                 Step::CheckMembership => self.check_membership().await,
@@ -205,6 +206,14 @@ impl Replica {
         written.await.map_err(|error| error.to_string())?;
         self.label = Some(label);
         Ok(true)
+    }
+
+    async fn revive(&mut self, label: Label) -> Outcome {
+        if guard(&self.core.revivals).remove(&self.group) {
+            return self.write(label).await;
+        }
+        Err("the directory does not know this replica, which may be unfinished; call `recover` here if it has the \
+             latest data, or remove it with `offline::delete`".to_owned())
     }
 
     /// Learns from the other replicas that the group takes commands, for a leader that cannot reach the directory.

@@ -164,6 +164,7 @@ async fn start<S>(
         directory,
         view: WatchSender::new(None),
         replicas: Mutex::new(replicas),
+        revivals: Mutex::default(),
         start,
         in_memory,
         rpc,

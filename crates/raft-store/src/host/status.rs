@@ -100,6 +100,15 @@ impl Report {
         self.label.map(|it| it.generation)
     }
 
+    /// Whether it may have taken commands as a generation that the directory has lost.
+    pub(super) fn is_stray(&self, id: RaftGroupId, directory: &Directory) -> bool {
+        match self.label {
+            Some(label) if label.is_serving => !directory.knows(id, label.generation),
+            Some(label) => self.health != Health::Absent && !directory.lists(id, label.generation),
+            None => false,
+        }
+    }
+
     /// Whether it has data of which the generation is unknown.
     pub(super) fn is_unlabelled(&self) -> bool {
         self.label.is_none() && self.health != Health::Absent
@@ -177,8 +186,7 @@ pub(super) fn strays(id: RaftGroupId, directory: &Directory, survey: &Survey) ->
         if let Ok(reports) = reports
             && let Some(report) = reports.get(&id)
             && let Some(label) = report.label
-            && label.is_serving
-            && !directory.knows(id, label.generation)
+            && report.is_stray(id, directory)
         {
             strays
                 .entry(label.generation)

@@ -119,6 +119,8 @@ pub(super) enum Step {
     End,
     Wait(String),
     Write(Label),
+    /// Writes the label once an operator has called `recover` here. It may be that of a restore that was given up.
+    Revive(Label),
     Start(Origin),
     Delete,
     /// Deletes the replica if the leader confirms that it is no member.
@@ -161,7 +163,7 @@ pub(super) fn next(
         && orders.era > 0
         && !orders.generations.contains(&label.generation)
     {
-        return Step::Write(Label {
+        return Step::Revive(Label {
             is_serving: true,
             ..label
         });
@@ -232,6 +234,9 @@ pub(super) fn next(
         Health::Absent | Health::Stopped => Step::Start(origin),
         Health::Unstarted if is_wanted => Step::Start(origin),
         Health::Broken | Health::Failed if restores => Step::Start(origin),
+        Health::Leading if !due.is_serving && entry.era != orders.era => {
+            Step::Wait(FORCED_TOO_EARLY.to_owned())
+        }
         Health::Leading if restores => Step::Report(entry.command(group, Event::Restored)),
         Health::Leading => Step::Lead(entry.clone()),
         Health::Empty if is_wanted && !due.is_serving && entry.era != orders.era => {

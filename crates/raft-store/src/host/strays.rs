@@ -1,13 +1,54 @@
 //! Finds the replicas that a forced directory does not know.
 
-use rivven_core_types::RaftGroupId;
+use rivven_core_types::{NodeName, RaftGroupId};
 
 use super::directory::{self, Directory, Entry, Event};
-use super::{GroupHost, status, steps};
+use super::{GroupHost, RETRY_PAUSE, status, steps};
 use crate::error::RaftStoreError;
-use crate::runtime::RaftInstant;
+use crate::runtime::{RaftInstant, guard, sleep};
 
 impl<S> GroupHost<S> {
+    /// Starts this host's replica of `stray`, if that has never learnt that it takes commands.
+    pub(super) async fn revive(&self, group: RaftGroupId, stray: &Entry, until: RaftInstant) {
+        let label = guard(&self.core.replicas)
+            .get(&group)
+            .and_then(|it| it.report.label);
+        if label.is_some_and(|it| it.generation == stray.generation && !it.is_serving) {
+            guard(&self.core.revivals).insert(group);
+            while self.core.client(group, None).is_none() && !until.left().is_zero() {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Refuses a backup from `leader` while another generation may be later. The restore would delete that one.
+    pub(super) async fn check_latest(
+        &self,
+        group: RaftGroupId,
+        leader: &NodeName,
+    ) -> Result<(), RaftStoreError> {
+        let view = self.core.view.borrow().clone();
+        let Some(view) = view.filter(|_| self.core.era() > 0) else {
+            return Ok(());
+        };
+        let survey = self.core.survey(self.core.hosts(), Some(group)).await;
+        let report = |host| survey.get(host)?.as_ref().ok()?.get(&group);
+        let led = report(leader).and_then(status::Report::generation);
+        let differs = |it: &status::Report| it.is_stray(group, &view) && it.generation() != led;
+        let others = directory::list(
+            survey
+                .keys()
+                .filter(|host| report(host).is_some_and(differs)),
+        );
+        if others.is_empty() {
+            return Ok(());
+        }
+        Err(RaftStoreError::Unavailable(format!(
+            "the replicas of group {group} on {others} have other data than its leader {leader}, perhaps later; \
+             remove those that you do not need with `offline::delete`"
+        )))
+    }
+
     /// The unknown generations of a group. Afterwards, the directory names all holders of the current one.
     pub(super) async fn strays(
         &self,
