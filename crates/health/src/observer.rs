@@ -152,11 +152,17 @@ impl Observer {
             transactions: &transactions,
             hides_offsets_topic: state.topic(&offsets_topic::NAME).is_some(),
         };
-        let findings = diagnosis::diagnose(&facts);
+        let mut findings = diagnosis::diagnose(&facts);
         let history = self.history.samples();
         let mut totals = self.totals();
         totals.rates = history.last().map(|s| s.rates).unwrap_or_default();
         totals.transactions = report.transactions.count;
+
+        if findings.len() > MAX_FINDINGS {
+            // Many stalled links must not hide the brokers' own trouble.
+            let last = Vec::from_iter(findings.extract_if(.., |it| it.spares_brokers()));
+            findings.extend(last);
+        }
         let omitted = findings.get(MAX_FINDINGS..).unwrap_or_default();
         let overview = Overview {
             node: own.to_owned(),

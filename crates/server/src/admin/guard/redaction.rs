@@ -25,6 +25,7 @@ pub(super) fn is_sensitive(name: &str, value: &str) -> bool {
         || name.contains('@')
         || value.contains('@')
         || has_settings && names_secret(value)
+        || name == "source_config" && value.contains([':', '\n'])
         || name == "from" && value.split(',').any(has_bad_port)
 }
 
@@ -57,6 +58,7 @@ mod tests {
             "from=jane%3Ahunter2%40host%3A9092",
             "from=jane:hunter2&hunter2@host",
             "sasl.Password=hunter2",
+            "source_config=%7Bpassword:hunter2%7D",
             "source_config=sasl.password%3Dhunter2",
             "configs=%7B%22password%22:%22hunter2%22%7D",
         ] {
