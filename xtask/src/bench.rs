@@ -40,7 +40,7 @@ pub(crate) const COMMAND: Command = Command {
         --short-seconds S  Length of each other load (default 2)\n  \
         --warm-seconds S  Bound of Kafka's warm-up (default 900)\n  \
         --dir DIR         For data, logs and results.json (default target/bench-kafka)\n  \
-        --publish         Runs nothing, and writes DIR's results into docs/internals/benchmarks.md\n\n\
+        --publish         Runs nothing, and writes DIR's results into docs/internals/benchmarks/kafka.md\n\n\
         The bench security needs Python 3.11. It takes --turns (3), --seconds (2) and --dir, and:\n  \
         --loads A,B       bulk, small, half-open, scram, plain (default all)\n  \
         --connections N   Connections of each flood (default 5000)\n\

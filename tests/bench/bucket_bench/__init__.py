@@ -1,1 +1,1 @@
-"""Tiering, backups and a restore on SeaweedFS. See docs/internals/benchmarks.md."""
+"""Tiering, backups and a restore on SeaweedFS. See docs/internals/benchmarks/broker.md."""

@@ -1,1 +1,1 @@
-"""The program behind `cargo xtask bench kafka`. docs/internals/benchmarks.md has its method."""
+"""The program behind `cargo xtask bench kafka`. See docs/internals/benchmarks/method.md."""

@@ -65,7 +65,7 @@ def main() -> int:
     try:
         if options.publish:
             results = json.loads((options.dir / "results.json").read_text())
-            for path in publish(results, ROOT / "docs/internals"):
+            for path in publish(results, ROOT / "docs/internals/benchmarks"):
                 print(f"wrote {path.relative_to(ROOT)}", file=sys.stderr)
             return 0
         results = measure(options)

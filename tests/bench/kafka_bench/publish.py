@@ -1,4 +1,4 @@
-"""Turns the results of a run into the table and the plots of docs/internals/benchmarks.md."""
+"""Turns the results of a run into the table and the plots of benchmarks/kafka.md."""
 
 import dataclasses
 import re
@@ -27,7 +27,7 @@ from .figures import (
     summarise,
 )
 
-PAGE = "benchmarks.md"
+PAGE = "kafka.md"
 CLIENTS = {"native": "native", "tools": "Kafka's tools"}
 NAMES = {
     "kafka": "Kafka",
@@ -260,7 +260,7 @@ def publish(results: Results, docs: Path) -> list[Path]:
         figures = summarise(share)
         lines = [*describe(share), "", *table(share, figures)]
         for name, title, metrics in PLOTS:
-            path = f"benchmarks/{part.plot_prefix}-{name}.svg"
+            path = f"{part.plot_prefix}-{name}.svg"
             if groups := plotted(share, figures, metrics):
                 files[docs / path] = plot(title, groups)
                 lines += ["", f"![{title}]({path})"]
