@@ -91,6 +91,12 @@ impl Progress {
         finished.map(|run| run.length).sum()
     }
 
+    /// The offset after the last of those, if there are any.
+    pub fn finished_to(&self) -> Option<i64> {
+        let last = self.runs.iter().rposition(|run| run.deliveries.is_none())?;
+        Some(self.start + self.runs[..=last].iter().map(|run| run.length).sum::<i64>())
+    }
+
     /// How many records have failed a delivery, and wait for the next one or are in it.
     pub fn retrying(&self) -> u64 {
         let failed = self.runs.iter().filter(|run| run.deliveries > Some(0));

@@ -167,8 +167,9 @@ impl Arrivals {
                 let start = view.sound(id).map(|it| it.source.start);
                 let is_safe = Some(offset) <= copied.max(start)
                     || at_source.is_none() && purpose == FIRST_COPY;
-                // A share group's offsets have no mark of their own that a commit must remove.
-                let is_marked = here.kind == GroupKind::Consumer && must_replace(here, &id);
+                // Only a commit removes a consumer group's mark, or a share group's later acknowledgements.
+                let is_marked = must_replace(here, &id)
+                    && (here.kind == GroupKind::Consumer || here.finished_to.contains_key(&id));
                 if !is_unconfirmed(sink, here, id) || is_safe && !is_marked {
                     review.facts.push((fact(here, id), None));
                 } else if here.owns(&id) && Some(offset) > at_source.max(start) {

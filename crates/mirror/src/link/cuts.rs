@@ -244,7 +244,7 @@ pub(super) fn rewinds(
         let mut deleted = Offsets::new();
         for (id, offset) in &here.offsets {
             match end(id) {
-                Some(end) if here.owns(id) && end < *offset => {
+                Some(end) if here.owns(id) && end < *here.finished_to.get(id).unwrap_or(offset) => {
                     return Err(MirrorError::new(format!(
                         "the group {} has read beyond the cut in the target cluster, and what it has written would \
                          stay; fail over without whole transactions, or delete the group first",

@@ -109,6 +109,8 @@ pub struct Group {
     /// In a sink: the offsets from before their topic became a mirror. The output for them may have been set aside,
     /// so the source's replace them, and one that the source lacks prevents a promotion.
     pub left_over: BTreeSet<PartitionId>,
+    /// In a sink: where a share group has finished records beyond its offset, the offset after the last of them.
+    pub finished_to: Offsets,
 }
 
 impl Group {
@@ -134,6 +136,7 @@ impl Group {
             emptied: BTreeSet::new(),
             committed_here: BTreeSet::new(),
             left_over: BTreeSet::new(),
+            finished_to: Offsets::new(),
         }
     }
 

@@ -243,3 +243,19 @@ fn a_queue_that_was_excluded_from_a_reversed_link_still_needs_its_offsets() {
     assert_eq!(w.sink.committed("job", INPUT), Some(at(10)));
     run(link.link.fail_over()).unwrap();
 }
+
+#[test]
+fn a_left_over_queue_with_later_acknowledgements_is_awaited_although_its_offset_is_right() {
+    let w = World::new();
+    w.write(INPUT, records(100, "a"));
+    w.source.put_group(queue(INPUT, 10));
+    w.sink.put_group(Group {
+        left_over: [INPUT].into(),
+        finished_to: [(INPUT, at(30))].into(),
+        has_members: true,
+        ..queue(INPUT, 10)
+    });
+    assert!(w.start().settle().contains(&Notice::OffsetsAwaited {
+        group: "job".into()
+    }));
+}

@@ -108,6 +108,10 @@ fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: bool) -> Vec<G
             .partitions()
             .filter_map(|(id, progress)| located(id, progress.start()))
             .gather();
+        group.finished_to = local
+            .partitions()
+            .filter_map(|(id, progress)| located(id, progress.finished_to()?))
+            .gather();
         if local.epoch() > 0 {
             group.emptied = emptied(sink, &state, &group);
         }
