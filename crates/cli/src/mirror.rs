@@ -307,13 +307,16 @@ fn resync(
     );
     confirm.require(console, &format!("{effect}. Go on?"), &effect)?;
     let (mut results, mut text) = (Vec::new(), String::new());
+    let began = Instant::now();
     for (topic, index) in stopped {
-        let done: Value = patiently(|| {
-            link.post(
-                "/resync",
-                &[("topic", topic.clone()), ("partition", index.to_string())],
-            )
-        })?;
+        let parameters = [("topic", topic.clone()), ("partition", index.to_string())];
+        let ask = || link.post::<Value>("/resync", &parameters);
+        let mut done = patiently(ask)?;
+        // The status may name a partition just before its copy has stopped.
+        while done["end"].is_null() && began.elapsed() < SETTLING {
+            std::thread::park_timeout(POLL_INTERVAL);
+            done = patiently(ask)?;
+        }
         text += &match done["end"].as_i64() {
             Some(end) => format!("{topic}-{index} is copied again from offset {end}\n"),
             None => {
