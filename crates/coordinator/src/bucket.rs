@@ -6,7 +6,6 @@ mod backup;
 mod error;
 mod holding;
 mod messages;
-pub(crate) mod pending_deletions;
 mod ports;
 mod restore;
 mod shared;

@@ -36,6 +36,7 @@ pub mod mirroring;
 mod node;
 pub mod offsets_topic;
 mod peers;
+mod pending_deletions;
 mod raft;
 mod recovery;
 pub mod reports;

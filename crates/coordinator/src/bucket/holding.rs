@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::pending_deletions;
 use super::ports::Ports;
 use super::shared::{Result, memory, wait_until};
 use crate::ClusterCoordinator;
+use crate::pending_deletions;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A node gets its bucket right after its start.
