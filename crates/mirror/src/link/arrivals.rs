@@ -9,7 +9,7 @@ use rivven_core_types::{PartitionId, TopicId};
 
 use super::config::LinkConfig;
 use super::deletions::value_of;
-use super::groups::{by_name, must_replace};
+use super::groups::by_name;
 use super::round::Subject;
 use super::view::View;
 use crate::notice::Notice;
@@ -95,6 +95,18 @@ pub(super) fn is_returning(sink: &dyn Sink, group: &Group) -> bool {
         .any(|id| sink.recall(&fact(group, *id)) == Some(REPLACEMENT))
 }
 
+/// Whether the workers of a share group that has not moved have finished records that are open at the source. A worker
+/// that cannot write its output does that by using up their deliveries.
+fn has_overtaken(here: &Group, there: &Group, id: PartitionId) -> bool {
+    let is_working = here.kind == GroupKind::Share && here.has_members && !here.has_moved;
+    let finished = here.finished_to.get(&id).or(here.offsets.get(&id));
+    is_working
+        && there
+            .offsets
+            .get(&id)
+            .is_some_and(|open| finished > Some(open))
+}
+
 /// The groups as one round has them.
 pub(super) struct Sides<'a> {
     pub(super) source: &'a [Group],
@@ -135,6 +147,10 @@ impl Arrivals {
                 config.selects_group(&here.name) && there.is_none_or(|it| it.error.is_none());
             for &id in here.offsets.keys().chain(&here.emptied) {
                 let Some(purpose) = sink.recall(&fact(here, id)) else {
+                    let is_followed = config.is_reverse && is_known && view.sound(id).is_some();
+                    if is_followed && there.is_some_and(|there| has_overtaken(here, there, id)) {
+                        review.facts.push((fact(here, id), Some(REPLACEMENT)));
+                    }
                     continue;
                 };
                 gone.remove(&(here.name.clone(), id));
@@ -168,8 +184,11 @@ impl Arrivals {
                 let is_safe = Some(offset) <= copied.max(start)
                     || at_source.is_none() && purpose == FIRST_COPY;
                 // Only a commit removes a consumer group's mark, or a share group's later acknowledgements.
-                let is_marked = must_replace(here, &id)
-                    && (here.kind == GroupKind::Consumer || here.finished_to.contains_key(&id));
+                // A worker that still runs may add more of those.
+                let needs_commit = here.kind == GroupKind::Consumer
+                    || here.has_members
+                    || here.finished_to.contains_key(&id);
+                let is_marked = here.left_over.contains(&id) && needs_commit;
                 if !is_unconfirmed(sink, here, id) || is_safe && !is_marked {
                     review.facts.push((fact(here, id), None));
                 } else if here.owns(&id) && Some(offset) > at_source.max(start) {

@@ -28,11 +28,6 @@ pub(super) fn by_name(groups: &[Group]) -> BTreeMap<&str, &Group> {
         .gather()
 }
 
-/// Whether an offset needs a commit even if it is right.
-pub(super) fn must_replace(here: &Group, id: &PartitionId) -> bool {
-    here.left_over.contains(id)
-}
-
 impl Memory {
     /// The offsets to commit. With `renews`, they include those that the sink already has.
     pub(super) fn commits(
@@ -49,7 +44,7 @@ impl Memory {
         for mut group in wanted {
             if let Some(here) = local.get(group.name.as_str()) {
                 let is_ahead = |(id, offset): (_, &Offset)| {
-                    here.offsets.get(id) < Some(offset) || must_replace(here, id)
+                    here.offsets.get(id) < Some(offset) || here.left_over.contains(id)
                 };
                 let lacks_progress = group.offsets.iter().any(is_ahead);
                 // A group that has moved may go on reading a mirror topic, because it needs no commit.
@@ -64,7 +59,8 @@ impl Memory {
                     let differs = |id: &PartitionId| {
                         here.offsets.get(id) != group.offsets.get(id)
                             || here.metadata.get(id) != group.metadata.get(id)
-                            || must_replace(here, id)
+                            || here.finished_to.contains_key(id)
+                            || here.left_over.contains(id)
                     };
                     let changed: BTreeSet<_> =
                         group.offsets.keys().copied().filter(differs).gather();
@@ -92,7 +88,7 @@ impl Memory {
         for (id, offset) in &group.offsets {
             let is_own = here.committed_here.contains(id);
             let has_run = !is_own || *at_move.entry(*id).or_insert(*offset) != *offset;
-            if must_replace(here, id) {
+            if here.left_over.contains(id) {
                 raised.insert(*id);
             } else if here.offsets.get(id) >= Some(offset) {
                 // The group has got further here, whatever it has done at the source so far.
@@ -169,7 +165,7 @@ pub(super) fn unready(commits: &[Group], ready: &[Group]) -> Vec<Notice> {
 pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: bool) -> Vec<Notice> {
     let stays = |here: &&Group| {
         let is_left_over =
-            !here.emptied.is_empty() || here.offsets.keys().any(|id| must_replace(here, id));
+            !here.emptied.is_empty() || here.offsets.keys().any(|id| here.left_over.contains(id));
         if config.selects_group(&here.name) {
             is_left_over && !has_source
         } else {
@@ -185,7 +181,7 @@ pub(super) fn not_replaced(config: &LinkConfig, local: &[Group], has_source: boo
 /// The partitions in which a group of the sink could skip input, until it has the source's offsets.
 fn at_risk(sink: &dyn Sink, here: &Group) -> impl Iterator<Item = PartitionId> {
     let is_old =
-        move |id: &&PartitionId| must_replace(here, id) || is_unconfirmed(sink, here, **id);
+        move |id: &&PartitionId| here.left_over.contains(id) || is_unconfirmed(sink, here, **id);
     here.offsets
         .keys()
         .filter(is_old)

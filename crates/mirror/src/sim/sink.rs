@@ -311,6 +311,8 @@ impl Sink for MemorySink {
                 here.left_over
                     .retain(|id| !group.offsets.contains_key(id) || group.left_over.contains(id));
                 here.emptied.retain(|id| !group.offsets.contains_key(id));
+                here.finished_to
+                    .retain(|id, _| !group.offsets.contains_key(id));
                 here.configs.extend(group.configs);
                 here.offsets.extend(group.offsets);
             }

@@ -259,3 +259,39 @@ fn a_left_over_queue_with_later_acknowledgements_is_awaited_although_its_offset_
         group: "job".into()
     }));
 }
+
+#[test]
+fn a_queue_whose_worker_runs_on_a_former_source_is_awaited() {
+    let from_before = Group {
+        left_over: [INPUT].into(),
+        ..queue(INPUT, 10)
+    };
+    let with_gap = Group {
+        finished_to: [(INPUT, at(30))].into(),
+        ..queue(INPUT, 10)
+    };
+    for here in [from_before, with_gap, queue(INPUT, 30)] {
+        let w = World::new();
+        w.write(INPUT, records(100, "a"));
+        w.source.put_group(queue(INPUT, 10));
+        let config = LinkConfig {
+            is_reverse: true,
+            ..LinkConfig::default()
+        };
+        let mut link = w.start_with(config, CopierConfig::default());
+        link.settle();
+        w.sink.put_group(Group {
+            has_members: true,
+            ..here.clone()
+        });
+        link.sync();
+        let awaited = crate::Fact::Awaited("job".into(), INPUT);
+        assert_eq!(w.sink.recall(&awaited), Some(1), "{here:?}");
+
+        w.sink.put_group(here);
+        assert_eq!(link.settle(), []);
+        let groups = run(w.sink.groups()).unwrap();
+        assert_eq!(groups[0].offsets[&INPUT], at(10));
+        assert!(groups[0].finished_to.is_empty());
+    }
+}
