@@ -13,6 +13,8 @@ use super::store::{SHARE_GROUPS, Store};
 /// The first byte of a reminder. It differs from that of a leader's requests, so an older node refuses it.
 const VERSION: u8 = 1;
 const MAX_BYTES: usize = 4 << 20;
+/// With the longest group ids, this many still fit into [`MAX_BYTES`].
+const MAX_PARTITIONS: usize = 100;
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Group ids, each with a partition.
@@ -27,8 +29,20 @@ pub(super) async fn run(store: &Store, leader: &ShareLeader) {
         let send = |(node, reminder): (NodeName, Reminder)| async move {
             if node == store.own_name {
                 resume(leader, &reminder);
-            } else if let Ok(body) = wire::encode(VERSION, &reminder, MAX_BYTES) {
-                let _repeated_later = SHARE_GROUPS.call(&*store.rpc, &node, &body, INTERVAL).await;
+                return;
+            }
+            for part in reminder.chunks(MAX_PARTITIONS) {
+                let Ok(body) = wire::encode(VERSION, &part, MAX_BYTES) else {
+                    continue;
+                };
+                if SHARE_GROUPS
+                    .call(&*store.rpc, &node, &body, INTERVAL)
+                    .await
+                    .is_err()
+                {
+                    // The next round repeats it.
+                    return;
+                }
             }
         };
         join_all(by_leader(store).into_iter().map(send)).await;
