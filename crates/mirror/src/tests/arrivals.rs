@@ -285,7 +285,7 @@ fn a_queue_whose_worker_runs_on_a_former_source_is_awaited() {
             ..here.clone()
         });
         link.sync();
-        let awaited = crate::Fact::Awaited("job".into(), INPUT);
+        let awaited = Fact::Awaited("job".into(), INPUT);
         assert_eq!(w.sink.recall(&awaited), Some(1), "{here:?}");
 
         w.sink.put_group(here);
