@@ -91,9 +91,12 @@ impl Progress {
         finished.map(|run| run.length).sum()
     }
 
-    /// The offset after the last of those, if there are any.
+    /// The offset after the last record that is finished, or only waits for its dead letter.
     pub fn finished_to(&self) -> Option<i64> {
-        let last = self.runs.iter().rposition(|run| run.deliveries.is_none())?;
+        let last = self
+            .runs
+            .iter()
+            .rposition(|run| run.deliveries.is_none_or(i16::is_negative))?;
         Some(self.start + self.runs[..=last].iter().map(|run| run.length).sum::<i64>())
     }
 

@@ -362,7 +362,7 @@ impl Sink for NodeSink {
     }
 
     fn remember(&self, facts: Facts) -> BoxFuture<'_, Result<()>> {
-        Box::pin(facts::remember(self, facts))
+        Box::pin(facts::remember(self, groups::returns(self, &facts), facts))
     }
 
     fn recall(&self, fact: &Fact) -> Option<u64> {

@@ -95,18 +95,6 @@ pub(super) fn is_returning(sink: &dyn Sink, group: &Group) -> bool {
         .any(|id| sink.recall(&fact(group, *id)) == Some(REPLACEMENT))
 }
 
-/// Whether the workers of a share group that has not moved have finished records that are open at the source. A worker
-/// that cannot write its output does that by using up their deliveries.
-fn has_overtaken(here: &Group, there: &Group, id: PartitionId) -> bool {
-    let is_working = here.kind == GroupKind::Share && here.has_members && !here.has_moved;
-    let finished = here.finished_to.get(&id).or(here.offsets.get(&id));
-    is_working
-        && there
-            .offsets
-            .get(&id)
-            .is_some_and(|open| finished > Some(open))
-}
-
 /// The groups as one round has them.
 pub(super) struct Sides<'a> {
     pub(super) source: &'a [Group],
@@ -147,10 +135,6 @@ impl Arrivals {
                 config.selects_group(&here.name) && there.is_none_or(|it| it.error.is_none());
             for &id in here.offsets.keys().chain(&here.emptied) {
                 let Some(purpose) = sink.recall(&fact(here, id)) else {
-                    let is_followed = config.is_reverse && is_known && view.sound(id).is_some();
-                    if is_followed && there.is_some_and(|there| has_overtaken(here, there, id)) {
-                        review.facts.push((fact(here, id), Some(REPLACEMENT)));
-                    }
                     continue;
                 };
                 gone.remove(&(here.name.clone(), id));

@@ -239,8 +239,8 @@ pub(super) fn check_arrivals(
     }
     Err(MirrorError::new(format!(
         "these groups have not got the source's offsets since their topics became mirrors, and could skip \
-         input: {}; delete them so that they start anew, or exclude them from the link to keep their \
-         offsets and reset those yourself",
+         input: {}; exclude them from the link, and reset their offsets yourself. A group that you delete instead starts \
+         where its `auto.offset.reset` says, by default at the end",
         names.join(", ")
     )))
 }

@@ -262,15 +262,12 @@ fn a_left_over_queue_with_later_acknowledgements_is_awaited_although_its_offset_
 
 #[test]
 fn a_queue_whose_worker_runs_on_a_former_source_is_awaited() {
-    let from_before = Group {
-        left_over: [INPUT].into(),
-        ..queue(INPUT, 10)
-    };
     let with_gap = Group {
         finished_to: [(INPUT, at(30))].into(),
         ..queue(INPUT, 10)
     };
-    for here in [from_before, with_gap, queue(INPUT, 30)] {
+    for mut here in [queue(INPUT, 10), with_gap, queue(INPUT, 30)] {
+        here.left_over.insert(INPUT);
         let w = World::new();
         w.write(INPUT, records(100, "a"));
         w.source.put_group(queue(INPUT, 10));

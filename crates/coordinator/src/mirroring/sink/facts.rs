@@ -48,11 +48,21 @@ pub(super) fn recall(sink: &NodeSink, fact: &Fact) -> Option<u64> {
     state.mirrors().recall(sink.link, key(fact)?)
 }
 
-pub(super) async fn remember(sink: &NodeSink, facts: Facts) -> Result<()> {
+/// Stores `first`, and then `facts`.
+pub(super) async fn remember(
+    sink: &NodeSink,
+    first: Vec<(u64, Option<u64>)>,
+    facts: Facts,
+) -> Result<()> {
     let keyed = facts
         .iter()
         .filter_map(|(fact, value)| Some((key(fact)?, *value)));
-    store(&sink.node, sink.link, keyed.collect()).await
+    store(
+        &sink.node,
+        sink.link,
+        first.into_iter().chain(keyed).collect(),
+    )
+    .await
 }
 
 /// Below metadata level 15, a link remembers nothing.

@@ -9,7 +9,7 @@ use rivven_consumer_groups::{
 };
 use rivven_core_types::{Gather as _, Offset, PartitionId, TopicId};
 use rivven_metadata::{ClusterState, ConfigChange, ConfigResource};
-use rivven_mirror::{Group, GroupKind, MirrorError, Offsets};
+use rivven_mirror::{Fact, Facts, Group, GroupKind, MirrorError, Offsets};
 
 use super::{NodeSink, User, facts, group_configs};
 use crate::errands::{OFFSETS_PER_COMMIT, commit_offsets};
@@ -38,8 +38,11 @@ pub(super) fn check(group: &Group) -> Result<()> {
 
 pub(super) async fn list(sink: &NodeSink) -> Result<Vec<Group>> {
     let consumers = sink.node.groups().read().await.map_err(MirrorError::new)?;
-    let is_reverse = matches!(&sink.user, User::Coordinator(_, settings) if settings.is_reverse);
-    Ok(describe(sink, &consumers, is_reverse))
+    Ok(describe(sink, &consumers, is_reverse(sink)))
+}
+
+fn is_reverse(sink: &NodeSink) -> bool {
+    matches!(&sink.user, User::Coordinator(_, settings) if settings.is_reverse)
 }
 
 /// The groups as this node has them, with their offsets in the topics that are still mirrors.
@@ -128,7 +131,8 @@ fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: bool) -> Vec<G
                     .recall(sink.link, facts::awaited_key(name, source));
                 let is_old =
                     !state.mirrors().is_claimed(id.topic) || awaited == Some(facts::REPLACEMENT);
-                if is_old || has_run && awaited.is_some() {
+                // A worker that cannot write its output yet uses up deliveries.
+                if is_old || has_run {
                     group.left_over.insert(source);
                 }
             }
@@ -136,6 +140,40 @@ fn describe(sink: &NodeSink, consumers: &GroupsState, is_reverse: bool) -> Vec<G
         groups.push(group);
     }
     groups
+}
+
+/// On a reversed link, the facts that go with the confirmation of share groups' offsets. Such a group counts as
+/// untouched until it has a member again, so its other offsets need marks of their own.
+pub(super) fn returns(sink: &NodeSink, confirmed: &Facts) -> Vec<(u64, Option<u64>)> {
+    let mut names = BTreeSet::new();
+    for fact in confirmed {
+        if let (Fact::Awaited(name, _), None) = fact {
+            names.insert(name);
+        }
+    }
+    if names.is_empty() || !is_reverse(sink) {
+        return Vec::new();
+    }
+    let shares = sink.node.share_groups().applied_state();
+    let mut keyed = Vec::new();
+    for group in readers(sink, true)
+        .iter()
+        .filter(|it| names.contains(&it.name))
+    {
+        if let Some(local) = shares
+            .group(&group.name)
+            .filter(|it| it.members().len() == 0)
+        {
+            keyed.extend(group.left_over.iter().map(|id| {
+                (
+                    facts::awaited_key(&group.name, *id),
+                    Some(facts::REPLACEMENT),
+                )
+            }));
+            keyed.push((moves::return_key(&group.name), Some(moves::epoch_of(local))));
+        }
+    }
+    keyed
 }
 
 /// The mirrored partitions in which `reopen` has deleted a share group's offsets, and in which it still has none.
