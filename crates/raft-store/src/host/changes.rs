@@ -78,12 +78,11 @@ pub(super) fn next(
         .map_or(Ok(None), remove)
 }
 
-/// Refuses to make the replica on `host` the only voter while another can lead, or has more entries.
+/// Refuses to make the replica on `host` the only voter while another may have more entries.
 pub(super) fn check_force(
     host: &NodeName,
     entry: &Entry,
     removed: &Hosts,
-    voter_sets: &[Vec<Member>],
     reports: &Reports,
 ) -> Result<(), String> {
     let own = reports.get(host).and_then(|it| it.last_log);
@@ -100,6 +99,15 @@ pub(super) fn check_force(
             .difference(removed)
             .filter(|name| !is_known(name)),
     );
+    let is_unstarted = |it: &Report| it.health == Health::Stopped && it.served_as().is_none();
+    if let Some(other) = unknown
+        .iter()
+        .find(|name| reports.get(**name).is_some_and(is_unstarted))
+    {
+        return Err(format!(
+            "the replica on {other} has not started; call `recover` there too"
+        ));
+    }
     if !unknown.is_empty() {
         return Err(format!(
             "the replicas on {} may return; restart these hosts, or stop them and call `remove_host` if they are lost",
@@ -124,17 +132,18 @@ pub(super) fn check_force(
             "a recovery may have begun on {other}; recover the group there"
         ));
     }
+    Ok(())
+}
+
+/// Whether enough voters run to elect a leader.
+pub(super) fn has_quorum(voter_sets: &[Vec<Member>], reports: &Reports) -> bool {
     let is_left = |voter: &&Member| {
         reports
             .get(&voter.name)
             .is_some_and(|it| it.health.responds())
             && !is_lost(voter, reports)
     };
-    if voter_sets
+    voter_sets
         .iter()
         .all(|voters| 2 * voters.iter().filter(is_left).count() > voters.len())
-    {
-        return Err("the group has a quorum, and repairs itself".to_owned());
-    }
-    Ok(())
 }

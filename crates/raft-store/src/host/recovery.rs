@@ -66,7 +66,7 @@ impl<S> GroupHost<S> {
                 return Err(RaftStoreError::UnknownGroup(group));
             }
             return Err(RaftStoreError::Unavailable(format!(
-                "group {group} has no leader with a quorum"
+                "group {group} has no leader with a quorum that takes commands; see `groups()`"
             )));
         };
         self.check_latest(group, &found.leader).await?;
@@ -199,9 +199,11 @@ impl<S> GroupHost<S> {
     /// Makes this host's replica the only voter of a group that has lost most of its replicas for good. **Commands that
     /// only the lost or damaged ones had are gone.** The group then grows to its hosts again; move it off those that are gone.
     ///
+    /// After the directory was forced, it also lets a replica take commands that has not heard that its group is complete.
+    ///
     /// # Errors
     /// [`RaftStoreError::MembershipRefused`] if the group has a quorum, if another replica has more entries, or if a
-    /// silent host was not [removed](Self::remove_host). Nothing changed then.
+    /// silent host was not [removed](Self::remove_host). The members stay as they are then.
     pub async fn recover(&self, group: RaftGroupId) -> Result<(), RaftStoreError> {
         let until = RaftInstant::after(self.deadline);
         let core = &self.core;
@@ -220,7 +222,8 @@ impl<S> GroupHost<S> {
             [first, second, ..] => {
                 return Err(refused(format!(
                     "group {group} was replaced while the directory was behind, so {} and {} have different data; \
-                     remove the older replicas with `offline::delete`",
+                     `groups()` says which may be unfinished. Copy their data directories, and remove the older replicas \
+                     with `offline::delete`",
                     list(&first.holders),
                     list(&second.holders)
                 )));
@@ -244,29 +247,33 @@ impl<S> GroupHost<S> {
             )));
         };
         let reports = core.reports(group, &entry).await;
-        if !strays.is_empty() {
-            // The directory cannot record where its recovery has begun, so all hosts must choose the same one.
-            entry.forced_on = reports
-                .iter()
-                .max_by_key(|(_, it)| it.last_log)
-                .map(|(host, _)| host.clone());
+        let is_unfinished = entry.stage != Stage::Serving && entry.era != core.era();
+        if !changes::has_quorum(&client.handle.voter_sets()?, &reports) {
+            if !strays.is_empty() {
+                // The directory cannot record where its recovery has begun, so all hosts must choose the same one.
+                entry.forced_on = reports
+                    .iter()
+                    .max_by_key(|(_, it)| it.last_log)
+                    .map(|(host, _)| host.clone());
+            }
+            changes::check_force(core.name(), &entry, &removed, &reports).map_err(refused)?;
+            if strays.is_empty() {
+                core.propose(
+                    entry.command(group, Event::Forced(core.name().clone())),
+                    until,
+                )
+                .await?;
+            }
+            client.handle.force_voters(&[own]).await?;
+        } else if strays.is_empty() && !is_unfinished {
+            return Err(refused(
+                "the group has a quorum, and repairs itself".to_owned(),
+            ));
         }
-        changes::check_force(
-            core.name(),
-            &entry,
-            &removed,
-            &client.handle.voter_sets()?,
-            &reports,
-        )
-        .map_err(refused)?;
-        if strays.is_empty() {
-            core.propose(
-                entry.command(group, Event::Forced(core.name().clone())),
-                until,
-            )
-            .await?;
+        if is_unfinished {
+            self.declare_complete(group, entry.generation, until)
+                .await?;
         }
-        client.handle.force_voters(&[own]).await?;
         client.ready(until.left()).await
     }
 }

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::{Command, Directory, Entry, Event, Generation, Hosts, Stage, list};
 
-const UNKNOWN_REPLICA: &str =
-    "the directory does not know this replica; stop its clients, back the group up, and restore it";
-const FORCED_TOO_EARLY: &str = "the directory was forced before the group was complete; once all surviving hosts are added, \
-    `restore` it, or `delete` and `create` it";
+const UNKNOWN_REPLICA: &str = "the directory does not know this replica; stop its clients, back the group up, and restore it. \
+    If the backup finds no leader, call `recover` here first";
+const FORCED_TOO_EARLY: &str = "the directory was forced before it knew the group as complete, and the group may have taken \
+    commands since; add all surviving hosts, call `recover` on one that has a replica, and follow its advice. Only if no \
+    replica is left, `restore` the group, or `delete` and `create` it";
 
 /// What the directory says about one group on one host.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use rivven_core_types::{NodeName, RaftGroupId};
 
-use super::directory::{self, Directory, Entry, Event};
+use super::directory::{self, Directory, Entry, Event, Generation};
 use super::{GroupHost, RETRY_PAUSE, status, steps};
 use crate::error::RaftStoreError;
 use crate::runtime::{RaftInstant, guard, sleep};
@@ -19,6 +19,35 @@ impl<S> GroupHost<S> {
                 sleep(RETRY_PAUSE).await;
             }
         }
+    }
+
+    /// Lets a generation take commands, if the directory was forced while it formed. A member has its whole first state.
+    pub(super) async fn declare_complete(
+        &self,
+        group: RaftGroupId,
+        generation: Generation,
+        until: RaftInstant,
+    ) -> Result<(), RaftStoreError> {
+        let entry = self
+            .entry(group, until)
+            .await?
+            .filter(|it| it.generation == generation)
+            .ok_or(RaftStoreError::UnknownGroup(group))?;
+        self.core
+            .propose(
+                entry.command(group, Event::Found(self.core.name().clone())),
+                until,
+            )
+            .await?;
+        while self.core.client(group, None).is_none() {
+            if until.left().is_zero() {
+                return Err(RaftStoreError::Timeout(format!(
+                    "group {group} takes no commands yet; see `groups()`"
+                )));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Refuses a backup from `leader` while another generation may be later. The restore would delete that one.

@@ -345,3 +345,72 @@ async fn a_replica_that_has_missed_the_opening_of_its_group_survives_a_forced_di
         .unwrap();
     assert_eq!(world.append(group).await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_all_survivors_know_as_forming_is_recovered_with_its_commands() {
+    let group = RaftGroupId::new(73);
+    let path = "/data/raft/hosted-73".as_ref();
+    for (survivors, lost) in [(&["d"][..], &NODES[..]), (&["c", "d"], &["a", "b"])] {
+        let mut world = World::new().await;
+        world.crash("b").await;
+        let host = world.hosts["a"].clone();
+        host.with_deadline(Duration::from_secs(10))
+            .create(group, &["b", "c", "d"])
+            .await
+            .unwrap_err();
+        world.crash("e").await;
+        let forming = world.wires.options("d").vfs.read_file(path, 1024).unwrap();
+        world.start("b").await;
+        host.create(group, &["b", "c", "d"]).await.unwrap();
+        host.client(group).propose(Command::Append).await.unwrap();
+        pass(Duration::from_secs(1)).await;
+        for name in survivors {
+            world
+                .wires
+                .options(name)
+                .vfs
+                .write_file_atomically(path, &forming)
+                .unwrap();
+        }
+        for name in lost {
+            world.crash(name).await;
+        }
+        force_directory(&mut world, survivors).await;
+        for name in lost {
+            world.hosts["d"].remove_host(name).await.unwrap();
+        }
+        world.hosts["d"].recover(group).await.unwrap();
+        assert_eq!(world.append(group).await, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_is_refused_while_an_unknown_generation_may_be_later() {
+    let group = RaftGroupId::new(73);
+    let mut world = World::new().await;
+    world.hosts["c"].backup(ONE, "/backup").await.unwrap();
+    world.hosts["a"].backup(ONE, "/backup").await.unwrap();
+    world.crash("e").await;
+    world.hosts["c"]
+        .with_deadline(Duration::from_secs(10))
+        .restore(group, "/backup", &["c", "e"])
+        .await
+        .unwrap_err();
+    world.wires.silence("c");
+    world.hosts["a"]
+        .restore(group, "/backup", &["d"])
+        .await
+        .unwrap();
+    pass(Duration::from_secs(1)).await;
+    world.crash("a").await;
+    world.crash("b").await;
+    world.hosts["c"].shutdown().await;
+    world.wires.heal();
+    force_directory(&mut world, &["c", "d"]).await;
+    let refusal = world.hosts["d"]
+        .backup(group, "/backup")
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("on c have other data"), "{refusal}");
+}
