@@ -8,5 +8,6 @@ pub(crate) mod layout;
 mod loan;
 pub(crate) mod open_files;
 pub(crate) mod sync_gate;
+pub(crate) mod tail;
 #[cfg(test)]
 mod tests;

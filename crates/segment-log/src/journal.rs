@@ -27,17 +27,21 @@ use rivven_core_types::{
 };
 
 use crate::config::SegmentLogConfig;
+use crate::disk::errors::is_shortage;
 use crate::disk::frame::{self, Fields, FileKind};
 use crate::disk::open_files::{OpenFiles, Unsynced};
 use crate::disk::sync_gate::SyncGate;
+use crate::disk::tail::Unwritten;
 use crate::state_files::loss_record;
 
+mod creations;
 mod entries;
 mod replay;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use entries::put_records;
+pub(crate) use creations::Creation;
+pub(crate) use entries::{ENTRY_HEADER_BYTES, put_records};
 pub(crate) use replay::incomplete;
 
 const JOURNAL: &str = "journal";
@@ -50,6 +54,9 @@ const RESERVED_DIVISOR: usize = 8;
 /// When at least this many logs need a sync, the whole file system's dirty pages are written back
 /// first, in one call.
 const WRITE_BACK_LOGS: usize = 16;
+/// While a half has entries of this many logs, they hold small appends in memory. Fewer logs get larger batches, and would
+/// save little.
+const MANY_LOGS: usize = 32;
 /// The journal is created only if the free disk space is at least this many times its size.
 const FREE_SPACE_FACTOR: u64 = 4;
 /// Maximum number of logs remembered as having left the journal (for a truncation, reset or
@@ -134,9 +141,20 @@ pub(crate) struct Unsettled {
 }
 
 impl Unsettled {
+    fn write_tails(&self) -> io::Result<()> {
+        self.files
+            .iter()
+            .try_for_each(|file| file.pooled().write_tail())
+    }
+
     /// Makes the log durable in its own files.
     pub(crate) fn sync(&self, open_files: &OpenFiles) -> io::Result<()> {
+        let written = self.write_tails();
+        if written.as_ref().is_err_and(is_shortage) && !self.gate.has_failed() {
+            return Err(Unwritten::error());
+        }
         self.gate.run(|| {
+            written?;
             for file in &self.files {
                 if file.is_confirmed() {
                     continue;
@@ -292,6 +310,11 @@ impl Journal {
             return false;
         }
         state.staged_bytes += entry.len();
+        if state.current.logs.len() >= MANY_LOGS.min(self.0.max_files / 2)
+            && let Some(active) = unsettled.files.last()
+        {
+            active.pooled().allow_tail();
+        }
         // A log has one flush in flight at a time, and a later flush covers all data of an earlier
         // one.
         let _earlier = state.staged.insert(partition, (entry, unsettled));
@@ -518,6 +541,9 @@ impl Journal {
     /// records, and must not be settled.
     fn sync_each(&self, logs: &[Unsettled]) -> io::Result<()> {
         if logs.len() >= WRITE_BACK_LOGS {
+            for log in logs {
+                let _repeated_by_its_sync = log.write_tails();
+            }
             self.write_back();
         }
         let mut outcome = Ok(());

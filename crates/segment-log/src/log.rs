@@ -44,6 +44,7 @@ use self::write::eviction::Evictor;
 use self::write::flush::Flusher;
 use crate::disk::errors::{classify_retryable, is_shortage};
 use crate::disk::layout::partition_dir;
+use crate::disk::tail;
 use crate::recovery;
 use crate::segment::list::SegmentList;
 use crate::segment::{Boundary, Segment, missing_files, transactions};
@@ -57,6 +58,9 @@ use crate::state_files::meta::{Meta, Pending};
 /// When an append returns, the operating system has the data. The data is durable after
 /// [`SegmentLog::flush`], or after a flush started with
 /// [`begin_flush`](rivven_core_types::ReplicaLog::begin_flush).
+///
+/// While many logs [flush through the journal](rivven_core_types::FlushJob::join_journal), small appends
+/// stay in memory at first, except with [`Durability::Replicated`](rivven_core_types::Durability::Replicated).
 ///
 /// A failed write or sync poisons the log. Every later change fails, and only the records known to
 /// be intact can still be read. A [shortage](LogError::is_shortage) of file descriptors or disk
@@ -151,7 +155,7 @@ impl SegmentLog {
     ) -> Result<(Self, u64), LogError> {
         let (vfs, config) = (context.vfs(), &context.config);
         let path = partition_dir(&context.dir, partition);
-        let meta = creation::load_or_create(vfs, &context.dir, partition, initial)?;
+        let meta = creation::load_or_create(context, partition, initial)?;
         let mut found = recovery::recover(vfs, &context.open_files, &path, meta, config)?;
         let mut before = 0;
         for segment in &mut found.segments {
@@ -160,7 +164,7 @@ impl SegmentLog {
         }
         let dir = LogDir::new(context, path, found.meta);
         let mut segments = SegmentList::new(found.segments);
-        let flusher = Flusher::new(context.journal.clone(), &segments, 0);
+        let flusher = Flusher::new(context.journal.clone(), &segments, 0, initial.gate.clone());
         if let Some((active, closed)) = segments.split_last_mut() {
             if active.length == 0 {
                 // The segment file may have been created just now.
@@ -348,9 +352,10 @@ impl SegmentLog {
         epoch: LeaderEpoch,
         batches: &[RecordBatch],
     ) -> io::Result<()> {
-        missing_files::check_active_segment(self.dir.files().vfs(), &self.segments)?;
+        let is_held = self.prepare_active_segment(batches)?;
         self.epochs.save_if_needed(&self.dir)?;
-        let mut buffer = WriteBuffer::new(batches);
+        let mut buffer =
+            WriteBuffer::new(batches, is_held.then_some(self.flusher.durable_position()));
         let mut span = self.retention.span(self.segments.last());
         for batch in batches {
             let bytes = batch.header().total_bytes;
@@ -373,6 +378,30 @@ impl SegmentLog {
             .write(&mut self.segments, &mut buffer, self.flusher.gate())
     }
 
+    /// Checks the active segment if these batches need a write. Returns whether they go to its tail in memory.
+    fn prepare_active_segment(&self, batches: &[RecordBatch]) -> io::Result<bool> {
+        let Some(active) = self.segments.last() else {
+            return Ok(false);
+        };
+        let bytes: u64 = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
+        // A lazy log's records count before the journal has them, and must outlive the process.
+        let is_held = !self.is_lazy() && bytes <= tail::BLOCK_BYTES && active.file.allows_tail();
+        if !is_held {
+            active.file.write_tail()?;
+        }
+        if !is_held || !tail::fits_last_block(active.length, bytes) {
+            missing_files::check_active_segment(self.dir.files().vfs(), &self.segments)?;
+        }
+        Ok(is_held)
+    }
+
+    /// Makes the log's files complete. Only the active segment can have a tail in memory.
+    fn write_tail(&self) -> io::Result<()> {
+        self.segments
+            .last()
+            .map_or(Ok(()), |active| active.file.write_tail())
+    }
+
     /// Closes the active segment and starts a new one.
     fn roll(&mut self) -> Result<(), LogError> {
         let rolled = self.begin_segment();
@@ -380,6 +409,7 @@ impl SegmentLog {
     }
 
     fn begin_segment(&mut self) -> io::Result<()> {
+        self.write_tail()?;
         let next = self.dir.create_segment(self.log_end())?;
         self.appender.release_preallocated(&self.segments);
         self.flusher.gate().add_dir_entry();
@@ -391,6 +421,11 @@ impl SegmentLog {
     /// Records that everything below `end` is durable.
     fn advance_durable_end(&mut self, end: Offset) -> Result<(), LogError> {
         let durable_end = self.flusher.advance(end, self.segments.end());
+        if let Some(active) = self.segments.last()
+            && self.mark.set_with_tail(durable_end, &active.file)
+        {
+            return Ok(());
+        }
         let recorded = self.mark.set(durable_end);
         self.poison_on_error(recorded, durable_end)
     }

@@ -224,7 +224,9 @@ impl SegmentLogStore {
         // Complete a removal that failed before it was added to `removals`.
         removal::delete_if_removed(self.vfs(), &self.context().trash, self.dir(), partition)?;
         // This process may have had the log open before, so it may still have journal entries.
-        self.context().journal.leave(partition, false)?;
+        if !initial.is_prepared {
+            self.context().journal.leave(partition, false)?;
+        }
         let (log, mut cut_bytes) = SegmentLog::open(self.context(), partition, initial)?;
         // `initial.lazy` is set only for a log that is being created, which has nothing to lose.
         let unclean = self.0.after_unclean_stop.load(Ordering::Acquire) && !initial.lazy;

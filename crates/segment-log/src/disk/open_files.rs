@@ -18,6 +18,9 @@ use rivven_core_types::{LogRegion, OpenMode, Unpoisoned, Vfs, VfsFile};
 
 use crate::disk::errors::{irreversible, is_out_of_descriptors};
 use crate::disk::loan::{Loan, Loans};
+use crate::disk::tail::Tail;
+
+mod held;
 
 /// Maximum number of files examined in one search for a file to close. The last of them is closed
 /// even if it was recently used.
@@ -68,6 +71,9 @@ pub(crate) struct PooledFile {
     /// The number of writes that need a sync, and how many of them have been synced.
     written: AtomicU64,
     synced: AtomicU64,
+    /// It is locked before `open` and the eviction queue.
+    tail: Mutex<Option<Box<Tail>>>,
+    may_hold: AtomicBool,
     this: Weak<Self>,
 }
 
@@ -80,13 +86,13 @@ pub(crate) struct Unsynced {
 }
 
 impl Unsynced {
-    /// Syncs the file's data. Call `confirm` afterwards to record the success.
+    /// Syncs the file's data. Write its tail first, and call `confirm` afterwards to record the success.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.file.sync_data().map_err(irreversible)
     }
 
-    pub(crate) fn read_exact_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
-        self.file.read_exact_at(buffer, position)
+    pub(crate) fn pooled(&self) -> &PooledFile {
+        &self.pooled
     }
 
     /// Whether another sync has already covered the writes.
@@ -143,6 +149,8 @@ impl OpenFiles {
             loan: Mutex::default(),
             written: AtomicU64::new(0),
             synced: AtomicU64::new(0),
+            tail: Mutex::default(),
+            may_hold: AtomicBool::new(false),
             this: this.clone(),
         })
     }
@@ -367,11 +375,16 @@ impl Drop for PooledFile {
 
 impl VfsFile for PooledFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.opened()?.read_at(buffer, offset)
+        self.read_with_tail(buffer, offset)
     }
 
     fn read_to_vec_at(&self, length: usize, offset: u64) -> io::Result<Vec<u8>> {
-        self.opened()?.read_to_vec_at(length, offset)
+        if !self.reaches_tail(offset.saturating_add(length as u64)) {
+            return self.opened()?.read_to_vec_at(length, offset);
+        }
+        let mut bytes = vec![0; length];
+        self.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
     }
 
     fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<usize> {
@@ -388,6 +401,7 @@ impl VfsFile for PooledFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let unsynced = self.unsynced()?;
+        self.write_tail()?;
         unsynced.sync()?;
         unsynced.confirm();
         Ok(())
@@ -399,10 +413,12 @@ impl VfsFile for PooledFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.opened()?.len()
+        let held = self.tail().as_deref().map_or(0, Tail::end);
+        Ok(self.opened()?.len()?.max(held))
     }
 
     fn modified(&self) -> Option<rivven_core_types::UnixMillis> {
+        self.write_tail().ok()?;
         self.opened().ok()?.modified()
     }
 
@@ -411,6 +427,7 @@ impl VfsFile for PooledFile {
     }
 
     fn is_at_hand(&self, offset: u64) -> bool {
-        self.opened().is_ok_and(|file| file.is_at_hand(offset))
+        self.reaches_tail(offset.saturating_add(1))
+            || self.opened().is_ok_and(|file| file.is_at_hand(offset))
     }
 }

@@ -10,6 +10,9 @@ use crate::disk::frame::{Fields, put_partition};
 const RECORDS: u8 = 1;
 const DEPARTURE: u8 = 2;
 
+/// The length of an entry without its log data.
+pub(crate) const ENTRY_HEADER_BYTES: usize = 41;
+
 /// A position in a segment file, and the bytes that belong there.
 pub(super) type Piece = (u64, Vec<u8>);
 /// The data to replay, by partition and segment.

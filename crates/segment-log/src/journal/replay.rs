@@ -10,7 +10,7 @@ use rivven_core_types::{
 };
 
 use super::entries::{Piece, Pieces, apply_frame};
-use super::{JOURNAL, KEY, SETTLED, read_settled, write_settled};
+use super::{JOURNAL, KEY, SETTLED, creations, read_settled, write_settled};
 use crate::disk::errors::{corrupt, is_missing_data};
 use crate::disk::frame;
 use crate::disk::layout::{parse_dir, partition_dir};
@@ -21,7 +21,7 @@ use crate::state_files::meta::Meta;
 use crate::state_files::shutdown;
 
 /// Number of logs replayed at a time. Each holds a few files open.
-const LOGS_PER_ROUND: usize = 128;
+const LOGS_PER_ROUND: usize = 64;
 
 /// The journal's data for one log.
 type LogPieces<'a> = (&'a PartitionId, &'a BTreeMap<Offset, Vec<Piece>>);
@@ -184,6 +184,10 @@ fn write(
 ) -> io::Result<Vec<Arc<dyn VfsFile>>> {
     let mut files = Vec::new();
     for (base, pieces) in segments {
+        if *base == creations::NO_SEGMENT {
+            files.extend(creations::replay(vfs, log, pieces)?);
+            continue;
+        }
         let path = Segment::path(log, *base);
         let from_start = pieces.first().is_some_and(|(position, _)| *position == 0);
         if !from_start && !vfs.exists(&path)? {

@@ -1,12 +1,17 @@
 //! Creates the directories of new logs.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, Vfs};
+use rivven_core_types::{LogError, Offset, OpenMode, PartitionId, VfsFile as _};
 
+use super::directory::LogContext;
 use crate::disk::errors::corrupt;
+use crate::disk::frame;
 use crate::disk::layout::partition_dir;
+use crate::disk::open_files::Unsynced;
+use crate::disk::sync_gate::SyncGate;
+use crate::journal::{Creation, Unsettled};
 use crate::segment::Segment;
 use crate::state_files::epoch_table::EpochTable;
 use crate::state_files::meta::{Meta, Pending};
@@ -20,6 +25,8 @@ pub(crate) struct InitialState {
     pub(crate) lazy: bool,
     /// Whether this process has already created the directory durably.
     pub(crate) is_prepared: bool,
+    /// The log shares it with the syncs of its first files.
+    pub(crate) gate: SyncGate,
 }
 
 impl InitialState {
@@ -33,14 +40,14 @@ impl InitialState {
     }
 }
 
-/// Reads a log's `meta`. Creates the directory from `initial` if the log does not exist. `store` is
-/// the directory of all logs.
+/// Reads a log's `meta`. Creates the directory from `initial` if the log does not exist.
 pub(super) fn load_or_create(
-    vfs: &dyn Vfs,
-    store: &Path,
+    context: &LogContext,
     partition: PartitionId,
     initial: &InitialState,
 ) -> Result<Meta, LogError> {
+    let vfs = context.vfs();
+    let store = &context.dir;
     let dir = partition_dir(store, partition);
     if let Some(meta) = Meta::load(vfs, &dir, partition)? {
         if !initial.is_prepared && Segment::list(vfs, &dir)?.is_empty() {
@@ -57,42 +64,70 @@ pub(super) fn load_or_create(
         let what = format!("{} is in a directory without `meta`", path.display());
         return Err(corrupt(Offset::ZERO, &what));
     }
-    create_directories(vfs, store, &[(partition, initial.clone())])?;
+    create_directories(context, &[(partition, initial.clone())])?;
     Ok(initial.meta(partition))
 }
 
 /// Durably creates the directories of new logs.
 ///
-/// Each step is done for all logs before the next. The first sync of a step then writes the blocks
-/// that the files share, such as inodes, and leaves little to the others.
+/// The journal makes their files durable if it can. Otherwise each step is done for all logs before the next. The first sync
+/// of a step then writes the blocks that the files share, such as inodes, and leaves little to the others.
 pub(crate) fn create_directories(
-    vfs: &dyn Vfs,
-    store: &Path,
+    context: &LogContext,
     logs: &[(PartitionId, InitialState)],
 ) -> io::Result<()> {
-    let mut files = Vec::with_capacity(2 * logs.len());
+    let vfs = context.vfs();
+    let mut created = Vec::with_capacity(logs.len());
     for (partition, initial) in logs {
-        let dir = partition_dir(store, *partition);
-        vfs.create_dir_all(&dir)?;
-        let epochs = initial.epochs.last().map(|_| initial.epochs.file(&dir));
-        // `meta` comes first, because a directory that has files but no `meta` is corrupt.
-        let meta = initial.meta(*partition).file(&dir);
-        for (path, contents) in [meta].into_iter().chain(epochs.transpose()?) {
-            let temporary = path.with_extension("tmp");
-            if vfs.exists(&temporary)? {
-                vfs.remove_file(&temporary)?;
-            }
-            let file = vfs.open(&temporary, OpenMode::CreateNew)?;
-            file.write_all_at(&contents, 0)?;
-            files.push((file, temporary, path));
+        created.push(write_temporaries(context, *partition, initial)?);
+    }
+    vfs.sync_dir(&context.dir)?;
+    let rename = || {
+        for file in created.iter().flat_map(|it| &it.log.files) {
+            let temporary = file.pooled().path();
+            vfs.rename(temporary, &temporary.with_extension(""))?;
         }
+        Ok(())
+    };
+    if context.journal.create_logs(&created, rename)? {
+        return Ok(());
     }
-    files.iter().try_for_each(|(file, ..)| file.sync_data())?;
-    for (_, temporary, path) in files {
-        vfs.rename(&temporary, &path)?;
+    for Creation { log, .. } in &created {
+        log.gate
+            .run(|| log.files.iter().try_for_each(Unsynced::sync))?;
     }
-    for (partition, _) in logs {
-        vfs.sync_dir(&partition_dir(store, *partition))?;
+    rename()?;
+    created.iter().try_for_each(|it| vfs.sync_dir(&it.log.dir))
+}
+
+fn write_temporaries(
+    context: &LogContext,
+    partition: PartitionId,
+    initial: &InitialState,
+) -> io::Result<Creation> {
+    let dir = partition_dir(&context.dir, partition);
+    context.vfs().create_dir_all(&dir)?;
+    let epochs = initial.epochs.last().map(|_| initial.epochs.file(&dir));
+    // `meta` comes first, because a directory that has files but no `meta` is corrupt.
+    let meta = initial.meta(partition).file(&dir);
+    let mut files = Vec::new();
+    let mut contents = Vec::new();
+    for (path, bytes) in [meta].into_iter().chain(epochs.transpose()?) {
+        let temporary = path.with_extension("tmp");
+        frame::remove_if_present(context.vfs(), &temporary)?;
+        let file = context.open_files.open(&temporary, OpenMode::CreateNew)?;
+        file.write_all_at(&bytes, 0)?;
+        files.push(file.unsynced()?);
+        contents.push(bytes);
     }
-    vfs.sync_dir(store)
+    initial.gate.add_dir_entry();
+    let log = Unsettled {
+        partition,
+        is_lazy: initial.lazy,
+        dir: dir.into(),
+        files,
+        dir_entries: initial.gate.dir_entries(),
+        gate: initial.gate.clone(),
+    };
+    Ok(Creation { log, contents })
 }

@@ -30,6 +30,7 @@ use super::write::append::Appender;
 use super::write::eviction::Evictor;
 use super::write::flush::Flusher;
 use crate::disk::layout::partition_dir;
+use crate::disk::sync_gate::SyncGate;
 use crate::segment::Segment;
 use crate::segment::list::SegmentList;
 use crate::state_files::durable_mark::DurableMark;
@@ -120,7 +121,12 @@ impl IdleLog {
         };
         let with_file = |s: &Segment<()>| s.with_file(files.closed(Segment::path(&dir, s.base)));
         let segments = SegmentList::new(packed.segments.iter().map(with_file).collect());
-        let flusher = Flusher::new(context.journal.clone(), &segments, packed.generation);
+        let flusher = Flusher::new(
+            context.journal.clone(),
+            &segments,
+            packed.generation,
+            SyncGate::default(),
+        );
         if packed.has_unsynced_dir_entry {
             flusher.gate().add_dir_entry();
         }

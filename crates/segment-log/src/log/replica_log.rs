@@ -18,6 +18,7 @@ use super::retention::Retention;
 use super::unfinished::Steps;
 use super::write::append;
 use crate::disk::errors::{irreversible, is_out_of_descriptors, read_error};
+use crate::disk::tail::Unwritten;
 use crate::state_files::loss_record;
 
 impl RegionReader for SegmentLog {
@@ -372,6 +373,10 @@ impl ReplicaLog for SegmentLog {
         result: io::Result<()>,
     ) -> Result<(), LogError> {
         self.health.check()?;
+        if result.as_ref().is_err_and(Unwritten::is) {
+            // Only this variant tells the caller that the sync has not run, and may be repeated.
+            return result.map_err(LogError::NoDescriptor);
+        }
         let result = result.map_err(irreversible);
         // A flush that lacked a descriptor for its next sync has lost nothing.
         if result.as_ref().is_err_and(|e| !is_out_of_descriptors(e)) && self.is_lazy() {

@@ -108,6 +108,8 @@ impl SegmentLog {
         if self.health.is_poisoned() || self.unfinished.is_interrupted() {
             return None;
         }
+        // The step reads the files themselves.
+        self.write_tail().ok()?;
         let (dir, segments, epochs) = (&self.dir, &self.segments, self.epochs.table());
         let reader = LogReader::new(
             dir,

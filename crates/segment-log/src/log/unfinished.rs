@@ -98,6 +98,8 @@ impl SegmentLog {
     /// Fails if the log has failed, or cannot complete its previous change yet.
     pub(super) fn begin_change(&mut self) -> Result<(), LogError> {
         self.check_writable()?;
+        let written = self.write_tail();
+        self.poison_on_error(written, self.log_end())?;
         self.finish_trim()?;
         if let Some(steps) = self.unfinished.steps.take() {
             self.finish(steps)?;

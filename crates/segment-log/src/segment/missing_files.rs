@@ -32,8 +32,9 @@ pub(crate) fn check_active_segment(vfs: &dyn Vfs, segments: &[Segment]) -> io::R
         return Ok(());
     };
     let path = active.file.path();
+    let expected = active.file.stored_length().unwrap_or(active.length);
     match active.file.opened()?.linked_len()? {
-        Some(length) => check_length(path, length, active.length),
+        Some(length) => check_length(path, length, expected),
         // Some file systems do not report link counts.
         None if !vfs.exists(path)? => Err(deleted(path)),
         None => Ok(()),

@@ -1,7 +1,7 @@
 //! The `durable-mark` file: an offset below which everything is known to be on stable storage.
 //!
 //! Recovery uses the mark to distinguish corruption of durable data from writes that never reached
-//! the disk. The file is overwritten in place after every flush, and is not synced. A power loss
+//! the disk. The file is overwritten in place after a flush, and is not synced. A power loss
 //! may therefore leave an older value, but never one that is too high.
 //!
 //! A truncation of the log is durably recorded here before it starts. Otherwise, if the process
@@ -99,6 +99,16 @@ impl DurableMark {
         self.value = Some(offset);
         self.is_truncating = false;
         Ok(())
+    }
+
+    /// Like [`Self::set`], once `segment` writes its tail. Returns `false` if it has none.
+    pub(crate) fn set_with_tail(&mut self, offset: Offset, segment: &PooledFile) -> bool {
+        let is_deferred =
+            !self.is_truncating && segment.defer_mark(&self.file, || encode(offset, false));
+        if is_deferred {
+            self.value = Some(offset);
+        }
+        is_deferred
     }
 
     /// Durably sets the mark.

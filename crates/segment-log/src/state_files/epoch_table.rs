@@ -8,7 +8,7 @@ use rivven_core_types::{BatchHeader, EpochEnd, LeaderEpoch, LogError, Offset, Vf
 
 use crate::disk::frame::{self, Fields, FileKind};
 
-const EPOCHS: &str = "epochs";
+pub(crate) const EPOCHS: &str = "epochs";
 const ENTRY_BYTES: usize = 12;
 /// Maximum number of entries, given the file's size limit.
 const MAX_EPOCHS: usize = (frame::MAX_EPOCHS_FILE_BYTES - 64) / ENTRY_BYTES;

@@ -8,7 +8,7 @@ use rivven_core_types::{LogError, Offset, PartitionId, Vfs};
 
 use crate::disk::frame::{self, Fields, FileKind};
 
-const META: &str = "meta";
+pub(crate) const META: &str = "meta";
 
 /// A multi-step operation. Once it is recorded in `meta`, it completes even if the process crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

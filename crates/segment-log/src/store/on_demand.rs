@@ -141,7 +141,8 @@ impl LogOnDemand {
     }
 
     fn create(&self, settings: Option<&(LogConfig, Durability)>) -> Result<SegmentLog, LogError> {
-        let is_prepared = self.store.0.prepared.take(self.partition)?;
+        let gate = self.store.0.prepared.take(self.partition)?;
+        let is_prepared = gate.is_some();
         if !is_prepared {
             self.store
                 .update_stored_logs(Entry::Stored, &[self.partition])?;
@@ -150,6 +151,7 @@ impl LogOnDemand {
             epochs: self.epochs.clone(),
             lazy: matches!(settings, Some((_, Durability::Replicated))),
             is_prepared,
+            gate: gate.unwrap_or_default(),
         };
         let opened = self.store.open_or_create(self.partition, &initial);
         let (mut log, _truncated) = opened?;
@@ -312,8 +314,6 @@ impl ReplicaLog for LogOnDemand {
         query: fn offset_for_timestamp(&Self, timestamp: i64, limit: Offset)
             -> Option<TimestampedOffset> = None;
         change: fn finish_scrub(&mut Self, generation: u64, outcome: ScrubOutcome) -> () = ();
-        change: fn finish_flush(&mut Self, end: Offset, generation: u64, result: io::Result<()>)
-            -> () = ();
         change: fn install_cleaned(&mut Self, job: &mut dyn CleaningJob, now: UnixMillis)
             -> CleaningProgress = CleaningProgress::Outdated;
     }
@@ -599,6 +599,22 @@ impl ReplicaLog for LogOnDemand {
 
     fn resume(&mut self) -> Result<(), LogError> {
         self.loaded.get_mut().map_or(Ok(()), |log| log.resume())
+    }
+
+    fn finish_flush(
+        &mut self,
+        end: Offset,
+        generation: u64,
+        result: io::Result<()>,
+    ) -> Result<(), LogError> {
+        // A flush changes neither the log end nor the epochs, so the store need not observe it.
+        if let Some(log) = self.loaded.get_mut() {
+            return log.finish_flush(end, generation, result);
+        }
+        if self.is_unwritten() {
+            return Ok(());
+        }
+        self.change(|log| log.finish_flush(end, generation, result))
     }
 
     fn begin_flush(&mut self) -> Option<FlushTicket> {

@@ -11,6 +11,7 @@ use rivven_core_types::{
 
 use super::SegmentLogStore;
 use crate::disk::errors::is_shortage;
+use crate::disk::sync_gate::SyncGate;
 use crate::log::creation::{InitialState, create_directories};
 use crate::state_files::stored_logs::Entry;
 
@@ -19,31 +20,30 @@ const MAX_TOGETHER: usize = 32;
 
 /// The prepared logs that have had no append yet, each with the error if its creation failed.
 #[derive(Debug, Default)]
-pub(super) struct Prepared(Mutex<BTreeMap<PartitionId, io::Result<()>>>);
+pub(super) struct Prepared(Mutex<BTreeMap<PartitionId, io::Result<SyncGate>>>);
 
 impl Prepared {
-    fn logs(&self) -> MutexGuard<'_, BTreeMap<PartitionId, io::Result<()>>> {
+    fn logs(&self) -> MutexGuard<'_, BTreeMap<PartitionId, io::Result<SyncGate>>> {
         self.0.lock().unpoisoned()
     }
 
-    /// Whether the log is listed in `STORED-LOGS` and has a durable directory. Forgets the log.
-    pub(super) fn take(&self, partition: PartitionId) -> io::Result<bool> {
-        let outcome = self.logs().remove(&partition);
-        Ok(outcome.transpose()?.is_some())
+    /// Returns the gate of a log that is listed in `STORED-LOGS` and has a durable directory. Forgets the log.
+    pub(super) fn take(&self, partition: PartitionId) -> io::Result<Option<SyncGate>> {
+        self.logs().remove(&partition).transpose()
     }
 
     /// Records the outcome of creating these logs. A failed sync must be reported to the first
     /// append, because a second sync might falsely succeed.
-    fn record(&self, partitions: &[PartitionId], outcome: &io::Result<()>) {
+    fn record(&self, logs: &[(PartitionId, InitialState)], outcome: &io::Result<()>) {
         if outcome.as_ref().is_err_and(is_shortage) {
             // After a shortage no write is lost, and each append creates its own log.
             return;
         }
         let copy = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
-        let outcomes = partitions
-            .iter()
-            .map(|p| (*p, outcome.as_ref().map_err(copy).copied()));
-        self.logs().extend(outcomes);
+        for (partition, initial) in logs {
+            let gate = outcome.as_ref().map(|()| initial.gate.clone());
+            self.logs().insert(*partition, gate.map_err(copy));
+        }
     }
 }
 
@@ -60,13 +60,13 @@ impl SegmentLogStore {
         for some in Vec::from_iter(logs).chunks(MAX_TOGETHER) {
             let partitions: Vec<_> = some.iter().map(|(partition, _)| *partition).collect();
             let created = match self.update_stored_logs(Entry::Stored, &partitions) {
-                Ok(()) => create_directories(self.vfs(), self.dir(), some),
+                Ok(()) => create_directories(self.context(), some),
                 Err(LogError::Io(error)) => Err(error),
                 // Leave the logs to their first appends. Each of those meets the same error or
                 // succeeds by itself.
                 Err(_) => return,
             };
-            self.0.prepared.record(&partitions, &created);
+            self.0.prepared.record(some, &created);
         }
     }
 }

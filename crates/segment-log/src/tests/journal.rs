@@ -27,7 +27,8 @@ fn id(index: usize) -> PartitionId {
 
 fn config() -> SegmentLogConfig {
     SegmentLogConfig {
-        segment_bytes: 3000,
+        // Above one disk block, so that a tail in memory is written and goes on.
+        segment_bytes: 5000,
         index_interval_bytes: 500,
         max_open_files: 6,
         journal_bytes: 32 << 10,

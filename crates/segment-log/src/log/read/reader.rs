@@ -217,6 +217,7 @@ impl<'a> LogReader<'a> {
         if checked.min(wanted) < MIN_REGION_BYTES {
             return None;
         }
+        segment.file.write_tail().ok()?;
         let (file, most) = (
             segment.file.opened().ok()?,
             start.position + wanted.min(checked),

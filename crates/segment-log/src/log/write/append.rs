@@ -1,12 +1,14 @@
 //! Writes batches to the end of the log.
 
 use std::io::{self, IoSlice};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rivven_core_types::transaction::Outcome;
 use rivven_core_types::{BatchHeader, LeaderEpoch, Offset, RecordBatch, Shortage, VfsFile};
 
 use super::preallocation;
+use crate::disk::open_files::PooledFile;
 use crate::disk::sync_gate::SyncGate;
 use crate::segment::{Segment, transactions};
 
@@ -25,11 +27,13 @@ pub(crate) struct WriteBuffer {
     length: usize,
     /// Each batch's header, and the outcome of its marker.
     headers: Vec<(BatchHeader, Option<Outcome>)>,
+    /// Set if the batches may stay in memory: the byte position up to which the log is durable.
+    held_above: Option<u64>,
 }
 
 impl WriteBuffer {
     /// Creates an empty buffer with capacity for `batches`.
-    pub(crate) fn new(batches: &[RecordBatch]) -> Self {
+    pub(crate) fn new(batches: &[RecordBatch], held_above: Option<u64>) -> Self {
         let lengths = batches.iter().map(|batch| batch.bytes().len());
         let length: usize = lengths.filter(|length| *length <= COALESCE_BYTES).sum();
         Self {
@@ -37,6 +41,7 @@ impl WriteBuffer {
             long: Vec::new(),
             length: 0,
             headers: Vec::with_capacity(batches.len()),
+            held_above,
         }
     }
 
@@ -89,6 +94,16 @@ pub(crate) struct Appender {
     index_interval_bytes: u64,
     /// Position in the active segment up to which disk blocks are preallocated.
     preallocated: u64,
+    /// The last file that has had a tail in memory.
+    with_tail: Weak<PooledFile>,
+}
+
+impl Drop for Appender {
+    fn drop(&mut self) {
+        if let Some(file) = self.with_tail.upgrade() {
+            file.close_tail();
+        }
+    }
 }
 
 impl Appender {
@@ -97,6 +112,7 @@ impl Appender {
             segment_bytes,
             index_interval_bytes,
             preallocated: 0,
+            with_tail: Weak::new(),
         }
     }
 
@@ -141,10 +157,19 @@ impl Appender {
             self.preallocated = ahead.end;
             file.preallocate(ahead);
         }
-        if let Err(error) = active
-            .file
-            .write_records_at(&mut buffer.slices(), active.length)
-        {
+        let written = if let Some(flushed) = buffer.held_above {
+            self.with_tail = Arc::downgrade(&active.file);
+            active.file.append_to_tail(
+                &buffer.bytes,
+                active.length,
+                flushed.saturating_sub(active.before),
+            )
+        } else {
+            active
+                .file
+                .write_records_at(&mut buffer.slices(), active.length)
+        };
+        if let Err(error) = written {
             if Shortage::of(&error) == Some(Shortage::Space) {
                 self.forget_preallocated();
                 undo_write(active, gate).map_err(io::Error::other)?;
@@ -182,6 +207,10 @@ impl Appender {
 fn undo_write(active: &Segment, gate: &SyncGate) -> io::Result<()> {
     if active.file.len()? > active.length {
         active.file.set_len(active.length)?;
+    }
+    if active.file.write_tail().is_err() {
+        // The file still counts as unsynced, so the next sync meets that error again.
+        return gate.run(|| active.file.opened()?.sync_data());
     }
     gate.run(|| active.file.sync_data())
 }

@@ -3,10 +3,10 @@
 
 use std::io;
 
-use rivven_core_types::{FlushJob, Offset, PartitionId};
+use rivven_core_types::{FlushJob, Offset, PartitionId, VfsFile as _};
 
 use crate::disk::sync_gate::SyncGate;
-use crate::journal::{Journal, Unsettled, put_records};
+use crate::journal::{ENTRY_HEADER_BYTES, Journal, Unsettled, put_records};
 use crate::log::directory::LogDir;
 use crate::log::write::eviction::{Eviction, Evictor};
 use crate::segment::list::SegmentList;
@@ -57,13 +57,14 @@ impl FlushJob for Flush {
         if length > MAX_JOURNALED_BYTES || self.is_own_sync_due() || unsettled.gate.has_failed() {
             return false;
         }
-        let mut entry = Vec::new();
+        let mut entry =
+            Vec::with_capacity(ENTRY_HEADER_BYTES + usize::try_from(length).unwrap_or(0));
         for (piece, file) in self.pieces.iter().zip(&unsettled.files) {
             let Ok(length) = u32::try_from(piece.length) else {
                 return false;
             };
             let place = (piece.position, length);
-            let read = |bytes: &mut [u8]| file.read_exact_at(bytes, piece.position);
+            let read = |bytes: &mut [u8]| file.pooled().read_exact_at(bytes, piece.position);
             if put_records(&mut entry, self.partition, piece.segment, place, read).is_err() {
                 return false;
             }
@@ -99,13 +100,18 @@ pub(crate) struct Flusher {
 
 impl Flusher {
     /// Creates the flusher of a log whose records are all durable.
-    pub(crate) fn new(journal: Journal, segments: &SegmentList, generation: u64) -> Self {
+    pub(crate) fn new(
+        journal: Journal,
+        segments: &SegmentList,
+        generation: u64,
+        gate: SyncGate,
+    ) -> Self {
         Self {
             durable_end: segments.end(),
             durable_position: segments.end_position(),
             flushing: (Offset::ZERO, 0),
             generation,
-            gate: SyncGate::default(),
+            gate,
             journal,
         }
     }
@@ -135,7 +141,7 @@ impl Flusher {
     ) -> Box<dyn FlushJob> {
         self.flushing = (segments.end(), segments.end_position());
         let flushed = self.durable_position;
-        let dirty = segments.iter().filter(|s| s.before + s.length > flushed);
+        let dirty = &segments[segments.partition_point(|s| s.before + s.length <= flushed)..];
         let (mut pieces, mut files) = (Vec::new(), Ok(Vec::new()));
         for segment in dirty {
             let position = flushed.saturating_sub(segment.before);

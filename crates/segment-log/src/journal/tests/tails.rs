@@ -1,0 +1,128 @@
+//! Small appends that stay in memory while the journal has them.
+
+use rivven_core_types::{Durability, LogConfig, LogStore, OpenMode, Rng};
+
+use super::faults::flush_through;
+use crate::inspect;
+use crate::tests::*;
+
+fn append(log: &mut SegmentLog) -> Result<(), LogError> {
+    log.append_as_leader(e(0), &batch(1, &[7; 128], 0))
+        .map(drop)
+}
+
+fn stored_bytes(vfs: &MemVfs) -> u64 {
+    vfs.open(&segment_files(vfs)[0], OpenMode::Read)
+        .unwrap()
+        .len()
+        .unwrap()
+}
+
+/// A log whose last durable record is only in memory and in the journal.
+fn begin() -> (MemVfs, SegmentLogStore, SegmentLog) {
+    let vfs = MemVfs::new();
+    let config = SegmentLogConfig {
+        segment_bytes: 1 << 20,
+        journal_bytes: 256 << 10,
+        ..config()
+    };
+    let logs = SegmentLogStore::open(DIR, Arc::new(vfs.clone()), config).unwrap();
+    let (mut log, _) = logs.open_log(partition()).unwrap();
+    fill(&mut log, 0, 1);
+    flush_through(&logs, &mut log);
+    logs.journal_job(false).unwrap()().unwrap();
+    for _ in 0..2 {
+        append(&mut log).unwrap();
+        assert!(flush_through(&logs, &mut log));
+    }
+    assert!(stored_bytes(&vfs) < log.size_bytes());
+    (vfs, logs, log)
+}
+
+#[test]
+fn a_segment_is_written_once_per_block_and_each_durable_record_survives_a_crash() {
+    let (vfs, logs, mut log) = begin();
+    let mut writes = 0;
+    for seed in 0..50 {
+        let before = stored_bytes(&vfs);
+        append(&mut log).unwrap();
+        assert!(flush_through(&logs, &mut log));
+        writes += u64::from(stored_bytes(&vfs) > before);
+        for after in [
+            vfs.copy().restart_process(),
+            vfs.copy().lose_power(&mut Rng::new(seed)),
+        ] {
+            let (reopened, cut_bytes) = open(&after);
+            assert_eq!((everything(&reopened), cut_bytes), (everything(&log), 0));
+        }
+    }
+    assert_eq!(writes, log.size_bytes() / 4096);
+}
+
+#[test]
+fn settling_writes_the_records_and_the_durable_mark() {
+    let (vfs, logs, log) = begin();
+    logs.journal_job(true).unwrap()().unwrap();
+    let report = &inspect(&vfs, Path::new(DIR), true).unwrap()[0];
+    assert_eq!(
+        (report.end, report.durable_mark),
+        (log.log_end(), Some(log.log_end()))
+    );
+}
+
+#[test]
+fn a_replicated_record_outlives_the_process_without_a_flush() {
+    let (vfs, logs, mut log) = begin();
+    append(&mut log).unwrap();
+    log.configure(&LogConfig::default(), Durability::Replicated)
+        .unwrap();
+    assert_eq!(stored_bytes(&vfs), log.size_bytes());
+    assert!(flush_through(&logs, &mut log));
+    append(&mut log).unwrap();
+    assert_eq!(open(&vfs.restart_process()).0.log_end(), log.log_end());
+}
+
+#[test]
+fn a_disk_that_refuses_the_tail_delays_its_sync_and_loses_nothing() {
+    let (vfs, logs, mut log) = begin();
+    vfs.limit_space(Some(vfs.used_bytes()));
+    let refusal = (0..30).find_map(|_| append(&mut log).err());
+    assert!(matches!(refusal, Some(LogError::NoSpace(_))));
+    let records = everything(&log);
+    assert!(log.flush().unwrap_err().is_shortage());
+    logs.journal_job(true).unwrap()().unwrap_err();
+    assert_eq!(logs.failed_logs(), []);
+
+    vfs.limit_space(None);
+    log.flush().unwrap();
+    logs.mark_stopped().unwrap();
+    assert_eq!(
+        everything(&open(&vfs.lose_power(&mut Rng::new(1))).0),
+        records
+    );
+}
+
+#[test]
+fn a_tail_does_not_hide_that_another_program_has_truncated_its_file() {
+    let (vfs, logs, mut log) = begin();
+    vfs.open(&segment_files(&vfs)[0], OpenMode::ReadWrite)
+        .unwrap()
+        .set_len(10)
+        .unwrap();
+    logs.journal_job(true).unwrap()().unwrap();
+    assert!(matches!(append(&mut log), Err(LogError::Corrupt { .. })));
+}
+
+#[test]
+fn the_scrubber_and_a_closing_log_see_the_tail() {
+    let (_, _logs, mut log) = begin();
+    assert_eq!(
+        (log.begin_scrub(1 << 20).unwrap().job)().unwrap().next,
+        log.log_end()
+    );
+
+    let (vfs, _logs, log) = begin();
+    let bytes = log.size_bytes();
+    drop(log);
+    assert_eq!(stored_bytes(&vfs), bytes);
+}
