@@ -27,7 +27,8 @@ pub struct ReplicationConfig {
     pub fetch_max_wait: Duration,
     /// Maximum record bytes that a follower requests in one fetch.
     pub fetch_max_bytes: usize,
-    /// Maximum record bytes per partition in one fetch.
+    /// Maximum record bytes per partition in one fetch. A follower requests more than 1 MiB only while
+    /// the round trips of its link limit it.
     pub fetch_partition_max_bytes: usize,
     /// Maximum partitions in one follower fetch. Further partitions go into later fetches.
     pub fetch_max_partitions: usize,
@@ -91,7 +92,7 @@ impl Default for ReplicationConfig {
             fetch_interval: Duration::from_millis(50),
             fetch_max_wait: Duration::from_millis(500),
             fetch_max_bytes: 8 * 1024 * 1024,
-            fetch_partition_max_bytes: 1024 * 1024,
+            fetch_partition_max_bytes: 8 * 1024 * 1024,
             fetch_max_partitions: MAX_PARTITIONS_PER_REQUEST,
             follower_reads: true,
             shards: 2,
@@ -116,11 +117,11 @@ impl Default for ReplicationConfig {
 
 impl ReplicationConfig {
     /// Sets the `wan` preset, for replicas up to 300 ms of round trip apart: a follower may lag for
-    /// 30 s, and fetches up to 4 MiB of a partition, since each fetch costs a round trip.
+    /// 30 s.
     #[must_use]
     pub fn wan(mut self) -> Self {
         self.replica_lag_max_time = Duration::from_secs(30);
-        self.fetch_partition_max_bytes = 4 * 1024 * 1024;
+
         self
     }
 
@@ -256,7 +257,7 @@ mod tests {
         assert_eq!(config.replica_lag_max_messages, 1000);
         assert_eq!(config.replica_lag_max_time, Duration::from_secs(10));
         assert_eq!(config.fetch_max_bytes, 8 << 20);
-        assert_eq!(config.fetch_partition_max_bytes, 1 << 20);
+        assert_eq!(config.fetch_partition_max_bytes, 8 << 20);
         assert_eq!(config.shard_queue_bytes, 64 << 20);
         assert_eq!(config.log_checkpoint_bytes, 16 << 20);
         assert_eq!(config.scrub_bytes_per_second, 8 << 20);

@@ -333,10 +333,10 @@ section! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         scrub_bytes_per_second: Option<u64>, Bytes, "Rate at which logs are read to find corruption",
             within 1_024..=u64::MAX, sets coordinator.replication.scrub_bytes_per_second;
-        /// The record bytes of one partition in a follower's fetch.
+        /// The most record bytes of one partition in a follower's fetch. It exceeds 1 MiB only over a long link.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         fetch_partition_max_bytes: Option<usize>, Bytes, "Bytes of one partition in a follower's fetch",
-            within 1_024..=8 << 20, sets coordinator.replication.fetch_partition_max_bytes, preset Wan;
+            within 1_024..=8 << 20, sets coordinator.replication.fetch_partition_max_bytes;
         /// The size of the journal through which one sync covers many partition logs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         journal_bytes: Option<usize>, Bytes, "Size of the journal that all partition logs share",

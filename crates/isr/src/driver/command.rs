@@ -255,6 +255,8 @@ pub(super) struct Positions {
     pub(super) has_more: bool,
     /// The entries whose leader can acknowledge nothing before this node's next sync.
     pub(super) syncing: Vec<PartitionId>,
+    /// Whether an entry is of a topic whose writes wait for no sync.
+    pub(super) has_replicated: bool,
 }
 
 impl Positions {
@@ -263,13 +265,15 @@ impl Positions {
         self.entries.extend(more.entries);
         self.syncing.extend(more.syncing);
         self.has_more |= more.has_more;
+        self.has_replicated |= more.has_replicated;
         self.retry_at = earlier(self.retry_at, more.retry_at);
         self.throttled_until = earlier(self.throttled_until, more.throttled_until);
     }
 
     /// Adds later positions, which replace those of the same partitions.
     pub(super) fn update(&mut self, later: Self) {
-        let replaced = BTreeSet::from_iter(later.entries.iter().map(|entry| entry.partition));
+        let replaced =
+            rustc_hash::FxHashSet::from_iter(later.entries.iter().map(|entry| entry.partition));
         self.entries
             .retain(|entry| !replaced.contains(&entry.partition));
         self.syncing

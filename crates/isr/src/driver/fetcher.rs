@@ -32,8 +32,10 @@ use crate::config::ReplicationConfig;
 use crate::core::{FetchReply, ReplicaFetched};
 use division::Load;
 pub(super) use division::Signals;
+use sizing::FetchSize;
 
 mod division;
+pub(super) mod sizing;
 
 /// Added to the long poll's wait to get the deadline of the call.
 const CALL_SLACK: Duration = Duration::from_secs(5);
@@ -48,8 +50,11 @@ const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 const STREAM_GAP: Duration = Duration::from_millis(50);
 /// How long a poll in a stream waits for this node's syncs.
 const MAX_SYNC_WAIT: Duration = Duration::from_millis(5);
-/// The factor by which the fetch size shrinks after a fetch came close to its deadline.
-const SHRINK_FACTOR: usize = 8;
+/// A response is *wide* if at least this many of its partitions need a sync, and have few bytes on average. Sending
+/// their positions before and after the sync would cost more than their records, so the poll waits longer.
+const WIDE_PARTITIONS: usize = 8;
+const WIDE_PARTITION_BYTES: usize = 4 << 10;
+const MAX_WIDE_SYNC_WAIT: Duration = Duration::from_millis(25);
 /// The first warning is logged after this many consecutive failures.
 const WARN_AFTER_FAILURES: u64 = 5;
 /// The warning is repeated after this many further failures.
@@ -95,6 +100,7 @@ pub(super) struct FetchLoop {
 
 /// A fetch in flight, with the positions that it sent.
 struct InFlight {
+    sent_at: Instant,
     entries: Vec<FetchEntry>,
     call: BoxFuture<'static, Result<RpcResponse, RpcError>>,
 }
@@ -117,6 +123,32 @@ struct SessionState {
     received: usize,
     /// Whether the last response was small and came soon, as under a steady load of small writes.
     is_streaming: bool,
+    /// The size of the last response.
+    last_bytes: usize,
+    /// The time of the fastest fetch.
+    round_trip: Option<Duration>,
+}
+
+impl SessionState {
+    fn note_response(&mut self, response: &Result<RpcResponse, RpcError>, took: Duration) {
+        self.received = response.as_ref().map_or(0, |r| r.body.len());
+        self.round_trip = Some(self.round_trip.map_or(took, |fastest| fastest.min(took)));
+    }
+
+    /// How long a poll with these positions waits for their syncs.
+    const fn sync_wait(&self, positions: &Positions) -> Option<Duration> {
+        let syncing = positions.syncing.len();
+        let is_wide =
+            syncing >= WIDE_PARTITIONS && self.last_bytes < syncing * WIDE_PARTITION_BYTES;
+        if is_wide && !positions.has_replicated {
+            Some(MAX_WIDE_SYNC_WAIT)
+        } else if self.is_streaming && syncing == positions.entries.len() {
+            Some(MAX_SYNC_WAIT)
+        } else {
+            // Another position may let the leader acknowledge a write now.
+            None
+        }
+    }
 }
 
 /// Why one iteration of the fetch loop ended.
@@ -134,8 +166,8 @@ impl FetchLoop {
     pub(super) async fn run(self) {
         let mut failures = 0u64;
         let mut session = SessionState::default();
-        let mut max_bytes = self.config.fetch_max_bytes;
-        let mut load = Load::new(max_bytes);
+        let mut size = FetchSize::new(&self.config);
+        let mut load = Load::new(size.total);
         loop {
             let active = self.signals.active();
             let is_own = |shard: &usize| self.signals.owner(active, *shard) == self.number;
@@ -152,9 +184,15 @@ impl FetchLoop {
                 self.signals.failures.store(failures, Ordering::Relaxed);
             }
             let began = self.clock.now();
-            let end = self.round(&mut session, max_bytes).await;
+            let end = self.round(&mut session, size).await;
             let now = self.clock.now();
-            max_bytes = self.next_max_bytes(max_bytes, now.since(began));
+            size.adapt(
+                &self.config,
+                session.received,
+                now.since(began),
+                session.round_trip.unwrap_or_default(),
+            );
+            session.last_bytes = session.received;
             session.is_streaming =
                 session.received < SMALL_RESPONSE_BYTES && now.since(began) < STREAM_GAP;
             let bytes =
@@ -181,20 +219,7 @@ impl FetchLoop {
         }
     }
 
-    /// Adapts the fetch size to the link. A response that cannot arrive before its deadline would
-    /// otherwise be requested again forever.
-    fn next_max_bytes(&self, max_bytes: usize, took: Duration) -> usize {
-        let (most, wait) = (self.config.fetch_max_bytes, self.config.fetch_max_wait);
-        if took >= wait + CALL_SLACK / 2 {
-            (max_bytes / SHRINK_FACTOR).max(most.div_ceil(SHRINK_FACTOR * SHRINK_FACTOR))
-        } else if took < wait + CALL_SLACK / 8 {
-            (max_bytes * 2).min(most)
-        } else {
-            max_bytes
-        }
-    }
-
-    async fn round(&self, session: &mut SessionState, max_bytes: usize) -> RoundEnd {
+    async fn round(&self, session: &mut SessionState, size: FetchSize) -> RoundEnd {
         // Read the node epoch before the positions, so that no position is sent under a later
         // epoch.
         let Some(node_epoch) = self.table().local_epoch else {
@@ -236,7 +261,7 @@ impl FetchLoop {
         let sequence = session.next;
         session.next += 1;
         let fetch = Some((&*session, sequence));
-        let mut poll = match self.send(node_epoch, positions.entries, fetch, max_bytes, wait) {
+        let mut poll = match self.send(node_epoch, positions.entries, fetch, size, wait) {
             Ok(poll) => poll,
             Err(reason) => return RoundEnd::Failed(reason),
         };
@@ -251,7 +276,7 @@ impl FetchLoop {
                 biased;
                 response = &mut poll.call => {
                     let response = self.complete(response).await;
-                    session.received = response.as_ref().map_or(0, |r| r.body.len());
+                    session.note_response(&response, poll.sent_at.elapsed());
                     let end = self.handle_response(None, response).await;
                     session.last_received = sequence;
                     return end;
@@ -275,7 +300,7 @@ impl FetchLoop {
                     if positions.entries.is_empty() {
                         continue;
                     }
-                    match self.send(node_epoch, positions.entries, None, 0, Duration::ZERO) {
+                    match self.send(node_epoch, positions.entries, None, size, Duration::ZERO) {
                         Ok(call) => report = Some(call),
                         Err(reason) => return RoundEnd::Failed(reason),
                     }
@@ -329,13 +354,12 @@ impl FetchLoop {
     ) -> Option<Positions> {
         let most = self.config.fetch_max_partitions;
         let mut all = self.positions(session, wanted, most).await?;
-        // Any other position may let the leader acknowledge a write now.
-        if !session.is_streaming || all.syncing.len() < all.entries.len() {
+        let Some(wait) = session.sync_wait(&all) else {
             return Some(all);
-        }
+        };
         let (progress, deadline) = (
             &self.signals.wakers(self.number).progress,
-            Instant::now() + MAX_SYNC_WAIT,
+            Instant::now() + wait,
         );
         while !all.syncing.is_empty()
             && !all.has_more
@@ -360,10 +384,9 @@ impl FetchLoop {
         most: usize,
     ) -> Option<Positions> {
         let mut all = Positions::default();
-        for wave in session
-            .shards
-            .chunks(most.div_ceil(MIN_POSITIONS_PER_SHARD))
-        {
+        let mut shards = session.shards.clone();
+        shards.retain(|shard| self.signals.take_unsent(*shard, wanted));
+        for wave in shards.chunks(most.div_ceil(MIN_POSITIONS_PER_SHARD)) {
             let limit = (most - all.entries.len()) / wave.len();
             let mut responses = Vec::with_capacity(wave.len());
             for shard in wave {
@@ -401,7 +424,7 @@ impl FetchLoop {
         node_epoch: NodeEpoch,
         entries: Vec<FetchEntry>,
         session: Option<(&SessionState, u64)>,
-        max_bytes: usize,
+        size: FetchSize,
         max_wait: Duration,
     ) -> Result<InFlight, String> {
         let table = self.table();
@@ -417,7 +440,7 @@ impl FetchLoop {
                 // With a full disk the follower still fetches, without records, to learn the
                 // leader's log start.
                 let has_space = self.free_space.allows_fetches();
-                let max_bytes = if has_space { max_bytes } else { 0 };
+                let max_bytes = if has_space { size.total } else { 0 };
                 (id, sequence, state.last_received, max_bytes)
             }
             None => (NO_SESSION, 0, 0, 0),
@@ -431,8 +454,7 @@ impl FetchLoop {
             session_epoch: self.next_epoch(),
             max_wait_ms: u32::try_from(max_wait.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX),
             max_bytes: u32::try_from(max_bytes).unwrap_or(u32::MAX),
-            partition_max_bytes: u32::try_from(self.config.fetch_partition_max_bytes)
-                .unwrap_or(u32::MAX),
+            partition_max_bytes: u32::try_from(size.per_partition).unwrap_or(u32::MAX),
         };
         let (meta, body) = protocol::encode_fetch(&header, &entries).map_err(|e| e.to_string())?;
         let request = RpcRequest {
@@ -443,6 +465,7 @@ impl FetchLoop {
             deadline: max_wait + CALL_SLACK,
         };
         Ok(InFlight {
+            sent_at: Instant::now(),
             call: self.rpc.call_on(name, self.number, request),
             entries,
         })
@@ -498,10 +521,11 @@ impl FetchLoop {
                 replies.push((partition, position, reply));
             }
         }
-        for (shard, replies) in self.shards.iter().zip(by_shard) {
+        for (index, (shard, replies)) in self.shards.iter().zip(by_shard).enumerate() {
             if replies.is_empty() {
                 continue;
             }
+            self.signals.mark_unsent(index);
             let command = Command::Fetched {
                 leader: self.leader,
                 replies,

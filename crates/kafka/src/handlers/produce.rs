@@ -44,6 +44,9 @@ const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of invalid records that one response names.
 const MAX_RECORD_ERRORS: usize = 1_000;
 
+/// A broker may start an append's timer only at its first poll, which must therefore not be much later.
+const MAX_WAIT_IN_ORDER: Duration = Duration::from_millis(100);
+
 type AppendResult = Result<Produced, Refusal>;
 
 /// Starts a Produce request. The appends are queued before this returns, which keeps a connection's
@@ -136,8 +139,7 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
     }
     let context = context.clone();
     Box::pin(async move {
-        let late = Err(Refusal::from(BrokerError::TimedOut));
-        let mut results = all_within(timeout, queued, late).await;
+        let mut results = await_appends(timeout, queued).await;
         drop(in_flight);
         for (index, sent, has_moved) in idempotent {
             order::settle(
@@ -171,6 +173,27 @@ pub(crate) async fn queue(context: &Context, call: Call, request: ProduceRequest
         let frame = respond(&context, call, &cluster, shape, results, throttle_time_ms)?;
         Ok(Reply::write(frame, outcome))
     })
+}
+
+/// Waits for the appends of a request. They are queued already, so it first awaits one after the other. That wakes the task
+/// far less often, and polls most of them once.
+async fn await_appends(
+    timeout: Duration,
+    mut queued: Vec<BoxFuture<'static, AppendResult>>,
+) -> Vec<AppendResult> {
+    let mut results = Vec::with_capacity(queued.len());
+    let first_phase = MAX_WAIT_IN_ORDER.min(timeout);
+    let in_order = async {
+        for append in &mut queued {
+            results.push(append.await);
+        }
+    };
+    if tokio::time::timeout(first_phase, in_order).await.is_err() {
+        let late = Err(Refusal::from(BrokerError::TimedOut));
+        let rest = queued.split_off(results.len());
+        results.extend(all_within(timeout.saturating_sub(first_phase), rest, late).await);
+    }
+    results
 }
 
 /// Delays a small request on a busy server. A transaction is never delayed, because its commit waits for it.

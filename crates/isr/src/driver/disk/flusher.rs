@@ -14,7 +14,7 @@ use super::watchdog::FlushGuard;
 use crate::driver::api::load::SyncTimer;
 use crate::driver::command::{Command, FlushDone};
 
-/// Maximum jobs taken from the queue at once.
+/// Maximum messages taken from the queue at once.
 const MAX_GROUP: usize = 1024;
 /// If at least this many logs need individual syncs, the store first writes back all its dirty pages
 /// in one call.
@@ -52,7 +52,7 @@ impl FlushJob {
 /// Work for the flusher.
 #[derive(Debug)]
 pub(crate) enum FlushWork {
-    Flush(FlushJob),
+    Flush(Vec<FlushJob>),
     /// Save the high watermarks if any has changed, and sync the files of logs whose latest appends
     /// are durable only in the store's shared journal.
     Checkpoint {
@@ -83,12 +83,12 @@ pub(crate) struct Flusher {
 pub(crate) async fn run(mut queue: mpsc::Receiver<FlushWork>, flusher: Flusher) {
     let pool = Arc::new(SyncPool::new(Arc::clone(&flusher.disk)));
     let mut group = Vec::new();
-    let mut jobs = Vec::new();
     let mut checkpoints = Checkpoints::default();
     while queue.recv_many(&mut group, MAX_GROUP).await > 0 {
+        let mut jobs = Vec::new();
         for work in group.drain(..) {
             match work {
-                FlushWork::Flush(job) => jobs.push(job),
+                FlushWork::Flush(more) => jobs.extend(more),
                 FlushWork::Checkpoint { high_watermarks } => {
                     pool.release_idle();
                     flusher.flush(&pool, &mut jobs).await;

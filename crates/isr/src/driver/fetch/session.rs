@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use rivven_core_types::{
     BrokerId, MonoTime, NodeEpoch, PartitionId, PartitionMap, RpcResponse, Unpoisoned,
 };
+use rustc_hash::FxHashSet;
 use tokio::sync::Notify;
 
 use super::pieces::{Oversized, Piece};
@@ -57,10 +58,10 @@ pub(crate) struct Session {
 #[derive(Debug, Default)]
 struct Ready {
     queue: VecDeque<PartitionId>,
-    queued: BTreeSet<PartitionId>,
+    queued: FxHashSet<PartitionId>,
     /// Partitions that are left for a later response, because only their high watermark changed or
     /// the follower accepts no records.
-    deferred: BTreeSet<PartitionId>,
+    deferred: FxHashSet<PartitionId>,
     /// Partitions to include in the response even if unchanged, so that the follower sends their
     /// positions again.
     forced: BTreeSet<PartitionId>,
@@ -302,18 +303,16 @@ impl Session {
         }
         if count == 0 {
             ready.queue.shrink_to(IDLE_CAPACITY);
+            ready.queued.shrink_to(IDLE_CAPACITY);
         }
         taken
     }
 
     fn take_deferred(&self, limit: usize) -> Vec<PartitionId> {
         let mut ready = self.ready();
-        let mut taken = Vec::new();
-        while taken.len() < limit
-            && let Some(partition) = ready.deferred.pop_first()
-        {
-            taken.push(partition);
-        }
+        let mut taken = Vec::from_iter(std::mem::take(&mut ready.deferred));
+        taken.sort_unstable();
+        ready.deferred.extend(taken.drain(limit.min(taken.len())..));
         taken
     }
 }
@@ -373,7 +372,7 @@ impl Table {
     ) -> Vec<ReportedPosition> {
         let mut order = session.take_ready(limit);
         if !named.is_empty() {
-            let first: BTreeSet<PartitionId> = order.iter().copied().collect();
+            let first: FxHashSet<PartitionId> = order.iter().copied().collect();
             named.retain(|partition| !first.contains(partition));
             order.append(named);
         }

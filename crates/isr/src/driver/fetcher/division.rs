@@ -16,6 +16,7 @@ use std::time::Duration;
 use rivven_core_types::MonoTime;
 use tokio::sync::Notify;
 
+use crate::driver::command::Wanted;
 use crate::driver::fetch::protocol::MAX_FETCHERS;
 
 /// A load is heavy if it brings this many times `fetch_max_bytes` within [`WINDOW`].
@@ -26,6 +27,9 @@ const LARGE_DIVISOR: usize = 16;
 /// The minimum time between two divisions. A division also lasts this long after the heavy load has
 /// ended.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
+
+const FOR_SESSION: u8 = 1;
+const FOR_REPORT: u8 = 2;
 
 /// The notifications to one fetcher.
 #[derive(Debug, Default)]
@@ -40,6 +44,8 @@ pub(super) struct Wakers {
 #[derive(Debug)]
 pub(crate) struct Signals {
     fetchers: Box<[Wakers]>,
+    /// For each shard, the kinds of request for which it may have positions.
+    unsent: Box<[AtomicU8]>,
     /// A bit for each further fetcher that has its shards.
     active: AtomicU8,
     /// When a fetcher last had a heavy load, in seconds since the clock's origin.
@@ -54,6 +60,9 @@ impl Signals {
             fetchers: (0..MAX_FETCHERS)
                 .take(shards.max(1))
                 .map(|_| Wakers::default())
+                .collect(),
+            unsent: (0..shards)
+                .map(|_| AtomicU8::new(FOR_SESSION | FOR_REPORT))
                 .collect(),
             active: AtomicU8::new(0),
             heavy_at: AtomicU64::new(0),
@@ -78,6 +87,21 @@ impl Signals {
     pub(super) fn owner(&self, active: u8, shard: usize) -> u8 {
         let number = u8::try_from(shard % self.fetchers.len()).unwrap_or(0);
         number * (active >> number & 1)
+    }
+
+    /// Says that the shard may have positions to send.
+    pub(crate) fn mark_unsent(&self, shard: usize) {
+        self.unsent[shard].store(FOR_SESSION | FOR_REPORT, Ordering::SeqCst);
+    }
+
+    /// Whether the shard is worth waking for these positions. The caller must then ask it.
+    pub(super) fn take_unsent(&self, shard: usize, wanted: &Wanted) -> bool {
+        let take = |kind: u8| self.unsent[shard].fetch_and(!kind, Ordering::SeqCst) & kind != 0;
+        match wanted {
+            Wanted::All => true,
+            Wanted::Session(abandoned) => take(FOR_SESSION) || !abandoned.is_empty(),
+            Wanted::Changed => take(FOR_REPORT),
+        }
     }
 
     /// Says that the durable end of one of the shard's replicas has advanced.

@@ -181,6 +181,14 @@ impl Replicas {
         if let Some(wait) = self.pacer.observe(now, core) {
             self.context.mailbox.meter.waited_for_follower(wait);
         }
+        // This precedes the outputs, which may wake the fetcher.
+        if let Some(leader) = core.follows()
+            && self.positions.mark_changed(leader, partition)
+        {
+            signal(&self.context.signals, leader, |s| {
+                s.mark_unsent(self.context.index)
+            });
+        }
         for output in outputs.drain(..) {
             match output {
                 Output::Ack { id, result } => self.acks.complete(id, result),
@@ -225,9 +233,7 @@ impl Replicas {
         if let Some(deadline) = core.next_deadline() {
             self.deadlines.set(partition, deadline);
         }
-        if let Some(leader) = core.follows() {
-            self.positions.mark_changed(leader, partition);
-        }
+
         if let Some(event) = replica.take_offline_event(partition) {
             self.context.mailbox.events.push(event);
         }
@@ -464,8 +470,15 @@ impl Replicas {
     ) -> Positions {
         let now = self.context.now();
         let waits = |p| self.flushes.is_paced(&self.context, p) || self.trims.is_resting(p, now);
-        self.positions
-            .take(&self.context, &mut self.logs, waits, leader, wanted, limit)
+        let positions =
+            self.positions
+                .take(&self.context, &mut self.logs, waits, leader, wanted, limit);
+        if self.positions.has_rest(leader, wanted) {
+            signal(&self.context.signals, leader, |s| {
+                s.mark_unsent(self.context.index)
+            });
+        }
+        positions
     }
 
     /// Updates and returns the followed leaders; see [`FetchPositions::update_leaders`].
@@ -502,6 +515,10 @@ impl Replicas {
     pub(crate) fn sweep(&mut self, now: MonoTime) {
         self.readers.sweep(now);
         self.consumers.sweep();
+        self.acks.shrink();
+        self.tails.shrink();
+        self.pacer.shrink();
+        self.flushes.shrink();
         let max = self.context.config.replica_lag_max_messages;
         let mut lagging = 0usize;
         let mut pending = Vec::new();

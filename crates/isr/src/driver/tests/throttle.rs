@@ -323,7 +323,8 @@ async fn a_held_copy_fetches_nothing_and_then_keeps_the_rate_of_copies() {
     third.set_copies([].into(), Some(throttle));
     let (took, slowest) = catch_up(&cluster, in_sync).await;
     // A quota delays the fetches after the one that overdraws it.
-    let throttled = BATCHES * BATCH_BYTES - config().fetch_partition_max_bytes;
+    let throttled =
+        BATCHES * BATCH_BYTES - crate::driver::fetcher::sizing::first_partition_bytes(&config());
     let due = Duration::from_secs_f64(throttled as f64 / RATE as f64);
     assert!(took.abs_diff(due) <= due / 10, "{took:?} for {due:?}");
     assert!(slowest < SOON, "{slowest:?}");

@@ -11,6 +11,7 @@ use crate::driver::api::Fetched;
 use crate::driver::command::{ReplicaRead, ReplicaResponse};
 use crate::driver::fetch::protocol::FetchEntry;
 use crate::driver::fetch::session;
+use crate::driver::fetcher::sizing::first_partition_bytes;
 use crate::driver::shard::replicas::Replicas;
 use crate::error::ReplicationError;
 
@@ -138,7 +139,7 @@ pub(crate) fn local_fetch(
     broker: BrokerId,
     offset: Offset,
 ) -> Result<Fetched, ReplicationError> {
-    let max_bytes = replicas.context().config.fetch_partition_max_bytes;
+    let max_bytes = first_partition_bytes(&replicas.context().config);
     let replica = replicas.logs_mut().get_mut(partition);
     let is_standalone_replica = replica.is_some_and(|replica| {
         let core = &mut replica.core;

@@ -1,6 +1,6 @@
 //! The callers that wait for the result of a write or a deletion.
 
-use std::collections::BTreeMap;
+use rustc_hash::FxHashMap;
 
 use crate::core::{AckId, Acked};
 use crate::driver::api::Produced;
@@ -10,7 +10,7 @@ use crate::error::ReplicationError;
 
 #[derive(Default)]
 pub(crate) struct PendingAcks {
-    replies: BTreeMap<AckId, (Responder<Produced>, Option<WriteTurn>)>,
+    replies: FxHashMap<AckId, (Responder<Produced>, Option<WriteTurn>)>,
     next_id: AckId,
 }
 
@@ -31,6 +31,10 @@ impl PendingAcks {
         self.next_id += 1;
         let _previous = self.replies.insert(id, (reply, turn));
         id
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.replies.shrink_to_fit();
     }
 
     /// Sends a caller its result, unless it already has one.

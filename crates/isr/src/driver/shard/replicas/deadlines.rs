@@ -1,13 +1,12 @@
 //! The partitions that have a deadline, so that a tick does not visit the others.
 
-use std::collections::BTreeMap;
-
 use rivven_core_types::{MonoTime, PartitionId};
+use rustc_hash::FxHashMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     /// A lower bound on each partition's next deadline.
-    by_partition: BTreeMap<PartitionId, MonoTime>,
+    by_partition: FxHashMap<PartitionId, MonoTime>,
     /// A lower bound on all of them.
     earliest: Option<MonoTime>,
 }
@@ -35,6 +34,8 @@ impl Deadlines {
                 now < *deadline
             });
             self.earliest = self.by_partition.values().min().copied();
+            self.by_partition.shrink_to_fit();
+            due.sort_unstable();
         }
         due
     }

@@ -1,9 +1,9 @@
 //! The flushes that a shard has yet to hand to the flusher, and what its logs have not synced.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use rivven_core_types::{MonoTime, PartitionId};
+use rivven_core_types::{MonoTime, PartitionId, PartitionMap};
+use rustc_hash::FxHashMap;
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::logs::Logs;
@@ -39,23 +39,23 @@ impl Unsynced {
 
 #[derive(Debug, Default)]
 pub(super) struct FlushQueue {
-    unsynced: BTreeMap<PartitionId, Unsynced>,
-    /// Partitions that need a flush now.
-    due: BTreeSet<PartitionId>,
+    unsynced: FxHashMap<PartitionId, Unsynced>,
+    /// Partitions that need a flush now. They may repeat.
+    due: Vec<PartitionId>,
     /// Partitions that need a flush for which no write is waiting.
-    lazy: BTreeSet<PartitionId>,
+    lazy: PartitionMap<()>,
     next_lazy: MonoTime,
     /// Started flushes that did not fit into the flusher's queue.
-    unsent: VecDeque<FlushJob>,
+    unsent: Vec<FlushJob>,
 }
 
 impl FlushQueue {
     pub(super) fn request(&mut self, partition: PartitionId) {
-        let _new = self.due.insert(partition);
+        self.due.push(partition);
     }
 
     pub(super) fn request_lazily(&mut self, partition: PartitionId) {
-        let _new = self.lazy.insert(partition);
+        self.lazy.insert(partition, ());
     }
 
     pub(super) fn appended(&mut self, context: &ShardContext, partition: PartitionId, bytes: u64) {
@@ -94,6 +94,10 @@ impl FlushQueue {
         context.flushes.backlog.is_high() && self.unsynced.get(&partition).is_some_and(waits)
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.unsynced.shrink_to_fit();
+    }
+
     /// When a tick is needed to start a flush.
     pub(super) fn next_due(&self) -> Option<MonoTime> {
         if self.unsent.is_empty() {
@@ -107,7 +111,7 @@ impl FlushQueue {
     pub(super) fn schedule_lazy(&mut self, now: MonoTime, interval: Duration) {
         if now >= self.next_lazy {
             self.next_lazy = now + interval;
-            self.due.append(&mut self.lazy);
+            self.due.extend(std::mem::take(&mut self.lazy).keys());
         }
     }
 
@@ -129,7 +133,7 @@ impl FlushQueue {
             let is_required = core.needs_sync(&*replica.log);
             let is_awaited = is_required && core.record().isr.contains(&context.me);
             let time = || context.mailbox.meter.time_sync(&context.clock);
-            self.unsent.push_back(FlushJob {
+            self.unsent.push(FlushJob {
                 shard: context.index,
                 partition,
                 instance: replica.instance(),
@@ -140,16 +144,14 @@ impl FlushQueue {
                 _timer: is_required.then(time).flatten(),
             });
         }
-        while let Some(job) = self.unsent.pop_front() {
-            match context.flusher.try_send(FlushWork::Flush(job)) {
-                Ok(()) => {}
-                Err(TrySendError::Full(FlushWork::Flush(job))) => {
-                    // At most one flush per partition waits here. The next call retries.
-                    self.unsent.push_front(job);
-                    break;
-                }
-                Err(TrySendError::Full(_) | TrySendError::Closed(_)) => break,
-            }
+        if self.unsent.is_empty() {
+            return;
+        }
+        // One message, so that the flusher does not wake up and sync for the first job alone.
+        let work = FlushWork::Flush(std::mem::take(&mut self.unsent));
+        if let Err(TrySendError::Full(FlushWork::Flush(jobs))) = context.flusher.try_send(work) {
+            // At most one flush per partition waits here. The next call retries.
+            self.unsent = jobs;
         }
     }
 }

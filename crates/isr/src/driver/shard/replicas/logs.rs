@@ -48,8 +48,8 @@ pub(crate) struct Logs {
     rebuilds: u32,
     /// The replicas that a shortage of file descriptors or disk space has delayed.
     delayed: BTreeSet<PartitionId>,
-    /// Partitions whose published status may be stale.
-    changed: BTreeSet<PartitionId>,
+    /// Partitions whose published status may be stale. They may repeat.
+    changed: Vec<PartitionId>,
     /// The checkpointed high watermarks of the logs that are not open yet. Loaded on first use.
     checkpoint: Option<BTreeMap<PartitionId, Offset>>,
     last_instance: u32,
@@ -65,7 +65,7 @@ impl Logs {
             delayed: BTreeSet::new(),
             corrupt: BTreeMap::new(),
             rebuilds: 0,
-            changed: BTreeSet::new(),
+            changed: Vec::new(),
             checkpoint: None,
             last_instance: 0,
         }
@@ -149,7 +149,7 @@ impl Logs {
                     self.mark_failed(partition, &error, is_corrupt);
                 }
             }
-            let _new = self.changed.insert(partition);
+            self.changed.push(partition);
         }
         self.get_mut(partition)
     }
@@ -271,7 +271,7 @@ impl Logs {
     fn close(&mut self, partition: PartitionId) -> Option<Box<Replica>> {
         let _found_in = self.corrupt.remove(&partition);
         let _torn = self.torn.remove(&partition);
-        let _new = self.changed.insert(partition);
+        self.changed.push(partition);
         self.open.remove(&partition)
     }
 
@@ -330,7 +330,9 @@ impl Logs {
     /// Returns an open replica, and marks its published status as stale.
     pub(super) fn mark_changed(&mut self, partition: PartitionId) -> Option<&mut Replica> {
         let replica = self.open.get_mut(&partition)?;
-        let _new = self.changed.insert(partition);
+        if !std::mem::replace(&mut replica.is_changed, true) {
+            self.changed.push(partition);
+        }
         Some(replica)
     }
 
@@ -343,7 +345,10 @@ impl Logs {
         for partition in std::mem::take(&mut self.changed) {
             let failed =
                 |f: &OpenFailure| CompactStatus::failed(partition, &f.reason, f.is_corrupt);
-            let replica = self.get(partition);
+            let replica = self.open.get_mut(&partition).map(|replica| {
+                replica.is_changed = false;
+                &**replica
+            });
             let status = match replica {
                 Some(replica) => Some(replica.core.compact_status(&*replica.log)),
                 None => self.failed.get(&partition).map(failed),

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use rivven_core_types::limits::MAX_RECORD_BATCH_BYTES;
 use rivven_core_types::{BrokerId, MonoTime, Offset, PartitionId};
+use rustc_hash::FxHashMap;
 
 use crate::core::PartitionReplica;
 
@@ -113,7 +114,7 @@ pub(crate) struct Pacer {
     flows: BTreeMap<BrokerId, Flow>,
     /// The appends that each follower has not confirmed, by partition. Only partitions with such
     /// appends have an entry.
-    unconfirmed: BTreeMap<PartitionId, Vec<(BrokerId, VecDeque<Unconfirmed>)>>,
+    unconfirmed: FxHashMap<PartitionId, Vec<(BrokerId, VecDeque<Unconfirmed>)>>,
 }
 
 impl Pacer {
@@ -122,7 +123,7 @@ impl Pacer {
             target: lag_max_time / 10,
             max_silence: lag_max_time / 2,
             flows: BTreeMap::new(),
-            unconfirmed: BTreeMap::new(),
+            unconfirmed: FxHashMap::default(),
         }
     }
 
@@ -222,6 +223,10 @@ impl Pacer {
             core.follower_kept_up(broker, if is_slow { appended_at } else { now });
         }
         longest
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.unconfirmed.shrink_to_fit();
     }
 
     /// When [`Self::expire`] may next forget a follower.

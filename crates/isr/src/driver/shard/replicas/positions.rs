@@ -88,10 +88,27 @@ pub(crate) struct FetchPositions {
 }
 
 impl FetchPositions {
-    pub(super) fn mark_changed(&mut self, leader: BrokerId, partition: PartitionId) {
+    /// Returns whether the fetcher has yet to learn that there is something to send.
+    pub(super) fn mark_changed(&mut self, leader: BrokerId, partition: PartitionId) -> bool {
         let changed = self.changed.entry(leader).or_default();
+        let is_first = changed.for_session.is_empty() || changed.for_report.is_empty();
         changed.for_session.insert(partition, ());
         changed.for_report.insert(partition, ());
+        is_first
+    }
+
+    /// Whether [`Self::take`] has left positions for a later request of this kind.
+    pub(super) fn has_rest(&self, leader: BrokerId, wanted: &Wanted) -> bool {
+        let Some(changed) = self.changed.get(&leader) else {
+            return false;
+        };
+        let PerQuota { general, listed } = &changed.throttled;
+        match wanted {
+            Wanted::Changed => !changed.for_report.is_empty(),
+            Wanted::All | Wanted::Session(_) => {
+                !(changed.for_session.is_empty() && general.is_empty() && listed.is_empty())
+            }
+        }
     }
 
     /// Updates and returns the followed leaders. If a metadata update only added partitions, `added`
@@ -214,9 +231,9 @@ impl FetchPositions {
                 sent.set_reported(position);
             } else {
                 sent.set_in_session(position);
-                if position.durable_end < position.fetch_offset
-                    && core.durability() == Durability::Fsync
-                {
+                if core.durability() == Durability::Replicated {
+                    positions.has_replicated = true;
+                } else if position.durable_end < position.fetch_offset {
                     positions.syncing.push(partition);
                 }
             }

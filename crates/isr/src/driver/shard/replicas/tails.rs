@@ -6,11 +6,12 @@
 //!   role change clears the cache.
 //! - Nothing depends on a batch being cached, because the log has it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_core_types::{LeaderEpoch, MonoTime, Offset, PartitionId, RecordBatch};
+use rustc_hash::FxHashMap;
 
 /// Maximum bytes cached per shard.
 const MAX_BYTES: usize = 16 << 20;
@@ -22,7 +23,7 @@ const MAX_AGE: Duration = Duration::from_millis(50);
 pub(crate) struct Tails {
     /// Each partition's batches in offset order, with gaps where the cache was full. No queue is
     /// empty.
-    tails: BTreeMap<PartitionId, VecDeque<CachedBatch>>,
+    tails: FxHashMap<PartitionId, VecDeque<CachedBatch>>,
     bytes: usize,
     next_expiry: MonoTime,
 }
@@ -109,6 +110,10 @@ impl Tails {
     /// When [`Self::expire`] may next evict a batch.
     pub(crate) fn next_expiry(&self) -> Option<MonoTime> {
         (!self.tails.is_empty()).then_some(self.next_expiry)
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.tails.shrink_to_fit();
     }
 
     /// Evicts expired batches.
