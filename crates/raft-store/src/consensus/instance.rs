@@ -89,6 +89,7 @@ pub(crate) fn raft_config(
         max_in_snapshot_log_to_keep: options.limits.logs_kept_behind_snapshot,
         purge_batch_size: options.limits.purge_batch_entries,
         state_machine_channel_size: Some(MAX_WAITING_BATCHES),
+        broadcast_submitted_on_append: Some(true),
         enable_pre_vote: Some(true),
         // A restarted leader would campaign without a pre-vote, and so depose its successor.
         enable_leader_restore: Some(false),

@@ -70,6 +70,9 @@ pub trait ReplicatedState: Clone + Serialize + DeserializeOwned + Send + Sync + 
     /// Turn it off if the state has serialized fields that may differ between
     /// members, or if commands must never wait for a pass over the whole state.
     const COMPARES_STATE: bool = true;
+    /// Whether `apply`, each read, and a clone or an encoding of the whole state take at most some milliseconds.
+    /// Commands are then applied on an async worker, which saves two thread switches per write.
+    const IS_QUICK: bool = false;
 
     /// Applies a committed command.
     ///

@@ -313,6 +313,10 @@ impl<S: ReplicatedState> StateMachine for TypedMachine<S> {
         (S::COMPARES_STATE && is_shared).then(|| crate::schema::digest::of(&*self.state()))?
     }
 
+    fn is_quick(&self) -> bool {
+        S::IS_QUICK
+    }
+
     fn hash(&self) -> u64 {
         let bytes = wire::encode(PLAIN, &*self.state(), usize::MAX).unwrap_or_default();
         (bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(&bytes))
