@@ -3,6 +3,7 @@
 mod budget;
 mod lanes;
 mod parts;
+mod results;
 mod seeds;
 mod tests_of_crates;
 
@@ -16,11 +17,12 @@ use crate::summary::Summary;
 use crate::workspace::root;
 use crate::{Command, Failure, files};
 use parts::{PARTS, Part};
+use results::Results;
 
 pub(crate) const COMMAND: Command = Command {
     name: "soak",
     about: "runs the long checks: fresh seeds, planted bugs, chaos, fuzzing, upgrades and more",
-    help: "Usage: cargo xtask soak [PART...] [--minutes N] [--seed N] [--list] [--json]\n\n\
+    help: "Usage: cargo xtask soak [PART...] [--minutes N] [--seed N] [--resume] [--status] [--list] [--json]\n\n\
         Runs all parts within 90 minutes, several at a time. Simulator seeds fill the time that the others\n\
         leave. A failed part does not stop the others, and the logs are in target/soak.\n\
         Named parts run their standard amounts without a time limit, unless --minutes gives one.\n\n  \
@@ -29,6 +31,8 @@ pub(crate) const COMMAND: Command = Command {
         except that dist, platforms, semver and consumers are then skipped.\n               \
         A part that is named alone gets all N minutes after its build, and finishes its last step\n  \
         --seed N     First seed of the random parts (default: drawn and printed)\n  \
+        --resume     Runs only the parts that have not passed on the present files, each with its standard amount\n  \
+        --status     Prints each part's results on the present files, and fails unless all have passed\n  \
         --list       Describes the parts\n\n\
         A simulator seed that fails is added to tests/regression-seeds.txt, and a fuzzer input to\n\
         tests/fuzz-corpus. The gate runs both.",
@@ -69,17 +73,31 @@ fn run(args: &Args) -> Result<Report, Failure> {
         return Ok(Report::new("soak"));
     }
     let drawn = RandomState::new().hash_one("soak") >> 24;
-    let (parts, options) = parse(&args.rest, drawn)?;
+    let (mut parts, options) = parse(&args.rest, drawn)?;
+    let root = root()?;
+    if args.has("--resume") || args.has("--status") {
+        let results = Results::of(&root)?;
+        let report = results.print(&parts);
+        if args.has("--status") || report.is_ok() {
+            return Ok(report);
+        }
+        parts.retain(|part| !results.has_passed(part));
+    }
     println!("soak: `--seed {}` repeats this run", options.seed);
     let budget = options
         .minutes
         .map(|minutes| Duration::from_secs(minutes * 60));
     let deadline = budget.map(|budget| Instant::now() + budget);
-    let root = root()?;
     compile_whole_crates();
     if let [part] = parts[..] {
         let mut summary = Summary::default();
-        summary.run(part.name, || (part.run)(options));
+        let work = || (part.run)(options);
+        // A node from elsewhere says nothing about this checkout.
+        if std::env::var_os("RIVVEN_NODE").is_some() {
+            summary.run(part.name, work);
+        } else {
+            summary.run(part.name, || results::run(&root, part, options, work));
+        }
         return Ok(summary.finish("soak"));
     }
     // The parts share this build. It must not run at the priority of the seeds.
@@ -99,6 +117,8 @@ fn run(args: &Args) -> Result<Report, Failure> {
 
 fn parse(words: &[String], seed: u64) -> Result<(Vec<&'static Part>, Options), Failure> {
     let mut parser = parser(words);
+    let resumes = parser.contains("--resume");
+    let _handled_by_run = parser.contains("--status");
     // The last value of a repeated option holds.
     let mut number = |flag: &'static str, min: u64, max: u64| {
         let numbers = parser.values_from_str(flag).ok();
@@ -116,7 +136,9 @@ fn parse(words: &[String], seed: u64) -> Result<(Vec<&'static Part>, Options), F
     let mut parts = parts.collect::<Result<Vec<_>, _>>()?;
     if parts.is_empty() {
         parts.extend(&PARTS);
-        options.minutes.get_or_insert(STANDARD_MINUTES);
+        if !resumes {
+            options.minutes.get_or_insert(STANDARD_MINUTES);
+        }
     }
     Ok((parts, options))
 }
@@ -144,6 +166,7 @@ mod tests {
         assert_eq!(parts.len(), PARTS.len());
         assert_eq!((options.minutes, options.seed), (Some(90), 9));
         assert_eq!(parsed("chaos").unwrap().1.minutes, None);
+        assert_eq!(parsed("--resume").unwrap().1.minutes, None);
         let (parts, options) = parsed("fuzz --minutes 3 chaos --seed 0").unwrap();
         assert_eq!(parts, ["fuzz", "chaos"]);
         assert_eq!((options.minutes, options.seed), (Some(3), 0));
