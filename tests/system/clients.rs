@@ -274,7 +274,6 @@ fn kcat(fixture: &Fixture, arguments: &[&str]) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in cargo xtask soak clients"]
 async fn kcat_writes_and_reads_also_while_a_leader_is_killed() {
     if !is_installed("kcat", "kcat", works(Command::new("kcat").arg("-V"))) {
         return;

@@ -241,7 +241,6 @@ async fn three_nodes_work_over_mutual_tls_and_change_their_certificates() {
 /// Three processes discover each other over TCP and then use QUIC for every lane, also to a node
 /// that was killed and restarted.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs in cargo xtask soak end-to-end"]
 async fn three_nodes_work_over_quic_and_find_a_restarted_one_again() {
     let options = ClusterOptions {
         mutual_tls: true,
