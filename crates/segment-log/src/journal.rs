@@ -27,11 +27,8 @@ use rivven_core_types::{
 };
 
 use crate::config::SegmentLogConfig;
-use crate::disk::errors::is_shortage;
 use crate::disk::frame::{self, Fields, FileKind};
-use crate::disk::open_files::{OpenFiles, Unsynced};
-use crate::disk::sync_gate::SyncGate;
-use crate::disk::tail::Unwritten;
+use crate::disk::open_files::OpenFiles;
 use crate::state_files::loss_record;
 
 mod creations;
@@ -39,10 +36,13 @@ mod entries;
 mod replay;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unsettled;
 
 pub(crate) use creations::Creation;
 pub(crate) use entries::{ENTRY_HEADER_BYTES, put_records};
 pub(crate) use replay::incomplete;
+use unsettled::Half;
+pub(crate) use unsettled::Unsettled;
 
 const JOURNAL: &str = "journal";
 const SETTLED: &str = "journal-settled";
@@ -115,96 +115,6 @@ struct State {
     /// The value of `Shared::departures` when `departed` was last cleared. If a flush started at a
     /// lower value, its log may have left the journal without being listed in `departed`.
     departed_before: u64,
-}
-
-/// The logs that have entries in one half of the journal which may not be durable in their own
-/// files.
-#[derive(Debug, Default)]
-struct Half {
-    logs: BTreeMap<PartitionId, Unsettled>,
-    files: usize,
-    /// The sequence number of the last frame written to this half.
-    last: u64,
-}
-
-/// The files of one log that need a sync.
-#[derive(Debug, Clone)]
-pub(crate) struct Unsettled {
-    pub(crate) partition: PartitionId,
-    /// Whether the log acknowledges records before they are durable.
-    pub(crate) is_lazy: bool,
-    pub(crate) dir: Arc<Path>,
-    pub(crate) files: Vec<Unsynced>,
-    /// How many of the log's directory entries must be durable. See [`SyncGate::dir_entries`].
-    pub(crate) dir_entries: u64,
-    pub(crate) gate: SyncGate,
-}
-
-impl Unsettled {
-    fn write_tails(&self) -> io::Result<()> {
-        self.files
-            .iter()
-            .try_for_each(|file| file.pooled().write_tail())
-    }
-
-    /// Makes the log durable in its own files.
-    pub(crate) fn sync(&self, open_files: &OpenFiles) -> io::Result<()> {
-        let written = self.write_tails();
-        if written.as_ref().is_err_and(is_shortage) && !self.gate.has_failed() {
-            return Err(Unwritten::error());
-        }
-        self.gate.run(|| {
-            written?;
-            for file in &self.files {
-                if file.is_confirmed() {
-                    continue;
-                }
-                file.sync()?;
-                file.confirm();
-            }
-            let sync_dir = || open_files.with_descriptors(|vfs| vfs.sync_dir(&self.dir));
-            self.gate
-                .sync_dir_entries(self.dir_entries, || match sync_dir() {
-                    // The log has been removed in the meantime.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                    synced => synced,
-                })
-        })
-    }
-}
-
-impl Half {
-    fn forget(&mut self, partition: PartitionId) {
-        if let Some(log) = self.logs.remove(&partition) {
-            self.files -= log.files.len();
-        }
-    }
-
-    /// Drops the handles of the logs' files after they have been synced, so that they can be
-    /// closed.
-    fn release_files(&mut self) {
-        self.files = 0;
-        self.logs.values_mut().for_each(|log| log.files.clear());
-    }
-
-    fn add(&mut self, partition: PartitionId, newer: Unsettled) {
-        let Some(known) = self.logs.get_mut(&partition) else {
-            self.files += newer.files.len();
-            let _none = self.logs.insert(partition, newer);
-            return;
-        };
-        known.is_lazy |= newer.is_lazy;
-        known.dir_entries = known.dir_entries.max(newer.dir_entries);
-        for file in newer.files {
-            match known.files.iter_mut().find(|known| known.is_same(&file)) {
-                Some(same) => *same = file,
-                None => {
-                    self.files += 1;
-                    known.files.push(file);
-                }
-            }
-        }
-    }
 }
 
 impl State {
