@@ -158,7 +158,7 @@ struct Row {
 const ROWS: [Row; 4] = [
     Row {
         clients: 1,
-        times: 1.0,
+        times: 1.5,
         latency: (50, 0.8),
         recorded: (849.0, 1.07),
     },
