@@ -171,8 +171,7 @@ impl PartitionReplica {
         };
         let known = batches.iter().take_while(is_known).count();
         let (known, unknown) = batches.split_at(known);
-        // Append the batches, at least to the page cache, before the next fetch offset reports
-        // them.
+        // Append the batches before the next fetch offset reports them.
         let before = log.log_end();
         let appended = log.append_replicated_batches(known);
         let end = log.log_end();

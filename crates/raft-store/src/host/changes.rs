@@ -124,9 +124,13 @@ pub(super) fn check_force(
             "{better} has more entries; recover the group there"
         ));
     }
-    // Two calls on different hosts would each make a group of their own.
+    // Two calls on different hosts would each make a group of their own. A store reports no entry while it is being forced.
+    let may_be_forced = |it: &Report| {
+        it.last_log == own
+            || it.last_log.is_none() && it.health.responds() && it.health != Health::Empty
+    };
     if let Some(other) = entry.forced_on.as_ref().filter(|it| *it != host)
-        && reports.get(other).is_some_and(|it| it.last_log == own)
+        && reports.get(other).is_some_and(may_be_forced)
     {
         return Err(format!(
             "a recovery may have begun on {other}; recover the group there"

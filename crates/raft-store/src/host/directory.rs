@@ -150,6 +150,8 @@ pub(super) enum Event {
     Found(NodeName),
     /// This host's replica is about to become the only voter.
     Forced(NodeName),
+    /// Like `Found`, for a replica that has not heard whether its group takes commands.
+    Held(NodeName),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -316,6 +318,12 @@ impl Directory {
             Event::Found(host) => {
                 entry.revision += 1;
                 entry.stage = Stage::Serving;
+                entry.is_settled = false;
+                entry.is_small = true;
+                entry.holders.insert(host);
+            }
+            Event::Held(host) => {
+                entry.revision += 1;
                 entry.is_settled = false;
                 entry.is_small = true;
                 entry.holders.insert(host);

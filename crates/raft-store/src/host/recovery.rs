@@ -242,7 +242,7 @@ impl<S> GroupHost<S> {
             .and_then(|it| it.handle.member(it.raft_id()));
         let Some((client, own)) = client.zip(own) else {
             return Err(refused(format!(
-                "no member of group {group} runs on {}",
+                "no member of group {group} runs on {}; its replica is missing or empty, unless `groups()` says why it has not started",
                 core.name()
             )));
         };

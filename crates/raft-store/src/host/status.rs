@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_core_types::{LogIndex, NodeName, RaftGroupId, RaftNodeId, Term};
 use serde::{Deserialize, Serialize};
 
-use super::directory::{Directory, Entry, Generation, Hosts, Stage};
+use super::directory::{Directory, Entry, Event, Generation, Hosts, Stage};
 use super::steps::{Health, Label};
 use crate::handle::RaftHandle;
 use crate::status::{RaftState, RaftStatus};
@@ -166,16 +166,15 @@ pub(super) fn problem_of(host: &NodeName, id: RaftGroupId, survey: &Survey) -> O
     Some(format!("{host}: {problem}"))
 }
 
-/// A host whose replica has taken commands as this generation, although a forced directory does not say so.
+/// A host with a replica of this generation, and what a forced directory has yet to learn of it.
 pub(super) fn unrecorded<'a>(
     id: RaftGroupId,
     entry: &Entry,
     survey: &'a Survey,
-) -> Option<&'a NodeName> {
+) -> Option<(&'a NodeName, Event)> {
     survey.iter().find_map(|(host, reports)| {
-        let has_served = reports.as_ref().ok()?.get(&id)?.served_as() == Some(entry.generation);
-        let is_recorded = entry.stage == Stage::Serving && entry.holders.contains(host);
-        (has_served && !is_recorded).then_some(host)
+        let label = reports.as_ref().ok()?.get(&id)?.label?;
+        Some((host, label.news_for(entry, host)?))
     })
 }
 

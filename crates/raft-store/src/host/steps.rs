@@ -65,6 +65,20 @@ pub(super) struct Label {
     pub(super) is_serving: bool,
 }
 
+impl Label {
+    /// What a forced directory has yet to learn of the replica with this label.
+    pub(super) fn news_for(self, entry: &Entry, host: &NodeName) -> Option<Event> {
+        let is_holder = entry.holders.contains(host);
+        if self.generation != entry.generation {
+            None
+        } else if self.is_serving && (entry.stage != Stage::Serving || !is_holder) {
+            Some(Event::Found(host.clone()))
+        } else {
+            (!is_holder).then(|| Event::Held(host.clone()))
+        }
+    }
+}
+
 /// The state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Health {
@@ -170,13 +184,12 @@ pub(super) fn next(
         });
     }
     let dropped = |entry: &Entry| Step::Report(entry.command(group, Event::Dropped(host.clone())));
-    let has_served = |entry: &&Entry| {
-        is_present && label.is_some_and(|it| it.is_serving && it.generation == entry.generation)
-    };
-    if let Some(entry) = orders.current.as_ref().filter(has_served)
-        && (entry.stage != Stage::Serving || !entry.holders.contains(host))
+    if let Some((entry, label)) = orders.current.as_ref().zip(label)
+        && let Some(event) = label
+            .news_for(entry, host)
+            .filter(|_| is_present && (label.is_serving || orders.era > 0))
     {
-        return Step::Report(entry.command(group, Event::Found(host.clone())));
+        return Step::Report(entry.command(group, event));
     }
     // A host starts no generation before it has reported all earlier ones as dropped.
     let was_misjudged =

@@ -111,14 +111,10 @@ impl<S> GroupHost<S> {
         // Their hosts report them too, but perhaps only after the caller has acted.
         while self.core.era() > 0
             && let Some(entry) = self.entry(group, until).await?
-            && let Some(host) = status::unrecorded(group, &entry, &survey)
+            && let Some((host, event)) = status::unrecorded(group, &entry, &survey)
         {
             let host = host.clone();
-            match self
-                .core
-                .propose(entry.command(group, Event::Found(host.clone())), until)
-                .await
-            {
+            match self.core.propose(entry.command(group, event), until).await {
                 Err(RaftStoreError::MembershipRefused(_)) => continue,
                 recorded => recorded?,
             }

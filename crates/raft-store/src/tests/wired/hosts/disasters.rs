@@ -414,3 +414,42 @@ async fn a_backup_is_refused_while_an_unknown_generation_may_be_later() {
         .to_string();
     assert!(refusal.contains("on c have other data"), "{refusal}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_counts_a_replica_that_the_forced_directory_has_never_heard_of() {
+    let group = RaftGroupId::new(73);
+    let path = "/data/raft/hosted-73".as_ref();
+    let mut world = World::new().await;
+    let host = world.hosts["a"].clone();
+    host.backup(ONE, "/backup").await.unwrap();
+    world.crash("b").await;
+    host.with_deadline(Duration::from_secs(10))
+        .restore(group, "/backup", &["a", "b", "c", "e"])
+        .await
+        .unwrap_err();
+    let unfinished = world.wires.options("e").vfs.read_file(path, 1024).unwrap();
+    world.crash("e").await;
+    host.move_to(group, &["a", "c", "d"]).await.unwrap();
+    assert_eq!(host.client(group).propose(Command::Append).await, Ok(1));
+    pass(Duration::from_secs(1)).await;
+    world
+        .wires
+        .options("d")
+        .vfs
+        .write_file_atomically(path, &unfinished)
+        .unwrap();
+    world.crash("a").await;
+    world.crash("c").await;
+    force_directory(&mut world, &["d"]).await;
+    for lost in NODES {
+        world.hosts["e"].remove_host(lost).await.unwrap();
+    }
+    let refusal = world.hosts["e"]
+        .recover(group)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("d has more entries"), "{refusal}");
+    world.hosts["d"].recover(group).await.unwrap();
+    assert_eq!(world.append(group).await, 2);
+}
