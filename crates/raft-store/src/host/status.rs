@@ -243,7 +243,7 @@ pub(super) fn merge(id: RaftGroupId, entry: Option<&Entry>, survey: &Survey) -> 
         }
     }
     if leader.is_none() {
-        problems.push("it has no leader with a quorum; restart the hosts whose replicas have failed. If most replicas are \
+        problems.push("it has no leader with a quorum; free space on full disks, and restart the hosts whose replicas have failed. If most replicas are \
              lost, call `recover` or `restore`".to_owned());
     }
     match entry {
