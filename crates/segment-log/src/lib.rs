@@ -16,6 +16,7 @@ mod store;
 mod tests;
 
 pub use config::{SegmentLogConfig, SegmentLogError};
+pub use journal::awaits_replay;
 pub use log::SegmentLog;
 pub use log::records::{RecordError, Records, StoredRecord};
 #[doc(hidden)]

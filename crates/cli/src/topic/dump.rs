@@ -5,6 +5,7 @@ use std::io::{self, BufReader, BufWriter, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use rivven_cluster::coordinator::segment_log;
 use rivven_kafka_client::{Position, next_batch};
 
 use super::output::{Consumed, Format, Template};
@@ -32,9 +33,10 @@ pub(crate) struct DumpArgs {
 pub(crate) fn run(args: DumpArgs, console: Console) -> Result<(), Failure> {
     let format = Format::choose(console, args.format)?;
     let mut out = BufWriter::new(io::stdout().lock());
-    for segment in segments(&args.path)? {
-        match print(&segment, args.offset, &format, &mut out).and_then(|()| out.flush()) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
+    let segments = segments(&args.path)?;
+    for segment in &segments {
+        match print(segment, args.offset, &format, &mut out).and_then(|()| out.flush()) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             Err(error) => {
                 let message = format!("cannot dump {}: {error}", segment.display());
                 return Err(Failure::Failed(message));
@@ -42,7 +44,23 @@ pub(crate) fn run(args: DumpArgs, console: Console) -> Result<(), Failure> {
             Ok(()) => {}
         }
     }
-    Ok(())
+    segments.last().map_or(Ok(()), |last| check_journal(last))
+}
+
+/// Fails if `segment` is the last of its log, and the node's journal has further records.
+fn check_journal(segment: &Path) -> Result<(), Failure> {
+    let segment = segment
+        .canonicalize()
+        .unwrap_or_else(|_| segment.to_owned());
+    let is_last = |log: &&Path| segments(log).is_ok_and(|all| all.last() == Some(&segment));
+    let Some(log) = segment.parent().filter(is_last) else {
+        return Ok(());
+    };
+    match segment_log::awaits_replay(&segment_log::OsVfs, log) {
+Ok(false) => Ok(()),
+Ok(true) => Err(Failure::Failed("the newest records are only in the node's journal; start the node if it is down, stop it cleanly, and dump again".to_owned())),
+Err(error) => Err(Failure::Failed(format!("the newest records may be missing, because the node's journal cannot be read: {error}"))),
+}
 }
 
 /// The segment files at `path`, in the order of their offsets.

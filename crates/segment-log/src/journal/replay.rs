@@ -23,6 +23,9 @@ use crate::state_files::shutdown;
 /// Number of logs replayed at a time. Each holds a few files open.
 const LOGS_PER_ROUND: usize = 64;
 
+/// The name of `journal-settled` while the journal is being deleted. Without either file, a journal with frames is corrupt.
+const DISCARDED: &str = "journal-discarded";
+
 /// The journal's data for one log.
 type LogPieces<'a> = (&'a PartitionId, &'a BTreeMap<Offset, Vec<Piece>>);
 
@@ -53,8 +56,11 @@ pub(super) fn recover(
 
 /// Durably deletes the journal.
 pub(super) fn discard(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
-    // Delete the `journal-settled` file first: recovery ignores a journal without it.
-    for name in [SETTLED, JOURNAL] {
+    if vfs.exists(&dir.join(SETTLED))? {
+        vfs.rename(&dir.join(SETTLED), &dir.join(DISCARDED))?;
+        vfs.sync_dir(dir)?;
+    }
+    for name in [JOURNAL, DISCARDED] {
         if vfs.exists(&dir.join(name))? {
             vfs.remove_file(&dir.join(name))?;
             vfs.sync_dir(dir)?;
@@ -100,6 +106,31 @@ pub(crate) fn incomplete(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<Partition
     Ok(found.map_or_else(BTreeSet::new, |found| found.pieces.into_keys().gather()))
 }
 
+/// Whether the store's journal has records that the segment files in the directory `log` lack. Opening the store writes them.
+///
+/// # Errors
+/// [`LogError::Corrupt`] or [`LogError::Io`] if the journal cannot be read.
+pub fn awaits_replay(vfs: &dyn Vfs, log: &Path) -> Result<bool, LogError> {
+    let Some((store, partition)) = log.parent().zip(parse_dir(log)) else {
+        return Ok(false);
+    };
+    let segments = read(vfs, store, OpenMode::Read)?
+        .and_then(|mut found| found.pieces.remove(&partition))
+        .unwrap_or_default();
+    let Some((base, pieces)) = segments.range(..creations::NO_SEGMENT).next_back() else {
+        return Ok(false);
+    };
+    let end = pieces
+        .iter()
+        .map(|(position, bytes)| position + bytes.len() as u64)
+        .max();
+    let stored = match Segment::list(vfs, log)?.pop() {
+        Some((last, path)) => Some((last, vfs.open(&path, OpenMode::Read)?.len()?)),
+        None => None,
+    };
+    Ok(stored < end.map(|end| (*base, end)))
+}
+
 /// An opened journal and the entries that still have to be replayed.
 struct OpenedJournal {
     journal: SectorJournal,
@@ -112,6 +143,9 @@ fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<OpenedJourna
     let corruption = |what: &str| corrupt(Offset::ZERO, what);
     let settled = match vfs.read_file(&dir.join(SETTLED), frame::MAX_SMALL_FILE_BYTES) {
         Ok(settled) => read_settled(&settled).map_err(|what| corruption(&what)),
+        Err(e) if e.kind() == io::ErrorKind::NotFound && has_frames(vfs, dir)? => {
+            Err(corruption("`journal-settled` is missing"))
+        }
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) if e.kind() == io::ErrorKind::InvalidData => Err(corruption(&e.to_string())),
         Err(e) => Err(unreadable(dir, &e)),
@@ -136,6 +170,17 @@ fn read(vfs: &dyn Vfs, dir: &Path, mode: OpenMode) -> Result<Option<OpenedJourna
         settled,
         pieces,
     }))
+}
+
+/// Whether the journal has ever been written, and is not being deleted.
+fn has_frames(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+    if vfs.exists(&dir.join(DISCARDED))? || !vfs.exists(&dir.join(JOURNAL))? {
+        return Ok(false);
+    }
+    let mut frame_number = [0; 8];
+    vfs.open(&dir.join(JOURNAL), OpenMode::Read)?
+        .read_at(&mut frame_number, 0)?;
+    Ok(frame_number != [0; 8])
 }
 
 fn unreadable(dir: &Path, error: &io::Error) -> LogError {
@@ -168,7 +213,7 @@ fn replay_into(vfs: &dyn Vfs, dir: &Path, logs: &[LogPieces<'_>]) -> io::Result<
         synced.map_err(|error| {
             let text = format!(
                 "cannot replay the journal into {}: {error}. The journal keeps its records: repair \
-                 the disk, or move that directory away",
+                 the disk, or move that directory away to give up its newest records",
                 log.display()
             );
             io::Error::new(error.kind(), text)

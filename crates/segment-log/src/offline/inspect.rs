@@ -69,16 +69,23 @@ pub struct PartitionReport {
 /// appears in [`PartitionReport::problem`].
 pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, LogError> {
     let partitions = partitions(vfs, dir)?;
+    let mut journal_problem = None;
     let incomplete = match journal::incomplete(vfs, dir) {
         // The journal is corrupt. The next start will assume that every log may have lost records.
-        Err(LogError::Corrupt { .. }) => BTreeSet::new(),
+        Err(LogError::Corrupt { what, .. }) => {
+            journal_problem = Some(format!(
+                "its newest records may be lost, because the journal is corrupt: {what}"
+            ));
+            BTreeSet::new()
+        }
         found => found?,
     };
     let reports = partitions.into_iter().map(|partition| {
         let mut report = inspect_partition(vfs, dir, partition, verify)?;
+        report.problem = report.problem.or_else(|| journal_problem.clone());
         if incomplete.contains(&partition) {
             let problem = report.problem.take().map_or_else(String::new, |p| format!(" ({p})"));
-            let what = "the newest records are in the journal too, from which the next start completes the log";
+            let what = "the newest records may be only in the journal, from which the next start completes the log";
             report.remark = Some(what.to_owned() + &problem);
         }
         Ok(report)

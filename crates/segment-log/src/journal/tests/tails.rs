@@ -126,3 +126,23 @@ fn the_scrubber_and_a_closing_log_see_the_tail() {
     drop(log);
     assert_eq!(stored_bytes(&vfs), bytes);
 }
+
+#[test]
+fn the_files_of_a_killed_store_show_that_they_need_the_journal() {
+    let (vfs, _logs, _log) = begin();
+    let vfs = vfs.restart_process();
+    let dir = Path::new(DIR).join(partition().to_string());
+    assert!(crate::awaits_replay(&vfs, &dir).unwrap());
+    for name in ["journal", "journal-settled"] {
+        let damaged = vfs.copy();
+        damaged.remove_file(&Path::new(DIR).join(name)).unwrap();
+        assert!(
+            inspect(&damaged, Path::new(DIR), true).unwrap()[0]
+                .problem
+                .is_some()
+        );
+        assert!(open(&damaged).1 > 0, "the loss is reported");
+    }
+    drop(store(&vfs));
+    assert!(!crate::awaits_replay(&vfs, &dir).unwrap());
+}
