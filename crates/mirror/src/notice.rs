@@ -155,7 +155,7 @@ pub enum Notice {
     GroupCaveat { group: String, caveat: String },
     /// A group has moved, and its offsets do not follow the source's.
     #[error(
-        "the group {group} has run in the target cluster and keeps its offsets there, although the source has others"
+        "the group {group} has run in the target cluster and keeps its offsets there, although the source has others; reset it if it ran before it could write its output"
     )]
     OffsetsKept { group: String },
     /// The source does not list offsets that the sink has. They are kept.

@@ -314,6 +314,7 @@ pub(super) fn loss(link: &LinkStatus, is_whole: bool) -> String {
             Some(age) => format!("Groups resume where they were {} ago, and may read records again.", time(age + 1)),
             None => "Groups resume from the last offsets that were copied. One without offsets starts where its auto.offset.reset says.".to_owned(),
         },
+        "A group that has already run here keeps its own progress. If it could not write its output, reset it, or it skips that input.".to_owned(),
     ];
     if !is_whole {
         lines.push("Any transaction within the lag may be torn: it may survive in only some of its partitions, or without its offsets. An exactly-once job may then repeat or lack output.".to_owned());
