@@ -47,3 +47,4 @@ pub use swarm::{SwarmOptions, SwarmReport, run_swarm};
 pub use world::clock::SimClock;
 pub use world::cluster::{Boot, SimCluster, SimNode};
 pub use world::network::{SimNetwork, Traffic, Weather};
+pub use world::stored::stored_batches;

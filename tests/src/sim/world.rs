@@ -8,4 +8,5 @@ pub(crate) mod distance;
 pub(crate) mod limits;
 pub(crate) mod network;
 pub(crate) mod settings;
+pub(crate) mod stored;
 pub(crate) mod trace;

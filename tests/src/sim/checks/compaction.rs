@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rivven_core_types::{Offset, PartitionId, RecordBatch, split_stored_batches};
 use rivven_isr::{CleanerConfig, PartitionStatus, ReadResult, ReplicaRole};
-use rivven_segment_log::dump_bytes_from;
 use tokio::task::JoinSet;
 
 use super::durability::is_damaged;
@@ -16,6 +15,7 @@ use crate::sim::state::context::{RECOVERY_LIMIT, RunContext};
 use crate::sim::state::marks::Mark;
 use crate::sim::world::cleaner::{CleanerMetrics, CompactionPlan};
 use crate::sim::world::cluster::LOGS;
+use crate::sim::world::stored::stored_batches;
 
 /// The interval between two readings of every replica's files.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
@@ -147,10 +147,9 @@ fn replicas(ctx: &RunContext) -> Vec<(usize, PartitionStatus)> {
 /// Shows the checker a replica's files up to its high watermark, and returns how many records they
 /// hold.
 fn read_replica(ctx: &RunContext, node: usize, status: &PartitionStatus) -> Result<u64, String> {
-    let disk = ctx.cluster().nodes[node].disk.copy();
-    disk.heal();
+    let disk = ctx.cluster().nodes[node].disk.clone();
     let (partition, end) = (status.partition, status.high_watermark);
-    let bytes = dump_bytes_from(&disk, LOGS.as_ref(), partition, end).map_err(|e| e.to_string())?;
+    let bytes = stored_batches(&disk, LOGS.as_ref(), partition, end).map_err(|e| e.to_string())?;
     let batches = split_stored_batches(bytes.into()).map_err(|e| e.to_string())?;
     let removable = removable(ctx, status).ok_or("no node runs")?;
     let name = format!("node {} at {} ms", node + 1, ctx.millis());

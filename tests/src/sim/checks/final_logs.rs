@@ -1,14 +1,14 @@
 //! The final check of the partitions that the clients write. It reads the disks directly.
 
 use rivven_core_types::test_util::MemVfs;
-use rivven_core_types::{LogError, PartitionId, Vfs};
-use rivven_segment_log::dump_bytes_from;
+use rivven_core_types::{LogError, PartitionId};
 
 use super::durability::is_damaged;
 use crate::compacted::Broken;
 use crate::sim::state::context::RunContext;
 use crate::sim::state::history::{check_log, records};
 use crate::sim::world::cluster::LOGS;
+use crate::sim::world::stored::stored_batches;
 
 pub(crate) fn check_logs(ctx: &RunContext, partitions: &[PartitionId]) {
     for partition in partitions {
@@ -38,8 +38,7 @@ pub(super) fn equal_bytes(ctx: &RunContext, partition: PartitionId) -> Result<Ve
     let high_watermark = statuses.max().unwrap_or_default();
     let mut first: Option<Vec<u8>> = None;
     for (n, disk) in disks_of(ctx, partition) {
-        let vfs: &dyn Vfs = &disk;
-        let dumped = match dump_bytes_from(vfs, LOGS.as_ref(), partition, high_watermark) {
+        let dumped = match stored_batches(&disk, LOGS.as_ref(), partition, high_watermark) {
             // Injected corruption that no read has detected yet, and that any read would detect.
             Err(LogError::Corrupt { .. }) if is_damaged(ctx, n, partition) => continue,
             dumped => dumped,

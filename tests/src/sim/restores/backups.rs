@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{BrokerId, Offset, Rng, split_stored_batches};
-use rivven_segment_log::dump_bytes_from;
 use tokio::time::sleep;
 
 use super::clients::Clients;
@@ -16,6 +15,7 @@ use super::run::Run;
 use super::watch::{settle, voters};
 use crate::sim::faults::operational::up_to;
 use crate::sim::world::cluster::LOGS;
+use crate::sim::world::stored::stored_batches;
 
 /// A node may apply an entry a moment before it has written it.
 const WRITE_DELAY: Duration = Duration::from_millis(50);
@@ -95,7 +95,7 @@ fn producers_in_logs(run: &Run, n: usize) -> BTreeSet<i64> {
     let (files, partitions) = (disk(run, n).copy(), run.ledger().partitions());
     let end = Offset::new(i64::MAX).unwrap_or_default();
     let logs = partitions.into_iter().filter_map(|partition| {
-        let bytes = dump_bytes_from(&files, LOGS.as_ref(), partition, end).ok()?;
+        let bytes = stored_batches(&files, LOGS.as_ref(), partition, end).ok()?;
         split_stored_batches(bytes.into()).ok()
     });
     logs.flatten()

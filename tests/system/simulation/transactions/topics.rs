@@ -2,7 +2,7 @@
 
 use rivven_core_types::split_stored_batches;
 use rivven_isr::CleanerConfig;
-use rivven_segment_log::dump_bytes_from;
+use rivven_tests::sim::stored_batches;
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn markers(fixture: &Fixture, n: usize, partition: PartitionId) -> u64 {
         .status(partition)
         .unwrap();
     let disk = fixture.cluster.nodes[n].disk.copy();
-    let bytes = dump_bytes_from(
+    let bytes = stored_batches(
         &disk,
         "/data/logs".as_ref(),
         partition,

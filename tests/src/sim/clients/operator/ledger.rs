@@ -8,12 +8,12 @@ use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{Offset, PartitionId, TopicId, split_stored_batches};
 use rivven_isr::PartitionStatus;
 use rivven_metadata::{ClusterState, TopicRecord};
-use rivven_segment_log::dump_bytes_from;
 
 use super::{COMPACTED, EXPIRING, RETENTION_MILLIS};
 use crate::compacted::Broken;
 use crate::sim::state::context::RunContext;
 use crate::sim::world::cluster::LOGS;
+use crate::sim::world::stored::stored_batches;
 
 const LOST: &str = "no acknowledged record lost";
 const STAYS_DELETED: &str = "what was deleted stays deleted";
@@ -162,7 +162,7 @@ impl Written {
 
 /// The records in the files of a replica.
 fn read(disk: &MemVfs, status: &PartitionStatus) -> Result<Records, String> {
-    let bytes = dump_bytes_from(disk, LOGS.as_ref(), status.partition, status.log_end);
+    let bytes = stored_batches(disk, LOGS.as_ref(), status.partition, status.log_end);
     let bytes = bytes.map_err(|e| e.to_string())?;
     let text = |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into();
     let mut stored = Records::new();
