@@ -79,8 +79,7 @@ class Part:
         }
 
 
-WIDE = Part("bench kafka --publish, wide", "wide", ("tls", "links-1", "hot-paced", "first"))
-PLAIN = Part("bench kafka --publish", "kafka", LOADS.keys() - {*TRANSACTIONS, *WIDE.loads})
+PLAIN = Part("bench kafka --publish", "kafka", LOADS.keys() - TRANSACTIONS.keys())
 TRANSACTIONAL = Part("bench kafka --publish, transactions", "transactions", TRANSACTIONS)
 
 
@@ -251,7 +250,7 @@ def publish(results: Results, docs: Path) -> list[Path]:
     if not results["is_complete"] or "warm_up" not in results:
         raise Failure("only a run that included Kafka and came to its end can be published")
     page, files = (docs / PAGE).read_text(), {}
-    for part in (PLAIN, WIDE, TRANSACTIONAL):
+    for part in (PLAIN, TRANSACTIONAL):
         if not rows(share := part.share_of(results)):
             continue
         before, begin, rest = page.partition(part.begin)
