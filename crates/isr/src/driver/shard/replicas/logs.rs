@@ -7,6 +7,7 @@ use rivven_core_types::{
     Gather as _, LogError, NodeEpoch, Offset, PartitionId, PartitionMap, ProducerId, Shortage,
     Unpoisoned,
 };
+use rustc_hash::FxHashSet;
 
 use super::replica::Replica;
 use crate::config::ReplicationConfig;
@@ -48,8 +49,8 @@ pub(crate) struct Logs {
     rebuilds: u32,
     /// The replicas that a shortage of file descriptors or disk space has delayed.
     delayed: BTreeSet<PartitionId>,
-    /// Partitions whose published status may be stale. They may repeat.
-    changed: Vec<PartitionId>,
+    /// Partitions whose published status may be stale.
+    changed: FxHashSet<PartitionId>,
     /// The checkpointed high watermarks of the logs that are not open yet. Loaded on first use.
     checkpoint: Option<BTreeMap<PartitionId, Offset>>,
     last_instance: u32,
@@ -65,7 +66,7 @@ impl Logs {
             delayed: BTreeSet::new(),
             corrupt: BTreeMap::new(),
             rebuilds: 0,
-            changed: Vec::new(),
+            changed: FxHashSet::default(),
             checkpoint: None,
             last_instance: 0,
         }
@@ -149,7 +150,7 @@ impl Logs {
                     self.mark_failed(partition, &error, is_corrupt);
                 }
             }
-            self.changed.push(partition);
+            let _new = self.changed.insert(partition);
         }
         self.get_mut(partition)
     }
@@ -271,7 +272,7 @@ impl Logs {
     fn close(&mut self, partition: PartitionId) -> Option<Box<Replica>> {
         let _found_in = self.corrupt.remove(&partition);
         let _torn = self.torn.remove(&partition);
-        self.changed.push(partition);
+        let _new = self.changed.insert(partition);
         self.open.remove(&partition)
     }
 
@@ -330,9 +331,7 @@ impl Logs {
     /// Returns an open replica, and marks its published status as stale.
     pub(super) fn mark_changed(&mut self, partition: PartitionId) -> Option<&mut Replica> {
         let replica = self.open.get_mut(&partition)?;
-        if !std::mem::replace(&mut replica.is_changed, true) {
-            self.changed.push(partition);
-        }
+        let _new = self.changed.insert(partition);
         Some(replica)
     }
 
@@ -345,10 +344,7 @@ impl Logs {
         for partition in std::mem::take(&mut self.changed) {
             let failed =
                 |f: &OpenFailure| CompactStatus::failed(partition, &f.reason, f.is_corrupt);
-            let replica = self.open.get_mut(&partition).map(|replica| {
-                replica.is_changed = false;
-                &**replica
-            });
+            let replica = self.get(partition);
             let status = match replica {
                 Some(replica) => Some(replica.core.compact_status(&*replica.log)),
                 None => self.failed.get(&partition).map(failed),

@@ -26,8 +26,6 @@ pub(crate) struct Replica {
     pub(super) has_unsynced_catch_up: bool,
     /// Distinguishes this opening of the log from earlier ones, whose flushes may finish late.
     instance: u32,
-    /// Whether its status is due to be published.
-    pub(super) is_changed: bool,
     is_flushing: bool,
     is_offline_reported: bool,
 }
@@ -44,7 +42,6 @@ impl Replica {
             tail_copy: None,
             has_size_limit: false,
             instance,
-            is_changed: false,
             is_flushing: false,
             is_offline_reported: false,
         }
