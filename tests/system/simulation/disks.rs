@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use rivven_core_types::test_util::MemVfs;
 use rivven_core_types::{OpenMode, Vfs};
+use rivven_segment_log::{SegmentLogConfig, SegmentLogStore};
 
 use super::*;
 
@@ -43,6 +44,12 @@ fn active_segment(disk: &MemVfs, partition: PartitionId) -> PathBuf {
 
 /// Leaves half a batch at the end of the active segment, as a crash during an append does.
 fn tear_tail(disk: &MemVfs, partition: PartitionId) {
+    // The torn batch must follow the records that only the journal has, or the replay overwrites it.
+    let config = SegmentLogConfig {
+        journal_bytes: 64 << 10,
+        ..SegmentLogConfig::default()
+    };
+    SegmentLogStore::open("/data/logs", std::sync::Arc::new(disk.clone()), config).unwrap();
     let segment = active_segment(disk, partition);
     let file = disk.open(&segment, OpenMode::ReadWrite).unwrap();
     file.write_all_at(&[0x5a; 100], file.len().unwrap())

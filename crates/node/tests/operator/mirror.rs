@@ -135,7 +135,7 @@ async fn nothing_from_before_a_fail_back_or_a_deletion_comes_back_in_silence() {
     assert_fails(
         &on(&old, "mirror failover back --yes", ""),
         1,
-        "late; delete them",
+        "late; exclude them",
     );
     ok(&old, "group delete late --yes");
     ok(&old, "mirror promote back --timeout 60s");
@@ -221,7 +221,7 @@ async fn calling_a_move_off_names_what_comes_back_and_what_a_failover_would_skip
     let removal = on(&new, "mirror remove old --delete-topics", "");
     assert_fails(&removal, 2, "may have the last copy");
     let failover = "mirror failover old --yes";
-    assert_fails(&on(&new, failover, ""), 1, "job; delete them");
+    assert_fails(&on(&new, failover, ""), 1, "job; exclude them");
     ok("mirror change old --exclude-groups job");
     ok(failover);
 }
