@@ -131,6 +131,8 @@ fn every_number_and_switch_reaches_the_options() {
     for key in Key::all() {
         let changed = match (key.kind, lookup(&defaults.cluster, key.name)) {
             (_, Value::Bool(default)) => json!(!default),
+            // Its default is its upper limit.
+            _ if key.name == "replication.fetch_partition_max_bytes" => json!(4096),
             (_, Value::Number(default)) => json!(default.as_u64().unwrap() + 2),
             (Kind::Bytes, Value::Null) => json!(1 << 30),
             (Kind::Count, Value::Null) => json!(100),
