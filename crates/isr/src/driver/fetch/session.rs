@@ -303,7 +303,7 @@ impl Session {
         }
         if count == 0 {
             ready.queue.shrink_to(IDLE_CAPACITY);
-            ready.queued.shrink_to(IDLE_CAPACITY);
+            ready.queued.shrink_to_fit();
         }
         taken
     }
