@@ -15,13 +15,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use rivven_core_types::{
-    BrokerId, MonoTime, NodeEpoch, PartitionId, PartitionMap, RpcResponse, Unpoisoned,
+    BrokerId, MonoTime, NodeEpoch, Offset, PartitionId, PartitionMap, RpcResponse, Unpoisoned,
 };
 use rustc_hash::FxHashSet;
 use tokio::sync::Notify;
 
 use super::pieces::{Oversized, Piece};
 use super::protocol::{FetchEntry, FetchHeader};
+use crate::core::FetchPosition;
 
 /// Maximum partitions in one session.
 pub(crate) const MAX_SESSION_PARTITIONS: usize = 200_000;
@@ -93,10 +94,29 @@ pub(crate) struct Table {
     next_deferred: MonoTime,
 }
 
+/// A [`ReportedPosition`] without its partition, which is the slot's key.
 #[derive(Debug)]
 struct Slot {
-    reported: ReportedPosition,
+    position: FetchPosition,
+    high_watermark: Offset,
+    horizon: Offset,
+    session_epoch: u64,
     state: SlotState,
+}
+
+impl Slot {
+    const fn reported(&self, partition: PartitionId) -> ReportedPosition {
+        let entry = FetchEntry {
+            partition,
+            position: self.position,
+            high_watermark: self.high_watermark,
+            horizon: self.horizon,
+        };
+        ReportedPosition {
+            entry,
+            session_epoch: self.session_epoch,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -350,13 +370,15 @@ impl Table {
         }
         let mut named = Vec::with_capacity(entries.len());
         for entry in entries {
-            let reported = ReportedPosition {
-                entry,
+            let slot = Slot {
+                position: entry.position,
+                high_watermark: entry.high_watermark,
+                horizon: entry.horizon,
                 session_epoch: header.session_epoch,
+                state: SlotState::Waiting,
             };
-            let state = SlotState::Waiting;
             named.push(entry.partition);
-            let _before = self.slots.insert(entry.partition, Slot { reported, state });
+            let _before = self.slots.insert(entry.partition, slot);
         }
         Ok(named)
     }
@@ -386,9 +408,11 @@ impl Table {
     }
 
     fn waiting(&mut self, partitions: Vec<PartitionId>) -> Vec<ReportedPosition> {
-        let slots = partitions.iter().filter_map(|p| self.slots.get(p));
-        let waiting = slots.filter(|slot| slot.state == SlotState::Waiting);
-        let positions = waiting.map(|slot| slot.reported).collect();
+        let slots = partitions
+            .iter()
+            .filter_map(|p| Some((*p, self.slots.get(p)?)));
+        let waiting = slots.filter(|(_, slot)| slot.state == SlotState::Waiting);
+        let positions = waiting.map(|(p, slot)| slot.reported(p)).collect();
         self.reading.extend(partitions);
         positions
     }
