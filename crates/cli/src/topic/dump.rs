@@ -57,10 +57,16 @@ fn check_journal(segment: &Path) -> Result<(), Failure> {
         return Ok(());
     };
     match segment_log::awaits_replay(&segment_log::OsVfs, log) {
-Ok(false) => Ok(()),
-Ok(true) => Err(Failure::Failed("the newest records are only in the node's journal; start the node if it is down, stop it cleanly, and dump again".to_owned())),
-Err(error) => Err(Failure::Failed(format!("the newest records may be missing, because the node's journal cannot be read: {error}"))),
-}
+        Ok(false) => Ok(()),
+        Ok(true) => Err(Failure::Failed(
+            "the newest records are only in the node's journal; start the node if it is down, \
+             stop it cleanly, and dump again"
+                .to_owned(),
+        )),
+        Err(error) => Err(Failure::Failed(format!(
+            "the newest records may be missing, because the node's journal cannot be read: {error}"
+        ))),
+    }
 }
 
 /// The segment files at `path`, in the order of their offsets.
