@@ -349,8 +349,10 @@ def many(stage: Stage) -> None:
     with stage.new_topic(MANY) as (topic, seconds):
         first = from_native(stage.native.run("first", topic))
         metrics = first.latencies_ms | {"create_ms": seconds * 1e3} | stage.cost(before)
-        stage.measure("first", lambda: metrics)
         stage.count(topic)
+        second = stage.native.run("produce", topic, depth=1, max_records=MANY, seconds=1)
+        metrics["second_p50_ms"] = from_native(second).latencies_ms["p50_ms"]
+        stage.measure("first", lambda: metrics)
         batch = SMALL_BATCH
         stage.measure("spread", lambda: stage.produce(topic, batch_records=batch, rate=SPREAD_RATE))
 

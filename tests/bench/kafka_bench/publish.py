@@ -79,7 +79,8 @@ class Part:
         }
 
 
-PLAIN = Part("bench kafka --publish", "kafka", LOADS.keys() - TRANSACTIONS.keys())
+WIDE = Part("bench kafka --publish, wide", "wide", ("tls", "links-1", "hot-paced", "first"))
+PLAIN = Part("bench kafka --publish", "kafka", LOADS.keys() - {*TRANSACTIONS, *WIDE.loads})
 TRANSACTIONAL = Part("bench kafka --publish, transactions", "transactions", TRANSACTIONS)
 
 
@@ -250,7 +251,7 @@ def publish(results: Results, docs: Path) -> list[Path]:
     if not results["is_complete"] or "warm_up" not in results:
         raise Failure("only a run that included Kafka and came to its end can be published")
     page, files = (docs / PAGE).read_text(), {}
-    for part in (PLAIN, TRANSACTIONAL):
+    for part in (PLAIN, WIDE, TRANSACTIONAL):
         if not rows(share := part.share_of(results)):
             continue
         before, begin, rest = page.partition(part.begin)
