@@ -7,6 +7,7 @@ pub(crate) mod headroom;
 pub(crate) mod layout;
 mod loan;
 pub(crate) mod open_files;
+pub(crate) mod overlay;
 pub(crate) mod sync_gate;
 pub(crate) mod tail;
 #[cfg(test)]

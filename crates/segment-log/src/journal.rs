@@ -41,7 +41,7 @@ mod unsettled;
 pub(crate) use creations::Creation;
 pub(crate) use entries::{ENTRY_HEADER_BYTES, put_records};
 pub use replay::awaits_replay;
-pub(crate) use replay::incomplete;
+pub(crate) use replay::{Preview, incomplete, preview};
 use unsettled::Half;
 pub(crate) use unsettled::Unsettled;
 

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rivven_core_types::{Offset, OpenMode, Vfs, VfsFile};
+use rivven_core_types::{Offset, OpenMode, PartitionId, Vfs, VfsFile};
 
 use super::entries::{Piece, put_records};
 use super::{Journal, Unsettled};
@@ -74,6 +74,22 @@ impl Journal {
         rename()?;
         Ok(true)
     }
+
+    /// Notes that the log's `meta` has been durably replaced. A replay could otherwise take damage to that file for a torn
+    /// creation, and undo the change. The change itself does not depend on this note, so a failure is no error.
+    pub(crate) fn supersede_meta(&self, partition: PartitionId) {
+        let mut state = self.state();
+        if state.is_disabled || state.unsettled(partition).is_empty() {
+            return;
+        }
+        let mut frame = Vec::new();
+        let Ok(()) = put_records(&mut frame, partition, NO_SEGMENT, (FILES[0].0, 0), |_| {
+            Ok::<(), Infallible>(())
+        });
+        if let Err(error) = self.write(&mut state, &frame, usize::MAX) {
+            self.disable(&mut state, &error);
+        }
+    }
 }
 
 /// Writes a log's first files again, and returns those that need a sync.
@@ -87,6 +103,10 @@ pub(super) fn replay(
         let Some((_, first)) = pieces.iter().rfind(|(position, _)| *position == number) else {
             continue;
         };
+        let is_superseded = first.is_empty();
+        if is_superseded {
+            continue;
+        }
         let file = vfs.open(&log.join(name), OpenMode::Create)?;
         // A later version was synced before it replaced the first one.
         if file.len()? > first.len() as u64 {

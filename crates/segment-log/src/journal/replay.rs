@@ -14,10 +14,12 @@ use super::{JOURNAL, KEY, SETTLED, creations, read_settled, write_settled};
 use crate::disk::errors::{corrupt, is_missing_data};
 use crate::disk::frame;
 use crate::disk::layout::{parse_dir, partition_dir};
+use crate::disk::overlay::Overlay;
 use crate::segment::Segment;
 use crate::state_files::durable_mark::DurableMark;
+use crate::state_files::epoch_table::EPOCHS;
 use crate::state_files::loss_record;
-use crate::state_files::meta::Meta;
+use crate::state_files::meta::{META, Meta};
 use crate::state_files::shutdown;
 
 /// Number of logs replayed at a time. Each holds a few files open.
@@ -104,6 +106,35 @@ fn replay(vfs: &dyn Vfs, dir: &Path) -> Result<Option<(SectorJournal, usize)>, L
 pub(crate) fn incomplete(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeSet<PartitionId>, LogError> {
     let found = read(vfs, dir, OpenMode::Read)?;
     Ok(found.map_or_else(BTreeSet::new, |found| found.pieces.into_keys().gather()))
+}
+
+/// Reads the journal without changing anything.
+pub(crate) fn preview(vfs: &dyn Vfs, dir: &Path) -> Result<Preview, LogError> {
+    let found = read(vfs, dir, OpenMode::Read)?;
+    Ok(Preview(found.map(|found| found.pieces).unwrap_or_default()))
+}
+
+/// What the next start will write into the logs.
+#[derive(Default)]
+pub(crate) struct Preview(Pieces);
+
+impl Preview {
+    /// The files of a log that the replay may change, as they will be then. `None` if it has no entries.
+    pub(crate) fn of(
+        &self,
+        vfs: &dyn Vfs,
+        dir: &Path,
+        partition: PartitionId,
+    ) -> io::Result<Option<Overlay>> {
+        let Some(segments) = self.0.get(&partition) else {
+            return Ok(None);
+        };
+        let log = partition_dir(dir, partition);
+        let paths = segments.keys().map(|base| Segment::path(&log, *base));
+        let overlay = Overlay::of(vfs, paths.chain([log.join(META), log.join(EPOCHS)]))?;
+        write(&overlay, &log, segments)?;
+        Ok(Some(overlay))
+    }
 }
 
 /// Whether the store's journal has records that the segment files in the directory `log` lack. Opening the store writes them.

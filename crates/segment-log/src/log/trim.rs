@@ -18,6 +18,7 @@ use super::unfinished::Steps;
 use crate::disk::errors::{irreversible, is_out_of_descriptors};
 use crate::disk::open_files::OpenFiles;
 use crate::disk::sync_gate::SyncGate;
+use crate::journal::Journal;
 use crate::state_files::meta::Meta;
 
 /// A trim that has begun. Nothing else writes `meta` meanwhile.
@@ -45,6 +46,8 @@ struct Write {
     dir: Arc<Path>,
     files: OpenFiles,
     gate: SyncGate,
+    /// Set for the first trim, at which the journal may still have the first `meta`.
+    journal: Option<Journal>,
 }
 
 impl Write {
@@ -54,7 +57,12 @@ impl Write {
         files.with_descriptors(|vfs| vfs.replace_file(&path, &contents))?;
         let sync = || files.with_descriptors(|vfs| vfs.sync_dir(&self.dir));
         match self.gate.sync_dir(sync) {
-            Ok(()) => Ok(true),
+            Ok(()) => {
+                if let Some(journal) = &self.journal {
+                    journal.supersede_meta(self.meta.partition);
+                }
+                Ok(true)
+            }
             Err(error) if is_out_of_descriptors(&error) => Ok(false),
             Err(error) => Err(irreversible(error)),
         }
@@ -121,6 +129,7 @@ impl BackgroundTrim for SegmentLog {
             dir: self.dir.path().clone(),
             files: self.dir.files().clone(),
             gate: self.flusher.gate().clone(),
+            journal: (self.log_start() == Offset::ZERO).then(|| self.flusher.journal().clone()),
         };
         let state = Arc::new(Mutex::new(State {
             write: Some(write),

@@ -110,6 +110,9 @@ impl SegmentLog {
                 ..*self.dir.meta()
             });
             self.poison_on_error(saved, self.log_end())?;
+            self.flusher
+                .journal()
+                .supersede_meta(self.dir.meta().partition);
             self.unfinished.lazy = None;
         }
         Ok(())

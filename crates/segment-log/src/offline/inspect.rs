@@ -1,19 +1,22 @@
 //! Read-only inspection of the logs of a stopped node.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use rivven_core_types::{LeaderEpoch, LogError, Offset, OpenMode, PartitionId, Vfs, VfsFile};
 
 use crate::disk::layout::{partition_dir, partitions};
+use crate::disk::overlay::Overlay;
 use crate::journal;
 use crate::recovery::torn_write;
 use crate::segment::batch_reader::{BODY_WINDOW_BYTES, BatchReader, window_bytes};
-use crate::segment::swap;
+use crate::segment::{Segment, swap};
 use crate::state_files::durable_mark::DurableMark;
-use crate::state_files::epoch_table::EpochTable;
-use crate::state_files::meta::{Meta, Pending};
+use crate::state_files::epoch_table::{EPOCHS, EpochTable};
+use crate::state_files::meta::{META, Meta, Pending};
 use crate::state_files::{compaction, loss_record};
+
+const AWAITS_REPLAY: &str =
+    "the newest records may be only in the journal, from which the next start completes the log";
 
 /// The contents of one segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +65,7 @@ pub struct PartitionReport {
 /// with [`open_dir`](crate::SegmentLogStore::open_dir), `dir` is the `logs` subdirectory.
 ///
 /// With `verify`, this reads all records and checks every CRC. Otherwise it reads only the batch
-/// headers.
+/// headers. Records that are only in the journal count as part of their segments.
 ///
 /// # Errors
 /// [`LogError::Io`] if the directory or a file cannot be read. Corruption is not an error: it
@@ -70,23 +73,25 @@ pub struct PartitionReport {
 pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionReport>, LogError> {
     let partitions = partitions(vfs, dir)?;
     let mut journal_problem = None;
-    let incomplete = match journal::incomplete(vfs, dir) {
+    let preview = match journal::preview(vfs, dir) {
         // The journal is corrupt. The next start will assume that every log may have lost records.
         Err(LogError::Corrupt { what, .. }) => {
+            let what = what.trim_start_matches("the journal is corrupt: ");
             journal_problem = Some(format!(
                 "its newest records may be lost, because the journal is corrupt: {what}"
             ));
-            BTreeSet::new()
+            journal::Preview::default()
         }
         found => found?,
     };
     let reports = partitions.into_iter().map(|partition| {
-        let mut report = inspect_partition(vfs, dir, partition, verify)?;
+        let replayed = preview.of(vfs, dir, partition)?;
+        let has_entries = replayed.is_some();
+        let mut report =
+            inspect_partition(vfs, &replayed.unwrap_or_default(), dir, partition, verify)?;
         report.problem = report.problem.or_else(|| journal_problem.clone());
-        if incomplete.contains(&partition) {
-            let problem = report.problem.take().map_or_else(String::new, |p| format!(" ({p})"));
-            let what = "the newest records may be only in the journal, from which the next start completes the log";
-            report.remark = Some(what.to_owned() + &problem);
+        if has_entries && report.remark.is_none() && report.problem.is_none() {
+            report.remark = Some(AWAITS_REPLAY.to_owned());
         }
         Ok(report)
     });
@@ -95,6 +100,7 @@ pub fn inspect(vfs: &dyn Vfs, dir: &Path, verify: bool) -> Result<Vec<PartitionR
 
 fn inspect_partition(
     vfs: &dyn Vfs,
+    replayed: &Overlay,
     dir: &Path,
     partition: PartitionId,
     verify: bool,
@@ -112,7 +118,7 @@ fn inspect_partition(
         remark: None,
         problem: None,
     };
-    match scan(vfs, &dir, verify, &mut report) {
+    match scan(vfs, replayed, &dir, verify, &mut report) {
         Ok(()) => {}
         Err(LogError::Corrupt { at, what }) => {
             report.problem = Some(format!("at offset {at}: {what}"))
@@ -127,17 +133,20 @@ fn inspect_partition(
 
 fn scan(
     vfs: &dyn Vfs,
+    replayed: &Overlay,
     dir: &Path,
     verify: bool,
     report: &mut PartitionReport,
 ) -> Result<(), LogError> {
-    let Some(meta) = Meta::load(vfs, dir, report.partition)? else {
+    let Some(meta) = Meta::load(replayed.or(vfs, &dir.join(META)), dir, report.partition)? else {
         report.problem = Some("there is no `meta`".to_owned());
         return Ok(());
     };
     (report.log_start, report.lazy) = (meta.log_start, meta.lazy);
     report.end = meta.log_start;
     if meta.pending != Pending::Nothing {
+        // The mark belongs to the records that are being deleted.
+        report.durable_mark = None;
         report.remark = Some(format!(
             "an interrupted {:?} will be completed at the next start",
             meta.pending
@@ -145,12 +154,18 @@ fn scan(
         return Ok(());
     }
     let _valid = compaction::load(vfs, dir)?;
-    let table = EpochTable::load(vfs, dir)?;
+    let table = EpochTable::load(replayed.or(vfs, &dir.join(EPOCHS)), dir)?;
     report.epochs = table
         .as_ref()
         .map(|t| t.entries().to_vec())
         .unwrap_or_default();
     let mut files = swap::list_segments(vfs, dir)?;
+    for (base, path) in Segment::list(replayed, dir)? {
+        if !vfs.exists(&path)? {
+            files.push((base, path));
+        }
+    }
+    files.sort_unstable();
     let below = files.partition_point(|(base, _)| *base <= meta.log_start);
     files.drain(..below.saturating_sub(1));
     let mut expected = files.first().map_or(meta.log_start, |(base, _)| *base);
@@ -160,7 +175,7 @@ fn scan(
             report.problem = Some(format!("the segment that begins at {expected} is missing"));
             return Ok(());
         }
-        let file = vfs.open(&path, OpenMode::Read)?;
+        let file = replayed.or(vfs, &path).open(&path, OpenMode::Read)?;
         let length = file.len()?;
         let window = window_bytes(verify);
         let mut reader = BatchReader::new(file.as_ref(), length, window);

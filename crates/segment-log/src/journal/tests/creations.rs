@@ -111,3 +111,16 @@ fn a_replay_does_not_hide_the_loss_of_a_new_directory() {
     assert!(!after.list().unwrap().contains(&id(0)));
     assert!(after.remembered().unwrap().unwrap().contains(&id(0)));
 }
+
+#[test]
+fn damage_to_a_later_meta_brings_no_deleted_record_back() {
+    let vfs = MemVfs::new();
+    let store = with_journal(&vfs);
+    let mut logs = create(&store).unwrap();
+    logs[0].trim_start(o(1)).unwrap();
+    let killed = vfs.copy().restart_process();
+    let meta = Path::new(DIR).join(id(0).to_string()).join("meta");
+    killed.flip_bit(&meta, 20, 0).unwrap();
+    let store = SegmentLogStore::open(DIR, Arc::new(killed), config()).unwrap();
+    assert!(matches!(store.open(id(0)), Err(LogError::Corrupt { .. })));
+}

@@ -146,3 +146,32 @@ fn the_files_of_a_killed_store_show_that_they_need_the_journal() {
     drop(store(&vfs));
     assert!(!crate::awaits_replay(&vfs, &dir).unwrap());
 }
+
+#[test]
+fn an_inspection_counts_the_journals_records_and_excuses_no_other_damage() {
+    let (vfs, _logs, log) = begin();
+    let killed = vfs.copy().restart_process();
+    let report = || inspect(&killed, Path::new(DIR), true).unwrap().remove(0);
+    assert_eq!((report().end, report().problem), (log.log_end(), None));
+    assert!(stored_bytes(&killed) < log.size_bytes());
+    let segment = segment_files(&killed).remove(0);
+    killed
+        .open(&segment, OpenMode::ReadWrite)
+        .unwrap()
+        .write_all_at(b"rot", 30)
+        .unwrap();
+    assert!(report().problem.is_some());
+    killed.remove_file(&segment).unwrap();
+    assert!(report().problem.is_some());
+}
+
+#[test]
+fn a_log_that_is_being_removed_is_not_damaged() {
+    let (vfs, logs, log) = begin();
+    drop(log);
+    logs.remove(partition()).unwrap();
+    assert_eq!(
+        inspect(&vfs, Path::new(DIR), true).unwrap()[0].problem,
+        None
+    );
+}

@@ -182,6 +182,10 @@ impl Flusher {
         self.durable_end
     }
 
+    pub(crate) const fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
     /// Syncs the log's own files and cancels its journal entries, so that no entry is replayed over
     /// a truncation or reset.
     pub(crate) fn leave_journal(&self, dir: &LogDir) -> io::Result<()> {
