@@ -26,6 +26,8 @@ struct Shared {
     logs: Mutex<BTreeMap<PartitionId, bool>>,
     /// The logs that a shortage has kept from being marked as removed.
     delayed: Mutex<BTreeSet<PartitionId>>,
+    /// The logs whose last deletion has failed.
+    failed: Mutex<BTreeSet<PartitionId>>,
     /// Notified whenever a deletion ends.
     ended: Condvar,
     /// Whether a removal job exists.
@@ -56,6 +58,10 @@ impl Removals {
         self.0.delayed.lock().unpoisoned().contains(&partition)
     }
 
+    fn has_failed(&self, partition: PartitionId) -> bool {
+        self.0.failed.lock().unpoisoned().contains(&partition)
+    }
+
     /// Claims the deletion of a log, after waiting for any deletion in progress. Returns `false` if
     /// nothing is left to delete.
     fn claim(&self, partition: PartitionId) -> bool {
@@ -70,9 +76,12 @@ impl Removals {
 
     fn release(&self, partition: PartitionId, is_gone: bool) {
         let mut logs = self.logs();
+        let mut failed = self.0.failed.lock().unpoisoned();
         if is_gone {
+            let _had_failed = failed.remove(&partition);
             let _previous = logs.remove(&partition);
         } else {
+            let _is_new = failed.insert(partition);
             let _previous = logs.insert(partition, false);
         }
         self.0.ended.notify_all();
@@ -84,6 +93,10 @@ impl Removals {
         context: &LogContext,
         partition: PartitionId,
     ) -> Result<bool, LogError> {
+        if self.has_failed(partition) {
+            // A caller that still finds the log must learn why it stays.
+            self.finish(context, partition)?;
+        }
         let marked = self.write_mark(context, partition);
         let mut delayed = self.0.delayed.lock().unpoisoned();
         let _has_changed = match &marked {
@@ -155,10 +168,24 @@ impl Removals {
         if !self.claim(partition) {
             return Ok(());
         }
-        let finished = delete_if_removed(context.vfs(), &context.trash, &context.dir, partition);
+        let mut finished =
+            delete_if_removed(context.vfs(), &context.trash, &context.dir, partition);
+        if finished.is_ok() && self.has_failed(partition) {
+            finished = delete_if_empty(context, partition);
+        }
         self.release(partition, finished.is_ok());
         finished
     }
+}
+
+/// A deletion that has failed at its last step leaves a directory without `meta`.
+fn delete_if_empty(context: &LogContext, partition: PartitionId) -> Result<(), LogError> {
+    let vfs = context.vfs();
+    let dir = partition_dir(&context.dir, partition);
+    if vfs.exists(&dir)? && vfs.read_dir(&dir)?.is_empty() {
+        remove_directory(vfs, &context.trash, &dir)?;
+    }
+    Ok(vfs.sync_dir(&context.dir)?)
 }
 
 /// Deletes the files of a log whose `meta` marks it as removed.
