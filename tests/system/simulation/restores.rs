@@ -298,3 +298,26 @@ async fn partitions_that_have_moved_between_the_backups_keep_their_records() {
         fixture.assert_nothing_lost().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn restored_nodes_on_new_hosts_find_each_other_through_the_seeds() {
+    let mut cluster = SimCluster::start_and_join(3, 2, 1).await.unwrap();
+    let is_whole = |cluster: &SimCluster| {
+        cluster
+            .running()
+            .all(|node| node.health().is_active && node.health().healthy_nodes == 5)
+    };
+    assert!(cluster.wait(LIMIT, is_whole).await);
+    create(&cluster, "kept").await;
+    for n in 0..5 {
+        cluster.kill(n);
+        mark_restored(&cluster.nodes[n].disk, DATA.as_ref()).unwrap();
+        let address = cluster.new_address();
+        cluster.move_node(n, address);
+    }
+    for n in 0..5 {
+        cluster.boot(n).await.unwrap();
+    }
+    assert!(cluster.wait(2 * LIMIT, is_whole).await);
+    assert_eq!(any(&cluster).cluster_state().topics().count(), 1);
+}

@@ -319,6 +319,11 @@ impl Generations {
             let survivors = self.other_survivors();
             let peers = &(&self.witnesses() | &leaders) | &(&self.restore.peers() | &survivors);
             let reports = self.compare_with_all(&peers).await;
+            if reports.len() < peers.len() {
+                self.restore
+                    .locate_silent(reports.keys().collect(), round)
+                    .await;
+            }
             let excluded_by = self.gate.lock().excluded_by.clone();
             if let Some(by) = excluded_by {
                 let name = self.name.clone();
@@ -585,7 +590,7 @@ impl Generations {
         };
         // A clone must not take over the original's address.
         if seen.is_some_and(|seen| seen.process == sent.generation.process) {
-            self.network.add_peer(peer.name.clone(), sent.address);
+            self.restore.note_address(&peer.name, sent.address);
         }
         if sent.asks_to_advance && lock(&self.progress).announced.has_advanced() {
             self.advance().await;

@@ -1,14 +1,14 @@
 //! A node's part in a restore: it exchanges standings with the other members, and carries out the
 //! decision.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use rivven_core_types::{
-    Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
+    Address, Gather as _, Lane, NodeName, PeerIdentity, Reply, RpcError, RpcKind, RpcRequest,
     SharedIoExecutor, Vfs, limits,
 };
 use rivven_raft_store::Member;
@@ -29,6 +29,8 @@ const STANDING: Codec<Standing> = Codec::body::<{ limits::MAX_CONTROL_FRAME_BYTE
 const RESTORE: Method<Standing, Standing> =
     Method::new(RpcKind::RESTORE, STANDING, STANDING).on(Lane::Control);
 const CALL_DEADLINE: Duration = Duration::from_secs(1);
+/// The number of polls of the peers between two questions for addresses.
+const LOCATE_ROUNDS: u32 = 5;
 
 #[derive(Default)]
 struct Progress {
@@ -39,6 +41,8 @@ struct Progress {
     heard_of: BTreeSet<NodeName>,
     /// The members for which this node waits.
     silent: Vec<NodeName>,
+    /// The addresses that peers have announced themselves. Those in the Raft log may be older.
+    announced: BTreeMap<NodeName, Address>,
 }
 
 /// This node's side of a restore.
@@ -164,12 +168,20 @@ impl Restore {
         let recoveries = terms.fold(self.recovery.cohort().times_forced, u64::max);
         let (metadata, mark) = (self.rafts.metadata(), self.mark().unwrap_or_default());
         let status = metadata.status();
+        let announced = lock(&self.progress).announced.clone();
+        let current = |member: Member| {
+            let mut node = Node::from(member);
+            if let Some(address) = announced.get(&node.name) {
+                node.address = address.clone();
+            }
+            node
+        };
         Standing {
             node: self.own.clone(),
             is_older_copy,
             last_log: metadata.last_log_id(),
-            voters: status.voters.into_iter().map(Node::from).collect(),
-            learners: status.learners.into_iter().map(Node::from).collect(),
+            voters: status.voters.into_iter().map(current).collect(),
+            learners: status.learners.into_iter().map(current).collect(),
             recoveries,
             missing: mark.missing,
             plan: mark.plan,
@@ -187,6 +199,33 @@ impl Restore {
             self.network
                 .add_peer(node.name.clone(), node.address.clone());
             lock(&self.progress).heard_of.insert(node.name.clone());
+        }
+    }
+
+    /// Lets this node reach a peer, and tell others where it is.
+    pub(crate) fn note_address(&self, peer: &NodeName, address: Address) {
+        lock(&self.progress)
+            .announced
+            .insert(peer.clone(), address.clone());
+        self.network.add_peer(peer.clone(), address);
+    }
+
+    /// Asks one of the `responding` peers where the other members are. A recovery needs each pair of nodes to meet, and
+    /// two that have both moved and are no seeds have no other way. The peers take turns, because some know only old addresses.
+    pub(crate) async fn locate_silent(&self, responding: Vec<&NodeName>, round: u32) {
+        let is_recovering = self.is_waiting() || self.recovery.awaits_survivors();
+        if !is_recovering || responding.is_empty() || !round.is_multiple_of(LOCATE_ROUNDS) {
+            return;
+        }
+        let asked = responding[(round / LOCATE_ROUNDS) as usize % responding.len()];
+        let Ok(theirs) = self.ask(asked, &self.standing(true)).await else {
+            return;
+        };
+        for node in theirs.members() {
+            if node.name != self.own.name && !responding.contains(&&node.name) {
+                self.network
+                    .add_peer(node.name.clone(), node.address.clone());
+            }
         }
     }
 
