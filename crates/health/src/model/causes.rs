@@ -476,7 +476,7 @@ causes! {
     RestoreStalled = "restore_stalled", [
         "Stop the clients that have joined a group or created a topic of the backup. If a disk is full, make room.",
         "If the backup is damaged, run `rivven-node backup restore --accept-loss` to go on without those records.",
-        "To restore another backup instead, run `rivven-node backup cancel-restore`.",
+        "To restore another backup instead, run `rivven-node backup cancel-restore`. If that was the restore of a whole cluster, then delete the topics that it has left, or use a new cluster.",
     ], see "operate/backups.md";
     /// The loss of one rack would stop the cluster, or the writes to some partitions.
     ///

@@ -64,6 +64,9 @@ impl Names {
             {
                 text = text.replace(&format!("broker {broker}"), &self.node(*broker));
             }
+            if matches!(rejection, Rejection::BrokerInUse { .. }) {
+                text += "; if it has just gone down, repeat this once its session has timed out";
+            }
             if matches!(rejection, Rejection::LastElectableReplica { .. }) {
                 text += ", perhaps of other partitions too; restore the node, or give them up \
                          with `node remove --accept-loss`";
